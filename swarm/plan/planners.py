@@ -25,6 +25,7 @@ from swarm.plan.services.replicated import ReplicatedPlanner
 from swarm.plan.stacks.planner import ReleasesPlanner
 from swarm.plan.start_order.planner import StartOrderPlanner
 from swarm.plan.volumes.csi.planner import CsiVolumesPlanner
+from swarm.plan.volumes.inventory import DataMountsPlanner
 from swarm.plan.volumes.migration_planner import MovesPlanner
 from swarm.plan.volumes.planner import VolumesPlanner
 from swarm.plan.volumes.replication_planner import ReplicationPlanner
@@ -37,6 +38,7 @@ PLANNERS: tuple[Callable[[], Planner[Any]], ...] = (
     ConstraintEnforcer,
     Reaper,
     NodeNumbersPlanner,
+    DataMountsPlanner,
     RuntimesPlanner,
     RootRotationPlanner,
     StartOrderPlanner,

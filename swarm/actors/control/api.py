@@ -17,6 +17,7 @@ from attrs import evolve
 
 from swarm.actors.context import ManagerContext
 from swarm.actors.control import views
+from swarm.actors.control.anonymous_volumes_api import AnonymousVolumesApi
 from swarm.actors.control.cluster.cluster_api import ClusterApi
 from swarm.actors.control.losses_api import LossesApi
 from swarm.actors.control.nodes_api import NodesApi
@@ -131,7 +132,9 @@ def _add_losses(result: api.ServiceWriteResult, losses: tuple[DataLoss, ...]) ->
     return evolve(result, warnings=(*result.warnings, *(loss.text for loss in losses)), losses=losses)
 
 
-class ControlApi(NodesApi, ClusterApi, WhatIfApi, LossesApi, OneOffApi, RoutesApi, VolumesApi, VolumeImportsApi):
+class ControlApi(
+    NodesApi, ClusterApi, WhatIfApi, LossesApi, OneOffApi, RoutesApi, VolumesApi, AnonymousVolumesApi, VolumeImportsApi
+):
     """The control API actor. Handles the messages in `swarm/wire/messages/control.py`."""
 
     def __init__(self, manager: ManagerContext) -> None:

@@ -54,6 +54,7 @@ from swarm.plan.access.tokens import require_valid_token
 from swarm.plan.images.access import list_shared_names, make_image_name_test
 from swarm.plan.images.uploads import require_own_image_name
 from swarm.plan.ownership import resolve_user
+from swarm.plan.requests.anonymous_volumes import authorize_anonymous_volume
 from swarm.plan.requests.lookup import find_service, find_task
 from swarm.plan.requests.refusals import (
     LOGIN_REVOKED_MESSAGE,
@@ -72,6 +73,7 @@ from swarm.wire.messages import (
     control,
     cron_runs,
     csi_volumes,
+    data_mounts,
     doctor,
     events,
     exec,
@@ -306,6 +308,10 @@ def _check_operation_owner(view: StoreView, user: User, message: backup_jobs.Fol
     require_own_operation(view, user, message.operation_id)
 
 
+def _check_anonymous_volume(view: StoreView, user: User, message: data_mounts.PruneAnonymousVolume) -> None:
+    authorize_anonymous_volume(view, user, message.name)
+
+
 def _check_exec(view: StoreView, user: User, message: exec.RunExec) -> None:
     """Check that the user may run exec processes in the service. Every revision that still has running tasks is
     checked, since an old task may have more privileges than the current spec.
@@ -368,6 +374,7 @@ PERMISSION_RULES: dict[type, PermissionRule] = {
     networks.ListNetworks: _VIEWER_RULE,
     networks.InspectNetwork: _VIEWER_RULE,
     volumes.ListVolumes: _VIEWER_RULE,
+    data_mounts.ListAnonymousVolumes: _VIEWER_RULE,
     volumes.InspectVolume: _VIEWER_RULE,
     volumes.ListVolumeDirectories: _VIEWER_RULE,
     backups.ListBackupTargets: _VIEWER_RULE,
@@ -384,6 +391,7 @@ PERMISSION_RULES: dict[type, PermissionRule] = {
     usage.GetUsage: _VIEWER_RULE,
     traffic.GetTraffic: _VIEWER_RULE,
     traffic.GetAccessLog: _VIEWER_RULE,
+    data_mounts.PruneAnonymousVolume: PermissionRule(UserRole.DEPLOYER, _check_anonymous_volume),
     control.CreateService: PermissionRule(UserRole.DEPLOYER, _check_new_service),
     control.UpdateService: PermissionRule(UserRole.DEPLOYER, _check_changed_service),
     control.RollbackService: PermissionRule(UserRole.DEPLOYER, _check_rollback),

@@ -40,9 +40,11 @@ from swarm.model.states import FileKind
 from swarm.model.text.quote import truncate_input
 from swarm.model.users import User, UserRole, owns_name
 from swarm.model.volumes.network_shares import CREDENTIALS_OPTION
+from swarm.plan.requests.anonymous_volumes import owns_anonymous_volume
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import CreateService, ServiceWriteResult, UpdateService
 from swarm.wire.messages.csi_volumes import CreateCsiVolume
+from swarm.wire.messages.data_mounts import ListAnonymousVolumes
 from swarm.wire.messages.image_uploads import CompleteUpload
 from swarm.wire.messages.images import LookUpImage, SpreadImage
 from swarm.wire.messages.names import GetNames
@@ -74,6 +76,8 @@ def filter_reply(user: User, message: Any, reply: Any) -> Any:
         return reply  # a digest or node names, which `swarm image ls` shows to every user
     if isinstance(message, ListFiles):
         reply = tuple([file for file in reply if is_visible_file(user, file)])
+    if isinstance(message, ListAnonymousVolumes):
+        reply = tuple([volume for volume in reply if owns_anonymous_volume(user, volume.service, volume.stack)])
     visible = _filter_value(reader, reply)
     if isinstance(message, UpdateService) and message.plan_only:
         return _mark_unchanged_credentials(message, reply, visible)

@@ -54,6 +54,7 @@ from swarm.model.usage import TaskUsage
 from swarm.model.users import Quota, QuotaUsage, User, owns_name
 from swarm.model.volumes import local
 from swarm.model.volumes.csi import CsiCall, CsiCallFailure, CsiClaim, CsiVolume, VolumeOwner
+from swarm.model.volumes.inventory import AnonymousVolumeView
 from swarm.model.volumes.local import (
     AwaitedNode,
     DirectoryDeletion,
@@ -406,6 +407,7 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     ),
     TaskStatus: _build_field_rules(
         "state at exit_code pid handle ports applied_at running_at addresses published_at hostname image_volumes prefetch",
+        writer_conflict=WITHHELD,
         message=filter_text,
         error=filter_text,
     ),
@@ -494,6 +496,9 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
         "name node_name volumes_max topology has_controller creates attaches", problem=filter_text
     ),
     specs.Topology: _build_field_rules("segments"),
+    AnonymousVolumeView: _build_field_rules(
+        "name node_id node stack service slot target content is_in_use last_used_at is_disposable can_expire expires_at"
+    ),
     VolumeView: _build_field_rules(
         "volume services backups made",
         homes=_filter_texts,

@@ -19,14 +19,17 @@ from swarm.actors.volumes.image_keeper import VolumeImageKeeper
 from swarm.actors.volumes.messages import ServeVolumeArchive
 from swarm.actors.volumes.node_archives import NodeArchives
 from swarm.actors.volumes.node_directories import NodeDirectories
+from swarm.actors.volumes.node_inventory import NodeInventory
 from swarm.actors.volumes.node_volumes import NodeVolumes
 from swarm.executors.capabilities import PrefetchesImages, SharesImages
+from swarm.executors.data_mounts import KeepsDataInventory
 from swarm.model.specs import ImagePlatforms
 from swarm.model.volumes.markers import VolumeDirectory
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
+from swarm.wire.messages.data_mounts import DeleteAnonymousVolume
 from swarm.wire.messages.exec import ExecOutput
 from swarm.wire.messages.image_uploads import ImportedImage, OpenUploadOnNode, UploadTicket
 from swarm.wire.messages.images import (
@@ -77,6 +80,10 @@ class TransferAgent(Actor):
     def measure_directories(self, request: MeasureDirectories, turn: Turn[tuple[VolumeDirectory, ...]]) -> None:
         """Report the directories of a volume, each with its size and the time of its last write."""
         self.answer_in_job(turn, self._volumes.measure, request)
+
+    @handles(DeleteAnonymousVolume)
+    def delete_anonymous_volume(self, request: DeleteAnonymousVolume, turn: Turn[None]) -> None:
+        self.answer_in_job(turn, self._volumes.delete_anonymous_volume, request.name)
 
     @handles(ServeVolumeArchive)
     def serve_volume_archive(self, request: ServeVolumeArchive, turn: StreamTurn[ExecOutput]) -> None:
@@ -138,4 +145,7 @@ def prepare_transfer_agent(
     )
     archives = NodeArchives(images, directories, node.file.hostname)
     keeper = VolumeImageKeeper(executor) if isinstance(executor, PrefetchesImages) else None
-    return partial(TransferAgent, images, NodeVolumes(images, managers, directories, keeper), backups, archives)
+    inventory = NodeInventory(executor.inventory, managers) if isinstance(executor, KeepsDataInventory) else None
+    return partial(
+        TransferAgent, images, NodeVolumes(images, managers, directories, keeper, inventory), backups, archives
+    )

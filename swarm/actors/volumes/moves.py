@@ -22,12 +22,14 @@ from swarm.plan.volumes.admission import admit_task
 from swarm.plan.volumes.directories import build_volume_transaction
 from swarm.plan.volumes.failover import apply_failover_report, apply_quarantine_report
 from swarm.plan.volumes.first_use import UnmarkedVolumes
+from swarm.plan.volumes.inventory import apply_mount_report
 from swarm.plan.volumes.migration import apply_copy_pass_report
 from swarm.plan.volumes.reconcile import apply_directory_report
 from swarm.plan.volumes.replication import abort_replication_round, apply_round_report
 from swarm.runtime.actor import handles
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import volume_moves as api
+from swarm.wire.messages.data_mounts import ReportDataMounts
 
 
 class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
@@ -44,6 +46,7 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
         """True once all managers run a version that can store volume generations, so that nodes should report their
         directories. From then on, older managers cannot join the cluster.
         """
+        self._wants_data_mounts = False
 
     async def on_start(self) -> None:
         self.keep_subscribed(self._store, WatchStore(frozenset({Kind.VOLUME, Kind.NODE})), window=STORE_WATCH_WINDOW)
@@ -55,7 +58,7 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
         for event in message.events:
             if isinstance(event.before, Node) and event.after is None:
                 self._unmarked.forget_node(event.before.id)
-        is_waiting = self._has_requests or not self._wants_reports
+        is_waiting = self._has_requests or not self._wants_data_mounts
         has_upgraded = any(
             event.kind is Kind.NODE and event.alters(Node, _get_node_version) for event in message.events
         )
@@ -84,14 +87,16 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
         # The images of replicas are listed permanently, and can wait for the next heartbeat.
         self._has_requests = any(it != api.VolumeRequests(images=it.images) for it in self._requests.values())
         self._wants_reports = self._wants_reports or view.versions.supports(Feature.VOLUME_GENERATIONS)
+        self._wants_data_mounts = view.versions.supports(Feature.DATA_SAFETY)
         self._send_requests_to(list(self._followers))
 
     def _send_requests_to(self, node_ids: list[NodeId]) -> None:
-        orders, nothing = self._requests, api.VolumeRequests(wants_report=self._wants_reports)
+        def add_settings(requests: api.VolumeRequests) -> api.VolumeRequests:
+            return evolve(requests, wants_report=self._wants_reports, wants_data_mounts=self._wants_data_mounts)
+
+        nothing = add_settings(api.VolumeRequests())
         for node in node_ids:
-            self._send_work_list(
-                node, evolve(orders[node], wants_report=self._wants_reports) if node in orders else nothing
-            )
+            self._send_work_list(node, add_settings(self._requests[node]) if node in self._requests else nothing)
 
     @handles(api.ReportDirectories)
     def handle_directories_report(self, request: api.ReportDirectories, turn: Turn[None]) -> None:
@@ -106,6 +111,12 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
             return apply_directory_report(view, node, directories, self._clock.now(), self._manager.entropy)
 
         self._commit_report(turn, decide)
+
+    @handles(ReportDataMounts)
+    def handle_data_mounts_report(self, request: ReportDataMounts, turn: Turn[bool]) -> None:
+        """Store the data directories that a node's tasks have mounted."""
+        node_id = self._get_calling_node(turn)
+        self._commit_report_and_reply(turn, lambda view: apply_mount_report(view, node_id, request.mounts))
 
     @handles(api.AdmitTask)
     def admit(self, request: api.AdmitTask, turn: Turn[api.TaskAdmission]) -> None:

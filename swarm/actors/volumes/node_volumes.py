@@ -15,6 +15,7 @@ import trio
 from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.volumes.image_keeper import VolumeImageKeeper
 from swarm.actors.volumes.node_directories import LEADER_ACTOR_NAME, REQUEST_TIMEOUT_S, NodeDirectories
+from swarm.actors.volumes.node_inventory import NodeInventory
 from swarm.backoff import compute_backoff_delay_s
 from swarm.model.states import VolumeMovePhase
 from swarm.model.volumes.markers import VolumeDirectory
@@ -84,6 +85,7 @@ class NodeVolumes:
         managers: ManagerPool,
         directories: NodeDirectories | None = None,
         images: VolumeImageKeeper | None = None,
+        inventory: NodeInventory | None = None,
     ) -> None:
         """Initialize the component. If `directories` is None, the node behaves like one running an earlier release: it
         reports no directories and writes no markers.
@@ -92,6 +94,7 @@ class NodeVolumes:
         self._managers = managers
         self._directories = directories
         self._images = images
+        self._inventory = inventory
         self._work: dict[VolumeTransferRequest | VolumeMarkerRequest, trio.CancelScope] = {}
         self._arrivals: tuple[IncomingVolume, ...] = ()
 
@@ -108,7 +111,12 @@ class NodeVolumes:
             def handle_leader_lost() -> None:
                 if self._directories is not None:
                     self._directories.handle_leader_lost()
+                if self._inventory is not None:
+                    self._inventory.set_wanted(False)
 
+            if self._inventory is not None:
+                self._inventory.set_wanted(False)
+                nursery.start_soon(self._inventory.watch)
             if self._directories is not None:
                 nursery.start_soon(self._directories.watch)
                 nursery.start_soon(self._directories.stagings.run)
@@ -126,6 +134,12 @@ class NodeVolumes:
             raise SwarmError(ErrorCode.PRECONDITION, "this node cannot scan its volumes")
         return await self._directories.measure(request.volume, wants_sizes=request.wants_sizes)
 
+    async def delete_anonymous_volume(self, name: str) -> None:
+        """Delete an unused anonymous volume. Raises `SwarmError`."""
+        if self._inventory is None:
+            raise SwarmError(ErrorCode.PRECONDITION, "this node keeps no anonymous volumes")
+        await self._inventory.delete_volume(name)
+
     def _sync_requests(self, requests: VolumeRequests, nursery: trio.Nursery) -> None:
         tasks: list[VolumeTransferRequest | VolumeMarkerRequest] = [
             *requests.tasks,
@@ -138,6 +152,8 @@ class NodeVolumes:
             tasks += (*requests.supersessions, *requests.promotions, *requests.deletions)
         if self._images is not None:
             self._images.update(requests.images, nursery)
+        if self._inventory is not None:
+            self._inventory.set_wanted(requests.wants_data_mounts)
         # Each list from the leader is complete, so a request that is missing from it has been withdrawn.
         for task in [task for task in self._work if task not in tasks]:
             self._work.pop(task).cancel()

@@ -64,7 +64,7 @@ from swarm.executors.docker.inspection import get_health_retries as get_health_r
 from swarm.executors.docker.output import ContainerOutput, LogBuffer
 from swarm.executors.docker.port_forward import connect_to_container
 from swarm.executors.docker.redaction import redact_share_credentials
-from swarm.executors.docker.removal import remove_container, treat_refusals_as_temporary
+from swarm.executors.docker.removal import treat_refusals_as_temporary
 from swarm.executors.docker.sidecars import make_sidecar_target
 from swarm.executors.exec import ExecProcess, ExecSpec, FileCopySpec, FileStat
 from swarm.executors.race import race
@@ -159,7 +159,9 @@ class DockerController:
         if container_to_start:
             await self._services.networks.prepare_for_container(self._workload.networks, self._spec.dns_options)
             await self._services.stack_bridges.ensure(get_stack_network_name(self._workload))
-            async with self._services.writer_gate.admit(self._workload, self._spec, container_to_start):
+            async with self._services.writer_gate.admit(self._workload, self._spec, container_to_start) as created:
+                if created is not None:
+                    await self._services.inventory.fingerprint_new_volumes(created, self._workload)
                 await self._start_container(container_to_start)
         seen = await self._observe_container()
         if seen.found is not None and has_health_check(seen.found):
@@ -251,11 +253,11 @@ class DockerController:
 
     @_redact_errors
     async def remove(self) -> None:
-        """Kill and remove the container and its anonymous volumes. Named volumes are kept."""
+        """Kill and remove the container. Volumes that hold data are kept."""
         self._services.warnings.pop(self._workload.task_id, None)
         container_info = (await self._observe_container_cached()).found
         if container_info is not None:
-            await remove_container(self._engine, container_info["Id"], container_info["Config"]["Labels"])
+            await self._services.inventory.remove_container(container_info, self._workload)
         self._services.changes.notify(self._workload.task_id)
         await self._services.stack_bridges.release(get_stack_network_name(self._workload))
 
@@ -339,7 +341,10 @@ class DockerController:
         exist. Raise `TemporaryError` if the engine rejects the call for any other reason.
         """
         with treat_refusals_as_temporary():
-            return await self._own.inspect()
+            container_info = await self._own.inspect()
+        if container_info is not None:
+            self._services.inventory.observe(container_info, self._workload)
+        return container_info
 
     async def _wait_until_healthy(self) -> None:
         """Wait until the container is healthy or has exited successfully. An unhealthy container is stopped."""

@@ -32,6 +32,7 @@ from swarm.executors.docker.inspection import (
     CREATED_STATE,
     get_container_root_ids,
 )
+from swarm.executors.docker.inventory.inventory import DockerInventory
 from swarm.executors.docker.listings import ContainerLister
 from swarm.executors.docker.log_limits import LogLimiter
 from swarm.executors.docker.output import LogBuffer
@@ -78,6 +79,7 @@ class ControllerDependencies:
     programs: ContainerExecRunner
     stack_bridges: StackBridges
     log_limiter: LogLimiter
+    inventory: DockerInventory = field(kw_only=True)
     labels: Mapping[str, str] = field(factory=dict)
     """The labels to set on every container. They let other nodes on this host identify the node that owns the container."""
     warnings: dict[TaskId, str] = field(factory=dict)
@@ -135,7 +137,8 @@ class TaskContainer:
             make_directory(self._services.state)
         await self._services.networks.prepare_for_container(self._workload.networks, self._spec.dns_options)
         await create_task_volumes(self._engine, self._spec, self._workload)
-        inherited_volumes = await find_inherited_volumes(self._engine, self._workload, service_containers)
+        inherited_volumes = await self._services.inventory.find_slot_volumes(self._workload, service_containers)
+        inherited_volumes |= await find_inherited_volumes(self._engine, self._workload, service_containers)
         try:
             await self._create_container(inherited_volumes)
         except EngineRefused as error:

@@ -42,6 +42,7 @@ from swarm.executors.docker.creation import ControllerDependencies
 from swarm.executors.docker.engine_events import ContainerChangeNotifier, EngineEventWatcher
 from swarm.executors.docker.image_pulls import ImagePuller
 from swarm.executors.docker.inspection import is_running
+from swarm.executors.docker.inventory.inventory import DockerInventory
 from swarm.executors.docker.listings import (
     ContainerLister,
     fetch_task_containers,
@@ -50,7 +51,7 @@ from swarm.executors.docker.listings import (
 )
 from swarm.executors.docker.log_limits import LogLimiter
 from swarm.executors.docker.output import ContainerLogReader, LogBuffer
-from swarm.executors.docker.removal import remove_container, treat_refusals_as_temporary
+from swarm.executors.docker.removal import treat_refusals_as_temporary
 from swarm.executors.docker.stack_bridges import StackBridges
 from swarm.executors.docker.stats import ContainerStatsCollector
 from swarm.executors.lease_guards import LeaseGuardMixin
@@ -116,6 +117,7 @@ class DockerExecutor(LeaseGuardMixin):
         self._programs = ContainerExecRunner(RawEngineClient(engine.dial))
         state = f"{directory}/{node_id}"
         self._stack_bridges = StackBridges(engine, node_id, state)
+        self.inventory = DockerInventory(engine, node_id, state, cluster_id or "")
         self._services = ControllerDependencies(
             engine,
             self._changes,
@@ -128,6 +130,7 @@ class DockerExecutor(LeaseGuardMixin):
             LogLimiter(engine, self._changes),
             labels={LABEL_NODE_STATE: state, **({LABEL_CLUSTER_ID: cluster_id} if cluster_id else {})},
             state=state,
+            inventory=self.inventory,
             api_socket=api_socket,
         )
         self._device_scanner = DeviceScanner()
@@ -238,7 +241,10 @@ class DockerExecutor(LeaseGuardMixin):
         """Kill and remove all containers of the task."""
         containers = await self._engine.call(partial(list_containers, label=f"{LABEL_TASK_ID}={task_id}"))
         for container in containers:
-            await remove_container(self._engine, container["Id"], container["Labels"])
+            with treat_refusals_as_temporary():
+                container_info = await self._engine.find("container", container["Id"])
+            if container_info is not None:
+                await self.inventory.remove_container(container_info, None)
         self._changes.notify(task_id)
         if containers:
             await self._stack_bridges.sweep()

@@ -1,4 +1,4 @@
-"""Removes a container together with the volumes that no other container uses, retrying until the container is gone."""
+"""Removes containers and unused volumes, retrying until a container is gone."""
 
 from __future__ import annotations
 
@@ -31,24 +31,36 @@ def treat_refusals_as_temporary() -> Iterator[None]:
 async def remove_container(engine: Engine, container: str, labels: Mapping[str, str]) -> None:
     """Kill and remove a container by ID, along with the volumes that only it uses. Succeeds if it is already gone.
 
-    Raises only `TemporaryError`.
+    Only `DockerInventory` knows whether those volumes hold data. Raises only `TemporaryError`.
     """
-    await _remove_container(engine, container)
+    await _remove_container(engine, container, with_volumes=True)
     for volume in parse_inherited_volumes(labels):
-        with treat_refusals_as_temporary():
-            try:
-                await engine.call(methodcaller("remove_volume", volume))
-            except EngineRefused as error:
-                if not (error.is_missing or error.is_conflict):  # a conflict means that its successor uses the volume
-                    raise
+        await remove_unused_volume(engine, volume)
 
 
-async def _remove_container(engine: Engine, container: str) -> None:
+async def remove_container_only(engine: Engine, container: str) -> None:
+    """Kill and remove a container by ID, and keep all of its volumes. Raises only `TemporaryError`."""
+    await _remove_container(engine, container, with_volumes=False)
+
+
+async def remove_unused_volume(engine: Engine, volume: str) -> bool:
+    """Delete a volume unless a container refers to it, and return whether it is gone. Raises only `TemporaryError`."""
+    with treat_refusals_as_temporary():
+        try:
+            await engine.call(methodcaller("remove_volume", volume))
+        except EngineRefused as error:
+            if not (error.is_missing or error.is_conflict):
+                raise
+            return error.is_missing
+    return True
+
+
+async def _remove_container(engine: Engine, container: str, *, with_volumes: bool) -> None:
     for _ in range(REMOVE_ATTEMPTS_MAX):
         with treat_refusals_as_temporary():
             try:
                 return await engine.call(
-                    lambda api: api.remove_container(container, v=True, force=True), is_removal=True
+                    lambda api: api.remove_container(container, v=with_volumes, force=True), is_removal=True
                 )
             except EngineRefused as error:
                 if error.is_missing:

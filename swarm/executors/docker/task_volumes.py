@@ -3,7 +3,8 @@
 The engine creates a volume for each mount without a source and for each `VOLUME` in an image. Such a volume belongs to
 the container, so an update would wipe a database that keeps its files there. A new container therefore mounts the
 volumes of the slot's previous container on this engine, as Docker Compose does. The engine treats any volume that is
-mounted by name as a named volume, so a label lists those that must be removed with the last container.
+mounted by name as a named volume, so a label lists those that are really anonymous. `inventory` keeps them while the
+slot has no container.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import evolve
 
 from swarm.executors.base import ExecutorError, Workload
+from swarm.executors.data_mounts import has_scratch_volumes
 from swarm.executors.docker.config import (
     LABEL_INHERITED_VOLUMES,
     LABEL_NODE_ID,
@@ -27,7 +29,7 @@ from swarm.executors.docker.config import (
 )
 from swarm.executors.docker.confinement import check_new_volume
 from swarm.executors.docker.connection.engine import Engine
-from swarm.model.specs import EXTERNAL_VOLUME_OPTION, ContainerSpec, GlobalJob, Mount, ReplicatedJob
+from swarm.model.specs import EXTERNAL_VOLUME_OPTION, ContainerSpec, Mount
 from swarm.model.states import MountType
 from swarm.model.volumes.network_shares import CREDENTIAL_KEYS, add_share_credentials, find_share_secret
 from swarm.moved import add_released_names
@@ -123,7 +125,7 @@ async def find_inherited_volumes(
 
     Jobs and one-off tasks inherit nothing: each run starts with empty volumes.
     """
-    if isinstance(workload.spec.mode, ReplicatedJob | GlobalJob) or workload.one_off is not None:
+    if has_scratch_volumes(workload):
         return {}
     last = find_predecessor(listed, workload)
     if last is None or not may_have_volumes(last):

@@ -77,20 +77,27 @@ class WriterGate:
         """The containers of the last listing, by ID."""
 
     @asynccontextmanager
-    async def admit(self, workload: Workload, spec: ContainerSpec, container_id: str) -> AsyncIterator[None]:
-        """Enter a block that starts the container. Raises the errors of `check_one_writer`, or `TemporaryError`."""
+    async def admit(
+        self, workload: Workload, spec: ContainerSpec, container_id: str
+    ) -> AsyncIterator[ContainerInfo | None]:
+        """Enter a block that starts the container, and yield its inspection.
+
+        Raises the errors of `check_one_writer`, or `TemporaryError`.
+        """
         try:
             with treat_refusals_as_temporary():
-                await self._check(workload, spec, container_id)
+                info = await self._engine.find("container", container_id)
+                await self._check(workload, spec, container_id, info)
             try:
-                yield
+                yield info
             finally:
                 self._listed.pop(container_id, None)  # even a start that timed out may still take effect
         finally:
             self._entered.pop(container_id, None)
 
-    async def _check(self, workload: Workload, spec: ContainerSpec, container_id: str) -> None:
-        info = await self._engine.find("container", container_id)
+    async def _check(
+        self, workload: Workload, spec: ContainerSpec, container_id: str, info: ContainerInfo | None
+    ) -> None:
         if info is None or not (mounted := await self._reader.list_directories(info)):
             return
         own = _Container(container_id, mounted)

@@ -6,6 +6,7 @@ nothing about the nodes of earlier releases. The absence of a record therefore p
 
 from __future__ import annotations
 
+import re
 from enum import StrEnum
 from hashlib import sha256
 
@@ -113,3 +114,31 @@ class DataMount:
     def recency(self) -> tuple[bool, Instant]:
         """A sort key that is highest for the directory that was used last."""
         return self.is_in_use, self.last_used_at
+
+
+@frozen
+class AnonymousVolumeView:
+    """An anonymous volume as commands show it. See `DataMount`."""
+
+    name: str
+    node_id: NodeId
+    node: str
+    stack: str
+    service: str
+    slot: Slot
+    target: str
+    content: DirectoryContent
+    is_in_use: bool
+    last_used_at: Instant
+    is_disposable: bool
+    can_expire: bool
+    expires_at: Instant | None
+
+    @property
+    def short_name(self) -> str:
+        return self.name[:SHORT_NAME_LENGTH]
+
+
+def may_name_anonymous_volume(name: str) -> bool:
+    """Return True if a name has the form of an anonymous volume's, or of a long enough prefix of one."""
+    return len(name) >= SHORT_NAME_LENGTH and re.fullmatch(r"[0-9a-f]+", name) is not None

@@ -69,12 +69,17 @@ def read_free_bytes(folder: Path) -> int | None:
 
 
 def _is_on_non_compressing_fs(folder: Path) -> bool:
+    return read_file_system_type(folder) in NON_COMPRESSING_FS_TYPES
+
+
+def read_file_system_type(folder: Path) -> str:
+    """Return the type of a folder's file system, or an empty string if the mount table does not have its device."""
     device = folder.stat().st_dev
     for line in MOUNTINFO_PATH.read_text(errors="replace").split("\n"):
         mount, _, file_system = line.partition(" - ")
         if mount.split(" ")[2:3] == [f"{os.major(device)}:{os.minor(device)}"]:
-            return file_system.partition(" ")[0] in NON_COMPRESSING_FS_TYPES
-    return False
+            return file_system.partition(" ")[0]
+    return ""
 
 
 def generate_chunks_with_space_check(root: Path, available_bytes: int, chunks: Iterator[bytes]) -> Iterator[bytes]:

@@ -112,4 +112,5 @@ class SimSharingExecutor(SimBalancingExecutor):
         super().__init__(inner, inner, inner, life)
         self.mover = inner.mover
         self.engine_socket = inner.engine_socket
+        self.inventory = inner.inventory
         self.use_images = inner.use_images

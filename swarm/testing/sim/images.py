@@ -28,6 +28,7 @@ from swarm.ports.entropy import SeededEntropy
 from swarm.testing.executor import SimulatedController, SimulatedTask
 from swarm.testing.sim.containers import CONTAINER_RUNTIME_KIND as CONTAINER_RUNTIME_KIND
 from swarm.testing.sim.containers import SimulatedContainerController, SimulatedContainers
+from swarm.testing.sim.inventory import SimInventory
 from swarm.testing.sim.machine import SimMachine, simulated_executors
 from swarm.transfer import messages as transfer
 from swarm.transfer.messages import Failure, FailureKind, ImageSummary, TransferRequest
@@ -277,6 +278,7 @@ class ImageSharingController(SimulatedContainerController):
         super()._start_task(task)
         for hook in self._executor.hooks.on_start:
             hook(self._executor.machine, task)
+        self._executor.inventory.record_start(task)
 
 
 class SharingExecutor(SimulatedContainers):
@@ -288,6 +290,7 @@ class SharingExecutor(SimulatedContainers):
         super().__init__(machine.tasks)
         self.machine = machine
         self.hooks = hooks or EngineHooks()
+        self.inventory = SimInventory(machine)
         self.mover = SimImageMover(machine, world, self.hooks)
         self.cluster: ClusterImages | None = None
 

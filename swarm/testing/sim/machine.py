@@ -16,12 +16,13 @@ import trio
 from attrs import define, field, frozen
 
 from swarm.executors.base import Executor
-from swarm.model.ids import Instant, NodeNumber, TaskId
+from swarm.model.ids import Instant, NodeId, NodeNumber, TaskId
 from swarm.model.specs import DiskSpace
 from swarm.moved import add_released_names
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.doctor.facts import MachineFacts
+from swarm.plan.volumes.ledger import DataLedger
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.internet import Internet
 from swarm.ports.storage.paths import NODE_FILE
@@ -112,6 +113,8 @@ class SimMachine:
     docker: SimDockerSocket = field(factory=SimDockerSocket)
     http: SimDockerSocket = field(factory=SimDockerSocket)
     """The simulated listening socket for `swarm up --http`."""
+    data_ledgers: dict[NodeId, DataLedger] = field(factory=dict, kw_only=True)
+    """The records of data directories, for each node that the host has been."""
     images: dict[str, ImageSummary] = field(factory=dict, kw_only=True)
     """The images in the host's engine, by digest (see `testing/sim/images.py`)."""
     facts: MachineFacts = MachineFacts()

@@ -152,6 +152,8 @@ class VolumeRequests:
     images: tuple[VolumeImage, ...] = field(
         default=(), metadata=ungated("an older node pulls an image when a task needs it")
     )
+    wants_data_mounts: bool = field(default=False, metadata=ungated("an older node reports no data mounts"))
+    """Whether the leader accepts `ReportDataMounts`."""
 
 
 @wire_message("volumes.follow", to="volume-moves", at=At.LEADER, roles=NODES)

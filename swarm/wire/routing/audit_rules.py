@@ -268,6 +268,7 @@ AUDIT_RULES: Final[Mapping[str, AuditRule]] = {
     "volumes.move": lambda m: _describe_store_change("volume.move", m.name, detail=f"to {m.node}"),
     "volumes.promote": lambda m: _describe_store_change("volume.promote", m.name),
     "volumes.prune": lambda m: _describe_store_change("volume.prune", m.name, is_dry_run=m.is_dry_run),
+    "volumes.prune_anonymous": lambda m: _describe_host_change("volume.prune", m.name, is_dry_run=m.is_dry_run),
     "volumes.remove": lambda m: _describe_store_change("volume.remove", *m.names),
     "volumes.update": lambda m: _describe_store_change("volume.update", m.name),
 }
@@ -284,6 +285,8 @@ DENIALS_ONLY_TAGS: Final = frozenset("""
     people.list people.whoami people.token.exchange
     traffic.get traffic.logs
     rebalancer.plan root.get root.progress scaling.usage token.list volumes.get volumes.list volumes.list_directories
+    volumes.list_anonymous
+    losses.cluster_retention losses.node_removal losses.service_removal losses.service_rollback losses.volume_retention
     routes.list routes.progress
     stacks.history stacks.progress stacks.upload
     images.lookup uploads.chunk uploads.complete
@@ -307,7 +310,7 @@ INTERNAL_MESSAGE_TAGS: Final = frozenset("""
     images.assign_upload images.publish_upload uploads.chunk_there uploads.complete_there uploads.open_there
     log_relay.read raft.bulk raft.join raft.leave raft.messages volumes.admit volumes.copied volumes.directories
     volumes.follow volumes.kept volumes.measure volumes.order_failed volumes.recovered volumes.relay_measure
-    volumes.commit_import volumes.set_aside
+    volumes.commit_import volumes.set_aside volumes.data_mounts volumes.delete_anonymous volumes.relay_delete
     backups.follow_jobs backups.report_progress backups.report_result
     ingress.confirm ingress.follow
     one-off.create one-off.lease

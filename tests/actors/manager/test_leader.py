@@ -28,6 +28,7 @@ PLANNERS = (
     "enforce",
     "reap",
     "numbers",
+    "data-mounts",
     "runtimes",
     "root",
     "order",

@@ -92,7 +92,10 @@ async def test_task_inherits_anonymous_volumes_of_predecessor_in_slot(harness: D
                 with trio.CancelScope(shield=True):
                     for task in tasks:
                         await executor.discard(task.task_id)
-            assert not names & await volumes(harness), "the last container takes them along"
+            assert names <= await volumes(harness), "data outlives the last container"
+            for name in names:
+                await executor.inventory.delete_volume(name)
+            assert not names & await volumes(harness)
 
 
 async def test_each_job_run_starts_with_empty_volumes(harness: DockerHarness) -> None:

@@ -1,0 +1,249 @@
+"""Keeps the ledger of an engine's data directories (`plan/volumes/ledger.py`), and removes the containers of tasks.
+
+Every container that may have run is removed here, so this is the only place where an anonymous volume with data is
+deleted. Its record is written before its container goes, so that a crash in between loses neither.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from operator import methodcaller
+from typing import Any
+
+import trio
+from attrs import evolve
+
+from swarm.executors.base import ExecutorError, Workload
+from swarm.executors.data_mounts import has_scratch_volumes
+from swarm.executors.docker.config import LABEL_NODE_ID, LABEL_TASK_ID, LABEL_TASK_NAME
+from swarm.executors.docker.connection.engine import Engine
+from swarm.executors.docker.inspection import CREATED_STATE, EXITED_STATES, NOT_RUNNING_STATES, is_running
+from swarm.executors.docker.inventory.containers import list_used_directories, parse_use_time
+from swarm.executors.docker.inventory.files import LedgerFiles
+from swarm.executors.docker.inventory.scanner import DirectoryScanner, VolumeInfo
+from swarm.executors.docker.listings import ContainerList, fetch_task_containers
+from swarm.executors.docker.removal import (
+    remove_container,
+    remove_container_only,
+    remove_unused_volume,
+    treat_refusals_as_temporary,
+)
+from swarm.executors.docker.task_volumes import list_anonymous_volumes, may_have_volumes, parse_inherited_volumes
+from swarm.model.ids import NodeId, TaskId
+from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.inventory import DataMount
+from swarm.plan.networks.stacks import find_stack
+from swarm.plan.volumes.ledger import DataLedger, LedgerEntry
+from swarm.ports import threads
+from swarm.ports.clock import Clock, SystemClock
+
+log = logging.getLogger("swarm.docker")
+
+RESCAN_DELAY_MAX_S = 5.0
+"""The longest time for which the scan of an empty directory or a database is reused. Such a scan ends early."""
+FULL_RESCAN_DELAY_MAX_S = 60.0
+"""The longest time for which any other scan is reused."""
+
+
+class DockerInventory:
+    """The data directories of one node's containers. Implements `DataInventory`."""
+
+    def __init__(self, engine: Engine, node_id: NodeId, state: str, cluster_id: str) -> None:
+        self.on_change: Callable[[], None] = lambda: None
+        self.clock: Clock = SystemClock()
+        self._engine = engine
+        self._node_id = node_id
+        self._scanner = DirectoryScanner(is_local=engine.address.startswith("unix://"))
+        self._files = LedgerFiles(state, cluster_id)
+        self._files_lock = trio.Lock()
+        self._ledger = DataLedger()
+        self._ledger.entries = {entry.mount.id: entry for entry in self._files.load()}
+        self._should_adopt = bool(cluster_id)
+        self._scan_deadlines: dict[str, float] = {}
+        """The time of each record's next scan, on Trio's clock. A record without an entry is due."""
+        self._fingerprints: dict[str, str] = {}
+        """The fingerprints of the new volumes whose containers have not started yet."""
+
+    async def find_slot_volumes(self, workload: Workload, service_containers: ContainerList) -> dict[str, str]:
+        """Return the anonymous volumes that the task's slot has on this node, by mount point."""
+        if has_scratch_volumes(workload):
+            return {}
+        await self._adopt_volumes()
+        await self._observe_history(workload, service_containers)
+        spec, found = workload.spec, {}
+        for entry in self._ledger.list_slot_volumes(workload.service_id, spec.name, find_stack(spec), workload.slot):
+            volume = await self._engine.find("volume", entry.volume)
+            is_recreated = entry.mount.service_id != workload.service_id
+            if volume is not None and not (is_recreated and await self._is_untouched(entry, volume)):
+                found[entry.mount.target] = entry.volume
+        return found
+
+    async def fingerprint_new_volumes(self, container: Mapping[str, Any], workload: Workload) -> None:
+        """Remember the image's files in the volumes of a container that has never started."""
+        if (
+            has_scratch_volumes(workload)
+            or not container.get("Mounts")
+            or container["State"]["Status"] != CREATED_STATE
+        ):
+            return
+        inherited = parse_inherited_volumes(container["Config"]["Labels"])
+        for name in list_anonymous_volumes(container).values():
+            if name not in inherited and name not in self._fingerprints and not self._ledger.list_for_volume(name):
+                volume = await self._engine.find("volume", name)
+                self._fingerprints[name] = await self._scanner.compute_fingerprint(volume)
+
+    def observe(self, container: dict[str, Any], workload: Workload | None) -> None:
+        """Record the directories of an inspected container. `workload` is None for a task that the node has forgotten."""
+        for seen in list_used_directories(container, workload):
+            mount = evolve(seen.mount, node_id=self._node_id)
+            entry = evolve(seen, mount=mount, initial_fingerprint=self._fingerprints.pop(seen.volume, ""))
+            if workload is None:  # labels say less than the workload did
+                entry = self._ledger.entries.get(mount.id, entry)
+            task_id = TaskId(container["Config"]["Labels"][LABEL_TASK_ID])
+            if self._ledger.record_use(entry, task_id, parse_use_time(container), is_running=is_running(container)):
+                self._scan_deadlines.pop(mount.id, None)
+                self.on_change()
+
+    async def remove_container(self, container: dict[str, Any], workload: Workload | None) -> None:
+        """Kill and remove an inspected container, and those of its anonymous volumes that hold no data.
+
+        Raises only `TemporaryError`.
+        """
+        self.observe(container, workload)
+        labels = container["Config"]["Labels"]
+        names = list(list_anonymous_volumes(container).values()) if container.get("Mounts") else []
+        for name in names:
+            self._fingerprints.pop(name, None)
+        if not any(map(self._ledger.list_for_volume, names)):
+            await remove_container(self._engine, container["Id"], labels)
+            return
+        with treat_refusals_as_temporary():
+            volumes = {name: volume for name in names if (volume := await self._engine.find("volume", name))}
+            await self._save(volumes)
+            await remove_container_only(self._engine, container["Id"])
+            self._ledger.end_tasks((), {labels[LABEL_TASK_ID]}, self.clock.now())
+            for name, volume in volumes.items():
+                if entries := self._ledger.list_for_volume(name):
+                    await self._scan_volume(entries[0], volume, is_released=True)
+                else:
+                    await remove_unused_volume(self._engine, name)
+            await self._save(volumes)
+        self.on_change()
+
+    async def refresh(self) -> tuple[DataMount, ...]:
+        """See `DataInventory`."""
+        await self._adopt_volumes()
+        if not self._ledger.entries:
+            return ()
+        await self._end_vanished_tasks()
+        volumes = await self._list_volumes()
+        for id in list(self._ledger.entries):
+            entry = self._ledger.entries.get(id)
+            is_due = trio.current_time() >= self._scan_deadlines.get(id, 0.0)
+            if entry is not None and (is_due or (entry.volume and entry.volume not in volumes)):
+                self._scan_deadlines[id] = trio.current_time() + self._compute_rescan_delay_s(entry.mount)
+                await self._scan(entry, volumes.get(entry.volume))
+        self._scan_deadlines = {id: at for id, at in self._scan_deadlines.items() if id in self._ledger.entries}
+        report = self._ledger.build_report()
+        await self._save(volumes)
+        return report
+
+    async def delete_volume(self, name: str) -> None:
+        """See `DataInventory`. The containers of finished tasks that still refer to the volume are removed too."""
+        if not all(entry.mount.is_anonymous for entry in self._ledger.list_for_volume(name)):
+            raise ExecutorError("a service has mounted it by its name")
+        if not self._ledger.list_for_volume(name):
+            raise ExecutorError("the node no longer has it")
+        listed = await self._engine.call(methodcaller("containers", all=True, filters={"volume": name}), is_read=True)
+        for each in listed:
+            if each["State"] not in EXITED_STATES or LABEL_TASK_ID not in (each["Labels"] or {}):
+                raise ExecutorError(f"container {(each['Names'] or [each['Id']])[0].lstrip('/')} uses it")
+        for each in listed:
+            if (container := await self._engine.find("container", each["Id"])) is not None:
+                await self.remove_container(container, None)
+        if not await remove_unused_volume(self._engine, name):
+            raise ExecutorError("a new container uses it")
+        self._ledger.forget(self._ledger.list_for_volume(name))
+        await self._save({})
+
+    def _compute_rescan_delay_s(self, mount: DataMount) -> float:
+        """Return a delay that grows with the time since a start or stop, because a database initializes itself early."""
+        is_quick = mount.is_database or not mount.has_data
+        return min(
+            (self.clock.now() - mount.last_used_at) / 4, RESCAN_DELAY_MAX_S if is_quick else FULL_RESCAN_DELAY_MAX_S
+        )
+
+    async def _scan(self, entry: LedgerEntry, volume: VolumeInfo | None) -> None:
+        if not entry.volume and (scan := await self._scanner.scan_bind(entry.mount)):
+            self._ledger.record_scan(entry.mount.id, scan.content, is_shared=scan.is_shared)
+        # The listing may predate the volume.
+        elif entry.volume and (volume := volume or await self._engine.find("volume", entry.volume)):
+            await self._scan_volume(entry, volume)
+        else:
+            self._ledger.forget([entry])
+
+    async def _scan_volume(self, entry: LedgerEntry, volume: VolumeInfo, *, is_released: bool = False) -> None:
+        """Record a volume's content, and delete the volume if the ledger allows it."""
+        id, scan = entry.mount.id, await self._scanner.scan_volume(entry.mount, volume)
+        is_untouched = is_released and not entry.tasks and await self._is_untouched(entry, volume)
+        is_current = self._ledger.entries.get(id) == entry  # otherwise a task may have written since the scan
+        self._ledger.record_scan(id, scan.content, is_shared=scan.is_shared, device=scan.device)
+        content = DirectoryContent.EMPTY if is_untouched else scan.content
+        if is_current and self._ledger.may_delete(id, content, self.clock.now()):
+            deleted = self._ledger.list_for_volume(entry.volume)
+            if await remove_unused_volume(self._engine, entry.volume):
+                self._ledger.forget(deleted)
+                if content is not DirectoryContent.EMPTY:
+                    log.info("deleted the unused anonymous volume %s of %s", entry.volume, entry.mount.service_name)
+
+    async def _is_untouched(self, entry: LedgerEntry, volume: VolumeInfo) -> bool:
+        """Return True if a volume has only the files that its image put there. Keeping it would hide a newer image's."""
+        initial = entry.initial_fingerprint
+        return bool(initial) and initial == await self._scanner.compute_fingerprint(volume)
+
+    async def _observe_history(self, workload: Workload, service_containers: ContainerList) -> None:
+        """Record the slot's exited containers that the ledger lacks, such as those from before an upgrade."""
+        known = {task for entry in self._ledger.entries.values() for task in entry.tasks}
+        for listed in filter(may_have_volumes, service_containers):
+            labels = listed["Labels"]
+            if (
+                listed["State"] in EXITED_STATES
+                and labels[LABEL_TASK_ID] not in known
+                and labels.get(LABEL_NODE_ID) == self._node_id
+                and labels.get(LABEL_TASK_NAME, "").startswith(workload.name.removesuffix(workload.task_id))
+                and (container := await self._engine.find("container", listed["Id"])) is not None
+            ):
+                self.observe(container, None)
+
+    async def _end_vanished_tasks(self) -> None:
+        """Record the exits and removals that no controller has seen, such as those during a reboot."""
+        entries = list(self._ledger.entries.values())  # read first: the listing says nothing about later tasks
+        if known := {task for entry in entries for task in entry.tasks}:
+            listed = await fetch_task_containers(self._engine, f"{LABEL_NODE_ID}={self._node_id}")
+            states = {container["Labels"][LABEL_TASK_ID]: container["State"] for container in listed}
+            running = {task for entry in entries for task in entry.running_tasks}
+            stopped = {task for task in running if states.get(task) in NOT_RUNNING_STATES}
+            self._ledger.end_tasks(stopped, known - states.keys(), self.clock.now())
+
+    async def _adopt_volumes(self) -> None:
+        """Take over, once, the anonymous volumes of the node that this host was before it rejoined or was restored."""
+        if not self._should_adopt:
+            return
+        directories = self._get_directories(await self._list_volumes())
+        for noted in await threads.run_sync(self._files.list_adoptable, directories):
+            mount = evolve(noted, node_id=self._node_id, is_in_use=False, released_at=self.clock.now())
+            self._ledger.entries.setdefault(mount.id, LedgerEntry(mount, mount.source))
+        self._should_adopt = False
+
+    async def _list_volumes(self) -> dict[str, VolumeInfo]:
+        listing = await self._engine.call(methodcaller("volumes"), is_read=True)
+        return {volume["Name"]: volume for volume in listing["Volumes"] or ()}
+
+    def _get_directories(self, volumes: Mapping[str, VolumeInfo]) -> dict[str, str]:
+        return {name: path for name, volume in volumes.items() if (path := self._scanner.get_plain_directory(volume))}
+
+    async def _save(self, volumes: Mapping[str, VolumeInfo]) -> None:
+        async with self._files_lock:
+            entries = tuple(self._ledger.entries.values())
+            await threads.run_sync(self._files.save, entries, self._get_directories(volumes))

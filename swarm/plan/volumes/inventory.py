@@ -1,0 +1,68 @@
+"""Keeps the store's data mounts equal to the nodes' reports, and deletes those of removed nodes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+
+from attrs import astuple, evolve
+
+from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Update
+from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.events import Event
+from swarm.model.features import Feature
+from swarm.model.ids import IdGenerator, Instant, NodeId, Version
+from swarm.model.store.view import StoreView
+from swarm.model.volumes.inventory import DataMount
+from swarm.plan.base import Plan
+from swarm.plan.volumes.ledger import MOUNTS_PER_NODE_MAX
+
+RECORD_TEXT_BYTES_MAX = 4096
+"""The total size of a record's names and paths. A larger record is not stored."""
+CHANGES_PER_REPORT_MAX = 250
+"""The number of changes that one report commits, so that they fit in a Raft entry."""
+TIMESTAMP_MAX = 1e11
+"""A bound for reported times that can still be formatted as a date."""
+
+
+def apply_mount_report(view: StoreView, node_id: NodeId, mounts: Sequence[DataMount]) -> tuple[Transaction, bool]:
+    """Return the changes for a node's complete report, and whether they are all of them. Raises `SwarmError`."""
+    if len(mounts) > MOUNTS_PER_NODE_MAX:
+        raise SwarmError(ErrorCode.INVALID, f"a node can report at most {MOUNTS_PER_NODE_MAX} data mounts")
+    if view.node(node_id) is None or not view.versions.supports(Feature.DATA_SAFETY):
+        raise SwarmError(ErrorCode.PRECONDITION, "the node was removed, or a manager runs an earlier release")
+    reported = {mount.id: mount for mount in mounts if mount.node_id == node_id and _is_within_limits(mount)}
+    stored = {mount.id: mount for mount in view.data_mounts.list_for_node(node_id)}
+    changes: list[Change] = [Delete(Kind.DATA_MOUNT, id) for id in stored if id not in reported]
+    for id, mount in reported.items():
+        if id not in stored:
+            changes.append(Create(evolve(mount, version=Version(0))))
+        elif (updated := evolve(mount, version=stored[id].version)) != stored[id]:
+            changes.append(Update(updated))
+    return tuple(changes[:CHANGES_PER_REPORT_MAX]), len(changes) <= CHANGES_PER_REPORT_MAX
+
+
+def _is_within_limits(mount: DataMount) -> bool:
+    text = "".join([value for value in astuple(mount, recurse=False) if isinstance(value, str)])
+    has_valid_times = all(0 <= at < TIMESTAMP_MAX for at in (mount.last_used_at, mount.released_at))
+    return has_valid_times and len(text.encode()) <= RECORD_TEXT_BYTES_MAX
+
+
+class DataMountsPlanner:
+    """The `data-mounts` planner, which deletes the records of removed nodes. Its keys are node IDs."""
+
+    name = "data-mounts"
+    slice_keys = 10
+
+    def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[None, Iterable[str]]:
+        return None, sorted({mount.node_id for mount in view.data_mounts.all() if view.node(mount.node_id) is None})
+
+    def dirty(self, event: Event, memory: None) -> Iterable[str]:
+        if event.kind is Kind.NODE and event.after is None:
+            return (event.object.id,)
+        # A report may be committed just after the removal of its node.
+        return (event.after.node_id,) if event.before is None and type(event.after) is DataMount else ()
+
+    def plan(self, view: StoreView, keys: Collection[str], memory: None, now: Instant, ids: IdGenerator) -> Plan[None]:
+        removed = [NodeId(key) for key in keys if view.node(NodeId(key)) is None]
+        mounts = [mount for node_id in removed for mount in view.data_mounts.list_for_node(node_id)]
+        return Plan(memory=None, groups=tuple([(Delete(Kind.DATA_MOUNT, mount.id),) for mount in mounts]))

@@ -1,0 +1,130 @@
+"""Keeps a node's own records of the data directories that its tasks have mounted. Pure.
+
+The rules for an anonymous volume:
+
+- It belongs to one mount point of one slot, identified by the service's name and stack. That slot's next task gets it,
+  even if the service was created again in between.
+- Without a container, it is deleted only if it is empty, was declared disposable, or has expired.
+- Its record is never evicted, because nothing else says whose data it is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from attrs import evolve, frozen
+
+from swarm.model.ids import NEVER, Instant, ServiceId, Slot, TaskId
+from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.inventory import DataMount
+
+MOUNTS_PER_NODE_MAX = 2000
+"""The number of records that a node reports. Only those of anonymous or mounted directories are kept beyond it."""
+
+
+@frozen
+class LedgerEntry:
+    """A record, with the details that only its node needs."""
+
+    mount: DataMount
+    volume: str = ""
+    """The engine's name of the volume, which differs from the source for a network share. Empty for a bind mount."""
+    tasks: tuple[TaskId, ...] = ()
+    """The tasks whose containers refer to the directory."""
+    running_tasks: tuple[TaskId, ...] = ()
+    initial_fingerprint: str = ""
+    """The fingerprint of an anonymous volume when it held only the image's files, or empty if it is unknown."""
+
+
+class DataLedger:
+    """The records of one node."""
+
+    def __init__(self) -> None:
+        self.entries: dict[str, LedgerEntry] = {}
+        """The entries by `DataMount.id`."""
+
+    def record_use(self, seen: LedgerEntry, task_id: TaskId, at: Instant, *, is_running: bool) -> bool:
+        """Record that a task has used a directory since or until `at`. Return True if that changes the ledger.
+
+        Tasks may be recorded repeatedly and in any order: an old task never overwrites what a later one has recorded.
+        """
+        stored = self.entries.get(seen.mount.id)
+        entry = stored or seen
+        old = entry.mount
+        running = {*entry.running_tasks, task_id} if is_running else set(entry.running_tasks) - {task_id}
+        is_latest = task_id not in entry.running_tasks if is_running else not running and at > old.last_used_at
+        mount = old
+        if is_latest:
+            mount = evolve(seen.mount, content=old.content, is_shared=old.is_shared, device=old.device, last_used_at=at)
+        self.entries[mount.id] = entry = evolve(
+            entry,
+            mount=evolve(mount, is_in_use=bool(running), released_at=NEVER),
+            volume=seen.volume if is_latest else entry.volume,
+            tasks=tuple(sorted({*entry.tasks, task_id})),
+            running_tasks=tuple(sorted(running)),
+        )
+        return entry != stored
+
+    def end_tasks(self, stopped: Collection[TaskId], removed: Collection[TaskId], now: Instant) -> None:
+        """Record that the containers of these tasks have stopped, or have been removed."""
+        for id, entry in self.entries.items():
+            tasks = tuple([task for task in entry.tasks if task not in removed])
+            running = tuple([task for task in entry.running_tasks if task in tasks and task not in stopped])
+            if (tasks, running) == (entry.tasks, entry.running_tasks):
+                continue
+            mount = entry.mount
+            if mount.is_in_use and not running:
+                mount = evolve(mount, is_in_use=False, last_used_at=now)
+            if mount.is_anonymous and not tasks:
+                mount = evolve(mount, released_at=now)
+            self.entries[id] = evolve(entry, mount=mount, tasks=tasks, running_tasks=running)
+
+    def record_scan(self, id: str, content: DirectoryContent, *, is_shared: bool = False, device: str = "") -> None:
+        """Record what is in a directory. A failed scan does not erase the knowledge that there is data."""
+        if (entry := self.entries.get(id)) is None:
+            return
+        if content is DirectoryContent.UNKNOWN and entry.mount.has_data:
+            content, is_shared = entry.mount.content, is_shared or entry.mount.is_shared
+        self.entries[id] = evolve(entry, mount=evolve(entry.mount, content=content, is_shared=is_shared, device=device))
+
+    def list_slot_volumes(self, service_id: ServiceId, name: str, stack: str, slot: Slot) -> list[LedgerEntry]:
+        """Return the anonymous volumes that a slot's next task gets: for each mount point, the one used last."""
+        owner = name.casefold(), stack.casefold()
+
+        def is_owned(mount: DataMount) -> bool:
+            is_successor = (mount.service_name.casefold(), mount.stack.casefold()) == owner and not mount.is_disposable
+            return mount.is_anonymous and mount.slot == slot and (mount.service_id == service_id or is_successor)
+
+        owned = [entry for entry in self.entries.values() if is_owned(entry.mount)]
+        return list({entry.mount.target: entry for entry in sorted(owned, key=lambda it: it.mount.recency)}.values())
+
+    def list_for_volume(self, volume: str) -> list[LedgerEntry]:
+        return [entry for entry in self.entries.values() if entry.volume == volume]
+
+    def may_delete(self, id: str, content: DirectoryContent, now: Instant) -> bool:
+        """Return True if the node may delete a directory unasked. `content` must come from a scan just now."""
+        entry = self.entries.get(id)
+        if entry is None or entry.tasks or not entry.mount.is_anonymous:
+            return False
+        mount = evolve(entry.mount, content=content)
+        is_expired = mount.expires_at is not None and now >= mount.expires_at
+        # A second record means that someone has mounted the volume by its name.
+        is_unwanted = not mount.has_data or mount.is_disposable or is_expired
+        return is_unwanted and len(self.list_for_volume(entry.volume)) == 1
+
+    def forget(self, entries: Iterable[LedgerEntry]) -> None:
+        """Drop the records of directories that are gone, except those that a task has used since they were read."""
+        for entry in entries:
+            if self.entries.get(entry.mount.id) == entry:
+                del self.entries[entry.mount.id]
+
+    def build_report(self) -> tuple[DataMount, ...]:
+        """Evict the least important records beyond the limit, and return the records to report, sorted by ID."""
+        ranked = sorted(self.entries, key=lambda id: _rank_importance(self.entries[id].mount), reverse=True)
+        excess = [self.entries[id] for id in ranked[MOUNTS_PER_NODE_MAX:]]
+        self.forget(entry for entry in excess if not entry.mount.is_anonymous and not entry.running_tasks)
+        return tuple([self.entries[id].mount for id in sorted(ranked[:MOUNTS_PER_NODE_MAX])])
+
+
+def _rank_importance(mount: DataMount) -> tuple[bool, bool, bool, Instant]:
+    return mount.is_essential, mount.is_in_use, mount.is_anonymous, mount.last_used_at

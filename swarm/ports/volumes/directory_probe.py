@@ -1,0 +1,49 @@
+"""Finds out whether a directory exists, is on a network file system, or has changed. Every function blocks."""
+
+from __future__ import annotations
+
+import os
+from hashlib import sha256
+from pathlib import Path
+
+from swarm.ports.volumes.free_space import read_file_system_type
+
+NETWORK_FS_TYPES = frozenset({
+    "nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre", "gfs2", "ocfs2", "gpfs", "beegfs", "fuse.glusterfs",
+    "fuse.ceph", "fuse.ceph-fuse", "fuse.juicefs", "fuse.mfs", "fuse.seaweedfs", "fuse.sshfs", "fuse.s3fs", "fuse.rclone",
+})  # fmt: skip
+FINGERPRINT_FILES_MAX = 200_000
+"""The number of files that a fingerprint covers. Reading that many takes about a second from the cache."""
+
+
+def is_missing(path: str) -> bool:
+    """Return True if a path is known not to exist. Raises `OSError` if that cannot be determined."""
+    try:
+        Path(path).stat()
+    except FileNotFoundError:
+        return True
+    return False
+
+
+def is_on_network_fs(path: str) -> bool:
+    """Return True if a path is on a file system that several hosts can mount. Raises `OSError`."""
+    return read_file_system_type(Path(path)) in NETWORK_FS_TYPES
+
+
+def compute_fingerprint(root: str) -> str:
+    """Return a hash that changes whenever anything below `root` does, or an empty string if the tree is too large.
+    Raises `OSError`.
+
+    It relies on the inodes' change times, which a container cannot set.
+    """
+    pending, lines = [root], list[str]()
+    while pending:
+        with os.scandir(pending.pop()) as entries:
+            for entry in entries:
+                info = entry.stat(follow_symlinks=False)
+                lines.append(f"{entry.path!a} {info.st_ino} {info.st_size} {info.st_ctime_ns}")
+                if len(lines) > FINGERPRINT_FILES_MAX:
+                    return ""
+                if entry.is_dir(follow_symlinks=False):
+                    pending.append(entry.path)
+    return sha256("\n".join(sorted(lines)).encode()).hexdigest()

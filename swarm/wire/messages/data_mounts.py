@@ -1,0 +1,54 @@
+"""Nodes' reports of the data directories that their tasks have mounted, and requests about anonymous volumes."""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from swarm.model.ids import NodeId
+from swarm.model.volumes.inventory import AnonymousVolumeView, DataMount
+from swarm.runtime.message import Request
+from swarm.wire.registry import MANAGERS, NODES, OPERATORS, At, wire_message
+
+
+@wire_message("volumes.data_mounts", to="volume-moves", at=At.LEADER, roles=NODES)
+@frozen
+class ReportDataMounts(Request[bool]):
+    """Replace the store's data mounts of the calling node. The reply is False if the node must send them again, because
+    one transaction could not hold all changes.
+    """
+
+    mounts: tuple[DataMount, ...]
+
+
+@wire_message("volumes.list_anonymous", to="control", at=At.LEADER, roles=OPERATORS)
+@frozen
+class ListAnonymousVolumes(Request[tuple[AnonymousVolumeView, ...]]):
+    """List the anonymous volumes that may hold data, by service and slot. Users see only those of their stacks."""
+
+    stale: bool = False
+
+
+@wire_message("volumes.prune_anonymous", to="control", at=At.LEADER, roles=OPERATORS)
+@frozen
+class PruneAnonymousVolume(Request[AnonymousVolumeView]):
+    """Delete an unused anonymous volume. The request fails if its node cannot be reached, and is never carried out later."""
+
+    name: str
+    is_dry_run: bool = False
+
+
+@wire_message("volumes.delete_anonymous", to="carrier", at=At.NODE, roles=MANAGERS)
+@frozen
+class DeleteAnonymousVolume(Request[None]):
+    """Make a node delete an anonymous volume, unless a container uses it."""
+
+    name: str
+
+
+@wire_message("volumes.relay_delete", to="control", at=At.MANAGER, roles=MANAGERS)
+@frozen
+class RelayVolumeDeletion(Request[None]):
+    """Forward `DeleteAnonymousVolume` to a node. Fails with NOT_FOUND if the node has no link to this manager."""
+
+    node_id: NodeId
+    name: str

@@ -1,0 +1,93 @@
+"""Tests a node's records of data directories."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from attrs import evolve
+from hypothesis import given
+from hypothesis import strategies as st
+
+from swarm.model.ids import Instant, NodeId, ServiceId, Slot, TaskId
+from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.inventory import RETENTION_DAYS, DataMount, DataMountKind
+from swarm.plan.volumes.ledger import MOUNTS_PER_NODE_MAX, DataLedger, LedgerEntry
+
+RETENTION_S = RETENTION_DAYS * 86_400
+MOUNT = DataMount(
+    NodeId("n"), DataMountKind.IMAGE, "v", "a_b_c", Slot(1), "/data", stack="a", service_id=ServiceId("s")
+)
+
+
+def use(ledger: DataLedger, task: str, at: float, *, is_running: bool = False, **fields: Any) -> str:
+    mount = evolve(MOUNT, **fields)
+    ledger.record_use(LedgerEntry(mount, mount.source), TaskId(task), Instant(at), is_running=is_running)
+    return mount.id
+
+
+@pytest.mark.parametrize(
+    ("service_id", "name", "stack", "slot", "is_inherited"),
+    [
+        ("s", "a_b_c", "relabeled", 1, True),
+        ("new", "a_b_c", "a", 1, True),
+        ("s", "a_b_c", "a", 2, False),
+        ("new", "a_b_c", "a_b", 1, False),
+        ("new", "a_b_c", "", 1, False),
+        ("new", "a_other", "a", 1, False),
+    ],
+)
+def test_only_the_same_slot_of_the_same_stack_inherits(
+    service_id: ServiceId, name: str, stack: str, slot: Slot, is_inherited: bool
+) -> None:
+    use(ledger := DataLedger(), "t", 1)
+    assert bool(ledger.list_slot_volumes(service_id, name, stack, slot)) == is_inherited
+
+
+@given(st.lists(st.sampled_from("xyz"), min_size=1, max_size=6), st.data())
+def test_volume_used_last_is_inherited_in_any_order_of_observation(volumes: list[str], data: st.DataObject) -> None:
+    ledger = DataLedger()
+    for at, volume in data.draw(st.permutations(list(enumerate(volumes, 1)) * 2)):
+        use(ledger, f"t{at}", at, source=volume)
+    assert [entry.volume for entry in ledger.list_slot_volumes(MOUNT.service_id, "", "", Slot(1))] == volumes[-1:]
+
+
+@pytest.mark.parametrize("content", DirectoryContent)
+@pytest.mark.parametrize("parent", ["", "named"])
+@pytest.mark.parametrize("kind", DataMountKind)
+def test_only_empty_or_expired_anonymous_volumes_are_deleted(
+    content: DirectoryContent, parent: str, kind: DataMountKind
+) -> None:
+    id = use(ledger := DataLedger(), "t", 1, parent_volume=parent, kind=kind)
+    removed_at = Instant(10 * RETENTION_S)  # the retention does not count the time for which the task was stopped
+    assert not ledger.may_delete(id, content, removed_at)
+    ledger.end_tasks((), [TaskId("t")], removed_at)
+    early, late = (ledger.may_delete(id, content, Instant(removed_at + RETENTION_S + s)) for s in (-1, 1))
+    is_anonymous = kind in ("anonymous", "image")
+    assert early == (is_anonymous and content == "empty")
+    assert late == (early or (is_anonymous and content == "files" and not parent))
+
+
+@pytest.mark.parametrize("fields", [{}, {"kind": DataMountKind.NAMED, "service_name": "other"}])
+def test_new_use_cancels_the_expiry(fields: dict[str, Any]) -> None:
+    id = use(ledger := DataLedger(), "t", 1)
+    ledger.end_tasks((), [TaskId("t")], Instant(2))
+    use(ledger, "u", 3, **fields)
+    assert not ledger.may_delete(id, DirectoryContent.FILES, Instant(2 * RETENTION_S))
+
+
+def test_report_is_unchanged_by_a_failed_scan_and_by_the_removal_of_an_old_task() -> None:
+    id = use(ledger := DataLedger(), "new", 5, is_running=True)
+    ledger.record_scan(id, DirectoryContent.MYSQL)
+    before = ledger.build_report()
+    use(ledger, "old", 6, is_read_only=True)
+    ledger.end_tasks((), [TaskId("old")], Instant(7))
+    ledger.record_scan(id, DirectoryContent.UNKNOWN)
+    assert ledger.build_report() == before
+
+
+def test_limit_evicts_old_records_but_not_databases_or_anonymous_volumes() -> None:
+    anonymous = use(ledger := DataLedger(), "t", 1)
+    ids = [use(ledger, "t", 2 + n, kind=DataMountKind.NAMED, source=f"v{n}") for n in range(MOUNTS_PER_NODE_MAX)]
+    ledger.record_scan(ids[0], DirectoryContent.REDIS)
+    assert {mount.id for mount in ledger.build_report()} == set(ledger.entries) == {anonymous, ids[0], *ids[2:]}

@@ -1,0 +1,46 @@
+"""Tests that the store follows the nodes' records of data directories."""
+
+from __future__ import annotations
+
+import trio
+
+from swarm.model.states import Availability
+from swarm.testing.world import World, run_world
+from swarm.wire.messages.control import RemoveNode, RemoveService
+from tests.sim.scenario_helpers import change_node
+from tests.sim.test_volumes import find_writer, start_database
+
+
+def test_records_follow_a_move_outlive_the_service_and_end_with_their_directory_or_node() -> None:
+    async def story(world: World) -> None:
+        volumes = await start_database(world)
+        store = world.checkers.store
+        await trio.sleep(15)
+        (first,) = store.data_mounts.list_for_source("data")
+        assert (first.service_name, first.target, first.content, first.is_in_use) == ("db", "/data", "files", True)
+
+        await world.crash("m1")
+        world.start("m1")
+        await trio.sleep(60)
+        assert store.data_mounts.list_for_service("DB") == [first], "an unchanged report writes nothing"
+
+        source = find_writer(volumes)
+        await change_node(world, source, availability=Availability.DRAIN)
+        await trio.sleep(60)
+        (second,) = [mount for mount in store.data_mounts.all() if mount.is_in_use]
+        assert second.node_id != first.node_id
+
+        await world.ask("m1", RemoveService(first.service_id))
+        await trio.sleep(30)
+        assert [mount.is_in_use for mount in store.data_mounts.list_for_slot("db", first.slot)] == [False, False]
+
+        disk = volumes.find_disk(second.node_id)
+        assert disk is not None and volumes.remove_volume(disk, "data")
+        await world.crash(source)
+        await trio.sleep(30)
+        assert [mount.node_id for mount in store.data_mounts.all()] == [first.node_id]
+        await world.ask("m1", RemoveNode(first.node_id, force=True))
+        await trio.sleep(5)
+        assert not store.data_mounts.all()
+
+    assert run_world("mounts", story).violations == []
