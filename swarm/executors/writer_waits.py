@@ -62,9 +62,7 @@ def _suggest_remedy(own: Writer, obstacle: StartObstacle) -> str:
     if other.is_one_off:
         return "end that `swarm run`"
     if other.service_name != own.service_name:
-        return (
-            f"remove its service with `swarm svc rm {quote(other.service_name)}`, or give each service its own volume"
-        )
+        return f"give each service its own volume, or run `swarm svc rm {quote(other.service_name)}` if that one is obsolete"
     if other.name.removesuffix(other.task_id) == own.name.removesuffix(own.task_id):
         return "if it is not stopping, use the update order stop-first"
     return "run one replica, or give each its own volume, as in data-{{.Task.Slot}}"

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import trio
+from attrs import evolve
 
 from swarm.model.states import TaskState
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.writers import WriterConflict, WriterConflictKind
+from swarm.ports.volumes.storage import DATA
+from swarm.testing.sim.volume_directories import VolumeDirectories
+from swarm.testing.sim.volume_disk import VolumeDisk
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import RemoveService
 from tests.sim.plants.writers import start_two_servers
@@ -24,9 +28,27 @@ def test_second_server_waits_across_a_daemon_restart_and_then_takes_over() -> No
             WriterConflictKind.WAITS_FOR_TASK, running.id, "data", DirectoryContent.POSTGRESQL
         )
         assert running.id in waiting.status.error and "swarm svc rm" in waiting.status.error
+        simulated = world.nodes["m1"].machine.tasks.tasks[waiting.id]
+        simulated.script = evolve(simulated.script, healthy_s=40)
         await world.ask("m1", RemoveService(running.service_id))
-        await world.converge(20)
+        await trio.sleep(25)
         (task,) = world.checkers.store.tasks_of_service(waiting.service_id)
         assert (task.id, task.status.writer_conflict, task.status.error) == (waiting.id, None, "")
+        assert simulated.is_running and task.status.state is TaskState.STARTING
+        await world.converge(60)
+
+    assert run_world("1", story).violations == []
+
+
+def test_simulated_database_survives_a_copy_and_a_backup() -> None:
+    async def story(world: World) -> None:
+        await world.boot(1, 0)
+        disk = VolumeDisk(world.nodes["m1"].machine)
+        disk.mount("data").database = DirectoryContent.POSTGRESQL
+        disk.mount("restored")
+        disk.copy("data", DATA, "copy")
+        files = VolumeDirectories(disk)
+        files.write(disk.locate("restored", DATA), files.read(disk.locate("data", "copy")))
+        assert disk.read_content("restored") is DirectoryContent.POSTGRESQL
 
     assert run_world("1", story).violations == []

@@ -49,7 +49,8 @@ def parse_writer(
 def _parse_program(config: Mapping[str, Any], image_config: Mapping[str, Any]) -> Program:
     entrypoint, default = config.get("Entrypoint") or [], image_config.get("Cmd") or []
     # If the image's command is a server, then its entrypoint is a wrapper, whatever it is called.
-    if entrypoint == image_config.get("Entrypoint") and parse_command_line("", default).server:
+    is_wrapper = parse_command_line("", default).server or any("entrypoint" in word for word in entrypoint[-1:])
+    if is_wrapper and entrypoint == image_config.get("Entrypoint"):
         entrypoint = []
     return parse_command_line(config["Image"], [*filter(None, entrypoint), *(config.get("Cmd") or ())], default)
 

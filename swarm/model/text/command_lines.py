@@ -65,7 +65,7 @@ def _unwrap(name: str, arguments: Sequence[str]) -> list[Sequence[str]]:
     if name in _OPERANDS_BY_WRAPPER:
         rest = _skip_wrapper_options(arguments)[_OPERANDS_BY_WRAPPER[name] :]
         return [rest] if rest else []
-    if "entrypoint" in name:
+    if name == "docker-entrypoint.sh" or ("entrypoint" in name and arguments):
         return [arguments]
     if "--" in arguments[:-1] and name.startswith("wait"):  # as in `wait-for-it.sh host:port -- program`
         return [arguments[arguments.index("--") + 1 :]]

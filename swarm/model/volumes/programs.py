@@ -53,9 +53,19 @@ class Program:
         return _identify_server(self.commands[-1])
 
 
-def parse_program(spec: ContainerSpec) -> Program:
+def parse_program(spec: ContainerSpec, image_command: Sequence[str] = ()) -> Program:
     """Return the program of a container, as far as its spec shows it."""
-    return parse_command_line(spec.image, (*filter(None, spec.command[:1]), *spec.command[1:], *spec.args))
+    return parse_command_line(
+        spec.image, (*filter(None, spec.command[:1]), *spec.command[1:], *spec.args), image_command
+    )
+
+
+def guess_program(spec: ContainerSpec) -> Program:
+    """Return the program of a container, assuming that an image named after a well-known server runs that server."""
+    program = parse_program(spec)
+    name = program.image_name
+    server = next((each for each in (name, f"{name}d", f"{name}-server") if each in _SERVERS), None)
+    return program if server is None else parse_program(spec, [server])
 
 
 def parse_command_line(image: str, words: Sequence[str], image_command: Sequence[str] = ()) -> Program:

@@ -162,7 +162,7 @@ def mark_waiting_for_writer(status: TaskStatus, text: str, conflict: WriterConfl
 
 def clear_retry_error(status: TaskStatus, now: Instant) -> TaskStatus:
     """Return the status after a successful retry, with the error set by `mark_retrying` cleared. The state is unchanged."""
-    return _set_timestamp_if_changed(status, evolve(status, error=""), now)
+    return _set_timestamp_if_changed(status, evolve(status, error="", writer_conflict=None), now)
 
 
 def _make_failure_status(status: TaskStatus, error: str) -> TaskStatus:

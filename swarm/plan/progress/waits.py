@@ -70,7 +70,7 @@ def describe_startup_step(task: Task, spec: ServiceSpec) -> str:
         case TaskState.PREPARING:
             joined = "joining the network and " if spec.task.networks else ""
             return f"{joined}pulling the image if it is not on the node"
-        case TaskState.STARTING:
+        case TaskState.STARTING if task.status.writer_conflict is None:
             return "waiting for the health check, if any, to pass"
     return ""
 

@@ -15,7 +15,7 @@ from swarm.executors.writer_waits import build_start_request, check_one_writer
 from swarm.model.specs import ContainerSpec
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.mounts import is_writable_data_mount
-from swarm.model.volumes.programs import parse_command_line, parse_program
+from swarm.model.volumes.programs import guess_program
 from swarm.model.volumes.writers import resolve_writers
 from swarm.plan.nodes.one_writer import Writer, WrittenDirectory, list_paths_to_scan
 from swarm.testing.executor import SimulatedMachine
@@ -32,7 +32,7 @@ def describe_writer(task: SimulatedTask) -> Writer | None:
         return None
     return Writer(
         workload.name,
-        parse_command_line(spec.image, (*filter(None, spec.command), *spec.args), [parse_program(spec).image_name]),
+        guess_program(spec),
         tuple(
             WrittenDirectory(
                 PurePosixPath(each.source, each.subpath), each.target, each.source, resolve_writers(each, spec)

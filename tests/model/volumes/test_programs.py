@@ -49,6 +49,7 @@ def test_same_server(one: str, other: str) -> None:
         ("postgres", "backup"),
         ("postgres", "postgres psql -U postgres"),
         ("postgres", "postgres bash"),
+        ("postgres", "postgres /backup-entrypoint.sh"),
         ("postgres", "postgres postgres --version"),
         ("postgres", "postgres pg_ctl status"),
         ("postgres postgres", "backup"),

@@ -6,7 +6,7 @@ from typing import Any
 
 import trio
 
-from swarm.model.specs import ContainerSpec, Mount, Replicated, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, HealthCheck, Mount, Replicated, ServiceSpec, TaskSpec
 from swarm.plan.nodes import one_writer
 from swarm.testing.sim.images import EngineHooks, make_sharing_executors
 from swarm.testing.sim.machine import SimMachine
@@ -32,7 +32,8 @@ PLANTS = (renamed_server_is_another_program, new_database_gets_no_head_start)
 
 
 def make_spec(name: str, image: str) -> ServiceSpec:
-    return ServiceSpec(name, TaskSpec(ContainerSpec(image, mounts=(Mount("/data", "data"),))), Replicated(1))
+    container = ContainerSpec(image, mounts=(Mount("/data", "data"),), health=HealthCheck(("CMD", "pg_isready")))
+    return ServiceSpec(name, TaskSpec(container), Replicated(1))
 
 
 async def start_two_servers(world: World) -> None:

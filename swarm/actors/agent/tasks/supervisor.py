@@ -343,7 +343,9 @@ class TaskActor(Actor):
             pause_s = self._compute_stop_delay_s()
             run.is_farewell = pause_s > 0
         run.cancel = self.job(self._run_operation, run, pause_s, name=name)
-        if self.status.error and step is not None and step.operation is TaskOperation.WAIT:
+        is_watching_again = self.status.error and step is not None and step.operation is TaskOperation.WAIT
+        # A start that lasts this long is no longer waiting for another writer, but for its health check.
+        if is_watching_again or self.status.writer_conflict is not None:
             self.call_later(pause + WAIT_CALL_RECOVERY_PERIOD_S, self._clear_wait_error, run)
 
     def _compute_stop_delay_s(self) -> float:
