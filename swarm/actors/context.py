@@ -20,6 +20,8 @@ from swarm.actors.pollers import PollingClientTracker
 from swarm.actors.quarantine import QuarantineRegistry
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
+from swarm.model.features import VERSION, Reader
+from swarm.model.gates import compute_version
 from swarm.model.ids import ClusterId, NodeId, NodeNumber, RaftId
 from swarm.model.specs import NEW_CLUSTER_SETTINGS, ClusterSettings, DiskSpace
 from swarm.model.states import Availability
@@ -332,6 +334,8 @@ class NodeContext:
     links: Links
     meters: Meters = field(factory=Meters)
     pollers: PollingClientTracker = field(factory=PollingClientTracker)
+    version: int = VERSION
+    """The protocol version that this node reports. It writes nothing to its disk that this version cannot read."""
 
     def __attrs_post_init__(self) -> None:
         self.router.audit.connect(self.node_id, self.clock.now, self._find_audit_actor)
@@ -362,6 +366,7 @@ class NodeContext:
     def save(self, file: NodeFile) -> None:
         """Persist the node file if it has changed. The write is durable when this method returns."""
         if file != self.file:
+            assert compute_version(file, Reader.STORE) <= self.version, "check `version` before setting a gated field"
             self.state.save_node(file)
             self.file = file
 

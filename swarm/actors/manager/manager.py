@@ -46,7 +46,7 @@ from swarm.actors.raft.start import MemberStartOptions
 from swarm.actors.store.messages import ReadBarrier
 from swarm.actors.store.store import StoreActor
 from swarm.ca.identity import PeerRole
-from swarm.model.features import VERSION, Feature
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.store.node_names import format_node_name
 from swarm.plan.audit.records import describe_full_audit_log
@@ -176,7 +176,7 @@ async def _announce_address(manager: ManagerContext, handle: ManagerHandle) -> N
             )
             if registered_address == address:
                 return
-            request = JoinRaft(address, manager.raft_id, VERSION)
+            request = JoinRaft(address, manager.raft_id, manager.node.version)
             await manager.router.local("membership").ask(request, timeout_s=JOIN_TIMEOUT_S)
             log.info("updated this manager's address to %s (was %s)", address, registered_address)
         except SwarmError as error:
@@ -282,7 +282,7 @@ async def _request_raft_join(node: NodeContext, handle: ManagerHandle, raft_id: 
     for address in node.file.managers:
         try:
             link = await node.links.get_or_dial(address, timeout_s=LEADER_DIAL_TIMEOUT_S)
-            request = JoinRaft(node.file.advertise, raft_id, VERSION)
+            request = JoinRaft(node.file.advertise, raft_id, node.version)
             return await link.ref("membership").ask(request, timeout_s=JOIN_TIMEOUT_S)
         except (SwarmError, DialError) as error:
             refusals.setdefault(str(error), address)
@@ -322,6 +322,7 @@ async def _start_actors(
             node.entropy,
             get_node_name=lambda id: format_node_name(stores[0].view(), id),
             may_join=lambda id: may_join_raft(stores[0].view().node(id)),
+            version=node.version,
             would_lower_level=lambda id: stores[0].view().versions.would_lower_level(stores[0].view().node(id)),
         ),
     )

@@ -54,7 +54,6 @@ from swarm.executors.capabilities import (
 )
 from swarm.executors.registry import ExecutorRegistry
 from swarm.model.addresses.published_ports import MESH_PLUGIN, TUNNEL_PLUGIN
-from swarm.model.features import VERSION
 from swarm.model.placement.generic_resources import parse as parse_resources
 from swarm.model.specs import DiskSpace, NodeDescription, Resources
 from swarm.plan.nodes.offers import add_plugin_status
@@ -324,7 +323,7 @@ def _build_base_description(
         hostname=node.file.hostname,
         resources=Resources(generic=generic),
         certificate_issuer=issuer,
-        version=VERSION,
+        version=node.version,
         swarm_version=swarm.__version__,
         plugins=tuple(sorted(underlay.plugins)),
         tunnel_keys=underlay.published,

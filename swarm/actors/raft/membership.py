@@ -61,6 +61,7 @@ class MembershipActor(Actor):
 
     `get_node_name` returns a node's display name (by default its ID). `may_join` returns True if the node's desired role is
     manager. `would_lower_level` returns True if the store records a version for the node that is below the cluster's.
+    `version` is this node's protocol version, which a new member must have too.
     """
 
     def __init__(
@@ -71,6 +72,7 @@ class MembershipActor(Actor):
         get_node_name: Callable[[NodeId], str] = lambda node_id: node_id,
         may_join: Callable[[NodeId], bool] = lambda node_id: True,
         would_lower_level: Callable[[NodeId], bool] = lambda node_id: False,
+        version: int = VERSION,
     ) -> None:
         self._raft = raft
         self._links = links
@@ -78,6 +80,7 @@ class MembershipActor(Actor):
         self._name_of = get_node_name
         self._is_wanted = may_join
         self._would_lower_level = would_lower_level
+        self._version = version
         self._operation_lock = trio.Lock()
 
     @handles(JoinRaft)
@@ -109,7 +112,7 @@ class MembershipActor(Actor):
             if existing is not None and existing.raft_id == request.raft_id:
                 await self._update_address(existing, address, node_id)
                 return await self._build_join_reply(RaftId(existing.raft_id))
-            if request.version < VERSION:
+            if request.version < self._version:
                 raise SwarmError(ErrorCode.PRECONDITION, VERSION_TOO_OLD_MESSAGE)
             if self._would_lower_level(node_id):
                 # The node has just been upgraded. As a member, it would switch features off until its agent registers.

@@ -28,12 +28,14 @@ from swarm.model.backups.targets import BackupTarget
 from swarm.model.changes import AppendAudit, Kind, Transaction
 from swarm.model.codec.changes import decode_transactions
 from swarm.model.events import Event
+from swarm.model.features import VERSION
 from swarm.model.ids import NEVER, TaskId, Version
 from swarm.model.objects import Cluster, Node, StoreObject, Task, Volume
 from swarm.model.specs import ClusterSettings, ReplicatedJob
 from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.states import Availability, NodeState, Role, TaskState, VolumeReportState
 from swarm.model.store.store import Store, get_kind
+from swarm.model.versions import compute_transaction_version
 from swarm.moved import add_released_names
 from swarm.plan.nodes.liveness import HEARTBEAT_JITTER_FRACTION_MAX, MISSED_HEARTBEATS_MAX
 from swarm.raft.messages import RaftSnapshot
@@ -233,6 +235,11 @@ class Checkers:
         pages = {page.id: page for page in self.store.audit.list_pages()} if has_records else {}
         for objection in check_audit_records(self.store, groups, self._requested):
             self.fail(objection)
+        for group in () if self.store.versions.supports(VERSION) else groups:
+            if not self.store.versions.supports(needed := compute_transaction_version(group)):
+                self.fail(
+                    f"a change that needs version {needed} was committed while a manager is older: {group!r:.300}"
+                )
         results, events = self.store.apply(groups, Version(index))
         for result in results:
             if result is not None:

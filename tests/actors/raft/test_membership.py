@@ -30,6 +30,7 @@ async def add_actor(node: Node, scope: Scope) -> None:
             entropy,
             get_node_name=lambda id: f"m{id[4:]}",
             may_join=lambda id: id not in node.board.demoted,
+            would_lower_level=lambda id: id in node.board.described_as_older,
         ),
     )
 
@@ -312,3 +313,16 @@ async def test_concurrent_joins_are_serialized(board: Switchboard, autojump_cloc
             nursery.start_soon(one, node)
     assert len({membership.raft_id for membership in joined}) == 3
     assert len((await leader.status()).members) == 6
+
+
+async def test_upgraded_node_joins_only_after_it_has_reported_its_version(
+    board: Switchboard, autojump_clock: MockClock
+) -> None:
+    leader, node = await board.leader(), board.add(4)
+    node.up = True
+    board.described_as_older.add(node.name)
+    with pytest.raises(SwarmError, match="not reported its new version"):
+        await join(leader, node)
+    assert node.name not in [member.node_id for member in (await leader.status()).members]
+    board.described_as_older.clear()
+    assert node.name in [member.node_id for member in (await join(leader, node)).members]

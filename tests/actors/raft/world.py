@@ -256,6 +256,7 @@ class Switchboard:
         """The partitioned nodes. Their connections are closed, and new ones are refused."""
         self.mute: set[int] = set()
         """The nodes whose connections stay open but drop all traffic, as with SIGSTOP or a silent partition."""
+        self.described_as_older: set[str] = set()
         self.demoted: set[str] = set()
         """The nodes whose desired role is no longer manager."""
         self.on_start: Callable[[Node, Scope], Awaitable[None]] | None = None
