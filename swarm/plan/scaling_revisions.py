@@ -13,12 +13,24 @@ from swarm.model.ids import Instant, ServiceId
 from swarm.model.objects import Service
 from swarm.model.specs import Replicated
 from swarm.model.store.view import StoreView
-from swarm.plan.autoscale import ScaleStep
+from swarm.plan.autoscale import ScaleDecision, ScaleStep
 from swarm.plan.formatting import pluralize
 from swarm.plan.services.revise import revise_service
+from swarm.plan.volumes.writer_checks import describe_replica_limit
 
 AUTOSCALER_AUTHOR = "scaling"
 """The author recorded in autoscaling revisions."""
+
+
+def limit_scale_up(view: StoreView, service: Service, decision: ScaleDecision) -> ScaleDecision:
+    """Return the decision without its increase if that would add a second server to exclusive data."""
+    assert isinstance(service.spec.mode, Replicated), "only replicated services can be autoscaled"
+    allowed, wanted = max(1, service.spec.mode.replicas), evolve(service.spec, mode=Replicated(decision.replicas))
+    limit = describe_replica_limit(view, wanted) if decision.replicas > allowed else ""
+    if not limit:
+        return decision
+    history = evolve(decision.history, replicas=allowed)
+    return ScaleDecision(allowed, f"{decision.why}; not scaled up, because {limit}", history)
 
 
 def build_scale_transaction(view: StoreView, service: Service, replicas: int, reason: str, now: Instant) -> Transaction:

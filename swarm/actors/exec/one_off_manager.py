@@ -22,7 +22,11 @@ from swarm.model.one_off import OneOffSpec
 from swarm.model.states import TaskState
 from swarm.plan.exec import format_command
 from swarm.plan.one_off import ONE_OFF_RENEWAL_INTERVAL_S
-from swarm.plan.requests.one_off import check_cluster_supports_one_off_tasks, check_no_task_is_running
+from swarm.plan.requests.one_off import (
+    check_cluster_supports_one_off_tasks,
+    check_no_task_is_running,
+    check_one_off_command,
+)
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.runtime.ref import Sink
@@ -54,6 +58,7 @@ class OneOffRun:
     async def create(self, service_name: str, spec: OneOffSpec, person: str) -> None:
         """Have the leader create the task. Raises `SwarmError` if it refuses."""
         check_cluster_supports_one_off_tasks(self.manager.view())
+        check_one_off_command(self.manager.view(), service_name, spec)
         text = format_command((*filter(None, spec.entrypoint), *spec.command))
         request = CreateOneOffTask(self.task_id, service_name, spec.slot, text, person)
         for attempts_left in reversed(range(CREATE_ATTEMPTS_MAX)):

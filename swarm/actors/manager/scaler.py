@@ -19,7 +19,7 @@ from swarm.model.specs import Replicated
 from swarm.model.store.view import StoreView
 from swarm.model.usage import TaskUsage
 from swarm.plan.autoscale import MEASUREMENT_PERIOD_S, ScaleHistory, decide_replicas
-from swarm.plan.scaling_revisions import build_scale_transaction
+from swarm.plan.scaling_revisions import build_scale_transaction, limit_scale_up
 from swarm.plan.usage import collect_metric_samples
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import SwarmError
@@ -99,6 +99,7 @@ class Scaler(Actor):
         samples = collect_metric_samples(view, service, self._usages, self._clock.now())
         history = self._histories.get(service.id)
         decision = decide_replicas(rules, mode.replicas, samples, history, self._clock.monotonic())
+        decision = limit_scale_up(view, service, decision)
         self._usages.verdicts[service.id] = decision.why
         if decision.replicas != mode.replicas:
             group = build_scale_transaction(view, service, decision.replicas, decision.why, self._clock.now())

@@ -185,7 +185,7 @@ _FIELDS_BY_MOUNT_TYPE = {
         {"volume-driver", "volume-home", "volume-nocopy", "volume-opt", "volume-label", "volume-subpath", "writers"}
     ),
     MountType.TMPFS: frozenset({"tmpfs-size", "tmpfs-mode"}),
-    MountType.CLUSTER: frozenset({"volume-subpath"}),
+    MountType.CLUSTER: frozenset({"volume-subpath", "writers"}),
 }
 VOLUME_HOME_ANY = "any"
 SHARED_MEMORY_PATH = "/dev/shm"

@@ -237,3 +237,11 @@ def _parse_address(text: str) -> _Address | None:
     if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None:
         return address.ipv4_mapped
     return address
+
+
+def satisfies_constraints(node: Node, constraints: tuple[str, ...]) -> bool:
+    """Return True if the node satisfies the constraints. Malformed constraints are ignored, because the API rejects them."""
+    try:
+        return compile_constraints(constraints).matches(node)
+    except ConstraintError:
+        return True

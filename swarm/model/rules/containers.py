@@ -195,8 +195,8 @@ def _check_mount_source(mount: Mount) -> Iterator[str]:
         yield f"subpath {quote_input(mount.subpath)} must be a relative path within the volume"
     elif len(mount.subpath) > PATH_LENGTH_MAX:
         yield f"a subpath may have at most {PATH_LENGTH_MAX} characters"
-    if mount.writers and mount.type not in (MountType.VOLUME, MountType.BIND):
-        yield f"a {mount.type} mount has no `writers` setting: remove it"
+    if mount.writers and mount.type is MountType.TMPFS:
+        yield "a tmpfs mount has no `writers` setting: remove it"
     for option in mount.options:
         if not (_TMPFS_OPTION_PATTERN.match(option) if mount.type is MountType.TMPFS else option in valid_options):
             yield f"option {quote_input(option)} is not valid for a {mount.type} mount"

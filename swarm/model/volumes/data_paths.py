@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from posixpath import normpath
 
 from attrs import field, frozen
 
-from swarm.model.canonical_form import normalize_path
 from swarm.model.ids import Slot
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.states import MountType, Writers
 from swarm.model.text.templates import ExpansionBudget, TemplateError, TemplateValue, expand_template
-from swarm.model.volumes.mounts import is_data_path
+from swarm.model.volumes.mounts import is_data_path, parse_volume_group
 from swarm.model.volumes.writers import resolve_writers
 
 FIRST_SLOT = Slot(1)
@@ -45,6 +45,10 @@ class DataPath:
         one, another = (f"{path.source}/{path.subpath}".rstrip("/") + "/" for path in (self, other))
         return one.startswith(another) or another.startswith(one)
 
+    def combine_writers(self, other: DataPath) -> Writers:
+        """Return the setting that applies between two services. An explicit one wins, and of two, the stricter one."""
+        return Writers.ONE if other.writers is Writers.ONE else self.writers or other.writers
+
     def __str__(self) -> str:
         if not self.source:
             return f"the anonymous volume at {self.subpath}"
@@ -65,16 +69,16 @@ def list_written_paths(spec: ServiceSpec, slot: Slot = FIRST_SLOT) -> list[DataP
         source = mount.source
         with suppress(TemplateError):
             source = expand_template(source, values, budget=budget)
-        subpath = normalize_path(f"/{mount.subpath}")[1:] if source else normalize_path(mount.target)
-        paths.append(DataPath(normalize_path(source), subpath, resolve_writers(mount, runtime), mount))
+        subpath = normpath(f"/{mount.subpath}")[1:] if source else normpath(mount.target)
+        paths.append(DataPath(source and normpath(source), subpath, resolve_writers(mount, runtime), mount))
     return paths
 
 
 def _is_written(mount: Mount) -> bool:
     if mount.type is MountType.BIND:
         return not mount.read_only and (mount.writers is Writers.ONE or is_data_path(mount.source))
-    # The scheduler enforces the access mode of a CSI volume.
-    return not mount.read_only and mount.type is MountType.VOLUME
+    # The scheduler gives each slot its own member of a CSI volume group.
+    return not mount.read_only and mount.type is not MountType.TMPFS and not parse_volume_group(mount.source)
 
 
 def count_concurrent_tasks(spec: ServiceSpec) -> int:

@@ -9,7 +9,7 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import NO_NODE, Instant, NodeId, Slot, TaskId
 from swarm.model.objects import Service, Task
-from swarm.model.one_off import OneOff, build_one_off_spec
+from swarm.model.one_off import OneOff, OneOffSpec, build_one_off_spec
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import GenericSpec, Global, GlobalJob, ReplicatedJob
 from swarm.model.states import Availability, NodeState, TaskState
@@ -21,6 +21,7 @@ from swarm.plan.quotas import describe_one_off_quota_excess, find_missing_limits
 from swarm.plan.requests.authorization import find_author
 from swarm.plan.requests.lookup import find_node, find_service, find_task
 from swarm.plan.scheduler.one_off_exclusion import describe_one_off_task
+from swarm.plan.volumes.writer_checks import check_one_off_writer
 
 ONE_OFF_TASKS_PER_SERVICE_MAX = 64
 """The maximum number of one-off tasks that one service may have at a time."""
@@ -32,6 +33,19 @@ def check_cluster_supports_one_off_tasks(view: StoreView) -> None:
     if older := view.versions.list_older_managers(Feature.ONE_OFF_TASKS):
         text = f"one-off tasks need a newer version of swarm on these managers: {', '.join(older)}"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "upgrade every manager, or use `swarm exec`"})
+
+
+def check_one_off_command(view: StoreView, service_name: str, overrides: OneOffSpec) -> None:
+    """Raise PRECONDITION if the command would start a running server again on its data.
+
+    The client's manager checks this, because the command does not reach the leader.
+    """
+    try:
+        service = find_service(view, service_name)
+        slot, _ = _choose_slot(view, service, overrides.slot)
+    except SwarmError:
+        return  # this manager may lag, so the leader decides whether the service and the slot exist
+    check_one_off_writer(view, service.spec, overrides, slot)
 
 
 def create_one_off_task(

@@ -16,10 +16,16 @@ from swarm.plan.requests.networks import resolve_network_names
 from swarm.plan.requests.published_ports import assign_published_ports, resolve_publish_modes
 from swarm.plan.requests.secrets import pin_file_versions
 from swarm.plan.requests.services import TemplateCheck, check_spec
+from swarm.plan.volumes.writer_checks import check_writers
 
 
 def normalize_service_spec(
-    view: StoreView, requested_spec: ServiceSpec, current_service: Service | None, *, check_templates: TemplateCheck
+    view: StoreView,
+    requested_spec: ServiceSpec,
+    current_service: Service | None,
+    *,
+    check_templates: TemplateCheck,
+    is_automatic_rollback: bool = False,
 ) -> tuple[ServiceSpec, tuple[str, ...]]:
     """Validate and normalize a service spec. Return the spec to store, and warnings for the operator.
 
@@ -39,6 +45,8 @@ def normalize_service_spec(
     spec = assign_published_ports(view, spec, None if current_service is None else current_service.id)
     if current_service is not None:
         spec = keep_stored_notation(spec, current_service.spec)
+    if not is_automatic_rollback:  # a refusal would leave the service on its failed version
+        warnings += check_writers(view, spec, None if current_service is None else current_service.spec)
     return drop_unusable_image_platforms(view, spec), warnings + endpoint_warnings
 
 

@@ -55,6 +55,7 @@ from swarm.plan.services.volume_failover import (
 )
 from swarm.plan.start_order.cycles import find_cycle_with_spec
 from swarm.plan.volumes.scaling import find_scale_up_warnings
+from swarm.plan.volumes.writer_checks import check_writers
 
 TemplateCheck: TypeAlias = Callable[[ServiceSpec, ServiceSpec | None], None]
 """A function that raises `ValueError` if a spec has an invalid template placeholder. See `validate_templates`."""
@@ -369,6 +370,7 @@ def rollback_service(
     )
     check_dependency_cycle(view, spec)
     check_automatic_failover(view, service.id, spec)
+    check_writers(view, spec, service.spec)
     starts_run = does_rollback_start_run(service.spec, spec)
     group = build_next_revision(
         view,

@@ -61,7 +61,9 @@ def group_by_affinity(
         in_use = _find_nodes_used_by_slot(view, service, task) if names or ties[task.id] else frozenset()
         is_alone = get_network_owner(spec) or find_csi_mounts(spec) or view.volumes.get_sidecar_revisions(spec.name)
         parts.setdefault((names, in_use, task.id if is_alone or ties[task.id] else ""), []).append(task)
-    for (_, in_use, _), part in parts.items():
+    # The first task decides where a new volume will be, so the others are placed after it.
+    batches = [(key[1], batch) for key, part in parts.items() for batch in (part[:1], part[1:]) if batch]
+    for in_use, part in batches:
         slot = part[0].slot
         affinity = intersect_affinities(
             compute_volume_affinity(view, service, spec, slot, claims), compute_sidecar_affinity(view, spec, slot)

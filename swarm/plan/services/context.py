@@ -17,7 +17,7 @@ from swarm.model.changes import Change, Transaction
 from swarm.model.gpus import GPU_RESOURCE_KIND, NVIDIA, get_item_vendor, list_node_vendors
 from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber
 from swarm.model.objects import NEVER, Node, NodeStatus, Service, Task
-from swarm.model.placement.constraints import ConstraintError, compile_constraints
+from swarm.model.placement.constraints import satisfies_constraints
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.prefetch import PrefetchState, make_update_prefetch_id
 from swarm.model.published_ports import list_hidden_ports
@@ -369,14 +369,6 @@ def strip_nvidia_driver(spec: TaskSpec) -> TaskSpec:
     if not isinstance(runtime, ContainerSpec) or runtime.isolation.gpu_driver != NVIDIA:
         return spec
     return evolve(spec, runtime=evolve(runtime, isolation=evolve(runtime.isolation, gpu_driver="")))
-
-
-def satisfies_constraints(node: Node, constraints: tuple[str, ...]) -> bool:
-    """Return True if the node satisfies the constraints. Malformed constraints are ignored, because the API rejects them."""
-    try:
-        return compile_constraints(constraints).matches(node)
-    except ConstraintError:
-        return True
 
 
 def shorten_id(task_id: str) -> str:

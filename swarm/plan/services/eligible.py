@@ -7,11 +7,12 @@ from enum import Enum
 from attrs import evolve
 
 from swarm.model.objects import Node, NodeStatus
+from swarm.model.placement.constraints import satisfies_constraints
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.plan.scheduler.filters import Filter, find_static_failure, has_scheduling_change
 from swarm.plan.scheduler.requirements import NodeRequirements
-from swarm.plan.services.context import ServiceContext, make_task_reason, satisfies_constraints
+from swarm.plan.services.context import ServiceContext, make_task_reason
 from swarm.plan.services.slots import Slot, make_stop_change
 
 

@@ -53,6 +53,8 @@ from swarm.plan.stacks.inventory import has_same_content
 from swarm.plan.stacks.jobs import is_unscheduled_job, needs_retry, waive_run
 from swarm.plan.stacks.routes import list_departing_routes, list_skippable_hosts
 from swarm.plan.stacks.specs import keep_operational_state
+from swarm.plan.volumes.scaling import check_volume_stays_whole
+from swarm.plan.volumes.spreading import is_protected
 
 
 @frozen
@@ -208,6 +210,8 @@ def _build_resource_changes(
         return (Create(network),), () if ctx.release.phase is ReleasePhase.ROLLBACK else warnings
     if step.kind == "volume" and step.verb is StepVerb.CREATE:
         return create_csi_volume(view, next(it for it in declaration.volumes if it.name == name), ctx.now, ctx.ids), ()
+    if step.kind in ("volume", BACKUP_STEP_KIND) and not is_protected(view.volumes.get_by_name(name)):
+        check_volume_stays_whole(view, name, declaration.services)  # the step turns copies or backups on
     if step.kind == "volume":
         return set_replication_rule(view, next(it for it in declaration.copies if it.name == name), ctx.now), ()
     if step.kind == BACKUP_STEP_KIND:
@@ -246,8 +250,11 @@ def _build_service_changes(view: StoreView, ctx: StepContext, step: ReleaseStep)
         requested = _unpin_outdated_files(view, ctx.release.stack, service.spec)
     else:
         requested = keep_operational_state(_find_declared_spec(ctx, step.name), service.spec)
-    spec, warnings = normalize_service_spec(view, requested, service, check_templates=ctx.check_templates)
-    if ctx.release.phase is ReleasePhase.ROLLBACK:
+    is_automatic_rollback = ctx.release.phase is ReleasePhase.ROLLBACK
+    spec, warnings = normalize_service_spec(
+        view, requested, service, check_templates=ctx.check_templates, is_automatic_rollback=is_automatic_rollback
+    )
+    if is_automatic_rollback:
         # These warnings become part of the release's error, so advice about the restored spec is left out.
         lost = [] if service is None else find_lost_rules(view, service, spec.routes)
         warnings = tuple(describe_lost_rules([rule for rule in lost if not rule.is_abandoned]))

@@ -50,8 +50,7 @@ def _subtract_paths(spec: ServiceSpec | None, other: ServiceSpec | None) -> list
 
 
 def _is_contested(path: DataPath, other: DataPath) -> bool:
-    settings = (path.writers, other.writers)
-    return path.overlaps(other) and (Writers.ONE in settings or Writers.MANY not in settings)
+    return path.overlaps(other) and path.combine_writers(other) is not Writers.MANY
 
 
 def order_removals(

@@ -9,11 +9,12 @@ from itertools import chain
 
 from swarm.model.ids import Slot
 from swarm.model.objects import Service, Task
-from swarm.model.specs import ContainerSpec, Mount, Replicated
+from swarm.model.specs import ContainerSpec, Mount
 from swarm.model.states import MountType, NodeState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import expand_volume_names, find_local_volumes, find_owned_volumes
 from swarm.plan.volumes.colocation import find_candidate_services
+from swarm.plan.volumes.spreading import count_volume_instances
 
 
 def is_task_active(view: StoreView, task: Task) -> bool:
@@ -69,8 +70,8 @@ def count_desired_primaries(view: StoreView, name: str) -> int:
     for service in find_candidate_services(view, name):
         spec = service.spec
         source = expand_volume_names(spec, service.id, Slot(1)).get(name, "")
-        if isinstance(spec.mode, Replicated) and source in find_owned_volumes(spec) and not is_per_slot_source(source):
-            counts.append(spec.mode.replicas)
+        if source in find_owned_volumes(spec) and not is_per_slot_source(source):
+            counts.append(count_volume_instances(view, spec, name))
     return max(counts)
 
 

@@ -1,8 +1,8 @@
 """Decides on which nodes a task with local volumes may run. Pure.
 
 A local volume is on the disk of one node, so a task that started elsewhere would find it empty. Tasks are therefore
-placed on the volume's primary nodes. Another node gets a separate, empty volume only while a service has more replicas
-than the volume has primary nodes, and at least one of those nodes is ready.
+placed on the volume's primary nodes. Another node gets a separate, empty volume only while `spreading.py` allows more
+instances than the volume has primary nodes, and at least one of those nodes is ready.
 
 Until the first task has started, the assigned tasks determine where the volume will be. Two new services that share a
 volume therefore end up on the same node, whichever is placed first.
@@ -35,6 +35,7 @@ from swarm.plan.volumes.consumers import (
 )
 from swarm.plan.volumes.directories import find_data_node, find_directory, is_unmanaged_volume
 from swarm.plan.volumes.readiness import VolumeProblem, find_volume_problem
+from swarm.plan.volumes.spreading import count_volume_instances
 
 DataNodes: TypeAlias = "dict[NodeId, str]"
 """The nodes that have a volume's data, mapped to their names at the time they were recorded."""
@@ -123,8 +124,8 @@ def _compute_single_volume_affinity(
             return VolumeAffinity(frozenset(), problem.text, remedy=problem.remedy)
     data_nodes = find_volume_nodes(view, volume, claimed_nodes)
     in_cluster = {id: name for id, name in data_nodes.items() if view.node(id) is not None}
-    mode = service.spec.mode
-    desired = mode.replicas if isinstance(mode, Replicated) and not (volume.is_slot_scoped or volume.is_external) else 1
+    is_common = not (volume.is_slot_scoped or volume.is_external)
+    desired = count_volume_instances(view, service.spec, volume.name) if is_common else 1
     # The task is unrestricted if the volume exists nowhere yet, or if the service needs it on more nodes than have it.
     if not data_nodes or (
         in_cluster and len(in_cluster) < desired and (stored is None or not _is_data_unreachable(view, stored))

@@ -302,7 +302,7 @@ def change_volume(world, **fields):
         (lambda world: change_description(world, "w1", version=Feature.BACKUPS - 1), "earlier release"),
         (lambda world: change_description(world, "w1", executors=("process",)), "w1 has no Docker Engine"),
         (lambda world: (world.disks["w1"].clear(), world.run()), "volume data is missing on w1"),
-        (lambda world: (world.scale(2, "db"), world.pass_time(10)), "separate data on 2 nodes"),
+        (lambda world: world.split_protected_volume(), "separate data on 2 nodes"),
         (lambda world: change_volume(world, recovery=VolumeRecovery(TARGET)), "has not been recovered yet"),
         (lambda world: world.change_target(is_read_only=True), "backup target offsite is read-only"),
         (lambda world: world.commit(Delete(Kind.BACKUP_TARGET, TARGET)), "backup target offsite was removed"),

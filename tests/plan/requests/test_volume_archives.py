@@ -114,7 +114,7 @@ def test_volume_without_a_single_location_needs_a_node():
     with pytest.raises(SwarmError, match="not on any node yet"):
         choose(world, COPY_IN)
     world.start_on("w1")
-    world.scale(2, "db")
+    world.spread(2)
     world.pass_time(30)
     assert_all_refused(world, "separate data on w1, w")
     assert choose(world, EXPORT, node=world.homes()[1]) == world.homes()[1]

@@ -163,8 +163,7 @@ def test_volume_without_a_pending_task_does_not_fail_over() -> None:
 
 def test_volume_that_also_exists_on_another_node_does_not_fail_over() -> None:
     world, home, _ = make_world_with_stale_replica("w1 w2 w3")
-    world.scale(2, "db")
-    world.pass_time(10)
+    world.split_protected_volume()
     world.lose(home)
     world.fence(home)
     world.go_on()

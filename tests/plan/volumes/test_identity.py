@@ -388,7 +388,7 @@ def test_abandoned_round_is_not_retried_before_it_is_due():
 @pytest.mark.parametrize("trouble", ["restart", "down"])
 def test_scaling_back_returns_to_the_original_data(trouble):
     world = make_running_marker_world()
-    world.scale(2, "db")
+    world.spread(2)
     world.pass_time(10)
     assert [home.is_extra for home in world.volume().homes] == [False, True]
     if trouble == "down":
@@ -408,7 +408,7 @@ def test_scaling_back_returns_to_the_original_data(trouble):
 def test_scale_up_uses_no_empty_volumes_while_the_data_is_unreachable(state):
     world = make_running_marker_world()
     world.set_node("w1", state=state)
-    world.scale(3, "db")
+    world.spread(3)
     world.pass_time(600)
     assert world.homes() == ["w1"] and not {"w2", "w3"} & set(world.where())
     world.set_node("w1", state=NodeState.READY)
@@ -428,7 +428,7 @@ def test_external_mount_avoids_nodes_where_a_scale_up_has_not_started():
     world = make_running_marker_world()
     world.create(pin_to_node(database("busy", "other"), "w1"))
     world.silent |= {"w2", "w3"}
-    world.scale(3, "db")
+    world.spread(3)
     world.run()
     world.create(database("dump", options=(EXTERNAL_VOLUME_OPTION,)))
     world.pass_time(10)
@@ -579,7 +579,7 @@ def test_scale_up_during_a_move_creates_no_data_on_the_move_target():
     world = make_running_marker_world(nodes="w1 w2")
     world.held.add("copying")
     world.move("w2")
-    world.scale(2, "db")
+    world.spread(2)
     world.pass_time(10)
     assert world.homes() == ["w1"] and world.marker("w2") is None
     world.held.clear()

@@ -21,7 +21,7 @@ from swarm.plan.rebalance import REBALANCE_MOVES_MAX, TaskMove, find_rebalance_m
 from swarm.plan.slices import run_to_completion
 from swarm.plan.volumes.local_state import list_local_state
 from tests.plan.requests.world import check_spec
-from tests.plan.volumes.world import World, database
+from tests.plan.volumes.world import World, database, spread
 from tests.plan.world import FAST, spec
 
 BIND_OPTIONS = {"type": "none", "o": "rw,bind", "device": "/srv/db"}
@@ -115,7 +115,7 @@ def make_world_scaled_to_two(service: ServiceSpec) -> tuple[World, NodeId]:
     world.create(service)
     world.run()
     (first,) = world.running("db")
-    world.scale(2, "db")
+    world.spread(2)
     world.run()
     assert world.where() == ["w1", "w2"]
     return world, first.node_id
@@ -151,7 +151,7 @@ def test_scale_down_keeps_the_replica_whose_node_is_down() -> None:
 
 def test_scale_down_keeps_the_original_primary_regardless_of_slot_number() -> None:
     world = World("w1 w2")
-    world.create(database(mode=Replicated(2)))
+    world.create(spread(database(mode=Replicated(2))))
     world.settle()
     second = world.task(world.by_slot("db")[2][0])
     world.run_only(second.id)
@@ -170,8 +170,8 @@ def get_scaling_warnings(service: ServiceSpec, replicas: int) -> tuple[str, ...]
 
 
 def test_scale_up_warns_of_empty_volumes() -> None:
-    assert get_scaling_warnings(database(), 2) == (
-        "volume data is on w1 and is not shared between nodes: "
+    assert get_scaling_warnings(spread(database()), 2) == (
+        "volume data is not shared between nodes: because of its placement preferences, "
         "a new replica of db on another node starts with a separate, empty volume",
     )
     assert get_scaling_warnings(make_container_spec(Mount("/d")), 2) == (

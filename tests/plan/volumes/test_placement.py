@@ -29,7 +29,7 @@ from swarm.plan.scheduler import by_volume
 from swarm.plan.scheduler.explain import explain_pending_task
 from swarm.plan.scheduler.memory import RETRY_BLOCKED_GROUPS_KEY
 from swarm.plan.scheduler.planner import Scheduler
-from tests.plan.volumes.world import World, database, make_node_description
+from tests.plan.volumes.world import World, database, make_node_description, spread
 from tests.plan.world import list_remaining_changes
 
 ACTIVE, PAUSE, DRAIN = Availability
@@ -96,7 +96,7 @@ def test_database_of_a_departed_node_reports_it_and_starts_nowhere_else() -> Non
 
 def test_scale_up_adds_primaries_and_scale_down_keeps_the_original() -> None:
     world = World("w1 w2 w3 w4")
-    world.create(database(mode=Replicated(3)))
+    world.create(spread(database(mode=Replicated(3))))
     world.run()
     first = world.where()
     assert len(set(first)) == 3 and world.homes() == first

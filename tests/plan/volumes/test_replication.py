@@ -9,7 +9,7 @@ from swarm.model.changes import Update
 from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.objects import Volume, VolumePrimary
-from swarm.model.specs import ContainerSpec, Mount, Replicated
+from swarm.model.specs import ContainerSpec, Mount
 from swarm.model.states import Availability, NodeState
 from swarm.plan.volumes.replication import REPLICA_NODE_GRACE_S, find_replication_error
 from swarm.plan.volumes.replication_planner import ReplicationPlanner
@@ -145,8 +145,8 @@ def test_reason_is_reported_when_a_volume_cannot_be_replicated() -> None:
     world = ReplicationWorld("w1 w2")
     world.rule()
     assert find_replication_error(world.store, world.volume()) == "volume data has no data yet"
-    world.create(database(mode=Replicated(2)))
-    world.run()
+    world.create(database())
+    world.split_protected_volume()
     assert find_replication_error(world.store, world.volume()) == "volume data has separate data on 2 nodes"
     world.rule(count=0)
     assert find_replication_error(world.store, world.volume()) == ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import patch
 
 from attrs import evolve
 
@@ -11,7 +12,15 @@ from swarm.model.events import Event
 from swarm.model.features import VERSION
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, NodeStatus, Service, Task
-from swarm.model.specs import ContainerSpec, Mount, NodeDescription, Replicated, ServiceMode, ServiceSpec, TaskSpec
+from swarm.model.specs import (
+    ContainerSpec,
+    Mount,
+    NodeDescription,
+    Replicated,
+    ServiceMode,
+    ServiceSpec,
+    TaskSpec,
+)
 from swarm.model.states import NodeState, Role, TaskState
 from swarm.plan.base import Planner
 from swarm.plan.scheduler.planner import Scheduler
@@ -52,6 +61,16 @@ class World(world.World):
         assert found is not None and isinstance(found.task.runtime, ContainerSpec)
         return found.task.runtime.image
 
+    def spread(self, replicas: int, name: str = "db") -> None:
+        """Scale a service, and ask for its replicas to run on different nodes."""
+        self.declare(spread(evolve(self.service(name).spec, mode=Replicated(replicas))))
+
+    def split_protected_volume(self) -> None:
+        """Split the volume `data` in spite of its copies or backups, as earlier releases did."""
+        with patch("swarm.plan.volumes.spreading.is_protected", return_value=False):
+            self.spread(2)
+            self.pass_time(10)
+
     def homes(self, name: str = "data") -> list[str]:
         """Return the volume's primary nodes according to the store."""
         found = self.store.volumes.get_by_name(name)
@@ -76,6 +95,13 @@ class World(world.World):
                     if _is_running_in_first_slot(task, service)
                 ]
                 assert len(writers) == 1 or event.after.slot != 1, f"two write at a time: {writers}"
+
+
+def spread(spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec with a placement preference, which splits its volumes."""
+    return evolve(
+        spec, task=evolve(spec.task, placement=evolve(spec.task.placement, preferences=("node.labels.zone",)))
+    )
 
 
 def make_node_description(hostname: str, version: int = VERSION) -> NodeDescription:

@@ -1,0 +1,109 @@
+"""Finds the directories of a service that allow only one server, from its spec and the nodes' reports. Pure.
+
+Reports can lag or be missing, so safety rests on each node's start gate. The leader uses these answers to avoid plans
+that the gate would block, and to refuse mistakes early.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from attrs import evolve, frozen
+
+from swarm.model.canonical_form import normalize_path
+from swarm.model.ids import Slot
+from swarm.model.placement.constraints import satisfies_constraints
+from swarm.model.specs import ContainerSpec, Mount, ServiceSpec
+from swarm.model.states import MountType, Writers
+from swarm.model.store.view import StoreView
+from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.data_paths import FIRST_SLOT, DataPath, list_written_paths
+from swarm.model.volumes.inventory import DataMount
+from swarm.model.volumes.writers import get_default_writers, is_exclusive
+
+
+@frozen
+class ReportedPath:
+    """A directory that a service writes to, with the nodes' records of it."""
+
+    path: DataPath
+    records: tuple[DataMount, ...]
+
+    @property
+    def content(self) -> DirectoryContent:
+        """The database that the latest reports show, or UNKNOWN."""
+        latest = [it for it in self.records if it.is_in_use] or sorted(self.records, key=lambda it: it.recency)[-1:]
+        return next((it.content for it in latest if it.is_database), DirectoryContent.UNKNOWN)
+
+    @property
+    def is_exclusive(self) -> bool:
+        return is_exclusive(self.path.writers, self.content)
+
+    @property
+    def is_on_network(self) -> bool:
+        """Whether tasks on different nodes see the same directory."""
+        if self.records:
+            return any(record.is_shared for record in self.records)
+        mount = self.path.mount
+        return (
+            mount.type is MountType.CLUSTER
+            or mount.driver not in ("", "local")
+            or mount.driver_options.get("type") in ("nfs", "nfs4", "cifs")
+        )
+
+    def share_with(self, other: DataPath) -> ReportedPath:
+        """Return the directory with the `writers` setting that applies while another mount writes to it too."""
+        return evolve(self, path=evolve(self.path, writers=self.path.combine_writers(other)))
+
+    def describe_exclusivity(self) -> str:
+        """Return why an exclusive directory is so, as in `volume data holds a PostgreSQL database`."""
+        is_detected = self.content.is_database and self.path.writers is Writers.AUTO
+        return f"{self.path} holds {self.content.description}" if is_detected else f"{self.path} has `writers=one`"
+
+
+def list_slot_paths(view: StoreView, spec: ServiceSpec, slot: Slot) -> list[ReportedPath]:
+    """Return the directories of a running slot, reading only that slot's records."""
+    if type(spec.task.runtime) is not ContainerSpec:
+        return []
+    records = view.data_mounts.list_for_slot(spec.name, slot)
+    paths = [*list_written_paths(spec, slot), *_list_image_paths(spec, [it for it in records if it.is_in_use])]
+    return [_match_records(path, records) for path in paths]
+
+
+def list_service_paths(view: StoreView, spec: ServiceSpec, slot: Slot = FIRST_SLOT) -> list[ReportedPath]:
+    """Return the directories that a service would write to, with the records of all services that have mounted them."""
+    own, service = view.data_mounts.list_for_service(spec.name), view.get_service_by_name(spec.name)
+    # While tasks run, an unused anonymous volume is one that an earlier image has left behind.
+    is_running = own and service is not None and any(task.is_up for task in view.tasks_of_service(service.id))
+    current = [record for record in own if record.is_in_use or not is_running]
+    return [
+        _match_records(path, _list_reachable_records(view, spec, path.source) if path.source else own)
+        for path in (*list_written_paths(spec, slot), *_list_image_paths(spec, current))
+    ]
+
+
+def _list_reachable_records(view: StoreView, spec: ServiceSpec, source: str) -> list[DataMount]:
+    """Return the records of a source, except on nodes where the service cannot run: those are other directories."""
+    return [
+        record
+        for record in view.data_mounts.list_for_source(source)
+        if record.is_shared
+        or ((node := view.node(record.node_id)) and satisfies_constraints(node, spec.task.placement.constraints))
+    ]
+
+
+def _list_image_paths(spec: ServiceSpec, records: Sequence[DataMount]) -> list[DataPath]:
+    runtime = spec.task.runtime
+    if type(runtime) is not ContainerSpec or not records:
+        return []
+    targets = {it.target for it in records if it.is_anonymous} - {normalize_path(it.target) for it in runtime.mounts}
+    return [DataPath("", target, get_default_writers(runtime.labels), Mount(target)) for target in sorted(targets)]
+
+
+def _match_records(path: DataPath, records: Iterable[DataMount]) -> ReportedPath:
+    def is_match(record: DataMount) -> bool:
+        if record.is_anonymous:
+            return not path.source and record.target == path.subpath
+        return record.source == path.source and normalize_path(f"/{record.subpath}")[1:] == path.subpath
+
+    return ReportedPath(path, tuple(filter(is_match, records)))

@@ -1,0 +1,218 @@
+"""Tests that requests which would corrupt, fork or split data are refused, and that legitimate sharing is not."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from attrs import evolve
+
+from swarm.model.changes import Create
+from swarm.model.errors import SwarmError
+from swarm.model.ids import NodeId
+from swarm.model.one_off import OneOffSpec
+from swarm.model.specs import (
+    ANYWHERE_VOLUME_OPTION,
+    ContainerSpec,
+    Global,
+    Mount,
+    Placement,
+    Replicated,
+    ReplicatedJob,
+    ServiceSpec,
+    TaskSpec,
+    UpdateConfig,
+)
+from swarm.model.specs.autoscale import Autoscale, MetricKind, ScaleMetric
+from swarm.model.stacks import VolumeCopies
+from swarm.model.states import MountType, UpdateOrder, Writers
+from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.data_paths import list_written_paths
+from swarm.model.volumes.inventory import DataMount, DataMountKind
+from swarm.plan.autoscale import ScaleDecision, ScaleHistory
+from swarm.plan.requests.one_off import check_one_off_command
+from swarm.plan.requests.service_specs import normalize_service_spec
+from swarm.plan.requests.services import rollback_service
+from swarm.plan.scaling_revisions import limit_scale_up
+from tests.plan.stacks.test_handovers import mounting
+from tests.plan.stacks.world import StackWorld, declare, service
+from tests.plan.volumes.world import World
+from tests.plan.world import FAST
+
+NAMED, BIND, ANONYMOUS = Mount("/d", "data"), Mount("/d", "/srv/db", MountType.BIND), Mount("/d")
+STORAGE = pytest.mark.parametrize("mount", [NAMED, BIND, ANONYMOUS, None], ids=["named", "bind", "anonymous", "image"])
+START_FIRST = UpdateConfig(order=UpdateOrder.START_FIRST)
+APART = Placement(max_replicas=1)
+
+
+def server(
+    mount: Mount | None = NAMED, replicas: int = 1, name: str = "db", placement: Placement | None = None, **runtime: Any
+) -> ServiceSpec:
+    container = ContainerSpec(**{"image": "db:1", "mounts": (mount,) if mount else (), **runtime})
+    return ServiceSpec(
+        name, TaskSpec(container, restart=FAST, placement=placement or Placement()), Replicated(replicas)
+    )
+
+
+def report_content(world: World, content: DirectoryContent = DirectoryContent.POSTGRESQL) -> None:
+    """Store the records that the nodes would report for the running tasks of `db`."""
+    for task in world.running("db"):
+        source = "".join(path.source for path in list_written_paths(world.service("db").spec, task.slot))
+        kind = DataMountKind.BIND if "/" in source else DataMountKind.NAMED if source else DataMountKind.IMAGE
+        if not list_written_paths(world.service("db").spec):
+            world.report(task.id, task.status.state, image_volumes=("/d",))
+        record = DataMount(task.node_id, kind, source or task.id, "db", task.slot, "/d", content)
+        world.commit(Create(evolve(record, service_id=task.service_id, is_in_use=True)))
+
+
+def run(
+    spec: ServiceSpec, content: DirectoryContent | None = DirectoryContent.POSTGRESQL, nodes: str = "a b c"
+) -> World:
+    world = World(nodes)
+    world.create(spec)
+    world.run()
+    if content is not None:
+        report_content(world, content)
+    return world
+
+
+def request(world: World, spec: ServiceSpec) -> str:
+    """Validate a spec as every request does, and return the warnings."""
+    stored = world.store.get_service_by_name(spec.name)
+    return "\n".join(normalize_service_spec(world.store, spec, stored, check_templates=lambda *_: None)[1])
+
+
+@STORAGE
+def test_second_replica_of_a_database_is_refused(mount: Mount | None) -> None:
+    world = run(server(mount))
+    autoscaled = evolve(server(mount), autoscale=Autoscale(1, 2, (ScaleMetric(MetricKind.COMMAND, 1, "id"),)))
+    for spec in (server(mount, 2), autoscaled):
+        with pytest.raises(SwarmError, match="PostgreSQL"):
+            request(world, spec)
+    assert "new replica" in request(world, server(mount, 2, placement=APART))
+    request(world, server(evolve(mount or ANONYMOUS, writers=Writers.MANY), 2))
+    request(run(server(mount), DirectoryContent.FILES), server(mount, 2))
+    world.scale(0, "db")
+    world.run()
+    with pytest.raises(SwarmError, match="PostgreSQL"):
+        request(world, server(mount, 2))
+
+
+@STORAGE
+@pytest.mark.parametrize(("content", "replicas"), [(DirectoryContent.REDIS, 1), (DirectoryContent.FILES, 3)])
+def test_autoscaler_adds_no_server(mount: Mount | None, content: DirectoryContent, replicas: int) -> None:
+    world = run(server(mount), content)
+    assert (
+        limit_scale_up(world.store, world.service("db"), ScaleDecision(3, "", ScaleHistory(3, ()))).replicas == replicas
+    )
+
+
+@pytest.mark.parametrize("mode", [Replicated(2), ReplicatedJob(2, 2), Global()])
+def test_database_cannot_return_in_a_mode_with_several_tasks(mode: Any) -> None:
+    world = run(server())
+    world.remove("db")
+    world.run()
+    request(world, evolve(server(), mode=ReplicatedJob(1, 5)))
+    with pytest.raises(SwarmError, match="at once"):
+        request(world, evolve(server(), mode=mode))
+
+
+def test_declared_single_writer_needs_no_report() -> None:
+    with pytest.raises(SwarmError, match="writers=one"):
+        request(World("a"), server(evolve(NAMED, writers=Writers.ONE), 2))
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        server(Mount("/d", "data-{{.Task.Slot}}")),
+        server(evolve(NAMED, options=(ANYWHERE_VOLUME_OPTION,))),
+        server(env=("PGDATA=/d/{{.Task.Slot}}",)),
+    ],
+)
+def test_replicas_with_their_own_directories_can_be_added(spec: ServiceSpec) -> None:
+    request(run(spec), evolve(spec, mode=Replicated(3)))
+
+
+def test_existing_replicas_can_be_updated_but_not_restored() -> None:
+    world = run(server(replicas=2), nodes="a")
+    request(world, server(replicas=2, image="db:2"))
+    world.scale(1, "db")
+    with pytest.raises(SwarmError, match="at once"):
+        rollback_service(world.store, "db", None, NodeId("a"), world.now)
+
+
+@STORAGE
+def test_separate_databases_can_be_scaled_with_a_warning(mount: Mount | None) -> None:
+    assert "separate data" in request(run(server(mount, 2, placement=APART)), server(mount, 3))
+
+
+@pytest.mark.parametrize("mount", [NAMED, BIND])
+def test_other_service_is_refused_only_if_it_is_the_same_server(mount: Mount) -> None:
+    world = run(server(mount))
+    with pytest.raises(SwarmError, match="beside db"):
+        request(world, server(mount, name="pg", image="db:2"))
+    assert "writable" in request(world, server(mount, 2, name="dump", args=("pg_dump",)))
+    assert "writable" in request(world, server(mount, name="pg", env=("PGDATA=/d/new",)))
+    assert request(world, server(evolve(mount, read_only=True), name="pg")) == ""
+    world.scale(0, "db")
+    assert request(world, server(mount, name="pg")) == ""
+
+
+def test_same_path_on_another_node_is_another_directory() -> None:
+    world = run(server(BIND))
+    elsewhere = Placement(constraints=(f"node.hostname != {world.where()[0]}",))
+    assert request(world, server(BIND, name="pg", placement=elsewhere)) == ""
+
+
+@pytest.mark.parametrize("command", [(), ("postgres",), ("-c", "fsync=off")])
+def test_one_off_task_does_not_start_the_server_again(command: tuple[str, ...]) -> None:
+    world = run(server())
+    with pytest.raises(SwarmError, match="second server"):
+        check_one_off_command(world.store, "db", OneOffSpec(command))
+    check_one_off_command(world.store, "db", OneOffSpec(("psql",)))
+    world.scale(0, "db")
+    check_one_off_command(world.store, "db", OneOffSpec(command))
+
+
+@STORAGE
+@pytest.mark.parametrize("field", ["update", "rollback"])
+def test_start_first_gets_a_note(mount: Mount | None, field: Any) -> None:
+    assert "uses stop-first" in request(run(server(mount)), evolve(server(mount), **{field: START_FIRST}))
+
+
+def test_start_first_on_unrecognized_data_is_mentioned_once() -> None:
+    spec = evolve(server(), update=START_FIRST)
+    assert "both write" in request(World("a"), spec)
+    assert request(run(spec, DirectoryContent.FILES), evolve(server(image="db:2"), update=START_FIRST)) == ""
+
+
+@pytest.mark.parametrize("before", [None, server(), server(None, 3)], ids=["new", "scaled", "mount added"])
+@pytest.mark.parametrize(("placement", "homes", "warning"), [(None, 1, "on one node"), (APART, 3, "separate, empty")])
+def test_volume_is_split_only_on_request(
+    before: ServiceSpec | None, placement: Placement | None, homes: int, warning: str
+) -> None:
+    world = World("a b c") if before is None else run(before, None)
+    spec = evolve(server(replicas=3, placement=placement), update=UpdateConfig(parallelism=0))
+    warnings = request(world, spec)
+    (world.create if before is None else world.declare)(spec)
+    world.pass_time(60)
+    assert len(world.where()) == 3 and len(set(world.where())) == len(world.homes()) == homes
+    assert warning in warnings and request(world, spec) == ""
+
+
+def test_split_volume_stays_split() -> None:
+    world = run(server(replicas=2, placement=APART), None)
+    world.declare(server(replicas=3, image="db:2"))
+    world.pass_time(60)
+    assert world.where() == world.homes() == ["a", "b", "c"]
+
+
+def test_split_is_refused_for_a_volume_with_copies() -> None:
+    world, copies = StackWorld(), (VolumeCopies("data", 1, may_create=True),)
+    together = mounting(service("web", "web:1", replicas=2), NAMED)
+    apart = evolve(together, task=evolve(together.task, placement=APART))
+    for _ in range(2):  # first the rule is new, and then the split
+        (problem,) = world.deploy(declare(apart, copies=copies), plan_only=True).problems
+        assert "separate volume data" in problem.text
+        world.ship(declare(together, copies=copies))
