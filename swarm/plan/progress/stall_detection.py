@@ -39,7 +39,7 @@ class StallDetector:
     ending: list[Task] = field(factory=list)
     """For each crash-looping slot, the last task that exited, or the current task if no other is on record."""
     refused: list[Task] = field(factory=list)
-    """The tasks that no node can run."""
+    """The tasks that no node can run, or whose data another server is using."""
     waiting: list[Task] = field(factory=list)
     """The tasks that are waiting for other services."""
 
@@ -48,7 +48,7 @@ class StallDetector:
         newest = slot.live[-1]
         if (last := _find_crash_loop_task(ctx, slot.tasks)) is not None:
             self.ending.append(last)
-        elif is_unschedulable(newest):
+        elif is_unschedulable(newest) or _waits_for_lasting_writer(ctx, newest):
             self.refused.append(newest)
         elif newest.wait_text:
             self.waiting.append(newest)
@@ -73,6 +73,8 @@ def describe_stall(slot_name: str, first_task: Task, count: int) -> str:
     others = f" (and {count - 1} more)" if count > 1 else ""
     if is_unschedulable(first_task):
         return f"{slot_name}{others} cannot be placed: {first_task.status.error}"
+    if is_held_at_gate(first_task):
+        return f"{slot_name}{others} cannot start: {first_task.status.error}"
     if first_task.wait_text:
         return f"{slot_name}{others} is {first_task.wait_text}; the dependency is not making progress"
     is_done = first_task.status.state is TaskState.COMPLETE
@@ -83,6 +85,20 @@ def describe_stall(slot_name: str, first_task: Task, count: int) -> str:
 def is_unschedulable(task: Task) -> bool:
     """Return True if the task is pending and no node can run it."""
     return task.status.state <= TaskState.PENDING and bool(task.status.error)
+
+
+def is_held_at_gate(task: Task) -> bool:
+    """Return True if the task's node does not start it because of another writer on its data."""
+    return task.status.state < TaskState.RUNNING and task.status.writer_conflict is not None
+
+
+def _waits_for_lasting_writer(ctx: ServiceContext, task: Task) -> bool:
+    """Return True if the task waits for a server that nothing is going to stop. Jobs and one-off tasks end by themselves."""
+    conflict = task.status.writer_conflict
+    other = ctx.view.task(conflict.task_id) if conflict is not None and is_held_at_gate(task) else None
+    if other is None or other.desired is not TaskState.RUNNING or other.one_off is not None:
+        return False
+    return (other.service_id, other.slot) != (task.service_id, task.slot)
 
 
 def has_failed_to_start(task: Task) -> bool:

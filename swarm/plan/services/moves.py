@@ -8,6 +8,9 @@ from swarm.model.objects import NEVER, Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import RestartCondition, TaskOrigin, TaskState
 from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason, shorten_id
+from swarm.plan.services.order import (
+    is_ready_to_take_over,
+)
 from swarm.plan.services.restart import describe_termination
 from swarm.plan.services.slots import Slot, find_abandoned_task
 from swarm.plan.services.successor import (
@@ -54,6 +57,8 @@ def replace_moving_tasks(
             successors and task.status.state < TaskState.RUNNING
         ):
             repair.stop(task, code, f"{cause}; {shorten_id(successors[-1].id)} is active in the same slot")
+        elif any(is_ready_to_take_over(ctx, successor, task) for successor in successors):
+            repair.stop(task, code, f"{cause}; it stops first, because its data allows only one writer")
         elif successors or has_replacement:
             # A replacement exists but is not running yet. The old task keeps running, unless the drain is forced and
             # the replacement cannot be scheduled.

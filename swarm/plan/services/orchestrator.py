@@ -26,8 +26,9 @@ from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId
 from swarm.model.objects import Cluster, Node, Service, Task
 from swarm.model.placement_reasons import ReasonCode
-from swarm.model.states import Availability, TaskState
+from swarm.model.states import Availability, TaskOrigin, TaskState
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.inventory import DataMount
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
 from swarm.plan.services.context import PlanDraft, ServiceContext, make_task_reason
@@ -147,6 +148,9 @@ class Orchestrator(ABC):
                 return (service.id,)
             case Node() as node if self.is_node_change_relevant(_as_node(event.before), _as_node(event.after)):
                 return (make_node_key(node.id),)
+            case DataMount(is_database=True) as record if record.service_id in memory.works:
+                is_new = not (isinstance(event.before, DataMount) and event.before.is_database)
+                return (make_slot_key(record.service_id, FULL_RESCAN_SLOT),) if is_new else ()  # the order may change
             case Cluster() if event.alters(Cluster, _get_replacement_settings):
                 return (ALL_SERVICES_KEY,)
         return ()
@@ -165,6 +169,9 @@ class Orchestrator(ABC):
                 or (after.node_id != before.node_id and after.node_id in memory.unwell)
                 or (state <= TaskState.PENDING and after.status.error != before.status.error)
                 or after.status.prefetch != before.status.prefetch
+                or after.status.writer_conflict != before.status.writer_conflict
+                # A prepared successor may be waiting for a live task to stop (see `is_ready_to_take_over`).
+                or (before.status.state < state and state is after.desired and after.origin is not TaskOrigin.UPDATE)
                 or is_marked_for_rebalance(after) is not is_marked_for_rebalance(before)
             )
         return (make_slot_key(after.service_id, get_slot_id(after)),) if is_relevant else ()

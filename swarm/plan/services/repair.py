@@ -19,10 +19,15 @@ from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.prefetch import PrefetchState
-from swarm.model.states import RestartCondition, TaskOrigin, TaskState, UpdateOrder
-from swarm.plan.scheduler.by_tie import awaits_exclusive_predecessor, must_outlast_placement
+from swarm.model.states import RestartCondition, TaskOrigin, TaskState
+from swarm.plan.scheduler.by_tie import must_outlast_placement
 from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.moves import must_leave_node, replace_moving_tasks
+from swarm.plan.services.order import (
+    format_order_note,
+    is_ready_to_take_over,
+    may_update_start_first,
+)
 from swarm.plan.services.readiness import await_image
 from swarm.plan.services.restart import (
     NODE_LOSS_STATES,
@@ -195,7 +200,7 @@ def stop_surplus_tasks(ctx: ServiceContext, usable_tasks: list[Task], repair: Sl
         code, word = (ReasonCode.ROLLED_BACK, "rolled back") if ctx.rolling_back else (ReasonCode.UPDATED, "updated")
         outcome = "is running in the same slot" if best.status.state is TaskState.RUNNING else "replaces this task"
         for task in stale:
-            repair.stop(task, code, f"{word}: {shorten_id(best.id)} {outcome}")
+            repair.stop(task, code, f"{word}: {shorten_id(best.id)} {outcome}{format_order_note(ctx, task, best)}")
         old, stale = None, []
     for survivor, others in ((best, fresh), (old, stale)):
         if survivor is not None:
@@ -259,10 +264,10 @@ def _may_stop_for_step(ctx: ServiceContext, step: Task, old_tasks: list[Task], r
     """Return True if `step` is the new task of an update that has become stop-first, and the old tasks may stop for it
     now. If the step's image must be pulled first, add that request to `repair`.
     """
+    if not ctx.is_halted and any(is_ready_to_take_over(ctx, step, task) for task in old_tasks):
+        return True
     running = [] if step.node_id else [task for task in old_tasks if task.is_up]
-    starts_first = ctx.update_config.order is not UpdateOrder.STOP_FIRST and not awaits_exclusive_predecessor(
-        ctx.view, step
-    )
+    starts_first = all(may_update_start_first(ctx, task) for task in old_tasks)
     if step.origin is not TaskOrigin.UPDATE or must_outlast_placement(
         ctx.view, ctx.spec, running, starts_first=starts_first
     ):

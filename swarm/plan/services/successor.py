@@ -18,6 +18,9 @@ from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.nodes.leases import get_strictest_spec
 from swarm.plan.services.context import ServiceContext, make_task_reason
 from swarm.plan.services.keys import list_slot_tasks
+from swarm.plan.services.order import (
+    list_network_writers,
+)
 from swarm.plan.services.restart import compute_old_task_timeout_s
 from swarm.plan.services.slots import Slot, is_still_stopping, make_stop_change, must_wait_for_stop
 
@@ -69,6 +72,7 @@ def make_task_creation_change(
     number, spec = (service.revision, ctx.spec) if stored is None else (stored.number, stored.spec)
     blockers = [task for task in (*slot.tasks, *slot.leaving) if is_still_stopping(ctx, task)]
     blockers += [task for task in stopping if must_wait_for_stop(ctx, task)]
+    blockers += list_network_writers(ctx, (*slot.tasks, *slot.leaving))
     if start_after > now:
         ctx.draft.wake_at(slot.key, start_after)
     elif blockers:
@@ -132,6 +136,10 @@ def promote_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
     """Let a READY task start if its delay has expired and its predecessors have stopped. Otherwise schedule a wakeup."""
     if ctx.get_start_time(task) > ctx.now:
         ctx.draft.wake_at(slot.key, task.start_after)
+        return
+    if writers := list_network_writers(ctx, (*slot.tasks, *slot.leaving)):
+        for writer in writers:  # never overdue: nothing else would keep the two tasks apart
+            schedule_loss_wakeup(ctx, slot, writer)
         return
     overdue_at = NEVER
     for other in (*slot.tasks, *slot.leaving):

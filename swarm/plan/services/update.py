@@ -28,7 +28,6 @@ from swarm.model.states import (
     FailureAction,
     TaskOrigin,
     TaskState,
-    UpdateOrder,
     UpdateState,
 )
 from swarm.model.store.references import find_missing_references
@@ -40,6 +39,10 @@ from swarm.plan.ingress.rollback import keep_contested_hosts
 from swarm.plan.scheduler.by_tie import must_outlast_placement
 from swarm.plan.services.context import ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.keys import SlotId
+from swarm.plan.services.order import (
+    format_order_note,
+    may_update_start_first,
+)
 from swarm.plan.services.readiness import await_image, find_failed_prefetch
 from swarm.plan.services.repair import FAILURE_STATES, find_steady_task, is_update_attempted, select_task_to_keep
 from swarm.plan.services.restart import describe_termination, get_end_time
@@ -227,16 +230,13 @@ def plan_update(
 
 
 def replace_slot(ctx: ServiceContext, slot: Slot) -> list[Change]:
-    """Return the changes that replace an outdated slot's task, using the spec's update order (start-first or stop-first).
+    """Return the changes that replace an outdated slot's task, in the order that `order.py` allows.
 
     The new task counts as a step of the update, unless the old task was never assigned to a node. If the old task must
     stop first and its node lacks the new image, the changes only request the image (see `readiness.py`).
     """
     running = [task for task in slot.live if task.status.state is TaskState.RUNNING]
-    # An at-most-one task must never overlap with its replacement, so it is always updated stop-first.
-    starts_first = ctx.update_config.order is UpdateOrder.START_FIRST and not any(
-        ctx.spec_of(task).at_most_one for task in running
-    )
+    starts_first = all(may_update_start_first(ctx, task) for task in running)
     is_kept = must_outlast_placement(ctx.view, ctx.spec, running, starts_first=starts_first)
     kept_task = select_task_to_keep(running) if is_kept else None
     leaving = [task for task in slot.live if task is not kept_task]
@@ -250,7 +250,12 @@ def replace_slot(ctx: ServiceContext, slot: Slot) -> list[Change]:
     new = make_task_creation_change(ctx, slot, reason, stopping=leaving, origin=origin)
     return [
         *(
-            make_stop_change(task, make_task_reason(code, f"{text}: {shorten_id(new.object.id)} replaces it"))
+            make_stop_change(
+                task,
+                make_task_reason(
+                    code, f"{text}: {shorten_id(new.object.id)} replaces it{format_order_note(ctx, task)}"
+                ),
+            )
             for task in leaving
         ),
         new,

@@ -1,0 +1,69 @@
+"""Decides whether a task may keep running until its successor does, in an update, a rollback, a drain or a rebalance. Pure.
+
+The spec's order is a wish. At-most-one tasks and tasks with exclusive data always stop first. The answer can change
+while a successor exists, when a node reports a database or its start gate holds the successor back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm.model.objects import Task
+from swarm.model.states import TaskState, UpdateOrder
+from swarm.model.volumes.data_paths import list_written_paths
+from swarm.model.volumes.writers import WriterConflictKind
+from swarm.plan.services.context import NodeCondition, ServiceContext
+from swarm.plan.volumes.exclusive import ReportedPath, list_slot_paths
+
+
+def describe_overlap_ban(ctx: ServiceContext, task: Task, successor: Task | None = None) -> str:
+    """Return why a task must end before the next task of its slot starts, whatever the spec's order, or an empty string."""
+    if ctx.spec_of(task).at_most_one or ctx.spec.at_most_one:
+        return "the service has --at-most-one"
+    if successor is not None and is_held_back_by(successor, task):
+        return "its data allows only one writer"
+    return next((data.describe_exclusivity() for data in _list_contested_paths(ctx, task)), "")
+
+
+def may_update_start_first(ctx: ServiceContext, task: Task) -> bool:
+    """Return True if the current update or rollback keeps this outdated task until its successor runs."""
+    return ctx.update_config.order is UpdateOrder.START_FIRST and not describe_overlap_ban(ctx, task)
+
+
+def format_order_note(ctx: ServiceContext, task: Task, successor: Task | None = None) -> str:
+    """Return the text to append to a task's reason if the update departs from start-first, or an empty string."""
+    ban = describe_overlap_ban(ctx, task, successor) if ctx.update_config.order is UpdateOrder.START_FIRST else ""
+    return ban and f"; stop-first, because {ban}"
+
+
+def is_held_back_by(successor: Task, task: Task) -> bool:
+    """Return True if the node's start gate keeps `successor` from starting until `task` has ended."""
+    conflict = successor.status.writer_conflict
+    return conflict is not None and conflict.kind is WriterConflictKind.WAITS_FOR_TASK and conflict.task_id == task.id
+
+
+def is_ready_to_take_over(ctx: ServiceContext, successor: Task, task: Task) -> bool:
+    """Return True if `successor` is prepared on its node, and cannot start until `task` has ended."""
+    is_prepared = successor.desired is TaskState.READY and successor.status.state is TaskState.READY
+    return is_held_back_by(successor, task) or (is_prepared and bool(list_network_writers(ctx, [task])))
+
+
+def list_network_writers(ctx: ServiceContext, tasks: Iterable[Task]) -> list[Task]:
+    """Return the tasks that may be writing to exclusive data on a network share. No start gate sees both such a task and a
+    successor on another node, so the leader holds the successor back.
+    """
+    return [
+        task
+        for task in (tasks if getattr(ctx.spec.task.runtime, "mounts", ()) else ())
+        if task.is_on_node
+        and task.desired is not TaskState.READY
+        and ctx.get_task_node_condition(task) is not NodeCondition.LOST
+        and any(data.is_on_network for data in _list_contested_paths(ctx, task))
+    ]
+
+
+def _list_contested_paths(ctx: ServiceContext, task: Task) -> list[ReportedPath]:
+    """Return the exclusive directories that both the task and a task of the current spec write to."""
+    exclusive = [data for data in list_slot_paths(ctx.view, ctx.spec, task.slot) if data.is_exclusive]
+    old_paths = list_written_paths(ctx.spec_of(task), task.slot) if exclusive else []
+    return [data for data in exclusive if not data.path.source or any(map(data.path.overlaps, old_paths))]
