@@ -21,7 +21,7 @@ from swarm.wire.calls import PendingStream
 from swarm.wire.codec import decode_reply, encode_message, get_declaration
 from swarm.wire.connection import Connection
 from swarm.wire.mux.frames import ASK, STREAM, TELL
-from swarm.wire.registry import Lane, WireMessage
+from swarm.wire.registry import Lane, WireMessage, get_wire_tag
 
 LIVENESS_CHECK_INTERVAL_S = 3.5
 """Seconds between liveness checks while waiting for the next item of a bulk stream. A ping is sent after the first
@@ -120,6 +120,8 @@ class RemoteRef:
         declared = get_declaration_for_actor(self.name, request)
         connection = self.link.connection(declared.lane)
         body = encode_message(declared, request)
+        # An older leader must refuse a client's request rather than drop part of it. Nodes check versions themselves.
+        tag = declared.tag if self._caller is None else get_wire_tag(declared, request)
         context = get_call_context()
         chain = qualify_chain(context.chain, self.link.owner.node_id) if context.chain else ()
         deadline = min(trio.current_time() + timeout_s, context.deadline)
@@ -128,7 +130,7 @@ class RemoteRef:
                 await connection.wait_for_space()
             remaining_s = deadline - trio.current_time()
             answer = await connection.call_and_wait(
-                ASK, declared.tag, body, time_left_s=remaining_s, chain=chain, caller=self._caller
+                ASK, tag, body, time_left_s=remaining_s, chain=chain, caller=self._caller
             )
             value: R = decode_reply(declared, answer)
             return value

@@ -1,0 +1,31 @@
+"""Runs clusters whose nodes report the last released version. The checkers fail if a newer change is committed."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+
+from swarm.actors.context import NodeContext
+from swarm.actors.node import lifecycle
+from swarm.model.features import VERSION, Feature
+from swarm.testing.world import World, run_world
+from swarm.wire import registry
+from tests.actors.engine_api.clients import docker
+from tests.sim.runner import VOLUMES, Setting
+
+
+def test_leader_commits_nothing_that_an_older_manager_would_lose(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lifecycle, "NodeContext", partial(NodeContext, version=VERSION - 1))
+    assert Setting(managers=1, workers=2, minutes=0.5, story=VOLUMES).run("older").violations == []
+
+
+def test_older_leader_refuses_a_docker_request_that_it_would_truncate(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(world: World) -> None:
+        await world.boot(managers=2, workers=0)
+        monkeypatch.setattr(registry, "VERSION", Feature.CONTAINER_DETAILS - 1)
+        async with docker(world, "m2") as client:
+            body = {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "nginx:1", "OomScoreAdj": 5}}}
+            assert "unknown message" in (await client.refusal("POST", "/services/create", body))[1]
+
+    assert run_world("forwarded", story).violations == []
