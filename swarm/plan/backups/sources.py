@@ -32,6 +32,7 @@ from swarm.plan.backups.schedule import has_data
 from swarm.plan.volumes.colocation import find_volume_group
 from swarm.plan.volumes.readiness import find_volume_problem
 from swarm.plan.volumes.replication import find_common_replicas, merge_replication_rules
+from swarm.plan.volumes.uncovered import find_backup_obstacle
 
 WAIT_MAX_S = 6 * 3600.0
 """Seconds for which an operation waits for a move, a replication round or a node before it fails."""
@@ -141,6 +142,8 @@ def _check_volume_backup(
     if len({volume.homes[0].node_id for volume in volumes}) > 1:
         where = ", ".join(f"{volume.name} on {volume.homes[0].hostname}" for volume in volumes)
         return Blocked(f"volumes that are used together are on different nodes ({where}): use `swarm volume move`")
+    if uncovered := find_backup_obstacle(view, volumes):
+        return Blocked(uncovered)
     # The new replica has arrived, so the primary node is no longer needed.
     for replica in find_common_replicas(volumes) if operation.outdated_replica else ():
         is_new = replica.node_id == operation.node_id and replica.moment != operation.outdated_replica

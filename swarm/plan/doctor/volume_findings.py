@@ -26,6 +26,7 @@ from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obs
 from swarm.plan.volumes.readiness import find_volume_problem
 from swarm.plan.volumes.replica_health import assess_replicas
 from swarm.plan.volumes.replication import find_replication_error
+from swarm.plan.volumes.uncovered import list_misplaced_data_warnings
 
 VOLUME_WAIT_GRACE_S = 30.0
 """Seconds that a new task may wait for its volume before the wait is reported as a problem. A shorter wait is reported
@@ -170,6 +171,15 @@ def _check_local_volume(view: StoreView, volume: Volume) -> Iterator[tuple[str, 
     for lost in copies.lost:
         if lost.error:
             yield f"has stale data on {lost.hostname} that could not be set aside: {lost.error}", [lost.node_id]
+
+
+def check_misplaced_data(view: StoreView, service: Service) -> list[Finding]:
+    """Return a finding for each anonymous volume that has data that belongs in one of the service's named volumes."""
+    warnings = list_misplaced_data_warnings(view, service)
+    is_harmless = not warnings or not any(
+        it.is_anonymous and it.is_essential for it in view.data_mounts.list_for_service(service.spec.name)
+    )
+    return [Finding(Check.VOLUME, text, "swarm volume ls --anonymous", is_suggestion=is_harmless) for text in warnings]
 
 
 def check_waiting_tasks(

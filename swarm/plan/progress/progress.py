@@ -12,6 +12,8 @@ from collections.abc import Collection, Generator
 from itertools import chain
 from typing import TypeAlias
 
+from attrs import evolve
+
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Service, Task
 from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
@@ -36,6 +38,7 @@ from swarm.plan.services.revise import can_roll_back, has_failed_since_update
 from swarm.plan.services.update import DEPENDENCY_FAILURE_PREFIX, can_fail
 from swarm.plan.slices import Slices
 from swarm.plan.start_order.waits import NO_START_BLOCKER, DependencyChecker, StartBlocker
+from swarm.plan.volumes.uncovered import list_misplaced_data_warnings
 
 ITEMS_PER_SLICE = 500
 """The number of slots or tasks examined before yielding to the event loop. Examining this many takes 1 to 4 ms."""
@@ -85,7 +88,9 @@ def compute_service_progress(view: StoreView, service_id: ServiceId, now: Instan
             finished: ServiceProgress = end.value
             stack.pop()
             if not stack:
-                return finished
+                service = view.service(service_id) if finished.converged else None
+                notes = () if service is None else list_misplaced_data_warnings(view, service)
+                return evolve(finished, notes=(*finished.notes, *notes))
             progress_cache[finished.service_id] = not (finished.converged or finished.failed or finished.hopeless)
             continue
         if dependency is not None:

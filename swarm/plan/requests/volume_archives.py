@@ -28,6 +28,7 @@ from swarm.plan.volumes.node_rules import parse_quarantine_name
 from swarm.plan.volumes.placement import describe_move_or_failover
 from swarm.plan.volumes.readiness import find_volume_problem
 from swarm.plan.volumes.swap import build_swap_transaction, check_swap, choose_staging_node, get_staging_id
+from swarm.plan.volumes.uncovered import find_backup_obstacle
 
 _ACTION_VERBS = {
     ArchiveAction.EXPORT: "export",
@@ -83,6 +84,9 @@ def choose_archive_node(view: StoreView, name: str, spec: VolumeArchiveSpec) -> 
     primary = _choose_primary(view, volume, spec.node)
     if spec.action is not ArchiveAction.EXPORT:
         require_unused(view, name)
+    elif obstacle := find_backup_obstacle(view, [volume]):
+        hint = "to copy only the volume's own files, use `swarm cp`"
+        raise SwarmError(ErrorCode.PRECONDITION, obstacle, {"hint": hint})
     return primary.node_id, primary.generation
 
 

@@ -37,7 +37,6 @@ from swarm.plan.scheduler.requirements import PlacementDemand
 from swarm.plan.scheduler.sidecars import compute_sidecar_affinity
 from swarm.plan.scheduler.turn import SchedulerRun
 from swarm.plan.volumes.csi.node_affinity import compute_csi_affinity
-from swarm.plan.volumes.local_state import LocalStateKind, list_local_state
 from swarm.plan.volumes.placement import (
     VolumeAffinity,
     compute_volume_affinity,
@@ -45,10 +44,10 @@ from swarm.plan.volumes.placement import (
     has_task_ever_run,
     list_slot_volumes,
 )
+from swarm.plan.volumes.ties import TieFinder
 
 RETRY_INTERVAL_S = 1.0
 """Seconds between attempts to place a one-off task that fits on no node."""
-_UNTRACKED_KINDS = (LocalStateKind.BIND_MOUNT, LocalStateKind.EXTERNAL_VOLUME)
 
 
 def place_one_off_task(scheduler_run: SchedulerRun, task: Task) -> bool:
@@ -118,12 +117,10 @@ def _compute_data_affinity(
             primaries = {primary.node_id for primary in find_usable_primaries(view, volume)}
             affinity = evolve(affinity, nodes=affinity.nodes & primaries)
     writers = [other for other in view.slots_of_service(service.id).get(task.slot, ()) if has_task_ever_run(other)]
-    if not writers or view.node(node_id := writers[-1].node_id) is None:
-        return affinity
     if affinity is not None:  # of several instances of a volume, take the one that the slot has used
-        return evolve(affinity, nodes=frozenset({node_id})) if node_id in affinity.nodes else affinity
-    # The cluster does not track where this data is, but the slot's last task has found it on its node.
-    states = [state for state in list_local_state(spec) if state.kind in _UNTRACKED_KINDS]
-    if not states:
-        return None
-    return VolumeAffinity(frozenset({node_id}), f"{states[0]} is on {format_node_name(view, node_id)}")
+        used = affinity.nodes & {writer.node_id for writer in writers[-1:]}
+        return evolve(affinity, nodes=used or affinity.nodes)
+    for tie in TieFinder(view, spec, service.id).list_own_ties(task.slot):
+        if not tie.state.is_anonymous:  # a one-off task inherits no anonymous volume
+            return VolumeAffinity(frozenset({tie.node_id}), f"{tie.state} is on {format_node_name(view, tie.node_id)}")
+    return None

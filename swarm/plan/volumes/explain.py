@@ -20,6 +20,7 @@ from swarm.plan.volumes.failover import find_failover_replica, find_lost_primary
 from swarm.plan.volumes.placement import find_blocking_problem, find_usable_primaries
 from swarm.plan.volumes.readiness import VolumeProblem, format_promotion_advice
 from swarm.plan.volumes.replication import find_common_replicas, merge_replication_rules
+from swarm.plan.volumes.uncovered import find_relocation_obstacle
 
 
 @frozen
@@ -86,6 +87,8 @@ def _describe_loss(view: StoreView, volume: Volume, now: Instant) -> VolumeLoss:
             f"{text}; there is no copy",
             f"{recovery_hint}, or run `swarm volume update {volume.name} --home NODE`, where NODE has the data",
         )
+    if obstacle := find_relocation_obstacle(view, group):
+        return VolumeLoss(f"{text}; its copy is incomplete", f"bring node {node_name} back: {obstacle}")
     copy = max(replicas, key=lambda copy: copy.at)
     text += f"; newest copy: {copy.hostname}, {format_span(now - copy.at)} old"
     usable = find_failover_replica(view, group)

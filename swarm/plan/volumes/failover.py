@@ -33,6 +33,7 @@ from swarm.plan.volumes.promotion import derive_promoted_generation, replace_pri
 from swarm.plan.volumes.readiness import find_volume_problem
 from swarm.plan.volumes.replication import find_common_replicas, merge_replication_rules
 from swarm.plan.volumes.targets import can_transfer_volumes_now
+from swarm.plan.volumes.uncovered import find_relocation_obstacle
 
 LOSS_HISTORY_MAX = 5
 """The maximum number of past losses of a primary node that are recorded for a volume."""
@@ -61,6 +62,8 @@ def plan_failover(view: StoreView, group: Sequence[Volume], now: Instant, ids: I
         return ()
     if any(find_volume_problem(view, volume) for volume in group):
         return ()  # a node may have newer data than the primary node had
+    if find_relocation_obstacle(view, group):
+        return ()  # the copy lacks data that the tasks wait for
     # Failing over loses recent writes, so wait until a task needs the volume.
     if not any(
         task.status.state <= TaskState.PENDING for volume in group for task in find_desired_consumers(view, volume.name)

@@ -35,6 +35,7 @@ from swarm.plan.volumes.directories import find_directory, writes_markers
 from swarm.plan.volumes.images import iter_successor_specs
 from swarm.plan.volumes.readiness import find_volume_problem, is_awaiting_first_use
 from swarm.plan.volumes.targets import MoveTargets, can_transfer_volumes_now
+from swarm.plan.volumes.uncovered import find_relocation_obstacle
 
 FINAL_COPY_TIMEOUT_MIN_S = 90.0
 FINAL_COPY_TIMEOUT_MAX_S = 900.0
@@ -92,6 +93,8 @@ def check_move_source(view: StoreView, volume: Volume) -> str:
         return f"volume {volume.name} has separate data on {len(volume.homes)} nodes, which its tasks already use"
     if problem := find_volume_problem(view, volume):
         return problem.text
+    if obstacle := find_relocation_obstacle(view, [volume]):
+        return obstacle
     source, name = view.node(volume.homes[0].node_id), volume.homes[0].hostname
     if is_node_lost(source):
         return f"volume {volume.name} is on {name}, which {'left the cluster' if source is None else 'is down'}"
@@ -222,6 +225,8 @@ def _find_move_abort_reason(view: StoreView, group: Iterable[Volume], now: Insta
             return f"node {format_node_name(view, lost)} is down or has left the cluster"
         if problem := find_volume_problem(view, volume):
             return problem.text
+        if obstacle := find_relocation_obstacle(view, [volume]):  # the node may report it after the move has started
+            return obstacle
         if _has_no_directory(volume) and now >= move.started_at + FIRST_REPORT_TIMEOUT_S:
             return f"volume {volume.name} has no data on {volume.homes[0].hostname}"
         if move.deadline != NEVER and now >= move.deadline:

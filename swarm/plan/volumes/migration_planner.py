@@ -66,7 +66,7 @@ class MovesPlanner:
                 *((DRAINED_NODES_KEY,) if memory.has_drained and not moves else ()),
             )
         # the service may have started to use a volume, or may fit on another node now
-        if event.kind is Kind.SERVICE and memory.has_drained:
+        if event.kind in (Kind.SERVICE, Kind.DATA_MOUNT) and memory.has_drained:
             return (DRAINED_NODES_KEY,)
         if event.kind is Kind.NODE and event.alters(Node, _get_watched_node_fields):
             return (*memory.names, DRAINED_NODES_KEY)

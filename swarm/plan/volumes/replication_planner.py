@@ -49,6 +49,8 @@ class ReplicationPlanner:
                 isinstance(event.after, Volume) and _is_replicated(event.after)
             )
             return (event.object.id,) if is_copied else ()
+        if event.kind in (Kind.SERVICE, Kind.DATA_MOUNT):  # the user may have given up data that the copies lack
+            return memory.lost
         if event.kind is Kind.TASK:  # a failover may be waiting for a task to become pending or to finish
             return memory.lost if isinstance(event.after, Task) and _is_pending_or_finished(event.after) else ()
         return (

@@ -22,7 +22,7 @@ from swarm.model.ids import NodeId, ServiceId, Slot, TaskId
 from swarm.model.objects import Task
 from swarm.model.placement.constraints import ConstraintError, compile_constraints
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ReplicatedJob, ServiceSpec
-from swarm.model.states import NodeState, TaskState
+from swarm.model.states import MountType, NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.inventory import DataMount, DataMountKind
@@ -109,8 +109,9 @@ class TieFinder:
             ties.append(self._locate(slot, state, users, [it for it in records if it.source == source]))
         anonymous = [record for record in records if record.is_anonymous]
         for target, state in self._find_anonymous_state(history, anonymous).items():
-            users = (task for task in history if target in self._list_anonymous_targets(task))
-            ties.append(self._locate(slot, state, users, [it for it in anonymous if it.target == target]))
+            found = [record for record in anonymous if record.target == target]
+            users = (task for task in history if self._has_mounted_anonymous(task, target, found))
+            ties.append(self._locate(slot, state, users, found))
         ties += [self._locate(slot, port, history, []) for port in self._ports]
         yield from filter(None, ties)
 
@@ -156,7 +157,7 @@ class TieFinder:
             return {}
         # Only a task that has run the same image knows its volumes. Another image may declare any earlier mount point.
         image = _get_image(self._spec)
-        started = [task for task in history if task.status.running_at or task.status.state is TaskState.RUNNING]
+        started = list(filter(_lists_image_volumes, history))
         twin = next((task for task in started if _get_image(self._view.spec_of(task)) == image), None)
         targets = {record.target for record in records}
         if twin is not None:
@@ -171,9 +172,12 @@ class TieFinder:
     def _list_task_mounts(self, task: Task) -> Sequence[Mount]:
         return _list_mounts(self._view.spec_of(task))
 
-    def _list_anonymous_targets(self, task: Task) -> list[str]:
-        declared = [normpath(mount.target) for mount in self._list_task_mounts(task) if not mount.source]
-        return [*task.status.image_volumes, *declared]
+    def _has_mounted_anonymous(self, task: Task, target: str, records: Iterable[DataMount]) -> bool:
+        if declared := [mount for mount in self._list_task_mounts(task) if normpath(mount.target) == target]:
+            return declared[0].type is MountType.VOLUME and not declared[0].source
+        if _lists_image_volumes(task):
+            return target in task.status.image_volumes
+        return any(record.node_id == task.node_id for record in records)
 
     def _find_sidecar_ties(self, slot: Slot) -> Iterator[NodeTie]:
         """Yield the ties of the slot's sidecars, which can run only on its node."""
@@ -228,6 +232,13 @@ class TieFinder:
             return node is not None and compile_constraints(self._spec.task.placement.constraints).matches(node)
         except ConstraintError:
             return False
+
+
+def _lists_image_volumes(task: Task) -> bool:
+    """Return whether the task's `image_volumes` are complete. A status that the leader wrote for a lost task lacks them."""
+    status = task.status
+    has_exited = bool(status.running_at) and status.exit_code is not None
+    return bool(status.image_volumes) or status.state is TaskState.RUNNING or has_exited
 
 
 def _list_mounts(spec: ServiceSpec | None) -> Sequence[Mount]:

@@ -35,6 +35,7 @@ from swarm.plan.slices import Slices
 from swarm.plan.start_order.planner import StartOrderPlanner
 from swarm.plan.store_copy import build_store_copy
 from swarm.plan.volumes.local_state import list_untracked_state
+from swarm.plan.volumes.ties import find_required_tie
 from swarm.plan.what_if.dry_run import DryRun
 from swarm.plan.what_if.results import (
     PredictedFailover,
@@ -287,6 +288,9 @@ def _collect_task_outcomes(
         if successors:
             fate = _build_task_outcome(store, successors[-1], now, format_node_name(store, task.node_id))
             tasks.append(evolve(fate, left_behind=left_behind[task.id]) if fate.to else fate)
+        elif after is not None and after.is_up and after.reason is not None and find_required_tie(store, after):
+            source = format_node_name(store, task.node_id)
+            tasks.append(PredictedTask(format_task_name(store, task), source, "", text=after.reason.text))
         elif after is not None and after.is_live:
             staying += 1
         else:

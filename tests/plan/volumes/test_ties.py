@@ -7,14 +7,16 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.model.changes import Delete, Kind
+from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount, Placement, Port, UpdateConfig
 from swarm.model.states import Availability, NodeState, TaskState, UpdateOrder, UpdateState
-from swarm.model.volumes.inventory import DataMountKind
+from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.plan.progress.drain import compute_drain_progress
 from swarm.plan.rebalance import find_rebalance_moves, start_task_move
 from swarm.plan.scheduler.enforce import find_unfit_tasks
 from swarm.plan.slices import run_to_completion
+from swarm.plan.what_if.predict import WhatIfScenario, predict_scenario
+from tests.plan.members import RAFT_MEMBER
 from tests.plan.volumes.tie_world import BIND, DATABASE, EMPTY, FILES, MOUNTS, TARGET, TieWorld, make_spec, pin
 
 every_kind = pytest.mark.parametrize("kind", MOUNTS)
@@ -192,6 +194,33 @@ def test_named_rebalance_moves_files_but_no_database(content, count):
     assert len(moves) == world.where().count("w2") == count
 
 
+@pytest.mark.parametrize("event", ["lost", "drained"])
+@pytest.mark.parametrize(("content", "target"), [(DATABASE, ""), (FILES, "w2")])
+def test_what_if_predicts_whether_the_slot_moves(event, content, target):
+    world = TieWorld(content=content)
+    world.add_node("m1")
+    manager = world.store.node("m1")
+    world.commit(
+        Update(evolve(manager, manager=RAFT_MEMBER, spec=evolve(manager.spec, availability=Availability.PAUSE)))
+    )
+    scenario = WhatIfScenario(**{event: frozenset({"w1"})})
+    result = run_to_completion(
+        predict_scenario(world.store.dump(), world.store.version, scenario, world.now, world.ids)
+    )
+    (task,) = [task for task in result.tasks if "db.1" in repr(task)]
+    assert task.to == target and ("the database in" in task.text) == (not target)
+
+
+def test_scale_down_keeps_the_slot_with_the_database():
+    world = TieWorld(content=FILES)
+    world.scale(2, "db")
+    world.run()
+    world.commit(Create(DataMount("w2", DataMountKind.BIND, BIND.source, "db", 2, TARGET, DATABASE)))
+    world.scale(1, "db")
+    world.pass_time(30)
+    assert world.where() == ["w2"]
+
+
 ACTIONS = {
     **{
         it.__name__: it
@@ -199,6 +228,7 @@ ACTIONS = {
     },
     **{it.name: lambda world, it=it: world.change_node(availability=it) for it in Availability},
     **{it.name: lambda world, it=it: world.change_node(state=it) for it in (NodeState.DOWN, NodeState.READY)},
+    "fence": lambda world: world.fence("w1"),
     "constraint": lambda world: world.update(placement=ON_W2),
     "image": lambda world: world.update(runtime=evolve(world.service("db").spec.task.runtime, image="2")),
 }

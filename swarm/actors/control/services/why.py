@@ -32,6 +32,7 @@ from swarm.plan.scheduler.explain import (
 from swarm.plan.services.restart import describe_restart_delay
 from swarm.plan.usage import UsageTracker, describe_metric_failures
 from swarm.plan.volumes.explain import find_volume_loss
+from swarm.plan.volumes.uncovered import list_misplaced_data_warnings
 from swarm.wire.messages.control import ServiceExplanation, SlotExplanation, TaskView
 
 NODE_LINES_MAX = 20
@@ -85,6 +86,7 @@ def _collect_service_notes(view: StoreView, service: Service, shown_tasks: Itera
     if isinstance(mode, ReplicatedJob) and mode.max_concurrent == 0 and mode.total_completions:
         yield "no tasks will start: --max-concurrent is 0"
     yield from describe_unserved_ports(view, service.spec)
+    yield from list_misplaced_data_warnings(view, service)
     # Between its runs, a job is not supposed to have tasks.
     if isinstance(mode, Global | GlobalJob) and service.active_iterations:
         yield from _explain_missing_tasks(view, service, {task.node_id for task in shown_tasks})

@@ -77,7 +77,9 @@ async def follow_service(
         now_s, service = clock.monotonic(), view.service(id)
         notes = () if service is None else describe_unserved_ports(view, service.spec)
         steady_s = max(0.0, now - progress.began_at) if progress.began_at else 0.0
-        return hold.evaluate(stall_grace.evaluate(evolve(progress, notes=notes), now_s), now_s, steady_s)
+        return hold.evaluate(
+            stall_grace.evaluate(evolve(progress, notes=(*progress.notes, *notes)), now_s), now_s, steady_s
+        )
 
     await stream_progress(store, clock, sink, is_relevant, describe, is_final=lambda progress: progress.removed)
 

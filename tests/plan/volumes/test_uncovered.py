@@ -1,0 +1,96 @@
+"""Tests that no operation on a volume silently leaves out data that its tasks depend on."""
+
+from __future__ import annotations
+
+import pytest
+
+from swarm.model.backups.operations import BackupOperation, OperationKind
+from swarm.model.backups.repositories import BackupRepository
+from swarm.model.changes import Create
+from swarm.model.errors import SwarmError
+from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount
+from swarm.model.states import Availability
+from swarm.model.volumes.archives import ArchiveAction, VolumeArchiveSpec
+from swarm.model.volumes.inventory import DataMount, DataMountKind
+from swarm.plan.backups.sources import Blocked, check_readiness
+from swarm.plan.doctor.volume_findings import check_misplaced_data
+from swarm.plan.progress.progress import compute_service_progress
+from swarm.plan.requests.volume_archives import choose_archive_node
+from swarm.plan.slices import run_to_completion
+from swarm.plan.volumes.replication import find_replication_error
+from tests.plan.volumes.tie_world import DATABASE, EMPTY, FILES, MOUNTS, TARGET, TieWorld, make_spec
+
+IMAGE, ANONYMOUS, BIND = DataMountKind.IMAGE, DataMountKind.ANONYMOUS, DataMountKind.BIND
+AROUND, BESIDE = "/data", "/uploads"
+GIVEN_UP = ContainerSpec("1", mounts=(Mount(AROUND, "data"), Mount(TARGET, options=(ANYWHERE_VOLUME_OPTION,))))
+
+
+def make_world(kind=IMAGE, content=DATABASE, target=AROUND, volume_content=EMPTY):
+    spec = make_spec(Mount(target, "data"), *MOUNTS[kind])
+    world = TieWorld(kind, content, spec, parent_volume="data" if target == AROUND else "")
+    world.commit(Create(DataMount("w1", DataMountKind.NAMED, "data", "db", 1, target, volume_content)))
+    return world
+
+
+def is_refused(function, *arguments):
+    try:
+        function(*arguments)
+    except SwarmError as error:
+        assert TARGET in error.text
+        return True
+    return False
+
+
+@pytest.mark.parametrize(
+    ("layout", "outcomes"),
+    [
+        ((IMAGE, DATABASE, AROUND, EMPTY), "stays no-backup warns"),
+        ((IMAGE, DATABASE, AROUND, FILES), "stays no-backup warns"),
+        ((IMAGE, FILES, AROUND, EMPTY), "stays no-backup warns"),
+        ((IMAGE, None, AROUND, EMPTY), "warns"),
+        ((IMAGE, EMPTY, AROUND, FILES), "warns"),
+        ((IMAGE, DATABASE, BESIDE, EMPTY), "stays no-backup warns"),
+        ((IMAGE, DATABASE, BESIDE, FILES), "stays warns"),
+        ((ANONYMOUS, FILES, AROUND, FILES), "stays"),
+        ((BIND, DATABASE, BESIDE, EMPTY), "stays"),
+        ((IMAGE, FILES, BESIDE, EMPTY), ""),
+    ],
+)
+def test_operations_agree_on_what_a_volume_lacks(layout, outcomes):
+    world, repository = make_world(*layout), BackupRepository("offsite", "volumes/data", ("data",))
+    store, service = world.store, world.service("db")
+    readiness = check_readiness(store, repository, BackupOperation("1", OperationKind.BACK_UP_VOLUMES, repository.id))
+    refuses_export = is_refused(choose_archive_node, store, "data", VolumeArchiveSpec(ArchiveAction.EXPORT))
+    assert isinstance(readiness, Blocked) == refuses_export == ("no-backup" in outcomes)
+    notes = run_to_completion(compute_service_progress(store, service.id, world.now)).notes
+    assert len(notes) == len(check_misplaced_data(store, service)) == outcomes.count("warns")
+    assert is_refused(world.move, "w2") == ("stays" in outcomes)
+    world.change_node(availability=Availability.DRAIN)
+    assert world.where() == world.homes() == ["w1" if "stays" in outcomes else "w2"]
+
+
+def test_move_is_aborted_if_the_data_is_reported_late():
+    world = make_world(content=None, target=BESIDE)
+    world.held.add("copying")
+    world.move("w2")
+    world.commit(Create(DataMount("w1", IMAGE, "f00d", "db", 1, TARGET, DATABASE)))
+    world.held.clear()
+    world.pass_time(30)
+    assert world.where() == world.homes() == ["w1"] and TARGET in world.volume().move_failure.error
+
+
+def test_failover_waits_until_the_missing_data_is_given_up():
+    world = make_world()
+    world.replicate()
+    assert TARGET in find_replication_error(world.store, world.volume())
+    world.fence("w1")
+    assert world.homes() == ["w1"] and world.where() == []
+    world.update(runtime=GIVEN_UP)
+    assert world.where() == world.homes() == ["w2"]
+
+
+def test_drain_continues_once_the_data_is_given_up():
+    world = make_world()
+    world.change_node(availability=Availability.DRAIN)
+    world.update(runtime=GIVEN_UP)
+    assert world.where() == world.homes() == ["w2"]
