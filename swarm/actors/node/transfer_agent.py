@@ -146,6 +146,7 @@ def prepare_transfer_agent(
     archives = NodeArchives(images, directories, node.file.hostname)
     keeper = VolumeImageKeeper(executor) if isinstance(executor, PrefetchesImages) else None
     inventory = NodeInventory(executor.inventory, managers) if isinstance(executor, KeepsDataInventory) else None
+    guard = node.ports.make_prune_guard(executor, node.state)
     return partial(
-        TransferAgent, images, NodeVolumes(images, managers, directories, keeper, inventory), backups, archives
+        TransferAgent, images, NodeVolumes(images, managers, directories, keeper, inventory, guard), backups, archives
     )

@@ -19,6 +19,7 @@ from swarm.actors.volumes.node_inventory import NodeInventory
 from swarm.backoff import compute_backoff_delay_s
 from swarm.model.states import VolumeMovePhase
 from swarm.model.volumes.markers import VolumeDirectory
+from swarm.ports.volumes.storage import PruneGuard, VolumeError
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.transfer import messages as transfer
@@ -86,6 +87,7 @@ class NodeVolumes:
         directories: NodeDirectories | None = None,
         images: VolumeImageKeeper | None = None,
         inventory: NodeInventory | None = None,
+        prune_guard: PruneGuard | None = None,
     ) -> None:
         """Initialize the component. If `directories` is None, the node behaves like one running an earlier release: it
         reports no directories and writes no markers.
@@ -94,6 +96,7 @@ class NodeVolumes:
         self._managers = managers
         self._directories = directories
         self._images = images
+        self._prune_guard = prune_guard
         self._inventory = inventory
         self._work: dict[VolumeTransferRequest | VolumeMarkerRequest, trio.CancelScope] = {}
         self._arrivals: tuple[IncomingVolume, ...] = ()
@@ -154,6 +157,8 @@ class NodeVolumes:
             self._images.update(requests.images, nursery)
         if self._inventory is not None:
             self._inventory.set_wanted(requests.wants_data_mounts)
+        if self._prune_guard is not None and requests.wants_data_mounts:  # both need `Feature.DATA_SAFETY`
+            nursery.start_soon(_enable_prune_guard, self._prune_guard)
         # Each list from the leader is complete, so a request that is missing from it has been withdrawn.
         for task in [task for task in self._work if task not in tasks]:
             self._work.pop(task).cancel()
@@ -307,6 +312,13 @@ class NodeVolumes:
             log.info("cannot report the result of a volume request: %s", error.text)
             return False
         return True
+
+
+async def _enable_prune_guard(guard: PruneGuard) -> None:
+    try:
+        await guard.enable()
+    except VolumeError as error:  # the leader's next list repeats the request
+        log.debug("cannot protect new volumes from Docker's prune yet: %s", error)
 
 
 def _build_transfer_request(volume_request: VolumeTransferRequest) -> tuple[str, TransferRequest[Any]]:

@@ -36,6 +36,7 @@ from swarm.executors.docker.inventory.inventory import DockerInventory
 from swarm.executors.docker.listings import ContainerLister
 from swarm.executors.docker.log_limits import LogLimiter
 from swarm.executors.docker.output import LogBuffer
+from swarm.executors.docker.prune_guard import add_prune_guards, create_guarded
 from swarm.executors.docker.sidecars import SidecarTarget
 from swarm.executors.docker.stack_bridges import StackBridges
 from swarm.executors.docker.task_volumes import (
@@ -52,7 +53,7 @@ from swarm.model.addresses.subnets import format_bridge_name
 from swarm.model.ids import TaskId
 from swarm.model.specs import ContainerSpec
 from swarm.moved import add_released_names
-from swarm.ports.storage.disk import make_directory
+from swarm.ports.storage.disk import is_file, make_directory
 
 DEFAULT_FILE_MODE = 0o444
 """The default file mode of secrets and configs. The files are world-readable because the container's process may run as
@@ -90,6 +91,8 @@ class ControllerDependencies:
     """
     api_socket: str = ""
     """The path of the node's Docker API socket, which replaces the engine's socket in containers. See `api_socket.py`."""
+    prune_guard_file: str = ""
+    """The path of the file that exists while new volumes get the prune guard."""
     writer_gate: WriterGate = field(init=False)
 
     @writer_gate.default
@@ -136,7 +139,9 @@ class TaskContainer:
         if self._services.state:
             make_directory(self._services.state)
         await self._services.networks.prepare_for_container(self._workload.networks, self._spec.dns_options)
-        await create_task_volumes(self._engine, self._spec, self._workload)
+        await create_task_volumes(
+            self._engine, self._spec, self._workload, guards=is_file(self._services.prune_guard_file)
+        )
         inherited_volumes = await self._services.inventory.find_slot_volumes(self._workload, service_containers)
         inherited_volumes |= await find_inherited_volumes(self._engine, self._workload, service_containers)
         try:
@@ -207,7 +212,7 @@ class TaskContainer:
         await self._check_confinement(config, inherited_volumes.values())
         try:
             async with self._services.stack_bridges.hold(get_stack_network_name(self._workload)):
-                response = await self._services.log_limiter.create_container(config, self._send_create_request)
+                response = await self._services.log_limiter.create_container(config, self._create_with_prune_guards)
             self.made = str(response["Id"])
             self._services.warnings[self._workload.task_id] = "; ".join(response.get("Warnings") or ())
         except EngineRefused as error:
@@ -220,6 +225,13 @@ class TaskContainer:
                 raise ExecutorError(
                     f"the name {self.name} is already in use by a container that does not belong to this task"
                 ) from None
+
+    async def _create_with_prune_guards(self, config: JsonObject) -> dict[str, Any]:
+        guarded = config
+        if is_file(self._services.prune_guard_file):
+            paths = await self._engine.call(partial(fetch_image_volume_paths, image=str(config["Image"])), is_read=True)
+            guarded = add_prune_guards(config, self._workload, self._spec, paths)
+        return await create_guarded(self._send_create_request, guarded, config)
 
     async def _send_create_request(self, config: JsonObject) -> dict[str, Any]:
         # Pass raw Engine API JSON, since the SDK's keyword arguments lag behind the API.

@@ -94,6 +94,7 @@ class DockerExecutor(LeaseGuardMixin):
         links: NetworkDevices | None = None,
         cluster_id: ClusterId | None = None,
         api_socket: str = "",
+        prune_guard_file: str = "",
     ) -> None:
         """Create an executor that keeps its files in `directory`.
 
@@ -132,6 +133,7 @@ class DockerExecutor(LeaseGuardMixin):
             state=state,
             inventory=self.inventory,
             api_socket=api_socket,
+            prune_guard_file=prune_guard_file,
         )
         self._device_scanner = DeviceScanner()
         self.data_directory = ""
@@ -422,6 +424,7 @@ def factory(context: ExecutorContext) -> DockerExecutor:
         directory,
         cluster_id=context.cluster_id,
         api_socket=context.docker_socket if is_here else "",
+        prune_guard_file=context.prune_guard_file,
     )
 
 

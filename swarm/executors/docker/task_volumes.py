@@ -29,9 +29,11 @@ from swarm.executors.docker.config import (
 )
 from swarm.executors.docker.confinement import check_new_volume
 from swarm.executors.docker.connection.engine import Engine
+from swarm.executors.docker.prune_guard import create_guarded, should_guard
 from swarm.model.specs import EXTERNAL_VOLUME_OPTION, ContainerSpec, Mount
 from swarm.model.states import MountType
 from swarm.model.volumes.network_shares import CREDENTIAL_KEYS, add_share_credentials, find_share_secret
+from swarm.model.volumes.prune_guard import PRUNE_GUARD_OPTIONS, strip_prune_guard
 from swarm.moved import add_released_names
 from swarm.ports.storage import disk
 
@@ -44,11 +46,13 @@ if TYPE_CHECKING:
     from docker import APIClient
 
 
-async def create_task_volumes(engine: Engine, spec: ContainerSpec, workload: Workload | None = None) -> None:
+async def create_task_volumes(
+    engine: Engine, spec: ContainerSpec, workload: Workload | None = None, *, guards: bool = False
+) -> None:
     """Create the volumes that the engine would not create correctly on its own.
 
     `workload` provides the secrets that hold share credentials. Raises `ExecutorError` if an external volume is
-    missing, or if a volume exists with different options.
+    missing, or if a volume exists with different options. With `guards`, new volumes get the prune guard.
     """
     if any(mount.subpath for mount in spec.mounts):
         version: str = await engine.call(lambda api: api.api_version, is_read=True)
@@ -78,7 +82,12 @@ async def create_task_volumes(engine: Engine, spec: ContainerSpec, workload: Wor
                 ) from None
         if workload is not None:
             check_new_volume(workload, mount.source, mount.driver, mount.driver_options)
-        volume = await engine.call(partial(_create_volume, mount=mount), failing_is_final=True)
+        is_guarded = guards and workload is not None and should_guard(mount, workload)
+        volume = await create_guarded(
+            lambda it: engine.call(partial(_create_volume, mount=it), failing_is_final=True),
+            evolve(mount, driver_options=PRUNE_GUARD_OPTIONS) if is_guarded else mount,
+            mount,
+        )
         if problem := describe_option_mismatch(mount, volume):
             raise ExecutorError(problem)
 
@@ -98,7 +107,7 @@ def describe_option_mismatch(mount: Mount, found: Mapping[str, Any]) -> str:
     If the mount specifies no options, the user may have created the volume manually with options of their own. In that
     case, a mismatch is reported only if the volume has the mount's labels.
     """
-    declared_options, actual_options = mount.driver_options, found.get("Options") or {}
+    declared_options, actual_options = strip_prune_guard(mount.driver_options), strip_prune_guard(found.get("Options"))
     labels = found.get("Labels") or {}
     if declared_options == actual_options or not (
         declared_options or (mount.labels and mount.labels.items() <= labels.items())
