@@ -36,7 +36,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import CsiVolume
 from swarm.plan.backups.health import assess_all_backups
 from swarm.plan.doctor.access_findings import find_excess_privileges
-from swarm.plan.doctor.backup_findings import check_backups, check_restic, check_slot_backups
+from swarm.plan.doctor.backup_findings import check_backups, check_restic, check_slot_backups, check_unprotected_volumes
 from swarm.plan.doctor.cluster import MemberState, check_cluster
 from swarm.plan.doctor.connectivity import check_connectivity, check_manager_ports
 from swarm.plan.doctor.facts import Check, ConnectivityFacts, Finding, ProbePeer, TimedNodeFacts
@@ -256,7 +256,7 @@ class Doctor(OperatorApiActor):
         return findings
 
     async def _evaluate_backups(self, view: StoreView, examined_nodes: Sequence[ExaminedNode]) -> list[Finding]:
-        findings = list(check_restic(view, examined_nodes))
+        findings = [*check_restic(view, examined_nodes), *check_unprotected_volumes(view)]
         for count, health in enumerate(assess_all_backups(view, self._clock.now()), 1):
             findings += check_backups(view, health)
             if count % ITEMS_PER_CHECKPOINT == 0:

@@ -17,6 +17,7 @@ from swarm.plan.doctor.host_findings import RESTIC_TOOL
 from swarm.plan.doctor.node_findings import ExaminedNode
 from swarm.plan.doctor.phrases import quote_for_shell
 from swarm.plan.formatting import LISTED_NAMES_MAX, format_list
+from swarm.plan.volumes.colocation import find_consumer_services
 
 _INSTALL_COMMAND = "apt-get install restic"
 
@@ -77,3 +78,26 @@ def check_slot_backups(view: StoreView, service: Service) -> Iterator[Finding]:
             text = f"only some slots of service {service.spec.name} are backed up; these volumes are not: {format_list([*names])}"
             commands = [f"swarm volume update {quote_for_shell(it)} --backup {quote_for_shell(target)}" for it in names]
             yield Finding(Check.BACKUP, text, "\n".join(commands[:LISTED_NAMES_MAX]), is_suggestion=True)
+
+
+def check_unprotected_volumes(view: StoreView) -> Iterator[Finding]:
+    """Yield a suggestion that names the volumes in use that have no backups, if the cluster has a target to write to.
+
+    Adding a target backs up only the cluster's state, which is easy to mistake for a backup of everything.
+    """
+    target = next((it.name for it in view.backups.list_targets() if not it.is_read_only), None)
+    if target is None:
+        return
+    covered = {name for group in list_backup_groups(view) for name in group.names}
+    # `check_slot_backups` reports the slots of a service whose other slots are backed up.
+    partly_covered = {service.id for service in find_consumer_services(view, *covered)}
+    names = sorted(
+        volume.name
+        for volume in view.volumes.all()
+        if volume.name not in covered and has_data(volume)
+        if any(service.id not in partly_covered for service in find_consumer_services(view, volume.name))
+    )
+    if names:
+        commands = [f"swarm volume update {quote_for_shell(it)} --backup {quote_for_shell(target)}" for it in names]
+        text = f"the cluster has a backup target, but these volumes are not backed up: {format_list(names)}"
+        yield Finding(Check.BACKUP, text, "\n".join(commands[:LISTED_NAMES_MAX]), is_suggestion=True)

@@ -18,12 +18,13 @@ from swarm.model.states import MountType, Role
 from swarm.plan.alerts.backups import BACKUP_GRACE_S
 from swarm.plan.alerts.planner import AlertsPlanner
 from swarm.plan.backups.health import assess_all_backups
-from swarm.plan.doctor.backup_findings import check_backups, check_restic, check_slot_backups
+from swarm.plan.doctor.backup_findings import check_backups, check_restic, check_slot_backups, check_unprotected_volumes
 from swarm.plan.doctor.facts import ExaminationFailure, MachineFacts, NodeFacts, TimedNodeFacts
 from swarm.plan.doctor.node_findings import ExaminedNode
 from swarm.plan.requests.backup_status import add_backup_statuses
 from swarm.plan.requests.backup_views import build_target_view
 from swarm.plan.requests.volumes import list_volume_views
+from swarm.plan.volumes.first_use import UnmarkedVolumes
 from tests.plan.backups.world import BackupWorld
 from tests.plan.volumes.world import World
 
@@ -36,6 +37,7 @@ class HealthWorld(BackupWorld):
 
     def __init__(self, *specs):
         self.disks, self.held, self.waits = {}, set(), {}
+        self.unmarked = UnmarkedVolumes(0.0)
         World.__init__(self, "w1 w2", AlertsPlanner())
         self.rehearsal.now = Instant(12.5 * DAY)  # noon
         self.add_target()
@@ -255,6 +257,18 @@ def test_slot_without_a_policy_is_a_suggestion_if_another_slot_has_one() -> None
     world.set_policy("data-1")
     (finding,) = check_slot_backups(world.store, world.service("db"))
     assert (finding.remedy, finding.is_suggestion) == ("swarm volume update data-2 --backup offsite", True)
+
+
+@pytest.mark.parametrize("remedy", ["a policy in the group", "no target"])
+def test_volumes_without_backups_are_named_while_a_target_exists(remedy: str) -> None:
+    world = HealthWorld(make_service("a", "b"))
+    (finding,) = check_unprotected_volumes(world.store)
+    assert finding.is_suggestion and finding.text.endswith(": a, b")
+    if remedy == "no target":
+        world.commit(Delete(Kind.BACKUP_TARGET, "offsite"))
+    else:
+        world.set_policy("b")
+    assert list(check_unprotected_volumes(world.store)) == []
 
 
 def test_volume_view_reports_the_backups_of_its_group() -> None:
