@@ -56,6 +56,7 @@ READS: Final = frozenset("""
     people.token.exchange routes.list routes.progress traffic.get traffic.logs
     token.list volumes.get volumes.list volumes.list_directories agent.check_leave audit.read
     stacks.history stacks.progress stacks.upload
+    losses.promotion
     losses.cluster_retention losses.node_removal losses.service_removal losses.service_rollback losses.volume_retention
 """.split())  # noqa: SIM905  # fmt: skip
 NOT_COMMANDS: Final[Mapping[str, str]] = {

@@ -216,6 +216,7 @@ def list_writes(world: World, visible: ServiceSpec) -> Iterator[Any]:
     yield volumes.SetVolumeReplication("shop_data", 1, may_create=True)
     yield from (backups.SetBackupPolicy("shop_data", "offsite"), backups.BackUpVolume("shop_data"))
     yield from (losses.PreviewServiceRollback("shop_web"), losses.PreviewServiceRemoval(("shop_web",)))
+    yield from (losses.PreviewPromotion("shop_data"), volumes.PromoteDirectory("shop_data", "unknown"))
     yield losses.PreviewVolumeRetention("shop_data", None, Retention(last=1))
     yield from (backups.ListVolumeBackups("shop_data"), backup_jobs.FollowBackupOperation("unknown"))
     yield from (volume_restores.RestoreVolume("shop_data"), volume_restores.InspectRestore("unknown"))

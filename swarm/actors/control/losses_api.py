@@ -16,6 +16,8 @@ from swarm.plan.requests.authorization import authorize_changes
 from swarm.plan.requests.backup_policies import set_backup_policy
 from swarm.plan.requests.backup_targets import update_target
 from swarm.plan.requests.lookup import find_node, find_service
+from swarm.plan.requests.volume_directories import preview_promotion
+from swarm.plan.requests.volumes import find_volume
 from swarm.runtime.actor import handles
 from swarm.runtime.turn import Turn
 from swarm.wire.messages import losses as api
@@ -48,6 +50,12 @@ class LossesApi(OperatorApiActor):
     @handles(api.PreviewNodeRemoval)
     def preview_node_removal(self, request: api.PreviewNodeRemoval, turn: Turn[_Losses]) -> None:
         self._serve_read(turn, False, lambda view: list_node_losses(view, find_node(view, request.who).id))
+
+    @handles(api.PreviewPromotion)
+    def preview_group(self, request: api.PreviewPromotion, turn: Turn[api.PromotionPreview]) -> None:
+        self._serve_read(
+            turn, False, lambda view: preview_promotion(view, find_volume(view, request.name), request.directory)
+        )
 
     @handles(api.PreviewVolumeRetention)
     def preview_volume_retention(self, request: api.PreviewVolumeRetention, turn: Turn[_Losses]) -> None:

@@ -64,6 +64,8 @@ from swarm.plan.requests.refusals import (
 )
 from swarm.plan.requests.volume_archives import authorize_archive
 from swarm.plan.user_logins import is_login_revoked
+from swarm.plan.volumes.directories import format_directory_id
+from swarm.plan.volumes.replacements import find_data_before_restore
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import (
     alerts,
@@ -194,6 +196,7 @@ REQUEST_ALLOW_LIST = AllowList({
     },
     networks.RemoveNetworks: {"names": require_own_names("NAME", "network")},
     volumes.SetVolumeReplication: {"name": _VOLUME_OWNERSHIP_RULE, **allow_fields("count every_s on_loss may_create max_age_s")},
+    volumes.PromoteDirectory: {"name": _VOLUME_OWNERSHIP_RULE, **allow_fields("directory is_empty token companions")},
     volumes.RemoveVolumes: {"names": _VOLUME_OWNERSHIP_RULE, "force": UNRESTRICTED_RULE},
     # `plan/requests/authorization.py` checks the policy that results.
     backups.SetBackupPolicy: {"name": _VOLUME_OWNERSHIP_RULE, "keep": NESTED_FIELDS_RULE,
@@ -302,6 +305,15 @@ def _check_image_owner(view: StoreView, user: User, message: images.SpreadImage)
 
 def _check_backup_group(view: StoreView, user: User, message: backups.BackUpVolume) -> None:
     require_own_group(view, user, message.name, "back up")
+
+
+def _check_restore_undo(view: StoreView, user: User, message: volumes.PromoteDirectory) -> None:
+    """Allow only the promotion that undoes a restore in place, since a deployer may restore but not move a volume."""
+    volume = view.volumes.get_by_name(message.name)
+    old = None if volume is None or message.is_empty else find_data_before_restore(volume)
+    if not (volume and old and old.node_id in volume.nodes and format_directory_id(view, old) == message.directory):
+        require_role(user, UserRole.ADMIN, "a promotion that does not undo a restore on the same node")
+    require_own_group(view, user, message.name, "undo the restore of")
 
 
 def _check_operation_owner(view: StoreView, user: User, message: backup_jobs.FollowBackupOperation) -> None:
@@ -415,6 +427,8 @@ PERMISSION_RULES: dict[type, PermissionRule] = {
     volumes.SetVolumeReplication: _DEPLOYER_RULE,
     csi_volumes.CreateCsiVolume: _DEPLOYER_RULE,
     csi_volumes.UpdateCsiVolume: _DEPLOYER_RULE,
+    volumes.PromoteDirectory: PermissionRule(UserRole.DEPLOYER, _check_restore_undo),
+    losses.PreviewPromotion: _VIEWER_RULE,
     volumes.RemoveVolumes: _DEPLOYER_RULE,
     backups.SetBackupPolicy: _DEPLOYER_RULE,
     backups.BackUpVolume: PermissionRule(UserRole.DEPLOYER, _check_backup_group),

@@ -57,6 +57,7 @@ from swarm.model.volumes.csi import CsiCall, CsiCallFailure, CsiClaim, CsiVolume
 from swarm.model.volumes.inventory import AnonymousVolumeView
 from swarm.model.volumes.local import (
     AwaitedNode,
+    DataReplacement,
     DirectoryDeletion,
     RestoreVerification,
     Volume,
@@ -82,7 +83,7 @@ from swarm.plan.doctor.facts import Finding
 from swarm.plan.ingress.access_log import AccessLogLine
 from swarm.plan.ingress.reports import RouteProblem, RouteProgress, RouteStatus
 from swarm.plan.ingress.traffic import RouteTraffic
-from swarm.plan.losses.reports import DataLoss
+from swarm.plan.losses.reports import DataLoss, PromotionPreview
 from swarm.plan.progress.reports import DrainProgress, ServiceProgress
 from swarm.plan.requests.views import BackupStatus
 from swarm.plan.volumes.swap import ReplacedVolume, SwapPreview
@@ -509,8 +510,10 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     ),
     Volume: _build_field_rules(
         "name homes created_at version move copies directories verification move_failure deletions is_unlisted "
-        "removed_id changed_at backup recovery"
+        "removed_id changed_at backup recovery replacements"
     ),
+    DataReplacement: _build_field_rules("id token is_restore promoted_with_group"),
+    PromotionPreview: _build_field_rules("promoted unchanged"),
     VolumePrimary: _build_field_rules("node_id hostname is_given_up generation promotion is_extra"),
     Generation: _build_field_rules("volume_id number token ancestors includes"),
     VolumePromotion: _build_field_rules("source location token", error=filter_text),

@@ -275,6 +275,9 @@ def restore(
     cancel: Annotated[
         bool, typer.Option("--cancel", help="Cancel the volume's restore and delete its download")
     ] = False,
+    undo: Annotated[
+        bool, typer.Option("--undo", help="Return to the data that the latest restore or import replaced")
+    ] = False,
 ) -> None:
     """Restore a volume from a backup, together with the other volumes in that backup.
 
@@ -282,9 +285,14 @@ def restore(
     confirmation, and restarts the services on the restored data. The replaced data is kept as NAME.lost-DATE.
     """
     from swarm.commands.backups import restore as volume_restore
+    from swarm.commands.common.context import exit_with_usage_error
 
     options = volume_restore.RestoreOptions(at, backup, new_name, node, yes)
-    if cancel:
+    if cancel and undo:
+        exit_with_usage_error("--cancel and --undo cannot be used together")
+    if undo:
+        volume_restore.undo(context, name, options, wait, now())
+    elif cancel:
         volume_restore.cancel(context, name, options)
     else:
         volume_restore.restore(context, name, options, wait, now())

@@ -18,6 +18,7 @@ from swarm.commands.common.context import (
     exit_with_error,
     fail,
 )
+from swarm.commands.common.losses import fetch_preview
 from swarm.commands.common.progress import ProgressDisplay, WaitOptions, exit_after_interrupt
 from swarm.model.states import NodeState
 from swarm.model.volumes.markers import DirectoryRole
@@ -26,6 +27,7 @@ from swarm.ports.clock import sleep_blocking
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.wire.messages.control import GetNode
+from swarm.wire.messages.losses import PreviewPromotion
 from swarm.wire.messages.volumes import (
     DirectoryView,
     InspectVolume,
@@ -99,10 +101,25 @@ def promote(
     """
     view = context.ask(InspectVolume(name))
     directories = context.ask(ListVolumeDirectories(name))
+    # A script may promote each volume of a group in turn.
+    was_promoted = any(directory and it.promoted_with_group == directory for it in view.volume.replacements[:1])
+    is_pending = any(it.promotion and not it.promotion.error for it in view.volume.homes)
+    if was_promoted and not is_empty and (is_pending or all(it.id != directory for it in directories)):
+        output.note(f"note: {directory} was already promoted together with the other volumes of its group")
+        _report_promotion(context, view, [name], wait)
+        return
     if is_empty:
         context.ask(GetNode(directory))  # Reject a mistyped node before asking for confirmation.
     chosen = None if is_empty else _find_directory(name, directories, directory)
-    companions = _find_colocated_volumes(context, view, chosen)
+    group = fetch_preview(context, PreviewPromotion(name, "" if is_empty else directory))
+    if group is None:  # An older leader promotes a group only from replicas.
+        companions = _find_colocated_volumes(context, view, chosen)
+    else:
+        companions = [context.ask(InspectVolume(other)) for other in group.promoted]
+        output.warn(
+            f"volume {other} is used together with {name} but keeps its current data, so the two may not match"
+            for other in group.unchanged
+        )
 
     effects = describe_promotion(view, directories, chosen, directory, companions, now)
     output.warn(_iter_unfenced_warnings(context, view))
@@ -114,9 +131,14 @@ def promote(
     )
 
     # The token makes the leader refuse if the directory has changed while the operator was reading.
-    view = context.ask(PromoteDirectory(name, directory, is_empty, None if chosen is None else chosen.token))
+    token = None if chosen is None else chosen.token
+    view = context.ask(PromoteDirectory(name, directory, is_empty, token, None if group is None else group.promoted))
+    _report_promotion(context, view, [name, *(other.volume.name for other in companions)], wait)
+
+
+def _report_promotion(context: Context, view: VolumeView, names: Sequence[str], wait: WaitOptions) -> None:
+    name = view.volume.name
     if not wait.detach:
-        names = [name, *(other.volume.name for other in companions)]
         wait_for_promotions(context, names, wait, "the promotion")
         view = context.ask(InspectVolume(name))
     state = "is being promoted on" if any(primary.promotion for primary in view.volume.homes) else "is on"
@@ -159,7 +181,7 @@ def describe_promotion(
         yield f"Nothing is deleted: the replaced primary directory is kept on its node as the volume {name}.lost-DATE."
     if colocated_volumes:
         names = ", ".join(other.volume.name for other in colocated_volumes)
-        yield f"These volumes are used together with this volume, and will be rolled back to the same snapshot: {names}."
+        yield f"These volumes are used together with this volume, and will be rolled back to the same moment: {names}."
     if services := sorted({service for affected in (view, *colocated_volumes) for service in affected.services}):
         stays_in_place = (
             chosen_directory is not None

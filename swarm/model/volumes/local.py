@@ -119,6 +119,19 @@ class DirectoryDeletion:
 
 
 @class_since(Feature.VOLUME_AFFINITY)
+@frozen(weakref_slot=False)
+class DataReplacement:
+    """A record that a restore, an import, a failover or a promotion has replaced a volume's primary directory."""
+
+    id: str
+    """An ID that is the same for all volumes whose data was replaced together."""
+    token: str = ""
+    """The token of the replaced generation, or empty if it had none."""
+    is_restore: bool = False
+    promoted_with_group: str = ""
+    """The ID of the directory that became the primary because another volume of the group was promoted, if any."""
+
+
 @union_tag("Volume")
 @frozen(weakref_slot=False)
 class Volume:
@@ -160,6 +173,8 @@ class Volume:
     """The volume's backup settings. They also cover the volumes that are used together with it."""
     recovery: VolumeRecovery | None = field(default=None, metadata=since(Feature.BACKUPS))
     """The volume's progress after `swarm recover`. Until the data is back, `homes` has a single entry without a node."""
+    replacements: tuple[DataReplacement, ...] = field(default=(), metadata=since(Feature.DATA_SAFETY))
+    """The latest replacements of the volume's data, newest first."""
 
     @property
     def id(self) -> str:

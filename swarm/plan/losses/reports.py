@@ -1,11 +1,11 @@
-"""Defines the report of a loss. It is sent to clients as is, so new fields must be added at the end and have defaults."""
+"""Defines the reports of losses. They are sent to clients as is, so new fields must be added at the end and have defaults."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import StrEnum
 
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 
 LOSSES_LISTED_MAX = 20
 """The maximum number of losses in one reply, chosen so that they fit on a screen."""
@@ -32,6 +32,16 @@ class DataLoss:
     """A description of the data, its fate, and the remedy."""
     needs_confirmation: bool = True
     """False if nothing is deleted and no service starts empty, as when a rollback returns to other data."""
+
+
+@frozen
+class PromotionPreview:
+    """The effect of a promotion on the other volumes of the group."""
+
+    promoted: dict[str, str] = field(factory=dict)
+    """The volumes that return to the same moment, each with the ID of its directory."""
+    unchanged: tuple[str, ...] = ()
+    """The volumes that have no directory from that moment, and keep their current data."""
 
 
 def limit_losses(losses: Iterable[DataLoss]) -> tuple[DataLoss, ...]:

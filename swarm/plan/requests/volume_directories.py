@@ -20,8 +20,9 @@ from swarm.model.states import TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
-from swarm.model.volumes.local import DirectoryDeletion
+from swarm.model.volumes.local import DataReplacement, DirectoryDeletion
 from swarm.model.volumes.markers import DirectoryRole, PromotionSource, VolumeDirectory, VolumePromotion
+from swarm.plan.losses.reports import PromotionPreview
 from swarm.plan.requests.lookup import find_node
 from swarm.plan.requests.parameters import PromoteDirectoryParameters, PruneDirectoriesParameters
 from swarm.plan.requests.views import DirectoryView
@@ -44,6 +45,7 @@ from swarm.plan.volumes.promotion import derive_promoted_generation, replace_pri
 from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obstacle, find_reason_to_keep_directory
 from swarm.plan.volumes.readiness import find_volume_problem, format_promotion_advice
 from swarm.plan.volumes.reconcile import replace_directories
+from swarm.plan.volumes.replacements import find_counterpart, record_replacement
 
 
 def describe_directories(view: StoreView, volume: Volume) -> tuple[DirectoryView, ...]:
@@ -119,22 +121,19 @@ def promote_directory(
         raise SwarmError(ErrorCode.PRECONDITION, text)
     if chosen is not None and request.token not in (None, chosen.token):
         raise SwarmError(ErrorCode.OUT_OF_DATE, f"directory {request.directory} has changed; inspect the volume again")
-    choices = [(volume, chosen)]
-    if chosen is not None and chosen.marker.role is DirectoryRole.REPLICA:
-        group = [member for member in find_volume_group(view, volume) if member.homes or member.name == volume.name]
-        # A volume without that snapshot must not block the last replica, nor must one that was already switched elsewhere.
-        is_sound = find_volume_problem(view, volume) is None and not any(
-            is_node_lost(view.node(id)) for id in volume.nodes
+    choices, id = _choose_group_directories(view, volume, chosen), ids.new()
+    companions = _map_companions(view, volume, choices)
+    if request.companions not in (None, companions):
+        raise SwarmError(ErrorCode.OUT_OF_DATE, f"the group of volume {volume.name} has changed; try again")
+    if request.companions is None and chosen is not None and chosen.marker.role is not DirectoryRole.REPLICA:
+        choices = [(volume, chosen)]  # An older client has not told its user about the other volumes.
+    promoted: dict[str, Volume] = {}
+    for member, directory in choices:
+        implied = companions.get(member.name, "")
+        after = _promote_directory_on_node(view, member, node, directory, ids)
+        promoted[member.name] = record_replacement(
+            view, member, after, DataReplacement(id, promoted_with_group=implied)
         )
-        group = [
-            member
-            for member in group
-            if find_directory(member, node.id, chosen.location) or (is_sound and member.nodes == volume.nodes)
-        ]
-        choices = [(member, _find_same_snapshot(member, chosen)) for member in group]
-    promoted = {
-        member.name: _promote_directory_on_node(view, member, node, directory, ids) for member, directory in choices
-    }
     changes: list[Change] = [*map(Update, promoted.values()), *_cancel_other_moves(view, promoted, [node.id])]
     reason = TaskReason(ReasonCode.CONSTRAINT, f"volume {volume.name} was switched to a different data directory")
     for member, directory in choices:
@@ -146,6 +145,47 @@ def promote_directory(
             ]
             changes += [Advance(task.id, TaskState.SHUTDOWN, reason=reason) for task in tasks]
     return tuple(dict.fromkeys(changes))
+
+
+def preview_promotion(view: StoreView, volume: Volume, directory_id: str) -> PromotionPreview:
+    """Return what a promotion does to the other volumes of the group. An empty ID stands for a new, empty directory."""
+    chosen = _find_directory_by_id(view, volume, directory_id) if directory_id else None
+    changed = _map_companions(view, volume, _choose_group_directories(view, volume, chosen))
+    others = [it.name for it in find_volume_group(view, volume) if it.homes and it.name != volume.name]
+    keeps_data = chosen is not None and chosen.is_mounted_path and chosen.node_id in volume.nodes
+    return PromotionPreview(
+        changed,
+        () if keeps_data else tuple([name for name in others if name not in changed]),
+    )
+
+
+def _map_companions(
+    view: StoreView, volume: Volume, choices: Iterable[tuple[Volume, VolumeDirectory | None]]
+) -> dict[str, str]:
+    return {
+        it.name: format_directory_id(view, directory)
+        for it, directory in choices
+        if directory and it.name != volume.name
+    }
+
+
+def _choose_group_directories(
+    view: StoreView, volume: Volume, chosen: VolumeDirectory | None
+) -> list[tuple[Volume, VolumeDirectory | None]]:
+    """Return the volumes that a promotion changes, each with its directory from the same moment as `chosen`."""
+    if chosen is None:
+        return [(volume, None)]
+    group = [member for member in find_volume_group(view, volume) if member.homes or member.name == volume.name]
+    if chosen.marker.role is not DirectoryRole.REPLICA:
+        found = [(it, chosen if it.name == volume.name else find_counterpart(volume, chosen, it)) for it in group]
+        return [(member, directory) for member, directory in found if directory is not None]
+    # A volume without that snapshot must not block the last replica, nor must one that was already switched elsewhere.
+    is_sound = find_volume_problem(view, volume) is None and not any(is_node_lost(view.node(id)) for id in volume.nodes)
+    return [
+        (member, _find_same_snapshot(member, chosen))
+        for member in group
+        if find_directory(member, chosen.node_id, chosen.location) or (is_sound and member.nodes == volume.nodes)
+    ]
 
 
 def _find_same_snapshot(volume: Volume, directory: VolumeDirectory) -> VolumeDirectory:

@@ -22,6 +22,7 @@ from swarm.model.objects import Node, Task, Volume, VolumePrimary
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.local import DataReplacement
 from swarm.model.volumes.markers import PromotionSource, VolumePromotion
 from swarm.model.volumes.mounts import expand_volume_names
 from swarm.model.volumes.replicas import FailoverPolicy, LostVolumeData, VolumeFailover, VolumeReplica
@@ -31,6 +32,7 @@ from swarm.plan.volumes.consumers import find_desired_consumers, find_unfinished
 from swarm.plan.volumes.directories import find_data_node, find_snapshot, writes_markers
 from swarm.plan.volumes.promotion import derive_promoted_generation, replace_primaries
 from swarm.plan.volumes.readiness import find_volume_problem
+from swarm.plan.volumes.replacements import record_replacement
 from swarm.plan.volumes.replication import find_common_replicas, merge_replication_rules
 from swarm.plan.volumes.targets import can_transfer_volumes_now
 from swarm.plan.volumes.uncovered import find_relocation_obstacle
@@ -172,7 +174,7 @@ def _complete_failover(view: StoreView, volume: Volume, recovery: VolumeFailover
         for old in volume.homes
         if old.node_id
     ]
-    after = replace_primaries(volume, (primary,))
+    after = record_replacement(view, volume, replace_primaries(volume, (primary,)), DataReplacement(recovery.moment))
     return evolve(after, copies=evolve(after.copies, lost=(*after.copies.lost, *lost)[-LOSS_HISTORY_MAX:]))
 
 

@@ -53,8 +53,7 @@ def list_leave_warnings(view: StoreView, node_id: NodeId) -> tuple[str, ...]:
         else:
             warnings.append(f"only this node has the data of volume {volume.name}")
     for task, state in _find_untracked_state_on_node(view, node_id):
-        fate = "is deleted with its container" if state.is_anonymous else "exists only on this node"
-        warnings.append(f"{state} of {format_task_name(view, task)} {fate}")
+        warnings.append(f"{state} of {format_task_name(view, task)} exists only on this node")
     return _truncate_warnings(warnings)
 
 

@@ -23,6 +23,7 @@ from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.local import DataReplacement
 from swarm.model.volumes.markers import DirectoryRole, PromotionSource, VolumePromotion, start_generation
 from swarm.plan.nodes.fencing import is_fenced
 from swarm.plan.volumes.colocation import find_colocated_names
@@ -31,6 +32,7 @@ from swarm.plan.volumes.directories import build_volume_transaction, find_direct
 from swarm.plan.volumes.migration import cancel_move, find_volumes_moving_together, is_node_lost
 from swarm.plan.volumes.promotion import derive_promoted_generation, replace_primaries
 from swarm.plan.volumes.readiness import find_volume_problem, is_awaiting_first_use
+from swarm.plan.volumes.replacements import record_replacement
 from swarm.plan.volumes.targets import MoveTargets, supports_volume_transfer
 
 
@@ -192,7 +194,9 @@ def build_swap_transaction(
     for name in names:
         stored = view.volumes.get_by_name(name)
         volume = stored or Volume(name, created_at=now)
-        changes += build_volume_transaction(stored, _promote_staged_data(view, volume, node_id, staging_id, ids))
+        after = _promote_staged_data(view, volume, node_id, staging_id, ids)
+        after = record_replacement(view, volume, after, DataReplacement(staging_id, is_restore=True))
+        changes += build_volume_transaction(stored, after)
         moving |= {other.name: other for other in find_volumes_moving_together(view, volume)}
         reason = TaskReason(ReasonCode.CONSTRAINT, f"the data of volume {name} was replaced")
         # The `volumes` planner stops the tasks on nodes that no longer have a primary.

@@ -10,6 +10,7 @@ from attrs import frozen
 from swarm.model.backups.policy import Retention
 from swarm.model.ids import RevisionNumber
 from swarm.plan.losses.reports import DataLoss as DataLoss
+from swarm.plan.losses.reports import PromotionPreview as PromotionPreview
 from swarm.runtime.message import Request
 from swarm.wire.registry import OPERATORS, At, wire_message
 
@@ -56,3 +57,13 @@ class PreviewClusterRetention(Request[tuple[DataLoss, ...]]):
 
     name: str
     keep: Retention
+
+
+@wire_message("losses.promotion", to="control", at=At.LEADER, roles=OPERATORS)
+@frozen
+class PreviewPromotion(Request[PromotionPreview]):
+    """List the other volumes that `PromoteDirectory` would change, and those that it would not."""
+
+    name: str
+    directory: str = ""
+    """The directory's ID, or empty for a new, empty directory."""

@@ -92,7 +92,7 @@ class PromoteDirectory(Request[VolumeView]):
     """Make a directory the volume's primary directory, regardless of its age, and restart the volume's tasks there.
     Nothing is deleted.
 
-    For a replica, the volumes that are used together with this one switch to the same snapshot.
+    The volumes that are used together with this one switch to their directories from the same moment.
     """
 
     name: str
@@ -104,6 +104,10 @@ class PromoteDirectory(Request[VolumeView]):
     """Whether to start with an empty directory."""
     token: str | None = None
     """The `DirectoryView.token` that the operator saw. The request fails with OUT_OF_DATE if the token has changed since."""
+    companions: dict[str, str] | None = None
+    """The `PromotionPreview.promoted` that the operator saw, which is checked like `token`. If it is None, other volumes
+    change only together with a replica.
+    """
 
 
 @wire_message("volumes.prune", to="control", at=At.LEADER, roles=OPERATORS)

@@ -286,7 +286,8 @@ DENIALS_ONLY_TAGS: Final = frozenset("""
     traffic.get traffic.logs
     rebalancer.plan root.get root.progress scaling.usage token.list volumes.get volumes.list volumes.list_directories
     volumes.list_anonymous
-    losses.cluster_retention losses.node_removal losses.service_removal losses.service_rollback losses.volume_retention
+    losses.cluster_retention losses.node_removal losses.promotion
+    losses.service_removal losses.service_rollback losses.volume_retention
     routes.list routes.progress
     stacks.history stacks.progress stacks.upload
     images.lookup uploads.chunk uploads.complete

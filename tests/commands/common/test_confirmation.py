@@ -20,6 +20,7 @@ from swarm.model.objects import NodeStatus, Service
 from swarm.model.specs import ContainerSpec, CsiVolumeSpec, Mount, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind, NodeState
 from swarm.model.volumes.csi import CsiVolume
+from swarm.model.volumes.local import Volume
 from swarm.plan.losses.reports import DataLoss
 from swarm.plan.requests.views import FileView
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -44,6 +45,7 @@ SAMPLE_VALUES = {
     (CsiVolume, "handle"): "created-by-the-driver",
     (CsiVolumeSpec, "handle"): "",
     (backups.BackupTargetView, "volumes"): (),
+    (Volume, "replacements"): (),
     (NodeStatus, "state"): NodeState.DOWN,
 }
 COMMANDS = [

@@ -23,6 +23,7 @@ from swarm.model.volumes.markers import DirectoryRole, PromotionSource, VolumeDi
 from swarm.model.volumes.replicas import ReplicationPolicy, ReplicationState, VolumeFailover
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import GetNode, ListServices, NodeView, ServiceView
+from swarm.wire.messages.losses import PreviewPromotion
 from swarm.wire.messages.volumes import (
     DirectoryView,
     InspectVolume,
@@ -83,6 +84,7 @@ def make_leader(replies: dict[type, list[Any]] | None = None, format: str = "tab
         ListVolumeDirectories: [(PRIMARY, REPLICA, LOST)],
         PromoteDirectory: [make_view("w2")],
         GetNode: [make_node()],
+        PreviewPromotion: [SwarmError(ErrorCode.INVALID, "an older leader")],
         ListServices: [()],
     }
     return Leader("", format, replies=defaults | (replies or {}))
@@ -202,7 +204,7 @@ def test_promote_shows_the_loss_sends_the_token_and_waits(capsys: Capture) -> No
     assert out == "data is on w2\n"
     assert "  w1 (primary, 2 KiB, last write 1970-01-12 13:46:30 UTC, 10 seconds ago)\n" in err
     assert LOST.id not in err, "it is older than the replica"
-    assert "data.lost-DATE" in err and "same snapshot: wal." in err and "restart: archiver, db." in err
+    assert "data.lost-DATE" in err and "same moment: wal." in err and "restart: archiver, db." in err
     assert "waiting for" in err
     assert leader.list_sent(PromoteDirectory) == [PromoteDirectory("data", REPLICA.id, token="b")]
 

@@ -47,6 +47,7 @@ from swarm.plan.volumes.swap import ReplacedVolume, SwapPreview, build_swap_tran
 from swarm.wire.messages.volume_restores import RestoreVolume
 from swarm.wire.messages.volumes import PromoteDirectory
 from tests.plan.backups.world import BackupWorld
+from tests.plan.members import RAFT_MEMBER
 from tests.plan.volumes.marker_world import OPAQUE, REPLICA, SUPERSEDED
 from tests.plan.volumes.world import World, database
 
@@ -138,6 +139,8 @@ def test_service_runs_until_the_confirmation_and_then_restarts_on_a_new_generati
 
 def test_swap_needs_the_backups_version_and_is_an_event():
     world = RestoreWorld()
+    older = evolve(world.store.node("w3").description, version=Feature.BACKUPS)
+    world.change_node("w3", role=Role.MANAGER, manager=RAFT_MEMBER, description=older)
     old, swap = world.volume(), build_swap_transaction(world.store, ["data"], "w1", "x", world.now, world.ids)
     assert compute_transaction_version(swap) == Feature.BACKUPS
     world.commit(*swap)

@@ -98,7 +98,7 @@ def test_leave_warns_of_idle_volumes_and_untracked_state() -> None:
     world.run()
     assert list_leave_warnings(world.store, W1) == (
         "only this node has the data of volume data",
-        "anonymous volume at /a of app.1 is deleted with its container",
+        "anonymous volume at /a of app.1 exists only on this node",
         "bind mount /srv of app.1 exists only on this node",
     )
     assert list_leave_warnings(world.store, NodeId("w2")) == ()

@@ -43,6 +43,7 @@ from swarm.testing.sim_node import SimNode
 from swarm.testing.volumes import SimVolumes
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, FenceNode, RemoveNode, RemoveService, UpdateNode
+from swarm.wire.messages.losses import PreviewPromotion
 from swarm.wire.messages.volumes import (
     DirectoryView,
     InspectVolume,
@@ -281,13 +282,14 @@ class Volumes(Feature):
         disk, location = self.volumes.find_disk(view.node_id), view.id.partition(":")[2]
         if disk is None:
             return
-        tree = disk.find(name, location)
-        chosen = [*self._same_snapshots(disk, [location]), *([] if tree is None else [(name, tree)])]
+        companions = (await self.story.ask(PreviewPromotion(name, view.id))).promoted
+        trees = {one: disk.find(one, id.partition(":")[2]) for one, id in {name: view.id, **companions}.items()}
+        chosen = [*self._same_snapshots(disk, [location]), *((one, it) for one, it in trees.items() if it is not None)]
         # A directory that was deleted since its node's last report can still be chosen, but no content is valid for it.
-        meant = self.rules.find_colocated_volumes(name) if view.role == "replica" else {name}
+        meant = self.rules.find_colocated_volumes(name) if view.role == "replica" else set(trees)
         chosen += [(other, SimDirectory(frozenset({-1}))) for other in sorted(meant - {one for one, _ in chosen})]
         with self.rules.announce_loss(DataLossCause.PROMOTE, chosen, disk):
-            await self.story.ask(PromoteDirectory(name, view.id, token=view.token))
+            await self.story.ask(PromoteDirectory(name, view.id, token=view.token, companions=companions))
 
     async def _promote_empty(self, name: str, node: Node) -> None:
         with self.rules.announce_loss(DataLossCause.PROMOTE, [(name, SimDirectory())], self.volumes.find_disk(node.id)):
