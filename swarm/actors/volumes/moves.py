@@ -18,6 +18,7 @@ from swarm.model.features import Feature
 from swarm.model.ids import NodeId, Version
 from swarm.model.objects import Node
 from swarm.model.store.view import StoreView
+from swarm.plan.backups.first_scan import await_backup_scan
 from swarm.plan.volumes.admission import admit_task
 from swarm.plan.volumes.directories import build_volume_transaction
 from swarm.plan.volumes.failover import apply_failover_report, apply_quarantine_report
@@ -131,7 +132,15 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
                 return (), api.TaskAdmission()
             now, ids = self._clock.now(), self._manager.entropy
             decision = admit_task(
-                view, node, task, directories, now, ids, is_starting=request.is_starting, unmarked=self._unmarked
+                view,
+                node,
+                task,
+                directories,
+                now,
+                ids,
+                is_starting=request.is_starting,
+                unmarked=self._unmarked,
+                await_backup_scan=await_backup_scan,
             )
             promotions = tuple([build_promotion_request(name, primary) for name, primary in decision.promotions])
             return decision.changes, api.TaskAdmission(decision.wait_reason, promotions)

@@ -16,6 +16,7 @@ from swarm.model.states import TaskOrigin, TaskState
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.services.restart import STABLE_UPTIME_S, describe_termination, get_end_time
 from swarm.plan.services.slots import Slot
+from swarm.plan.volumes.first_use import awaits_data_choice
 
 CRASH_LOOP_EXITS = 5
 """The number of consecutive task exits that indicates a crash loop. With the default restart delay, this many exits
@@ -48,7 +49,7 @@ class StallDetector:
         newest = slot.live[-1]
         if (last := _find_crash_loop_task(ctx, slot.tasks)) is not None:
             self.ending.append(last)
-        elif is_unschedulable(newest) or _waits_for_lasting_writer(ctx, newest):
+        elif is_unschedulable(newest) or _waits_for_lasting_writer(ctx, newest) or awaits_data_choice(ctx.view, newest):
             self.refused.append(newest)
         elif newest.wait_text:
             self.waiting.append(newest)
@@ -73,7 +74,7 @@ def describe_stall(slot_name: str, first_task: Task, count: int) -> str:
     others = f" (and {count - 1} more)" if count > 1 else ""
     if is_unschedulable(first_task):
         return f"{slot_name}{others} cannot be placed: {first_task.status.error}"
-    if is_held_at_gate(first_task):
+    if is_held_at_gate(first_task) or (first_task.status.state < TaskState.READY and first_task.status.error):
         return f"{slot_name}{others} cannot start: {first_task.status.error}"
     if first_task.wait_text:
         return f"{slot_name}{others} is {first_task.wait_text}; the dependency is not making progress"

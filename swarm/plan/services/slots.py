@@ -86,6 +86,9 @@ def find_finished_task(ctx: ServiceContext, slot: Slot) -> Task | None:
     newest = slot.newest
     if newest is None or any(task.is_live for task in slot.tasks) or (ctx.rolling_back and not ctx.is_clean(newest)):
         return None
+    is_rejected = newest.status.state is TaskState.REJECTED
+    if newest.has_reason(ReasonCode.CONSTRAINT) and not is_rejected and not has_task_ever_run(newest):
+        return None  # it was sent to its volume's node before it started, so its successor is no restart
     verdict = evaluate_restart(newest, ctx.spec_of(newest).task.restart, slot.tasks, newest.revision)
     return None if verdict.restart else newest
 

@@ -6,7 +6,7 @@ that data.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from attrs import evolve, frozen
 
@@ -23,7 +23,6 @@ from swarm.model.volumes.markers import (
     start_generation,
 )
 from swarm.model.volumes.mounts import expand_volume_names, find_owned_volumes
-from swarm.plan.backups.first_scan import await_backup_scan
 from swarm.plan.formatting import format_list
 from swarm.plan.volumes.consumers import find_unfinished_consumers
 from swarm.plan.volumes.directories import (
@@ -75,11 +74,13 @@ def admit_task(
     *,
     is_starting: bool,
     unmarked: UnmarkedVolumes | None = None,
+    await_backup_scan: Callable[[StoreView, str, Instant, IdGenerator], tuple[Transaction, str]] | None = None,
 ) -> VolumeAdmission:
     """Decide whether a task may start on its node's volumes.
 
     The node's directory scan is applied first, and volumes that are used for the first time are recorded.
-    `unmarked` holds the volumes that nodes have but the store does not list.
+    `unmarked` holds the volumes that nodes have but the store does not list. `await_backup_scan` is the function
+    of `plan/backups/first_scan.py`, whose package depends on this one.
     """
     spec = view.spec_of(task)
     if spec is None or not task.is_live or not task.is_on_node:
@@ -105,7 +106,7 @@ def admit_task(
             volume, reason = search_existing_data(
                 view, volume, node, spec, unmarked, now, ids, is_owned=source in owned
             )
-            if not (reason or reasons) and find_directory(volume, node.id) is None:
+            if await_backup_scan and not (reason or reasons) and find_directory(volume, node.id) is None:
                 scan, reason = await_backup_scan(view, name, now, ids)
                 reports += scan
         reports += build_volume_transaction(stored, volume)

@@ -19,7 +19,7 @@ from attrs import evolve
 
 from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, NodeId
-from swarm.model.objects import Node, Volume, VolumePrimary
+from swarm.model.objects import Node, Task, Volume, VolumePrimary
 from swarm.model.placement.constraints import compile_constraints
 from swarm.model.specs import Replicated, ServiceSpec
 from swarm.model.states import NodeState, TaskState
@@ -32,6 +32,7 @@ from swarm.model.volumes.markers import (
     VolumePromotion,
     start_generation,
 )
+from swarm.model.volumes.mounts import expand_volume_names
 from swarm.plan.formatting import format_list
 from swarm.plan.volumes.consumers import find_active_consumers
 from swarm.plan.volumes.directories import find_directory, is_generation_superseded
@@ -130,12 +131,36 @@ def search_existing_data(
 
 def find_undecided_volume_problem(view: StoreView, volume: Volume) -> VolumeProblem | None:
     """Return a problem if a task waits for the user to choose among the volume's existing data, and otherwise None."""
-    holders = [] if volume.homes else [it.node_id for it in volume.directories if holds_usable_data(volume, it)]
-    tasks = find_active_consumers(view, volume.name) if holders else []
-    if not any(task.status.state < TaskState.READY and task.status.error for task in tasks):
+    if not _has_candidates(view, volume) or not any(map(_is_held_back, find_active_consumers(view, volume.name))):
         return None
+    holders = [it.node_id for it in volume.directories if holds_usable_data(volume, it)]
+    if not holders:
+        remedy = f"run `swarm volume restore {volume.name}`, or `swarm volume promote {volume.name} NODE --empty`"
+        return VolumeProblem(f"volume {volume.name} is on no node, but has a backup", remedy)
     names = format_list(sorted(format_node_name(view, id) for id in holders[:LISTED_NODES_MAX]))
     return VolumeProblem(f"volume {volume.name} already has data on {names}", format_promotion_advice(volume.name))
+
+
+def awaits_data_choice(view: StoreView, task: Task) -> bool:
+    """Return whether the task waits for the user to choose among the existing data of one of its volumes."""
+    spec = view.spec_of(task) if _is_held_back(task) else None
+    names = () if spec is None else expand_volume_names(spec, task.service_id, task.slot)
+    return any(_has_candidates(view, volume) for volume in filter(None, map(view.volumes.get_by_name, names)))
+
+
+def _is_held_back(task: Task) -> bool:
+    return task.is_on_node and task.status.state < TaskState.READY and bool(task.status.error)
+
+
+def _has_candidates(view: StoreView, volume: Volume) -> bool:
+    if volume.homes or volume.is_unlisted:
+        return False
+    return any(holds_usable_data(volume, it) for it in volume.directories) or bool(_list_backup_targets(view, volume))
+
+
+def _list_backup_targets(view: StoreView, volume: Volume) -> list[str]:
+    stored = view.backups.list_volume_repositories(volume.name)
+    return sorted({it.target for it in stored if view.backups.find_latest_backup(it.id) is not None})
 
 
 def holds_usable_data(volume: Volume, directory: VolumeDirectory) -> bool:
@@ -179,8 +204,7 @@ def _describe_choice(view: StoreView, volume: Volume, node: Node, spec: ServiceS
 
 
 def _describe_backup(view: StoreView, volume: Volume, node: Node, spec: ServiceSpec) -> str:
-    repositories = view.backups.list_volume_repositories(volume.name)
-    targets = sorted({it.target for it in repositories if view.backups.find_latest_backup(it.id) is not None})
+    targets = _list_backup_targets(view, volume)
     if not targets:
         return ""
     return (

@@ -599,6 +599,13 @@ class VolumeRules:
             return "the disk that holds the volume belongs to no node of the cluster"
         if any(permit.disk is not None and not permit.is_used for permit in history.permits):
             return "the directory that an operator chose may no longer be usable"
+        stored = self._store.volumes.get_by_name(name)
+        if (
+            stored is not None
+            and not stored.homes
+            and any(it.loss is DataLossCause.REMOVE_VOLUME for it in history.permits)
+        ):
+            return "the volume was removed, so only an operator knows whether its old data is wanted"
         if history.may_conflict:
             return "the volume may have diverged after a restore"
         holders = () if history.restore is None else history.restore.holders

@@ -320,6 +320,11 @@ def test_removing_a_volume_cancels_its_download():
     world.apply(remove_volumes(world.store, ["data"], now=world.now)[1])
     world.create(database())
     world.pass_time(60)
+    assert world.where() == [], "the volume still has a backup"
+    world.apply(
+        promote_directory(world.store, world.volume(), PromoteDirectory("data", "n1", is_empty=True), world.ids)
+    )
+    world.pass_time(30)
     assert (world.where(), world.restores()) == (["n1"], []), "the download would replace the new service's data"
 
 

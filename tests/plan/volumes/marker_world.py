@@ -4,6 +4,8 @@ because the simulator checks them.
 
 from __future__ import annotations
 
+from functools import cached_property
+
 from attrs import evolve
 
 from swarm.actors.volumes.node_requests import build_promotion_request, build_requests_by_node
@@ -11,6 +13,7 @@ from swarm.model.changes import Update
 from swarm.model.ids import NodeId
 from swarm.model.states import NodeState, TaskState
 from swarm.model.volumes.markers import DirectoryRole, VolumeDirectory, VolumeMarker
+from swarm.plan.backups.first_scan import await_backup_scan
 from swarm.plan.nodes.fencing import build_fence_transaction
 from swarm.plan.requests.volumes import move_volume, set_replication_rule
 from swarm.plan.volumes.admission import admit_task
@@ -38,11 +41,14 @@ class MarkerWorld(World):
         """The directories of each node, keyed by volume and location."""
         self.held = set()
         """The names of the `VolumeRequests` fields whose requests the nodes do not carry out."""
-        self.unmarked = UnmarkedVolumes(0.0)
         self.waits = {}
         """The most recent wait reason of each task."""
         super().__init__(nodes, MovesPlanner(), ReplicationPlanner())
         self.run()
+
+    @cached_property
+    def unmarked(self):
+        return UnmarkedVolumes(0.0)
 
     def add_node(self, name, state=NodeState.READY, *, hostname="", **options):
         super().add_node(name, state, **options)
@@ -132,6 +138,7 @@ class MarkerWorld(World):
             self.ids,
             is_starting=state is TaskState.RUNNING,
             unmarked=self.unmarked,
+            await_backup_scan=await_backup_scan,
         )
         self.apply(decision.changes)
         self.waits[task.id] = decision.wait_reason

@@ -11,12 +11,14 @@ from swarm.model.backups.targets import BackupTarget, TargetConnection
 from swarm.model.changes import Create
 from swarm.model.errors import SwarmError
 from swarm.model.objects import Volume
-from swarm.model.specs import EXTERNAL_VOLUME_OPTION, Confinement, Placement
-from swarm.model.states import Availability, NodeState
+from swarm.model.specs import EXTERNAL_VOLUME_OPTION, Confinement, Placement, Replicated, ReplicatedJob, RestartPolicy
+from swarm.model.states import Availability, NodeState, RestartCondition, TaskState
 from swarm.model.volumes.markers import VolumeDirectory, VolumeMarker
 from swarm.plan.backups.first_scan import SCAN_WAIT_MAX_S
+from swarm.plan.progress.progress import compute_service_progress
 from swarm.plan.requests.volume_directories import promote_directory, set_primary_nodes
 from swarm.plan.requests.volumes import find_volume, remove_volumes
+from swarm.plan.slices import run_to_completion
 from swarm.plan.volumes.first_use import REPORT_WAIT_S
 from swarm.wire.messages.volumes import PromoteDirectory
 from tests.plan.volumes.marker_world import OPAQUE, UNMARKED, MarkerWorld, make_running_marker_world
@@ -147,3 +149,17 @@ def test_only_a_target_with_unknown_backups_is_scanned_first(is_read_only):
     assert (len(world.store.backups.list_operations()), world.where()) == ((1, []) if is_read_only else (0, ["w1"]))
     world.pass_time(SCAN_WAIT_MAX_S)
     assert world.where() == ["w1"]
+
+
+@pytest.mark.parametrize("mode", [Replicated(1), ReplicatedJob(1, 1)], ids=["service", "job"])
+def test_task_that_may_not_restart_still_follows_the_adopted_volume(mode):
+    spec = database(mode=mode)
+    spec = evolve(spec, task=evolve(spec.task, restart=RestartPolicy(condition=RestartCondition.NONE)))
+    assert list(deploy(spec, "w3").wrote["db"]) == ["w3"]
+
+
+def test_waiting_for_a_choice_ends_a_waiting_command():
+    world = deploy(database(), "w2 w3")
+    world.report(world.live("db")[0].id, TaskState.PREPARING, error=get_wait_reason(world))
+    progress = run_to_completion(compute_service_progress(world.store, world.service("db").id, world.now))
+    assert "cannot start: volume data already has data" in progress.hopeless
