@@ -30,7 +30,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.formatting import pluralize
 from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.progress.serving import SlotCounts, count_slots
-from swarm.plan.progress.stall_detection import describe_stall, has_failed_to_start
+from swarm.plan.progress.stall_detection import describe_stall, has_failed_to_start, is_held_at_gate
 from swarm.plan.progress.waits import collect_wait_reasons, format_slot_name
 from swarm.plan.services.context import PlanDraft, ServiceContext
 from swarm.plan.services.restart import describe_termination
@@ -158,7 +158,7 @@ def _examine_service(
         failed_task=shown.id if shown else TaskId(""),
         can_return=can_roll_back(view, service) or (bool(update_wait) and _has_rollback_target(service)),
         hopeless=stall,
-        is_refused=bool(hopeless) and all(map(has_failed_to_start, hopeless)),
+        is_refused=bool(hopeless) and all(has_failed_to_start(task) or is_held_at_gate(task) for task in hopeless),
         began_at=count.began_max,
         failed_job=blocker.failed_job,
     )
