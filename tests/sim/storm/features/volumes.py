@@ -103,7 +103,9 @@ class Volumes(Feature):
         if isinstance(spec.mode, Replicated) and spec.autoscale is None and not self.draw.one_in(6):
             spec = evolve(spec, mode=Replicated(2 if SLOT_PLACEHOLDER in mounts[0].source else 1))
         # Scarce resources would mostly keep the tasks that share a volume from running.
-        placement = Placement(spec.task.placement.constraints)
+        # Replicas split a volume only if they ask to be spread. The name decides, so that updates keep the choice.
+        preferences = ("node.labels.zone",) if sum(spec.name.encode()) % 2 else ()
+        placement = Placement(spec.task.placement.constraints, preferences=preferences)
         return evolve(spec, task=evolve(spec.task, resources=ResourceRequirements(), placement=placement), ports=())
 
     def _draw_mounts(self, spec: ServiceSpec) -> list[Mount]:
