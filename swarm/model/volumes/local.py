@@ -118,7 +118,6 @@ class DirectoryDeletion:
     """The reason why the node refused the deletion, if it did. The deletion is not retried."""
 
 
-@class_since(Feature.VOLUME_AFFINITY)
 @frozen(weakref_slot=False)
 class DataReplacement:
     """A record that a restore, an import, a failover or a promotion has replaced a volume's primary directory."""
@@ -133,6 +132,7 @@ class DataReplacement:
 
 
 @union_tag("Volume")
+@class_since(Feature.VOLUME_AFFINITY)
 @frozen(weakref_slot=False)
 class Volume:
     """A named local Docker volume, and the location of its data. Its store key is its name.
