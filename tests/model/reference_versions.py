@@ -9,7 +9,6 @@ from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.backups.targets import BackupTarget
 from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificate
 from swarm.model.changes import AppendAudit, Create, Transaction, Update
-from swarm.model.cron.crontab import has_seconds_or_interval
 from swarm.model.failures import TaskFailure
 from swarm.model.features import Feature
 from swarm.model.gpus import NVIDIA, is_cdi_name
@@ -30,6 +29,7 @@ from swarm.model.specs import (
     ServiceSpec,
     TaskSpec,
 )
+from swarm.model.specs.cron import has_seconds_or_interval
 from swarm.model.stacks import Release, Stack, StackDeclaration, StackPart
 from swarm.model.states import EndpointMode, MountType, PidMode, PublishMode
 from swarm.model.templates.files import has_basic_syntax

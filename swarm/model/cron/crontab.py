@@ -13,6 +13,7 @@ from zlib import crc32
 
 from attrs import frozen
 
+from swarm.model.specs.cron import INTERVAL_KEYWORD
 from swarm.model.text.durations import parse_duration_s
 from swarm.model.text.quote import quote_input, truncate_input
 
@@ -27,7 +28,6 @@ CRON_NICKNAMES = {
     "@midnight": "0 0 * * *",
     "@hourly": "0 * * * *",
 }
-INTERVAL_KEYWORD = "@every"
 INTERVAL_MAX_S = 366 * 86_400
 _SHORT_MONTH_DAYS = {2: 29, 4: 30, 6: 30, 9: 30, 11: 30}
 """The maximum number of days in each short month. All other months have 31 days."""
@@ -104,12 +104,6 @@ class CronInterval:
     """
 
     interval_s: int
-
-
-def has_seconds_or_interval(text: str) -> bool:
-    """Return whether a schedule has a seconds field or is an interval, neither of which a crontab can express."""
-    words = text.lower().split()
-    return len(words) == len(_CRON_FIELDS) or words[:1] == [INTERVAL_KEYWORD]
 
 
 def parse_cron_schedule(text: str, service_name: str) -> CronExpression | CronInterval:

@@ -6,10 +6,18 @@ from enum import StrEnum
 
 from attrs import field, frozen
 
-from swarm.model.cron.crontab import has_seconds_or_interval
 from swarm.model.features import Feature, since
 
 UTC = "UTC"
+
+INTERVAL_KEYWORD = "@every"
+_FIELD_COUNT_WITH_SECONDS = 6
+
+
+def has_seconds_or_interval(text: str) -> bool:
+    """Return whether a schedule has a seconds field or is an interval, neither of which a crontab can express."""
+    words = text.lower().split()
+    return len(words) == _FIELD_COUNT_WITH_SECONDS or words[:1] == [INTERVAL_KEYWORD]
 
 
 class OverlapPolicy(StrEnum):

@@ -13,13 +13,10 @@ from typing import TYPE_CHECKING
 from swarm.model.ids import NodeId, is_id
 from swarm.model.objects import Node, Task
 from swarm.model.one_off import ONE_OFF_NAME_SUFFIX
+from swarm.model.store.display_names import NODE_NAME_SEPARATOR, format_node_display_name
 
 if TYPE_CHECKING:
     from swarm.model.store.view import StoreView
-
-ID_PREFIX_LENGTH = 8
-NODE_NAME_SEPARATOR = "/"
-"""The separator between hostname and ID prefix. It cannot occur in a hostname, and needs no quoting in a shell."""
 
 
 def format_node_name(view: StoreView, id: NodeId) -> str:
@@ -67,11 +64,6 @@ def format_revision_author(names: Mapping[NodeId, str], author: str) -> str:
     if author and not mark and not is_id(author):
         return "managers"
     return f"{user}{mark}{names.get(NodeId(node)) or node}"
-
-
-def format_node_display_name(id: NodeId, hostname: str, is_shared: bool) -> str:
-    """Return a node's display name. `is_shared` is True if another node has the same hostname."""
-    return f"{hostname}{NODE_NAME_SEPARATOR}{id[:ID_PREFIX_LENGTH]}" if hostname and is_shared else hostname or id
 
 
 def matches_node_name(id: NodeId, hostname: str, node_name: str) -> bool:

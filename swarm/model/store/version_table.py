@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from swarm.model.features import VERSION
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node
-from swarm.model.store.node_names import format_node_display_name
+from swarm.model.store.display_names import format_node_display_name
 
 
 class VersionTable:

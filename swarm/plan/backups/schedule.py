@@ -12,11 +12,12 @@ from collections.abc import Iterable
 from swarm.model.backups.operations import OperationKind, OperationPhase
 from swarm.model.backups.repositories import Backup
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, BackupTarget, build_repository_id
-from swarm.model.cron.crontab import has_seconds_or_interval, parse_cron_expression, split_time_zone
+from swarm.model.cron.crontab import parse_cron_expression, split_time_zone
 from swarm.model.ids import NEVER, Instant
 from swarm.model.objects import Volume
 from swarm.model.rules.validate import find_time_zone_problem
 from swarm.model.specs import CronSchedule
+from swarm.model.specs.cron import has_seconds_or_interval
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
 from swarm.plan.backups.groups import BackupGroup
