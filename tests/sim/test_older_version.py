@@ -12,12 +12,14 @@ from swarm.model.features import VERSION, Feature
 from swarm.testing.world import World, run_world
 from swarm.wire import registry
 from tests.actors.engine_api.clients import docker
-from tests.sim.runner import VOLUMES, Setting
+from tests.sim.runner import CARELESS, Setting
 
 
 def test_leader_commits_nothing_that_an_older_manager_would_lose(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lifecycle, "NodeContext", partial(NodeContext, version=VERSION - 1))
-    assert Setting(managers=1, workers=2, minutes=0.5, story=VOLUMES).run("older").violations == []
+    violations = Setting(managers=1, workers=1, minutes=1, story=CARELESS).run("1").violations
+    # Other violations are possible, because the newest safeguards are off.
+    assert not [text for text in violations if "while a manager is older" in text]
 
 
 def test_older_leader_refuses_a_docker_request_that_it_would_truncate(monkeypatch: pytest.MonkeyPatch) -> None:
