@@ -174,8 +174,10 @@ volume create x --home x
 volume import x file --detach
 volume inspect x
 volume ls
+volume ls --anonymous
 volume move x x --detach
 volume promote x x --empty --yes --detach
+volume prune 0123456789ab --yes
 volume prune x --yes --detach
 volume restore x --cancel
 volume restore x --yes

@@ -50,6 +50,7 @@ from swarm.wire.messages import (
     control,
     cron_runs,
     csi_volumes,
+    data_mounts,
     doctor,
     events,
     exec,
@@ -196,6 +197,7 @@ def list_reads(world: World) -> Iterator[Any]:
     yield from (certificates.ListCertificates(), traffic.GetTraffic(), traffic.GetAccessLog(10))
     yield from (routes.ListRoutes(), routes.WatchRoutes(tuple([service.id for service in store.services()])))
     yield from (networks.ListNetworks(), networks.InspectNetwork("bank_net"), volumes.ListVolumes())
+    yield from (data_mounts.ListAnonymousVolumes(), data_mounts.PruneAnonymousVolume("0123456789ab"))
     yield from (volumes.InspectVolume("bank_disk"), volumes.ListVolumeDirectories("bank_data"))
     yield from (secrets.ListFiles(SECRET), secrets.ListFiles(CONFIG), secrets.InspectFile(SECRET, "shop_key"))
     yield from (stacks.ListReleases("bank"), stacks.WatchRelease("bank", 1))

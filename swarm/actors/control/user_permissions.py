@@ -197,6 +197,7 @@ REQUEST_ALLOW_LIST = AllowList({
     networks.RemoveNetworks: {"names": require_own_names("NAME", "network")},
     volumes.SetVolumeReplication: {"name": _VOLUME_OWNERSHIP_RULE, **allow_fields("count every_s on_loss may_create max_age_s")},
     volumes.PromoteDirectory: {"name": _VOLUME_OWNERSHIP_RULE, **allow_fields("directory is_empty token companions")},
+    data_mounts.PruneAnonymousVolume: {"name": UNRESTRICTED_RULE, "is_dry_run": UNRESTRICTED_RULE},
     volumes.RemoveVolumes: {"names": _VOLUME_OWNERSHIP_RULE, "force": UNRESTRICTED_RULE},
     # `plan/requests/authorization.py` checks the policy that results.
     backups.SetBackupPolicy: {"name": _VOLUME_OWNERSHIP_RULE, "keep": NESTED_FIELDS_RULE,

@@ -19,7 +19,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, UserRole
 from swarm.model.volumes.archives import ArchiveAction, ArchiveGrant, VolumeArchiveSpec
 from swarm.plan.requests.authorization import find_author
-from swarm.plan.requests.volume_archives import choose_archive_node, require_unused
+from swarm.plan.requests.volume_archives import locate_archive_volume, require_unused
 from swarm.ports.volumes.storage import IMPORT_STAGING_PREFIX
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Sink
@@ -52,10 +52,10 @@ async def run_archive_session(
     user = find_author(view, NodeId(USER_PREFIX + user_name)) if user_name else None
     if user is not None:
         authorize_message(view, user, request)
-    node_id, generation = choose_archive_node(view, request.who, spec)
+    name, node_id, generation = locate_archive_volume(view, request.who, spec)
     prefix = IMPORT_STAGING_PREFIX if spec.action is ArchiveAction.IMPORT else ""
     is_privileged = user is None or user.access is UserRole.ADMIN or user.has_power
-    grant = ArchiveGrant(request.who, prefix + manager.entropy.new(), generation, is_privileged)
+    grant = ArchiveGrant(name, prefix + manager.entropy.new(), generation, is_privileged)
 
     async def before_output(item: ExecOutput) -> None:
         if spec.action is ArchiveAction.COPY_IN and item == ExecOutput():

@@ -24,11 +24,21 @@ VolumeNames = Annotated[
 
 @app.command("ls")
 @pass_list_context
-def ls(context: Context, stale: bool) -> None:
+def ls(
+    context: Context,
+    stale: bool,
+    is_anonymous: Annotated[
+        bool, typer.Option("--anonymous", help="List only the anonymous volumes that hold data, in any format")
+    ] = False,
+) -> None:
     """List volumes, with the nodes that have them and the services that use them."""
-    from swarm.commands.volumes import local
+    from swarm.commands.volumes import anonymous, local
 
-    local.list_volumes(context, stale, now())
+    if is_anonymous:
+        anonymous.list_volumes(context, stale, now())
+    else:
+        local.list_volumes(context, stale, now())
+        anonymous.print_second_table(context, stale, now())
 
 
 @app.command("inspect")
@@ -402,11 +412,16 @@ def prune(
 ) -> None:
     """Delete a volume's old directories from the nodes. The command lists them and prompts for confirmation.
 
-    The primary and its current copies are never deleted.
+    The primary and its current copies are never deleted. To delete anonymous volumes, give one or more of their names
+    from `swarm volume ls`.
     """
+    from swarm.commands.volumes import anonymous
     from swarm.commands.volumes import directories as volume_directories
 
-    volume_directories.prune(context, name, directories or (), wait, is_confirmed=yes)
+    if anonymous.is_anonymous_volume(context, name):
+        anonymous.prune(context, [name, *(directories or ())], is_confirmed=yes)
+    else:
+        volume_directories.prune(context, name, directories or (), wait, is_confirmed=yes)
 
 
 @app.command("rm")

@@ -1,15 +1,16 @@
-"""Lists and deletes anonymous volumes, and says which of them a removed service leaves on the nodes."""
+"""Lists and deletes anonymous volumes."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from swarm.commands.common import listing, output
 from swarm.commands.common.confirmation import ScriptPolicy, confirm
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context
 from swarm.commands.common.listing import Listing
-from swarm.model.volumes.inventory import RETENTION_DAYS, AnonymousVolumeView, may_name_anonymous_volume
+from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.inventory import AnonymousVolumeView, may_name_anonymous_volume
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.data_mounts import ListAnonymousVolumes, PruneAnonymousVolume
 from swarm.wire.messages.volumes import ListVolumes
@@ -21,7 +22,6 @@ FILTER_KEYS: dict[str, Callable[[AnonymousVolumeView], Iterable[str]]] = {
     "service": lambda volume: [volume.service],
     "stack": lambda volume: [volume.stack],
 }
-KEPT_VOLUME_NOTES_MAX = 10
 DELETION_TIMEOUT_S = 130.0
 """Seconds to wait for a deletion: a little longer than the leader waits for the node."""
 
@@ -43,7 +43,8 @@ def print_second_table(context: Context, stale: bool, now: float) -> None:
 
 
 def _build_row(volume: AnonymousVolumeView, now: float, *, is_whole: bool) -> tuple[str, ...]:
-    expires = "-" if volume.can_expire or volume.is_disposable else "never"
+    is_cache = volume.is_disposable and volume.content is DirectoryContent.FILES
+    expires = "-" if volume.can_expire or is_cache else "never"
     return (
         volume.name if is_whole else volume.short_name,
         volume.node,
@@ -64,7 +65,7 @@ def _describe_volume(volume: AnonymousVolumeView) -> str:
     return f"anonymous volume {volume.short_name} on {volume.node} ({volume.content.description} in {origin})"
 
 
-def _fetch_volumes(context: Context, stale: bool = False) -> tuple[AnonymousVolumeView, ...]:
+def _fetch_volumes(context: Context, stale: bool) -> tuple[AnonymousVolumeView, ...]:
     """Return the anonymous volumes for a command that also succeeds without them."""
     try:
         return context.ask_or_raise(ListAnonymousVolumes(stale), DAEMON_REQUEST_TIMEOUT_S)
@@ -82,31 +83,9 @@ def is_anonymous_volume(context: Context, name: str) -> bool:
 def prune(context: Context, names: Sequence[str], *, is_confirmed: bool) -> None:
     """Delete anonymous volumes, after showing what they hold. Nothing is deleted if one is unknown or in use."""
     volumes = list({it.name: it for it in (context.ask(PruneAnonymousVolume(name, True)) for name in names)}.values())
-    effects = [f"{_describe_volume(volume)} is the only copy of its data" for volume in volumes]
+    effects = [f"{_describe_volume(volume)} has no backup, and its data may exist nowhere else" for volume in volumes]
     confirm(effects, "Delete permanently?", is_confirmed=is_confirmed, in_script=ScriptPolicy.REFUSE)
     for volume in volumes:
         context.ask(PruneAnonymousVolume(volume.name), DELETION_TIMEOUT_S)
     lines = [f"deleted {volume.short_name}" for volume in volumes]
     context.show(volumes, [volume.name for volume in volumes], lambda: output.print_lines(lines))
-
-
-def note_kept_volumes(context: Context, services: Collection[str]) -> None:
-    """Say which anonymous volumes of these removed services stay on the nodes, and for how long."""
-    for line in describe_kept_volumes([volume for volume in _fetch_volumes(context) if volume.service in services]):
-        output.note(line)
-
-
-def describe_kept_volumes(volumes: Sequence[AnonymousVolumeView]) -> Iterator[str]:
-    """Yield a note for each volume that outlives its service, the permanent ones first, and then a hint."""
-    kept = sorted((volume for volume in volumes if not volume.is_disposable), key=lambda volume: volume.can_expire)
-    for volume in kept[:KEPT_VOLUME_NOTES_MAX]:
-        duration = f"for {RETENTION_DAYS} days if a task wrote to it" if volume.can_expire else "until you delete it"
-        yield f"note: {_describe_volume(volume)} is kept {duration}"
-    if len(kept) > KEPT_VOLUME_NOTES_MAX:
-        yield f"note: `swarm volume ls` lists {len(kept) - KEPT_VOLUME_NOTES_MAX} more"
-    if kept:
-        name = kept[0].short_name if len(kept) == 1 else "NAME"
-        yield (
-            "hint: such data has no backup, and returns if you deploy the service again; "
-            f"`swarm volume export {name} -o FILE` saves it, and `swarm volume prune {name}` deletes it"
-        )

@@ -99,6 +99,11 @@ class DataMount:
         return self.is_database or (self.has_data and bool(self.parent_volume))
 
     @property
+    def is_cache(self) -> bool:
+        """Whether the directory was declared disposable, and is known to hold no database."""
+        return self.is_disposable and self.content is DirectoryContent.FILES
+
+    @property
     def can_expire(self) -> bool:
         """Whether the node deletes the directory after `RETENTION_DAYS` without a container. A directory that cannot be
         read may be a database, so it stays.

@@ -279,6 +279,8 @@ def _describe_fate(view: StoreView, location: Location) -> str:
     records = list_records(view, location)
     if not records:
         return "a node that runs an older version of swarm deletes it, so first copy what you need with `swarm cp`"
+    name = records[0].short_source if len(records) == 1 else "NAME"
+    remedy = f"a new service of this name gets it back, unless you run `swarm volume prune {name}`"
     if all(record.can_expire or not record.has_data for record in records):
-        return f"`swarm volume ls --anonymous` lists it until it is deleted after {RETENTION_DAYS} days"
-    return "it has no backup, and `swarm volume ls --anonymous` lists it until you prune it"
+        return f"`swarm volume ls --anonymous` lists it until it is deleted after {RETENTION_DAYS} days; {remedy}"
+    return f"it has no backup, and `swarm volume ls --anonymous` lists it until you prune it; {remedy}"

@@ -17,6 +17,11 @@ from swarm.model.volumes.markers import Generation
 from swarm.model.volumes.mounts import is_local_volume
 from swarm.plan.access.revisions import find_root_access
 from swarm.plan.formatting import format_list
+from swarm.plan.requests.anonymous_volumes import (
+    authorize_anonymous_volume,
+    find_anonymous_volume,
+    require_reachable_node,
+)
 from swarm.plan.requests.lookup import find_node
 from swarm.plan.requests.refusals import refuse_requirements, require_name_ownership
 from swarm.plan.requests.volumes import find_volume
@@ -45,6 +50,9 @@ def authorize_archive(view: StoreView, user: User, name: str, action: ArchiveAct
     An export pauses the volume's tasks. A write changes the files that services run with, so the user must also be
     allowed the privileges of those services. `node` may select one of the volume's nodes, or place a new volume.
     """
+    if find_anonymous_volume(view, name) is not None:
+        authorize_anonymous_volume(view, user, name)
+        return
     verb = f"{_ACTION_VERBS[action]} volume"
     require_name_ownership(user, name, verb)
     volume = view.volumes.get_by_name(name)
@@ -68,6 +76,23 @@ def authorize_archive(view: StoreView, user: User, name: str, action: ArchiveAct
             raise SwarmError(ErrorCode.DENIED, text, {"hint": "ask an admin to run the command"})
         if is_write:
             refuse_requirements(user, find_root_access(view, user, service.spec), f"{reason} has")
+
+
+def locate_archive_volume(view: StoreView, name: str, spec: VolumeArchiveSpec) -> tuple[str, NodeId, Generation | None]:
+    """Return the full name, the node and the generation of a named or anonymous volume. Raises `SwarmError`."""
+    mount = find_anonymous_volume(view, name)
+    if mount is None:
+        return name, *choose_archive_node(view, name, spec)
+    if spec.action is not ArchiveAction.EXPORT:
+        hint = f"copy it into a named volume with `swarm volume export {name} | swarm volume import NAME`"
+        raise SwarmError(
+            ErrorCode.PRECONDITION, f"volume {name} is anonymous, and can only be exported", {"hint": hint}
+        )
+    if spec.node and find_node(view, spec.node).id != mount.node_id:
+        text = f"volume {name} is on {format_node_name(view, mount.node_id)}, not on {spec.node}"
+        raise SwarmError(ErrorCode.PRECONDITION, text)
+    require_reachable_node(view, mount)
+    return mount.source, mount.node_id, None
 
 
 def choose_archive_node(view: StoreView, name: str, spec: VolumeArchiveSpec) -> tuple[NodeId, Generation | None]:

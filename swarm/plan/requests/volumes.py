@@ -17,6 +17,7 @@ from swarm.model.states import Availability, NodeState, VolumeMovePhase
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
+from swarm.model.volumes.inventory import may_name_anonymous_volume
 from swarm.model.volumes.mounts import expand_volume_names, find_local_volumes, find_owned_volumes
 from swarm.model.volumes.replicas import (
     REPLICATION_INTERVAL_MIN_S,
@@ -98,6 +99,8 @@ def find_volume(view: StoreView, name: str) -> Volume:
     volume = view.volumes.get_by_name(name)
     if volume is None or volume.is_unlisted:
         hint = "list volumes with `swarm volume ls`; a volume is listed once a task has used it"
+        if may_name_anonymous_volume(name):
+            hint = "for an anonymous volume, use `swarm volume ls --anonymous`, `swarm volume export` or `swarm volume prune`"
         raise SwarmError(ErrorCode.NOT_FOUND, f"there is no volume {quote_input(name)}", {"hint": hint})
     return volume
 

@@ -4,7 +4,7 @@ The rules for an anonymous volume:
 
 - It belongs to one mount point of one slot, identified by the service's name and stack. That slot's next task gets it,
   even if the service was created again in between.
-- Without a container, it is deleted only if it is empty, was declared disposable, or has expired.
+- Without a container, it is deleted only if it is empty, is a declared cache, or has expired.
 - Its record is never evicted, because nothing else says whose data it is.
 """
 
@@ -92,7 +92,7 @@ class DataLedger:
         owner = name.casefold(), stack.casefold()
 
         def is_owned(mount: DataMount) -> bool:
-            is_successor = (mount.service_name.casefold(), mount.stack.casefold()) == owner and not mount.is_disposable
+            is_successor = (mount.service_name.casefold(), mount.stack.casefold()) == owner and not mount.is_cache
             return mount.is_anonymous and mount.slot == slot and (mount.service_id == service_id or is_successor)
 
         owned = [entry for entry in self.entries.values() if is_owned(entry.mount)]
@@ -109,7 +109,7 @@ class DataLedger:
         mount = evolve(entry.mount, content=content)
         is_expired = mount.expires_at is not None and now >= mount.expires_at
         # A second record means that someone has mounted the volume by its name.
-        is_unwanted = not mount.has_data or mount.is_disposable or is_expired
+        is_unwanted = not mount.has_data or mount.is_cache or is_expired
         return is_unwanted and len(self.list_for_volume(entry.volume)) == 1
 
     def forget(self, entries: Iterable[LedgerEntry]) -> None:

@@ -64,7 +64,7 @@ class LocalState:
 
     @property
     def is_anonymous(self) -> bool:
-        """Whether the data belongs to the container, and is deleted together with the slot's last container."""
+        """Whether the data is in a volume without a name, which belongs to the slot."""
         return self.kind in (LocalStateKind.ANONYMOUS_VOLUME, LocalStateKind.IMAGE_VOLUME)
 
     def __str__(self) -> str:

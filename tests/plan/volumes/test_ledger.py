@@ -91,3 +91,10 @@ def test_limit_evicts_old_records_but_not_databases_or_anonymous_volumes() -> No
     ids = [use(ledger, "t", 2 + n, kind=DataMountKind.NAMED, source=f"v{n}") for n in range(MOUNTS_PER_NODE_MAX)]
     ledger.record_scan(ids[0], DirectoryContent.REDIS)
     assert {mount.id for mount in ledger.build_report()} == set(ledger.entries) == {anonymous, ids[0], *ids[2:]}
+
+
+@pytest.mark.parametrize("content", DirectoryContent)
+def test_database_is_kept_even_if_its_mount_may_start_on_any_node(content: DirectoryContent) -> None:
+    id = use(ledger := DataLedger(), "t", 1, is_disposable=True)
+    ledger.end_tasks((), [TaskId("t")], Instant(2))
+    assert ledger.may_delete(id, content, Instant(2)) == (content in ("empty", "files"))

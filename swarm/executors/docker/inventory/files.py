@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -51,15 +52,19 @@ class LedgerFiles:
         self._saved = _read(Path(self._state, LEDGER_FILE), tuple[LedgerEntry, ...]) or ()
         return self._saved
 
-    def list_adoptable(self, directories: Mapping[str, str]) -> list[DataMount]:
+    def adopt(self, directories: Mapping[str, str]) -> list[DataMount]:
         """Return the noted volumes of this cluster, except those of another node that still exists on this host."""
-        return [
+        mounts = [
             note.mount
             for name, directory in directories.items()
             if (note := _read(Path(directory).with_name(OWNER_FILE), OwnerNote)) is not None
             and (note.cluster_id, note.mount.source) == (self._cluster_id, name)
             and (note.state == self._state or not disk.is_directory(note.state))
         ]
+        if mounts:
+            with suppress(OSError):  # `save` logs the problem
+                disk.make_directory(self._state)  # otherwise, the node's first container creates it
+        return mounts
 
     def save(self, entries: tuple[LedgerEntry, ...], directories: Mapping[str, str]) -> None:
         """Write whatever has changed since the last call."""

@@ -231,7 +231,7 @@ class DockerInventory:
         if not self._should_adopt:
             return
         directories = self._get_directories(await self._list_volumes())
-        for noted in await threads.run_sync(self._files.list_adoptable, directories):
+        for noted in await threads.run_sync(self._files.adopt, directories):
             mount = evolve(noted, node_id=self._node_id, is_in_use=False, released_at=self.clock.now())
             self._ledger.entries.setdefault(mount.id, LedgerEntry(mount, mount.source))
         self._should_adopt = False
