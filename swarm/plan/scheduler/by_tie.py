@@ -77,7 +77,8 @@ def _should_stay(task: Task, tie: NodeTie, fit: NodeFit, others: Collection[Task
     if fit is NodeFit.RECONNECTING:
         return task.origin not in (TaskOrigin.LOSS, TaskOrigin.DRAIN)
     if fit is NodeFit.INSTEAD:  # only an update stops a live task to make room
-        return task.origin is TaskOrigin.UPDATE or not any(other.is_live and other.is_on_node for other in on_node)
+        makes_room = task.origin is TaskOrigin.UPDATE and tie.is_own
+        return makes_room or not any(other.is_live and other.is_on_node for other in on_node)
     return fit is NodeFit.BESIDE or (fit is NodeFit.NO_ROOM and is_firm)
 
 

@@ -145,7 +145,7 @@ def _discover_primary(view: StoreView, volume: Volume) -> Volume:
         primary = _build_primary(view, primaries[0]) if primaries else VolumePrimary(NO_NODE, generation=newest[0])
         # The nodes that have reported so far need not have the newest data, so treat the volume like a restored one.
         return evolve(volume, homes=(primary,), is_unlisted=False, verification=RestoreVerification())
-    # `swarm volume rm` permits an empty start, so the old data is used only if that does not keep the service waiting.
+    # After `swarm volume rm`, the old data is used if the service can run there. Otherwise `first_use.py` asks the user.
     for directory in primaries:
         node, generation = view.node(directory.node_id), directory.marker.generation
         assert node is not None and generation is not None, (

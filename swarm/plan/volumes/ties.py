@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
+from itertools import chain
 from posixpath import normpath
 
 from attrs import frozen
@@ -54,6 +55,8 @@ class NodeTie:
     strength: TieStrength = TieStrength.PREFERRED
     record: DataMount | None = None
     """The node's report on the state. Every tie stronger than PREFERRED has one."""
+    is_own: bool = True
+    """Whether the slot or its sidecar has used the state there, and not only another service."""
 
 
 class TieFinder:
@@ -71,13 +74,14 @@ class TieFinder:
         runtime, mode = spec.task.runtime, spec.mode
         self._mounts = {normpath(mount.target): (mount, classify_mount(mount)) for mount in _list_mounts(spec)}
         self._binds = find_bind_sources(spec)
+        self._source_records: dict[str, dict[Slot, list[DataMount]] | None] = {}
         self._ports = list_loopback_ports(spec)
         self._is_job = isinstance(mode, ReplicatedJob)
         self._is_single = isinstance(mode, Replicated) and mode.replicas <= 1
         self.is_applicable = type(runtime) is ContainerSpec and isinstance(mode, Replicated | ReplicatedJob)
         """Whether a slot of the spec can have ties. The tasks of a global service never change nodes."""
 
-    def list_ties(self, slot: Slot) -> list[NodeTie]:
+    def list_ties(self, slot: Slot, *, follows_others: bool = True) -> list[NodeTie]:
         """Return the slot's ties in order of precedence. Only the first can be REQUIRED."""
         if not self.is_applicable:
             return []
@@ -85,6 +89,8 @@ class TieFinder:
         own.sort(key=lambda tie: -tie.strength)
         if own and own[0].strength is TieStrength.REQUIRED:
             return own[:1]
+        if not follows_others:
+            return own
         # Equal paths on two nodes are different directories. Another service's database must not pull a slot away from
         # the directory that it has been using.
         shared = sorted(self._find_shared_ties(slot, may_require=not own), key=lambda tie: -tie.strength)
@@ -192,23 +198,31 @@ class TieFinder:
         sources |= {source: LocalState(LocalStateKind.BIND_MOUNT, source) for source in self._binds}
         number = Slot(slot + self._is_job)  # the slots of a job start at 0
         for source, state in sources.items():
-            records = self._view.data_mounts.list_for_source(source)
-            if any(record.is_shared for record in records):
+            by_slot = self._group_source_records(source)
+            if by_slot is None:
                 continue
             if node_id := next(filter(self._is_allowed, self._find_peer_nodes(source, number)), None):
-                yield NodeTie(node_id, state)
+                yield NodeTie(node_id, state, is_own=False)
             peers = [
                 record
-                for record in records
-                if (self._is_single or record.slot == number)
-                and not record.is_read_only
+                for record in (chain(*by_slot.values()) if self._is_single else by_slot.get(number, ()))
+                if not record.is_read_only
                 and (record.service_name.casefold(), record.slot) != (self._spec.name.casefold(), slot)
                 and self._is_allowed(record.node_id)
             ]
             if record := max(peers, key=lambda record: (record.has_data, record.recency), default=None):
                 is_required = may_require and record.is_database and self._binds.get(source, True)
                 strength = TieStrength.REQUIRED if is_required else TieStrength.PREFERRED
-                yield NodeTie(record.node_id, state, strength, record)
+                yield NodeTie(record.node_id, state, strength, record, is_own=False)
+
+    def _group_source_records(self, source: str) -> dict[Slot, list[DataMount]] | None:
+        """Return a source's records by slot, or None if it is on a network file system. All slots share the result."""
+        if source not in self._source_records:
+            records, by_slot = self._view.data_mounts.list_for_source(source), dict[Slot, list[DataMount]]()
+            for record in records:
+                by_slot.setdefault(record.slot, []).append(record)
+            self._source_records[source] = None if any(record.is_shared for record in records) else by_slot
+        return self._source_records[source]
 
     def _find_peer_nodes(self, source: str, slot: Slot) -> Iterator[NodeId]:
         """Yield the node of the newest task in this slot of each other service that binds `source`. Two services that
@@ -260,11 +274,11 @@ def may_tie_first_task(view: StoreView, spec: ServiceSpec) -> bool:
 
 
 def list_task_ties(view: StoreView, task: Task) -> list[NodeTie]:
-    """Return the ties that would draw the task's successor back to the task's node."""
+    """Return the slot's own ties that would draw the task's successor back to the task's node."""
     service = view.service(task.service_id)
     if service is None or task.one_off is not None:
         return []
-    ties = TieFinder(view, service.spec, service.id).list_ties(task.slot)
+    ties = TieFinder(view, service.spec, service.id).list_ties(task.slot, follows_others=False)
     return [tie for tie in ties if tie.node_id == task.node_id]
 
 

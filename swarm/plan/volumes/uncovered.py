@@ -59,7 +59,10 @@ def find_backup_obstacle(view: StoreView, volumes: Collection[Volume]) -> str:
             is_hidden = record.parent_volume == volume.name and (record.is_database or volume.name in empty)
             if is_hidden or (record.is_anonymous and record.is_database and len(empty) == len(volumes)):
                 return _describe(view, [volume.name], tie, record)
-    return ""
+    # A new database may have initialized itself since its node last looked.
+    services = find_consumer_services(view, *empty)
+    nested = (entry for service in services for entry in _describe_nested_image_volumes(view, service))
+    return next((text for parent, _, text in nested if parent in empty), "")
 
 
 def _is_reported_empty(view: StoreView, volume: Volume) -> bool:
@@ -74,7 +77,7 @@ def list_misplaced_data_warnings(view: StoreView, service: Service) -> list[str]
     """
     if not find_local_volumes(service.spec):
         return []
-    warnings = dict(_describe_nested_image_volumes(view, service))
+    warnings = {target: text for _, target, text in _describe_nested_image_volumes(view, service)}
     for tie, record in _list_required(view, service, sorted(_list_essential_slots(view, service))):
         names = expand_volume_names(service.spec, service.id, record.slot)
         if names and record.is_anonymous and (record.is_database or record.kind is DataMountKind.IMAGE):
@@ -82,8 +85,8 @@ def list_misplaced_data_warnings(view: StoreView, service: Service) -> list[str]
     return list(warnings.values())
 
 
-def _describe_nested_image_volumes(view: StoreView, service: Service) -> Iterator[tuple[str, str]]:
-    """Yield each of the image's volumes that hides a part of a named volume, with a warning.
+def _describe_nested_image_volumes(view: StoreView, service: Service) -> Iterator[tuple[str, str, str]]:
+    """Yield (named volume, mount point, warning) for each of the image's volumes that hides a part of a named volume.
 
     A running task shows these at once, whereas a deployment may end before the node has reported their content.
     """
@@ -99,7 +102,7 @@ def _describe_nested_image_volumes(view: StoreView, service: Service) -> Iterato
                 f"the image of {spec.name} has its own volume at {target}, so files there are not moved, copied or "
                 f"backed up with volume {parent.source}; mount a named volume at {target}"
             )
-            yield target, text
+            yield parent.source, target, text
 
 
 def _describe(view: StoreView, names: Iterable[str], tie: NodeTie, record: DataMount) -> str:

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.model.changes import Create, Delete, Kind, Update
-from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount, Placement, Port, UpdateConfig
+from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Isolation, Mount, Placement, Port, UpdateConfig
 from swarm.model.states import Availability, NodeState, TaskState, UpdateOrder, UpdateState
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.plan.progress.drain import compute_drain_progress
@@ -219,6 +219,16 @@ def test_scale_down_keeps_the_slot_with_the_database():
     world.scale(1, "db")
     world.pass_time(30)
     assert world.where() == ["w2"]
+
+
+def test_task_stays_with_the_database_of_its_sidecar():
+    world = TieWorld(content=None, spec=make_spec(name="vpn"))
+    spec = make_spec(BIND)
+    runtime = evolve(spec.task.runtime, isolation=Isolation(network_of="service:vpn"))
+    world.create(evolve(spec, task=evolve(spec.task, runtime=runtime)))
+    world.pass_time(5)
+    world.update("vpn")
+    assert world.where("vpn") == ["w1"]
 
 
 ACTIONS = {

@@ -47,7 +47,7 @@ def is_refused(function, *arguments):
         ((IMAGE, DATABASE, AROUND, EMPTY), "stays no-backup warns"),
         ((IMAGE, DATABASE, AROUND, FILES), "stays no-backup warns"),
         ((IMAGE, FILES, AROUND, EMPTY), "stays no-backup warns"),
-        ((IMAGE, None, AROUND, EMPTY), "warns"),
+        ((IMAGE, None, AROUND, EMPTY), "no-backup warns"),
         ((IMAGE, EMPTY, AROUND, FILES), "warns"),
         ((IMAGE, DATABASE, BESIDE, EMPTY), "stays no-backup warns"),
         ((IMAGE, DATABASE, BESIDE, FILES), "stays warns"),
