@@ -54,7 +54,12 @@ from swarm.plan.doctor.phrases import DISK_LOAD_COMMAND
 from swarm.plan.doctor.prune_findings import check_prunable_volumes
 from swarm.plan.doctor.route_findings import check_routes
 from swarm.plan.doctor.service_health import check_service_health
-from swarm.plan.doctor.volume_findings import check_misplaced_data, check_volume, check_waiting_tasks
+from swarm.plan.doctor.volume_findings import (
+    check_misplaced_data,
+    check_second_servers,
+    check_volume,
+    check_waiting_tasks,
+)
 from swarm.plan.ingress.status import RouteAssessor, list_routed_services
 from swarm.plan.networks.directory import get_node_address
 from swarm.plan.nodes.leases import find_lease_holders
@@ -247,6 +252,7 @@ class Doctor(OperatorApiActor):
                 await trio.lowlevel.checkpoint()
         for count, service in enumerate(list(view.services()), 1):
             findings += check_waiting_tasks(view, service, troubled, self._clock.now())
+            findings += check_second_servers(view, service)
             findings += check_service_health(view, service, self._clock.now())
             findings += find_excess_privileges(view, service)
             findings += check_misplaced_data(view, service)

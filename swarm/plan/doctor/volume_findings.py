@@ -26,6 +26,7 @@ from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obs
 from swarm.plan.volumes.readiness import find_volume_problem
 from swarm.plan.volumes.replica_health import assess_replicas
 from swarm.plan.volumes.replication import find_replication_error
+from swarm.plan.volumes.second_servers import describe_second_server
 from swarm.plan.volumes.uncovered import list_misplaced_data_warnings
 
 VOLUME_WAIT_GRACE_S = 30.0
@@ -207,12 +208,23 @@ def check_waiting_tasks(
     return []
 
 
+def check_second_servers(view: StoreView, service: Service) -> list[Finding]:
+    """Return a finding if one of the service's tasks runs beside another server on an exclusive directory."""
+    for task in view.tasks_of_service(service.id):
+        if text := describe_second_server(view, task):
+            remedy = f"swarm svc why {quote_for_shell(service.spec.name)}"
+            return [Finding(Check.VOLUME, text, remedy, peers=_list_node_names(view, [task.node_id]))]
+    return []
+
+
 def is_waiting_for_volume(spec: ServiceSpec, task: Task) -> bool:
     """Return True if the task's error message is about a volume.
 
     The message is free text. All volume errors contain the word "volume", except for the scheduler's error about a CSI
     plugin.
     """
+    if task.status.writer_conflict is not None:
+        return True
     return "volume" in task.status.error or (task.status.state <= TaskState.PENDING and bool(find_csi_mounts(spec)))
 
 

@@ -32,6 +32,7 @@ from swarm.plan.scheduler.explain import (
 from swarm.plan.services.restart import describe_restart_delay
 from swarm.plan.usage import UsageTracker, describe_metric_failures
 from swarm.plan.volumes.explain import find_volume_loss
+from swarm.plan.volumes.second_servers import describe_second_server
 from swarm.plan.volumes.uncovered import list_misplaced_data_warnings
 from swarm.wire.messages.control import ServiceExplanation, SlotExplanation, TaskView
 
@@ -138,7 +139,8 @@ def _explain_slot(
             or task.wait_text
             or (describe_startup_step(task, service.spec) if service is not None else "")
         )
-        text = "; ".join(filter(None, (_describe_unreachable_node(view, task), needs, reason, task.status.error)))
+        problem = task.status.error or describe_second_server(view, task)
+        text = "; ".join(filter(None, (_describe_unreachable_node(view, task), needs, reason, problem)))
         return SlotExplanation(task_view, placed=True, text=text or "no scheduling reason was recorded")
     # Pending task: evaluate the nodes again, once per revision and assigned node.
     key = (task.revision, task.node_id)

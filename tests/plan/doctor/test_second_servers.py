@@ -1,0 +1,53 @@
+"""Tests that the doctor reports two servers on one directory, and no legitimate sharing."""
+
+from __future__ import annotations
+
+from itertools import cycle
+
+import pytest
+from attrs import evolve
+
+from swarm.model.changes import Create
+from swarm.model.labels import SHARED_DATA_LABEL
+from swarm.model.specs import ContainerSpec, Mount, Placement, Replicated, ServiceSpec, TaskSpec
+from swarm.model.states import MountType
+from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.inventory import DataMount, DataMountKind
+from swarm.plan.doctor.volume_findings import check_second_servers
+from tests.plan.volumes.world import World
+
+SERVER = ContainerSpec("postgres:17", mounts=(Mount("/d", "/srv/db", MountType.BIND),))
+BACKUP = evolve(SERVER, image="restic")
+
+
+@pytest.mark.parametrize(
+    ("containers", "nodes", "content", "count"),
+    [
+        ([SERVER, evolve(SERVER, image="postgres:18"), BACKUP], "a", "postgresql", 2),
+        ([evolve(SERVER, image="own")] * 2, "a", "postgresql", 2),
+        ([SERVER, SERVER], "a b", "postgresql", 0),
+        ([BACKUP, BACKUP], "a", "files", 0),
+        ([evolve(SERVER, image="own"), BACKUP, BACKUP], "a", "postgresql", 0),
+        ([SERVER, evolve(SERVER, labels={SHARED_DATA_LABEL: "true"})], "a", "postgresql", 0),
+        ([evolve(SERVER, env=("PGDATA=/d/{{.Service.Name}}",))] * 2, "a", "postgresql", 0),
+    ],
+)
+def test_findings(containers: list[ContainerSpec], nodes: str, content: str, count: int) -> None:
+    world = World(nodes)
+    names = [f"s{number}" for number in range(len(containers))]
+    for name, container, node in zip(names, containers, cycle(nodes.split())):
+        world.create(
+            ServiceSpec(
+                name, TaskSpec(container, placement=Placement(constraints=(f"node.id=={node}",))), Replicated(1)
+            )
+        )
+    world.run()
+    for name in names:
+        (task,) = world.running(name)
+        record = DataMount(
+            task.node_id, DataMountKind.BIND, "/srv/db", name, task.slot, "/d", DirectoryContent(content)
+        )
+        world.commit(Create(evolve(record, service_id=task.service_id, is_in_use=True)))
+    findings = [finding for name in names for finding in check_second_servers(world.store, world.service(name))]
+    assert len(findings) == count
+    assert all("s0.1 and s1.1" in finding.text and not finding.is_suggestion for finding in findings)
