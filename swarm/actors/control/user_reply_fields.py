@@ -382,7 +382,9 @@ REPLY_FIELD_RULES: Mapping[type, Mapping[str, ReplyFieldRule]] = {
     specs.ScaleMetric: _build_field_rules("measure target source"),
     specs.Confinement: _build_field_rules("stack other_stacks granted capped"),
     # Services and tasks
-    ServiceView: _build_field_rules("service running desired completed addresses keeps_failing", set_aside=filter_text),
+    ServiceView: _build_field_rules(
+        "service running desired completed addresses keeps_failing has_exclusive_data", set_aside=filter_text
+    ),
     Service: _build_field_rules(
         "id spec revision previous update_status job_iteration last_execution created_at updated_at version numbers "
         "route_ranks guest_hosts "

@@ -21,6 +21,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
 from swarm.plan.networks.virtual_ips import list_virtual_addresses
 from swarm.plan.progress.counts import count_service_tasks
+from swarm.plan.volumes.exclusive import list_service_paths
 from swarm.plan.what_if.service_preview import KEEP_VERB, PlannedStep
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import (
@@ -46,7 +47,14 @@ def build_service_view(
     """
     counts, addresses = count_service_tasks(view, service), list_virtual_addresses(view, service)
     return ServiceView(
-        service, counts.running, counts.desired, counts.completed, addresses, quarantine_message, keeps_failing
+        service,
+        counts.running,
+        counts.desired,
+        counts.completed,
+        addresses,
+        quarantine_message,
+        keeps_failing,
+        has_exclusive_data=any(path.is_exclusive for path in list_service_paths(view, service.spec)),
     )
 
 

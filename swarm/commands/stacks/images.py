@@ -8,7 +8,7 @@ import re
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import StrEnum
 from pathlib import Path
@@ -31,9 +31,10 @@ from swarm.commands.services.image_digests import (
     uses_login,
 )
 from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH, get_registry_auth, replace_registry_auth
-from swarm.model.image import add_default_tag, format_image_name, is_immutable_reference
+from swarm.model.image import add_default_tag, format_image_name, is_immutable_reference, to_familiar_name
 from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.plan.stacks.specs import get_image
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import UpdateService
 
@@ -58,6 +59,8 @@ class ResolveImagePolicy(StrEnum):
     CHANGED = "changed"
     """Resolve only if the service's image name has changed."""
     NEVER = "never"
+    AUTO = "auto"
+    """Like ALWAYS, except that a database keeps its digest for as long as its image name is unchanged."""
 
 
 def pin_images(
@@ -69,15 +72,19 @@ def pin_images(
     with_auth: bool,
     build: bool,
     plan: bool,
+    databases: Collection[str] = (),
 ) -> Stack:
     """Return the stack with its images uploaded and pinned, and with registry credentials added if `with_auth` is set.
 
     `services` are the services that the cluster stores now. With `build`, the caller must have run `build_images` if
-    `should_build` says so. With `plan`, nothing is uploaded.
+    `should_build` says so. With `plan`, nothing is uploaded. `databases` names the services with exclusive data.
     """
     if with_auth:
         stack = evolve(stack, services=tuple(map(add_registry_credentials, stack.services)))
-    stack = evolve(stack, services=tuple(_resolve_images(context, stack, services, resolve, build, plan)))
+    resolved = tuple(_resolve_images(context, stack, services, resolve, build, plan))
+    if resolve is ResolveImagePolicy.AUTO:
+        resolved = tuple(_keep_database_images(stack, resolved, services, databases))
+    stack = evolve(stack, services=resolved)
     if with_auth:
         stack = evolve(stack, services=tuple(_omit_unchanged_logins(context, stack, services)))
     return stack
@@ -106,7 +113,7 @@ def _resolve_images(
         is_new = not isinstance(before, ContainerSpec) or format_image_name(before.image) != image
         # A fresh build is deployed regardless of `--resolve-image`, which only concerns registries.
         is_fresh = build and image in built and not is_immutable_reference(get_container(spec).image)
-        if is_fresh or resolve is ResolveImagePolicy.ALWAYS or (resolve is ResolveImagePolicy.CHANGED and is_new):
+        if is_fresh or (is_new if resolve is ResolveImagePolicy.CHANGED else resolve is not ResolveImagePolicy.NEVER):
             if image not in resolved:
                 if is_fresh:
                     pinned = _pin_fresh_build(context, spec, plan)
@@ -116,6 +123,38 @@ def _resolve_images(
                 resolved[image] = pinned
             spec = replace_image(spec, get_container(resolved[image]).image)
             spec = evolve(spec, image_platforms=resolved[image].image_platforms)
+        yield spec
+
+
+def _keep_database_images(
+    stack: Stack, resolved: Sequence[ServiceSpec], services: Sequence[Service], databases: Collection[str]
+) -> Iterator[ServiceSpec]:
+    """Yield the resolved specs, with the stored digest wherever a database's tag has moved.
+
+    The other services with that tag stay too, so that a migration or a dump never runs a newer version than its server.
+    An image that the stack builds, or that the file pins, is the user's own choice and is always deployed.
+    """
+    tags = {
+        spec.name: to_familiar_name(image)
+        for spec in stack.services
+        if not is_immutable_reference(image := get_image(spec))
+    }
+    built = {tags.get(name) for name in stack.built}
+    unchanged = {
+        spec.name: spec
+        for spec in (service.spec for service in services)
+        if spec.name in tags and tags[spec.name] == to_familiar_name(format_image_name(get_image(spec)))
+    }
+    held = {tags[name]: spec for name, spec in unchanged.items() if name in databases and tags[name] not in built}
+    for spec in resolved:
+        if (database := held.get(tags.get(spec.name, ""))) is not None:
+            kept = unchanged.get(spec.name, database)
+            if get_image(spec).partition("@")[2] not in ("", get_image(kept).partition("@")[2]):
+                output.note(
+                    f"note: {spec.name} keeps its image although {tags[spec.name]} has moved, because an update would "
+                    f"restart {database.name} on its data; to take the new image, deploy with --resolve-image always"
+                )
+            spec = evolve(replace_image(spec, get_image(kept)), image_platforms=kept.image_platforms)
         yield spec
 
 

@@ -49,7 +49,7 @@ from swarm.wire.messages.volumes import ListVolumes
 class DeployOptions:
     prune: bool = False
     plan: bool = False
-    resolve: ResolveImagePolicy = ResolveImagePolicy.ALWAYS
+    resolve: ResolveImagePolicy = ResolveImagePolicy.AUTO
     with_auth: bool = False
     build: bool = False
     env_files: tuple[str, ...] = ()
@@ -107,7 +107,8 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
     stack = _load_stack(name, sources, environment)
     if options.build and should_build(context, plan=options.plan):
         build_images(stack, [file.name for file in sources], environment)
-    services = [view.service for view in context.ask(ListServices())]
+    views = context.ask(ListServices())
+    services = [view.service for view in views]
     declaration = pin_images(
         context,
         stack,
@@ -116,6 +117,7 @@ def deploy(context: Context, name: str, files: Sequence[str], options: DeployOpt
         with_auth=options.with_auth,
         build=options.build,
         plan=options.plan,
+        databases={view.service.spec.name for view in views if view.has_exclusive_data},
     ).to_declaration()
     request = DeployStack(
         declaration,

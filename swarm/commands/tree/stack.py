@@ -83,8 +83,11 @@ def deploy(
     prune: Annotated[bool, typer.Option("--prune", help="Remove services that are no longer in the file")] = False,
     resolve_image: Annotated[
         str,
-        typer.Option("--resolve-image", help="Query the registry to resolve image digests: always, changed or never"),
-    ] = "always",
+        typer.Option(
+            "--resolve-image",
+            help="When to resolve tags to digests: always, changed, never, or auto (changed for databases, else always)",
+        ),
+    ] = "auto",
     with_registry_auth: Annotated[
         bool,
         typer.Option(

@@ -10,6 +10,7 @@ from __future__ import annotations
 from attrs import field, frozen
 
 from swarm.executors.base import Stream
+from swarm.model.features import ungated
 from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceId, TaskId, Version
 from swarm.model.objects import Cluster, Node, Revision, Service, Task, TaskAddress
 from swarm.model.specs import ClusterSettings, NodeSpec, ServiceSpec
@@ -45,6 +46,8 @@ class ServiceView:
     """Whether the tasks of a slot are failing repeatedly. Such tasks run briefly between failures, so the `running`
     count can make the service look healthy.
     """
+    has_exclusive_data: bool = field(default=False, metadata=ungated("an older command resolves every image"))
+    """Whether the service writes to a database's directory, or to one with `writers=one`."""
 
 
 @frozen
