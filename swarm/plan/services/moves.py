@@ -8,6 +8,7 @@ from swarm.model.objects import NEVER, Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import RestartCondition, TaskOrigin, TaskState
 from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason, shorten_id
+from swarm.plan.services.handover import can_hand_over, is_standby_prepared
 from swarm.plan.services.order import (
     is_ready_to_take_over,
 )
@@ -59,6 +60,8 @@ def replace_moving_tasks(
             repair.stop(task, code, f"{cause}; {shorten_id(successors[-1].id)} is active in the same slot")
         elif any(is_ready_to_take_over(ctx, successor, task) for successor in successors):
             repair.stop(task, code, f"{cause}; it stops first, because its data allows only one writer")
+        elif successors and can_hand_over(ctx, task) and is_standby_prepared(ctx, successors[-1]):
+            repair.stop(task, code, f"{cause}; {shorten_id(successors[-1].id)} is prepared to take its place")
         elif successors or has_replacement:
             # A replacement exists but is not running yet. The old task keeps running, unless the drain is forced and
             # the replacement cannot be scheduled.
@@ -79,7 +82,8 @@ def replace_moving_tasks(
         ):
             repair.mark_waiting(task, f"{cause}; the task keeps running until its data has been moved")
         elif final is None or final is task:
-            move_task(ctx, slot, task, repair, stop_immediately=is_alone or task.status.state < TaskState.RUNNING)
+            stops_first = is_alone and not can_hand_over(ctx, task)
+            move_task(ctx, slot, task, repair, stop_immediately=stops_first or task.status.state < TaskState.RUNNING)
             has_replacement = True
         elif final.status.state is TaskState.COMPLETE:
             repair.stop(task, code, f"{cause}; {shorten_id(final.id)} completed instead")

@@ -22,6 +22,7 @@ from swarm.model.prefetch import PrefetchState
 from swarm.model.states import RestartCondition, TaskOrigin, TaskState
 from swarm.plan.scheduler.by_tie import must_outlast_placement
 from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason, shorten_id
+from swarm.plan.services.handover import can_hand_over, find_incumbent
 from swarm.plan.services.moves import must_leave_node, replace_moving_tasks
 from swarm.plan.services.order import (
     format_order_note,
@@ -76,6 +77,14 @@ def compute_repair(ctx: ServiceContext, slot: Slot) -> SlotRepair:
     node is drained or lost.
     """
     work = SlotRepair()
+    if (incumbent := find_incumbent(ctx, slot)) and not (
+        must_leave_node(ctx, incumbent) and can_hand_over(ctx, incumbent)
+    ):
+        # A handover was called off. The slot is planned again without its standby.
+        standbys = [it for it in slot.live if it.desired is TaskState.READY and it.origin is not TaskOrigin.UPDATE]
+        stop_other_tasks(incumbent, standbys, work)
+        if work.changes:
+            return work
     terminated = [task for task in slot.live if task.status.state.is_terminal]
     active = [task for task in slot.live if not task.status.state.is_terminal]
     moving = [task for task in active if not slot.node and must_leave_node(ctx, task)]

@@ -17,6 +17,7 @@ from swarm.model.store.references import find_missing_references
 from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.nodes.leases import get_strictest_spec
 from swarm.plan.services.context import ServiceContext, make_task_reason
+from swarm.plan.services.handover import find_incumbent
 from swarm.plan.services.keys import list_slot_tasks
 from swarm.plan.services.order import (
     list_network_writers,
@@ -82,13 +83,15 @@ def make_task_creation_change(
         )
     # A node's slot is ordered by creation time, so the new task must sort last even if an earlier leader's clock was ahead.
     before = list_slot_tasks(ctx.view, service.id, slot.id) if slot.node else ()
+    # An update's step beside an incumbent is held by the scheduler instead. See `awaits_exclusive_predecessor`.
+    is_standby = origin is not TaskOrigin.UPDATE and find_incumbent(ctx, slot) is not None
     task = Task(
         TaskId(ctx.draft.ids.new()),
         service.id,
         number,
         Number(slot.number),
         node_id=slot.node,
-        desired=TaskState.READY if blockers or start_after > now else ctx.goal,
+        desired=TaskState.READY if blockers or start_after > now or is_standby else ctx.goal,
         created_at=max([now, *(Instant(other.created_at + TIMESTAMP_RESOLUTION_S) for other in before)]),
         job_iteration=service.job_iteration if ctx.is_job else None,
         reason=reason,
@@ -140,6 +143,8 @@ def promote_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
     if writers := list_network_writers(ctx, (*slot.tasks, *slot.leaving)):
         for writer in writers:  # never overdue: nothing else would keep the two tasks apart
             schedule_loss_wakeup(ctx, slot, writer)
+        return
+    if find_incumbent(ctx, slot) is not None:
         return
     overdue_at = NEVER
     for other in (*slot.tasks, *slot.leaving):
