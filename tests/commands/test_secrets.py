@@ -19,7 +19,7 @@ PUBLIC = {
     "GenericSpec.payload", "BackupHeader.nonce", "LogLine.data", "TaskLogLine.data", "AddressRecord.data", "StaticFile.data",
     # Volume generation tokens only identify data; they grant no access.
     "Generation.token", "VolumePromotion.token", "LostVolumeData.token", "DirectoryDeletion.token", "DirectoryView.token",
-    "PromoteDirectory.token", "PromoteDirectoryParameters.token",
+    "PromoteDirectory.token", "PromoteDirectoryParameters.token", "DataReplacement.token",
     "VolumeQuarantineRequest.token", "SupersedeRequest.token", "DirectoryDeletionRequest.token",
 }  # fmt: skip
 """The fields that may appear in a `repr`: public data, and data that a reader of logs or specs has requested."""

@@ -25,9 +25,7 @@ from swarm.commands.common.context import (
 )
 from swarm.commands.common.progress import ProgressDisplay, WaitOptions, exit_after_interrupt, iter_progress
 from swarm.commands.diagnostics.events import parse_instant
-from swarm.commands.volumes.directories import promote
 from swarm.model.backups.operations import BackupOperation, OperationPhase
-from swarm.plan.volumes.replacements import find_data_before_restore
 from swarm.plan.volumes.swap import SwapPreview
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.backup_jobs import FollowBackupOperation
@@ -38,7 +36,6 @@ from swarm.wire.messages.volume_restores import (
     RestoreView,
     RestoreVolume,
 )
-from swarm.wire.messages.volumes import InspectVolume, ListVolumeDirectories
 
 
 @frozen
@@ -84,24 +81,6 @@ def cancel(context: Context, name: str, options: RestoreOptions) -> None:
     operations = context.ask(CancelRestore(name))
     lines = [f"canceled the restore of {', '.join(filter(None, it.destinations))}" for it in operations]
     context.show(operations, [name], lambda: output.print_lines(lines))
-
-
-def undo(context: Context, name: str, options: RestoreOptions, wait: WaitOptions, now: float) -> None:
-    """Return a volume and its group to the data that the latest restore or import replaced."""
-    if options != RestoreOptions(is_confirmed=options.is_confirmed):
-        exit_with_usage_error("--undo cannot be used with --at, --backup, --as or --node")
-    old = find_data_before_restore(context.ask(InspectVolume(name)).volume)
-    ids = [
-        it.id
-        for it in context.ask(ListVolumeDirectories(name))
-        if old is not None and (it.node_id, it.id.partition(":")[2]) == (old.node_id, old.location)
-    ]
-    if not ids:
-        exit_with_error(
-            f"volume {name} has no restore to undo: none is on record, or the replaced data is gone or in use again",
-            hint=f"`swarm volume inspect {name}` lists the directories that `swarm volume promote` can return to",
-        )
-    promote(context, name, ids[0], wait, now, is_empty=False, is_confirmed=options.is_confirmed)
 
 
 def _build_request(name: str, options: RestoreOptions, wait: WaitOptions, now: float) -> RestoreVolume:

@@ -29,7 +29,8 @@ def fetch_preview(context: Context, request: Request[R]) -> R | None:
 
 def fetch_effects(context: Context, request: Request[tuple[DataLoss, ...]]) -> list[str]:
     """Describe the previewed losses that need a confirmation."""
-    return list_effects(fetch_preview(context, request) or ())
+    losses = fetch_preview(context, request)
+    return list_effects(losses or ())
 
 
 def list_effects(losses: Iterable[DataLoss]) -> list[str]:

@@ -301,7 +301,8 @@ def _describe_removal(context: Context, name: str, inventory: ClusterInventory) 
     yield from fetch_effects(context, PreviewServiceRemoval(services))
     if secrets := [view.name for view in inventory.files if view.kind is FileKind.SECRET and not view.driver]:
         yield f"removing stack {name} deletes its secrets, whose content cannot be read back: {', '.join(secrets)}"
-    if (count := len(fetch_preview(context, ListReleases(name)) or ())) > 1:
+    history = fetch_preview(context, ListReleases(name))
+    if (count := len(history or ())) > 1:
         yield f"removing stack {name} deletes its history of {count} releases, so it can no longer be rolled back"
 
 

@@ -296,12 +296,13 @@ def restore(
     """
     from swarm.commands.backups import restore as volume_restore
     from swarm.commands.common.context import exit_with_usage_error
+    from swarm.commands.volumes.undo import undo_restore
 
     options = volume_restore.RestoreOptions(at, backup, new_name, node, yes)
     if cancel and undo:
         exit_with_usage_error("--cancel and --undo cannot be used together")
     if undo:
-        volume_restore.undo(context, name, options, wait, now())
+        undo_restore(context, name, options, wait, now())
     elif cancel:
         volume_restore.cancel(context, name, options)
     else:

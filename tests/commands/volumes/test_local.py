@@ -11,16 +11,33 @@ import pytest
 import typer
 from attrs import evolve, field, frozen
 
+from swarm.commands.backups.restore import RestoreOptions
 from swarm.commands.common.context import Context
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.volumes import directories, local
+from swarm.commands.volumes.undo import undo_restore
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node, NodeStatus, Service
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState
-from swarm.model.volumes.local import DirectoryDeletion, Volume, VolumeMove, VolumeMoveFailure, VolumePrimary
-from swarm.model.volumes.markers import DirectoryRole, PromotionSource, VolumeDirectory, VolumeMarker, VolumePromotion
+from swarm.model.volumes.local import (
+    DataReplacement,
+    DirectoryDeletion,
+    Volume,
+    VolumeMove,
+    VolumeMoveFailure,
+    VolumePrimary,
+)
+from swarm.model.volumes.markers import (
+    DirectoryRole,
+    PromotionSource,
+    VolumeDirectory,
+    VolumeMarker,
+    VolumePromotion,
+    start_generation,
+)
 from swarm.model.volumes.replicas import ReplicationPolicy, ReplicationState, VolumeFailover
+from swarm.plan.losses.reports import PromotionPreview
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import GetNode, ListServices, NodeView, ServiceView
 from swarm.wire.messages.losses import PreviewPromotion
@@ -240,6 +257,24 @@ def test_nothing_changes_without_confirmation(is_terminal: bool, code: int, monk
     assert get_exit_code(lambda: directories.prune(leader, "data", (), WaitOptions(), is_confirmed=False)) == code
     assert leader.list_sent(PromoteDirectory) == []
     assert leader.list_sent(PruneDirectories) == [PruneDirectories("data", is_dry_run=True)]
+
+
+def test_undo_promotes_the_replaced_data_with_its_group() -> None:
+    marker, group = VolumeMarker(DirectoryRole.SUPERSEDED, start_generation("a")), {"logs": "w2:logs.lost-2026-12-24"}
+    old = VolumeDirectory("data", marker, "data.lost-2026-12-24", node_id=W2)
+    view = make_view(directories=(old,), replacements=(DataReplacement("id", "a", is_restore=True),))
+    leader = make_leader({InspectVolume: [view], PreviewPromotion: [PromotionPreview(group)]})
+    arguments = "data", RestoreOptions(is_confirmed=True), WaitOptions(), NOW
+    undo_restore(leader, *arguments)
+    assert leader.list_sent(PromoteDirectory) == [PromoteDirectory("data", LOST.id, token="a", companions=group)]
+    assert get_exit_code(lambda: undo_restore(make_leader(), *arguments)) == 1
+
+
+def test_script_may_promote_each_volume_of_a_group_in_turn() -> None:
+    view = make_view(replacements=(DataReplacement("id", promoted_with_group=LOST.id),))
+    leader = make_leader({InspectVolume: [view], ListVolumeDirectories: [(PRIMARY,)]})
+    promote(leader, LOST.id)
+    assert leader.list_sent(PromoteDirectory) == []
 
 
 def test_promote_lists_the_choices_for_an_unknown_directory(capsys: Capture) -> None:
