@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import frozen
+from attrs import field, frozen
 
+from swarm.model.features import Feature, since
 from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.plan.requests.views import DirectoryView as DirectoryView
 from swarm.plan.requests.views import VolumeView as VolumeView
@@ -104,7 +105,7 @@ class PromoteDirectory(Request[VolumeView]):
     """Whether to start with an empty directory."""
     token: str | None = None
     """The `DirectoryView.token` that the operator saw. The request fails with OUT_OF_DATE if the token has changed since."""
-    companions: dict[str, str] | None = None
+    companions: dict[str, str] | None = field(default=None, metadata=since(Feature.DATA_SAFETY, when=bool))
     """The `PromotionPreview.promoted` that the operator saw, which is checked like `token`. If it is None, other volumes
     change only together with a replica.
     """
