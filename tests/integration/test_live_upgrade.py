@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -16,7 +17,7 @@ from typing import Any
 import pytest
 
 from swarm.model.features import VERSION
-from swarm.testing.daemons import wait_until
+from swarm.testing.daemons import LocalCluster, wait_until
 from tests.dataplane.lab import Lab, lab
 from tests.integration.test_networks import IMAGE
 
@@ -78,9 +79,10 @@ def release(tmp_path: Path) -> Path:
 @contextmanager
 def use_release(release: Path) -> Iterator[None]:
     """Make `Lab.start` and `Lab.run_on_host` run the released program."""
+    # This process's environment stays as it is, or the shared fork server (`tests/warm.py`) could load the release.
+    command = ["env", f"PYTHONPATH={release}", "PYTHONSAFEPATH=1", sys.executable, "-m", "swarm"]
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("PYTHONPATH", str(release))
-        patch.setenv("PYTHONSAFEPATH", "1")
+        patch.setattr(LocalCluster, "build_command", lambda _, *arguments: [*command, *arguments])
         yield
 
 
@@ -134,6 +136,7 @@ def test_upgrade_restarts_no_task(release: Path, tmp_path: Path, image_builder: 
             nodes.start("b")
             deploy()
         before = observe()
+        assert {view["node"]["description"]["version"] for view in nodes.json("node", "ls")} == {RELEASED_VERSION}
         assert [line.split()[1] for line in before[0]] == ["running"] * task_count
 
         # A new leader stores nothing that the old follower cannot read.
@@ -149,6 +152,10 @@ def test_upgrade_restarts_no_task(release: Path, tmp_path: Path, image_builder: 
 
         restart(nodes, "a", VERSION)
         restart(nodes, "b", VERSION)
+        wait_until(lambda: len(nodes.json("volume", "ls", "--anonymous")) == 2, "both nodes have reported their data")
         check_unchanged()
+        with use_release(release):
+            deploy()
+        assert observe() == before
         for name in nodes.on:
             assert "Traceback" not in nodes.cluster.log(name)
