@@ -56,7 +56,10 @@ class Planner(Protocol[M]):
         ...
 
     def dirty(self, event: Event, memory: M) -> Iterable[str]:
-        """Return the keys that this event affects. This must be cheap and must not scan the store."""
+        """Return the keys that this event affects. This must be cheap and must not scan the store.
+
+        Keys are planned in this order, so sort those that come from a set.
+        """
         ...
 
     def plan(self, view: StoreView, keys: Collection[str], memory: M, now: Instant, ids: IdGenerator) -> Plan[M]:

@@ -133,7 +133,7 @@ class NodeDescriber:
         for kind, reason in unresponsive.items():
             if self._unresponsive.get(kind) != reason:
                 log.info("%s", format_unresponsive_runtime_note(kind, reason))
-        for kind in self._unresponsive.keys() - unresponsive.keys():
+        for kind in sorted(self._unresponsive.keys() - unresponsive.keys()):
             log.info("%s tasks can be scheduled on this node again", kind)
 
 

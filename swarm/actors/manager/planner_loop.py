@@ -256,7 +256,7 @@ class ControlLoop(Actor, Generic[M]):
             if _is_external_change(event) or self._ends_outdated_task(event)
         }
         changed &= self._quarantined
-        for id in changed:
+        for id in sorted(changed):
             self._quarantined.remove(id)
             self._quarantine_registry.record(self._planner.name, id, None)
         if changed:

@@ -58,7 +58,7 @@ class Scaler(Actor):
         immediately. Otherwise wait briefly for the first samples to arrive.
         """
         services = frozenset(request.services[:SERVICES_PER_REQUEST_MAX])
-        is_new = self._usages.watch(services, self._clock.monotonic())
+        is_new = self._usages.watch(sorted(services), self._clock.monotonic())
         self.answer_in_job(
             turn, self._collect_usage, services, FIRST_SAMPLES_WAIT_S if is_new and request.waits else 0.0
         )
@@ -67,7 +67,7 @@ class Scaler(Actor):
         await trio.sleep(delay_s)
         view = self._manager.view()
         return self._usages.list_for_tasks(
-            task for service_id in services for task in view.tasks_of_service(service_id)
+            task for service_id in sorted(services) for task in view.tasks_of_service(service_id)
         )
 
     async def _run_autoscaler(self) -> None:

@@ -246,7 +246,7 @@ class NetworksActor(Actor):
     async def _connect(self, network: NodeNetwork, peers: frozenset[NetworkPeer]) -> None:
         # Wait for the tunnels first, so that traffic does not start out unencrypted.
         await self._underlay.wait_until_settled()
-        hosts = {peer.id: await self._resolve_host(peer.address) for peer in peers}
+        hosts = {peer.id: await self._resolve_host(peer.address) for peer in sorted(peers, key=lambda peer: peer.id)}
         state = self._table.get(network.name)
         host = "" if state is None else state.get_peer(self._node_id).address
         resolved = evolve(network, host=await self._resolve_host(host) if host else "")

@@ -59,7 +59,7 @@ class ClosedPortMonitor:
         self._on_change = on_change
         self._probes: dict[PortKey, dict[_ProbeTarget, trio.CancelScope]] = {}
         """The probes of each hidden port. A finished probe keeps its entry, so that its task is not probed again."""
-        for target in tuple(report.targets):  # left by an instance of the actor that crashed
+        for target in sorted(report.targets):  # left by an instance of the actor that crashed
             self._clear(target)
 
     def set_backends(self, port: PortKey, local_backends: Iterable[Backend]) -> None:

@@ -52,7 +52,7 @@ class PortReservations:
             return set()
         self._wanted = ports
         before, self.refused = self.refused, self._plane.reserve(ports)
-        for protocol, number in self.refused.keys() - before.keys():
+        for protocol, number in sorted(self.refused.keys() - before.keys()):
             text = "this node cannot serve port %d/%s because another program is using it: %s"
             log.warning(text, number, protocol.value, self.refused[protocol, number])
         changes = set(before.keys() ^ self.refused.keys())

@@ -148,7 +148,7 @@ class Mesh(Actor):
         self._reconciler.trigger()
 
     def _refresh_ports(self, changed_ports: Iterable[PortKey], *, has_new_nodes: bool) -> None:
-        for port in {*changed_ports, *self._reservations.reserve(self._table.get_ports_to_reserve())}:
+        for port in sorted({*changed_ports, *self._reservations.reserve(self._table.get_ports_to_reserve())}):
             self._update_port(port)
         if bool(self._hidden_ports) != (HIDDEN_ELEMENTS_OWNER_KEY in self._tables.wanted):
             self._update_shared_hidden_elements()

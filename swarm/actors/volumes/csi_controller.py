@@ -90,7 +90,7 @@ class CsiController(WorkPublisherActor[api.CsiAssignments]):
         self._notify_nodes(self._local_view(), [node])
 
     def _notify_nodes(self, view: StoreView, nodes: Iterable[NodeId]) -> None:
-        for node in [node for node in nodes if node in self._followers]:
+        for node in sorted(node for node in nodes if node in self._followers):
             self._send_work_list(node, build_csi_assignments(view, node))
 
     def _resend_assignments(self) -> None:

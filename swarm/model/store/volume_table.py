@@ -146,7 +146,7 @@ class VolumeTable:
             update_consumer_index(self._bind_consumers, binds.items(), revision, is_stored=is_stored)
             update_consumer_index(self._all_sidecars, [owner] if owner else [], revision, is_stored=is_stored)
         if sources and type(runtime) is ContainerSpec:
-            update_consumer_index(self._consumers, sources, revision, is_stored=is_stored)
+            update_consumer_index(self._consumers, sorted(sources), revision, is_stored=is_stored)
             templates = [source for source in sources if "{{" in source]
             update_consumer_index(self._templated_consumers, templates, revision, is_stored=is_stored)
             stems = (

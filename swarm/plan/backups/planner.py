@@ -90,14 +90,14 @@ class BackupsPlanner:
             return ()
         if kind is Kind.VOLUME:
             regroups = (GROUPS_KEY,) if event.alters(Volume, _get_grouping_fields) else ()
-            return (*regroups, *memory.repositories_by_volume.get(changed.id, ()), *memory.busy)
+            return (*regroups, *sorted(memory.repositories_by_volume.get(changed.id, ())), *sorted(memory.busy))
         if isinstance(changed, Release) and (event.after is None or not changed.is_running):
             # A pending policy step suspends retention. Resume retention even if the release ended before that step.
             names = [step.name for step in changed.changes if step.kind == BACKUP_STEP_KIND]
-            return [id for name in names for id in memory.repositories_by_volume.get(name, ())]
+            return [id for name in names for id in sorted(memory.repositories_by_volume.get(name, ()))]
         if kind is Kind.SERVICE:
             return (GROUPS_KEY,) if memory.repositories_by_volume and event.alters(Service, _get_spec) else ()
-        return memory.busy if kind is Kind.NODE and memory.busy and event.alters(Node, _get_node_fields) else ()
+        return sorted(memory.busy) if kind is Kind.NODE and memory.busy and event.alters(Node, _get_node_fields) else ()
 
     def plan(
         self, view: StoreView, keys: Collection[str], memory: BackupsMemory, now: Instant, ids: IdGenerator

@@ -102,7 +102,7 @@ class HostOwnership:
                 self._hosts_by_revision[revision.id] = {route.host for route in revision.spec.routes}
             hosts = self._hosts_by_revision[revision.id]
             if host.startswith("*."):
-                overlapping = [other for other in hosts if to_wildcard(other) == host]
+                overlapping = sorted(other for other in hosts if to_wildcard(other) == host)
             else:
                 overlapping = [other for other in (host, to_wildcard(host)) if other in hosts]
             yield from (HostHold(other, service, revision.number == service.revision) for other in overlapping)

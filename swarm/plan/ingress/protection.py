@@ -71,7 +71,7 @@ def find_remaining_holders(view: StoreView, service: Service, routes: Sequence[R
     holders: set[ServiceId] = set()
     for key in ACCESS_KEYS if service.spec.routes != routes else ():
         old, new = ({route.host for route in each if getattr(route, key)} for each in (service.spec.routes, routes))
-        for host in old - new:
+        for host in sorted(old - new):
             others = [use for use in view.routes.list_uses(host) if use.service_id != service.id]
             protected = {use.service_id for use in others if getattr(use.route, key)}
             if any(use.service_id not in protected for use in others):

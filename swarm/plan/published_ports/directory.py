@@ -144,7 +144,7 @@ class MeshDirectory:
             self._table.add(id, entry, self._table.version + 1)
         elif not self._consumers:
             self._unread_nodes = []
-            for node_id in tuple(self._peers):
+            for node_id in sorted(self._peers):
                 self._drop_peer(node_id)
 
     def _set_peer(self, node: Node | None) -> None:

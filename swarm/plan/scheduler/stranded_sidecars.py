@@ -63,7 +63,7 @@ class StrandedSidecarPlanner:
         memory = SidecarIndex(frozenset(quarantined_ids))
         for service in view.services():
             memory.add_service(service)
-        return memory, [id for ids in memory.followers.values() for id in ids]
+        return memory, [id for ids in memory.followers.values() for id in sorted(ids)]
 
     def dirty(self, event: Event, memory: SidecarIndex) -> Iterable[str]:
         """Return the IDs of the sidecar services to recheck when a task has just been assigned to a node.
@@ -77,7 +77,7 @@ class StrandedSidecarPlanner:
                 if is_new and after.status.state >= TaskState.ASSIGNED:
                     name = memory.names.get(after.service_id, "")
                     return (
-                        *memory.followers.get(name, ()),
+                        *sorted(memory.followers.get(name, ())),
                         *((after.service_id,) if _is_sidecar_task(memory, after) else ()),
                     )
         elif event.kind is Kind.SERVICE:

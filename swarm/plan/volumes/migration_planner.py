@@ -55,21 +55,21 @@ class MovesPlanner:
                 return ()
             # A running task may have to leave with its data, and a finished task frees capacity for others.
             matters = memory.has_drained and after.status.state >= TaskState.RUNNING
-            return (*memory.names, *((DRAINED_NODES_KEY,) if matters else ()))
+            return (*sorted(memory.names), *((DRAINED_NODES_KEY,) if matters else ()))
         if event.kind is Kind.VOLUME:
             moves = isinstance(after, Volume) and after.move is not None
             # other moves may be waiting for this one
             has_ended = not moves and isinstance(before, Volume) and before.move is not None
             return (
                 event.object.id,
-                *(memory.names if has_ended else ()),
+                *(sorted(memory.names) if has_ended else ()),
                 *((DRAINED_NODES_KEY,) if memory.has_drained and not moves else ()),
             )
         # the service may have started to use a volume, or may fit on another node now
         if event.kind in (Kind.SERVICE, Kind.DATA_MOUNT) and memory.has_drained:
             return (DRAINED_NODES_KEY,)
         if event.kind is Kind.NODE and event.alters(Node, _get_watched_node_fields):
-            return (*memory.names, DRAINED_NODES_KEY)
+            return (*sorted(memory.names), DRAINED_NODES_KEY)
         return ()
 
     def plan(

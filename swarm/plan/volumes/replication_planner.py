@@ -50,11 +50,11 @@ class ReplicationPlanner:
             )
             return (event.object.id,) if is_copied else ()
         if event.kind in (Kind.SERVICE, Kind.DATA_MOUNT):  # the user may have given up data that the copies lack
-            return memory.lost
+            return sorted(memory.lost)
         if event.kind is Kind.TASK:  # a failover may be waiting for a task to become pending or to finish
-            return memory.lost if isinstance(event.after, Task) and _is_pending_or_finished(event.after) else ()
+            return sorted(memory.lost) if isinstance(event.after, Task) and _is_pending_or_finished(event.after) else ()
         return (
-            memory.names
+            sorted(memory.names)
             if event.kind is Kind.NODE and memory.names and event.alters(Node, _get_watched_node_fields)
             else ()
         )

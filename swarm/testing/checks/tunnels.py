@@ -35,7 +35,7 @@ class TunnelChecker:
         Return "" if there is none.
         """
         for machine in self._wire.machines.values():
-            for address in machine.get_destinations():
+            for address in sorted(machine.get_destinations()):
                 sender_key, target = machine.get_key_pair(address)
                 keys = self._keys.get((machine.host, address), frozenset())
                 if target:

@@ -66,7 +66,7 @@ class MemoryDataPlane:
     def reserve(self, ports: AbstractSet[PortKey]) -> Mapping[PortKey, str]:
         self.wanted = frozenset(ports)
         self.reserved = self.wanted - self.taken
-        return dict.fromkeys(self.wanted & self.taken, "Address already in use")
+        return dict.fromkeys(sorted(self.wanted & self.taken), "Address already in use")
 
     def get_unavailable_ports(self) -> Mapping[PortKey, str]:
         return dict.fromkeys((self.wanted & self.taken) | self.unbound, "Address already in use")

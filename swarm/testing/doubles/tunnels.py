@@ -145,7 +145,7 @@ class MemoryTunnels:
     def _count_received_frames(self) -> None:
         """Count one received frame from each host that sends to one of this host's devices."""
         for machine in self.wire.machines.values():
-            for address in machine.get_destinations():
+            for address in sorted(machine.get_destinations()):
                 sender_key, target = machine.get_key_pair(address)
                 for name, device in tuple(self.devices.items()):
                     if target and device.public == target and sender_key in device.peers:

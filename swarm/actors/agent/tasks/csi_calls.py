@@ -169,7 +169,7 @@ class CsiControllerCalls:
     def reconcile(self, assignments: api.CsiAssignments, nursery: trio.Nursery) -> None:
         """Start the controller calls in `assignments` that are new, and cancel the ones that are no longer listed."""
         calls = {task.volume.call.ticket: task for task in assignments.calls if task.volume.call is not None}
-        for call_token in self._in_flight.keys() - calls.keys():
+        for call_token in sorted(self._in_flight.keys() - calls.keys()):
             self._in_flight.pop(call_token).cancel()
         for call_token, task in calls.items():
             if call_token not in self._in_flight:

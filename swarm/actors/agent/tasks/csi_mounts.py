@@ -115,7 +115,7 @@ class CsiMounter:
                 )
 
         async with trio.open_nursery() as nursery:
-            for name in {*self._drivers.list_plugins(), *before}:
+            for name in sorted({*self._drivers.list_plugins(), *before}):
                 nursery.start_soon(describe, name)
         described = tuple([descriptions[name] for name in sorted(descriptions)])
         if described != self.described:

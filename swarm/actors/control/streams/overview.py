@@ -146,10 +146,10 @@ def build_change_items(
 
     The view may advance between two items. Anything that changes then is marked dirty again and sent later.
     """
-    ids = [*((Kind.NODE, id) for id in dirty.nodes), *((Kind.SERVICE, id) for id in dirty.services)]
-    ids += ((Kind.TASK, id) for id in dirty.tasks)
-    ids += ((Kind.RELEASE, id) for id in dirty.releases)
-    ids += ((Kind.ALERT, id) for id in dirty.alerts)
+    ids = [*((Kind.NODE, id) for id in sorted(dirty.nodes)), *((Kind.SERVICE, id) for id in sorted(dirty.services))]
+    ids += ((Kind.TASK, id) for id in sorted(dirty.tasks))
+    ids += ((Kind.RELEASE, id) for id in sorted(dirty.releases))
+    ids += ((Kind.ALERT, id) for id in sorted(dirty.alerts))
     start = 0
     while not start or start < len(ids):
         end = start + _count_ids_that_fit_in_item(view, ids[start : start + VIEWS_PER_STREAM_ITEM_MAX])

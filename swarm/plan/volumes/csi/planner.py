@@ -56,7 +56,7 @@ class CsiVolumesPlanner:
         for source in volumes.get_sources():
             for revision in volumes.get_consumers(source):
                 memory.of_revisions[revision.id] = tuple(find_csi_mounts(revision.spec))
-        return memory, (*memory.names, *filter(parse_volume_group, volumes.get_sources()))
+        return memory, (*sorted(memory.names), *filter(parse_volume_group, volumes.get_sources()))
 
     def dirty(self, event: Event, memory: CsiPlannerMemory) -> Iterable[str]:
         """Return the keys of the volumes that have changed, or whose tasks or nodes have changed."""
@@ -80,7 +80,7 @@ class CsiVolumesPlanner:
             return (event.object.id, VOLUME_GROUP_PREFIX + group) if group else (event.object.id,)
         elif event.kind is Kind.NODE and memory.names and event.alters(Node, _get_watched_node_fields):
             sources = [source for sources in memory.of_revisions.values() for source in sources]
-            return (*memory.names, *dict.fromkeys(filter(parse_volume_group, sources)))
+            return (*sorted(memory.names), *dict.fromkeys(filter(parse_volume_group, sources)))
         return ()
 
     def plan(
