@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 
+from swarm.model.ids import NodeId, Slot
 from swarm.model.states import Availability
+from swarm.model.volumes.inventory import DataMount, DataMountKind
+from swarm.plan.volumes.ledger import DataLedger, LedgerEntry
+from swarm.runtime.errors import SwarmError
+from swarm.testing.sim.images import make_sharing_executors
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import RemoveNode, RemoveService
+from swarm.wire.messages.data_mounts import PruneAnonymousVolume
 from tests.sim.scenario_helpers import change_node
 from tests.sim.test_volumes import find_writer, start_database
 
@@ -44,3 +51,17 @@ def test_records_follow_a_move_outlive_the_service_and_end_with_their_directory_
         assert not store.data_mounts.all()
 
     assert run_world("mounts", story).violations == []
+
+
+def test_prune_reaches_every_node_through_its_manager_and_returns_the_refusal() -> None:
+    async def story(world: World) -> None:
+        world.executors = make_sharing_executors(world)
+        await world.boot(3, 4)
+        for number, node in enumerate(world.nodes.values()):
+            mount = DataMount(NodeId(node.machine.node_id), DataMountKind.IMAGE, f"{number}" * 64, "db", Slot(1), "/d")
+            node.machine.data_ledgers.setdefault(mount.node_id, DataLedger()).entries[mount.id] = LedgerEntry(mount)
+            await trio.sleep(12)
+            with pytest.raises(SwarmError, match="a simulated engine has no anonymous volumes"):
+                await world.ask("m1", PruneAnonymousVolume(mount.short_source))
+
+    assert run_world("relayed", story).violations == []

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from swarm.actors.control.requests import OperatorApiActor
 from swarm.model.volumes.inventory import AnonymousVolumeView
 from swarm.plan.requests import anonymous_volumes
@@ -38,10 +36,12 @@ class AnonymousVolumesApi(OperatorApiActor):
             return volume
         # A worker is connected to only one manager, which need not be the leader.
         relay, reason = api.RelayVolumeDeletion(volume.node_id, volume.name), "the node is not connected"
-        managers = self._manager.list_manager_actors("control")
-        for send in (self._request_deletion, *(partial(each.ask, timeout_s=DELETION_TIMEOUT_S) for each in managers)):
+        for manager in (None, *self._manager.list_manager_actors("control")):
             try:
-                await send(relay)
+                if manager is None:
+                    await self._request_deletion(relay)
+                else:
+                    await manager.ask(relay, timeout_s=DELETION_TIMEOUT_S)
                 return volume
             except SwarmError as error:
                 if error.code not in (ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE):

@@ -282,5 +282,8 @@ def _describe_fate(view: StoreView, location: Location) -> str:
     name = records[0].short_source if len(records) == 1 else "NAME"
     remedy = f"a new service of this name gets it back, unless you run `swarm volume prune {name}`"
     if all(record.can_expire or not record.has_data for record in records):
-        return f"`swarm volume ls --anonymous` lists it until it is deleted after {RETENTION_DAYS} days; {remedy}"
+        return (
+            "if a task wrote to it, `swarm volume ls --anonymous` lists it until it is deleted "
+            f"after {RETENTION_DAYS} days; {remedy}"
+        )
     return f"it has no backup, and `swarm volume ls --anonymous` lists it until you prune it; {remedy}"

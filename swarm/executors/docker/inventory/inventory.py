@@ -7,7 +7,7 @@ deleted. Its record is written before its container goes, so that a crash in bet
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from operator import methodcaller
 from typing import Any
 
@@ -22,7 +22,7 @@ from swarm.executors.docker.inspection import CREATED_STATE, EXITED_STATES, NOT_
 from swarm.executors.docker.inventory.containers import list_used_directories, parse_use_time
 from swarm.executors.docker.inventory.files import LedgerFiles
 from swarm.executors.docker.inventory.scanner import DirectoryScanner, VolumeInfo
-from swarm.executors.docker.listings import ContainerList, fetch_task_containers
+from swarm.executors.docker.listings import fetch_task_containers
 from swarm.executors.docker.removal import (
     remove_container,
     remove_container_only,
@@ -65,7 +65,9 @@ class DockerInventory:
         self._fingerprints: dict[str, str] = {}
         """The fingerprints of the new volumes whose containers have not started yet."""
 
-    async def find_slot_volumes(self, workload: Workload, service_containers: ContainerList) -> dict[str, str]:
+    async def find_slot_volumes(
+        self, workload: Workload, service_containers: Collection[Mapping[str, Any]]
+    ) -> dict[str, str]:
         """Return the anonymous volumes that the task's slot has on this node, by mount point."""
         if has_scratch_volumes(workload):
             return {}
@@ -202,7 +204,7 @@ class DockerInventory:
         initial = entry.initial_fingerprint
         return bool(initial) and initial == await self._scanner.compute_fingerprint(volume)
 
-    async def _observe_history(self, workload: Workload, service_containers: ContainerList) -> None:
+    async def _observe_history(self, workload: Workload, service_containers: Collection[Mapping[str, Any]]) -> None:
         """Record the slot's exited containers that the ledger lacks, such as those from before an upgrade."""
         known = {task for entry in self._ledger.entries.values() for task in entry.tasks}
         for listed in filter(may_have_volumes, service_containers):
