@@ -85,7 +85,7 @@ async def create_task_volumes(
         is_guarded = guards and workload is not None and should_guard(mount, workload)
         volume = await create_guarded(
             lambda it: engine.call(partial(_create_volume, mount=it), failing_is_final=True),
-            evolve(mount, driver_options=PRUNE_GUARD_OPTIONS) if is_guarded else mount,
+            evolve(mount, driver_options=dict(PRUNE_GUARD_OPTIONS)) if is_guarded else mount,
             mount,
         )
         if problem := describe_option_mismatch(mount, volume):
