@@ -32,6 +32,7 @@ from swarm.plan.volumes import (
     readiness,
     reconcile,
     targets,
+    ties,
 )
 from swarm.plan.volumes import restore as volume_restore
 from swarm.ports.volumes import procedures
@@ -217,7 +218,10 @@ def rebalancing_leaves_data() -> list[Patch]:
     """Anonymous volumes and bind mounts are not considered node-local state."""
     find = local_state.list_local_state
     named = (local_state.LocalStateKind.NAMED_VOLUME, local_state.LocalStateKind.EXTERNAL_VOLUME)
-    return patch_everywhere(find, lambda spec, task=None: [state for state in find(spec, task) if state.kind in named])
+    return [
+        *patch_everywhere(find, lambda spec, task=None: [state for state in find(spec, task) if state.kind in named]),
+        (ties.TieFinder, "list_ties", lambda *_, **__: []),
+    ]
 
 
 def drain_kills_a_job() -> list[Patch]:
