@@ -83,7 +83,7 @@ def parse_arguments(words: Sequence[str]) -> argparse.Namespace:
         "--story",
         choices=(GENERAL, VOLUMES, CARELESS),
         default=GENERAL,
-        help="general (default); volumes: cheap stories about local volumes, where only volume-backups is optional; "
+        help="general (default); volumes: cheap stories about local volumes, with optional volume-backups and registry; "
         "or careless: an operator's mistakes, where the seed chooses the nodes and the duration",
     )
     parser.add_argument("--idle", action="store_true", help="nothing changes and nothing fails: what a cluster costs")

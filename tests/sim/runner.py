@@ -27,9 +27,8 @@ from swarm.testing.sim.machine import WireLevel
 from swarm.testing.world import SimulationResult, World, run_world
 from tests.careless.simulated import CarelessStory
 from tests.sim.storm.features.catalog import NONE, select_features
-from tests.sim.storm.features.volume_backups import VolumeBackups
 from tests.sim.storm.storm import Storm
-from tests.sim.storm.volume_storm import VolumeStorm, select_volume_features
+from tests.sim.storm.volume_storm import VolumeStorm, select_optional_features, select_volume_features
 
 GENERAL, VOLUMES, CARELESS = "general", "volumes", "careless"
 """The kinds of random scenarios."""
@@ -103,9 +102,8 @@ class Setting:
         elif self.story == GENERAL:
             command += f" --features {','.join(select_features(self.features, seed)) or NONE}"
         else:
-            # The story's only optional feature.
-            has_backups = VolumeBackups.name in select_features(self.features, seed)
-            command += f" --story {self.story} --features {VolumeBackups.name if has_backups else NONE}"
+            optional = ",".join(select_optional_features(self.features, seed))
+            command += f" --story {self.story} --features {optional or NONE}"
         command += " --brief" if self.is_brief else ""
         return command if self.level == WireLevel.FRAMES.value else f"{command} --level {self.level}"
 

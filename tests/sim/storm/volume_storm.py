@@ -73,8 +73,12 @@ def select_volume_features(choice: str, seed: str) -> str:
     Those features are optional because they change the whole scenario, and the seeds of most planted bugs were recorded
     without them.
     """
-    selected = select_features(choice, seed)
-    return ",".join([VOLUME_FEATURES, *(name for name in (VolumeBackups.name, Registry.name) if name in selected)])
+    return ",".join([VOLUME_FEATURES, *select_optional_features(choice, seed)])
+
+
+def select_optional_features(choice: str, seed: str) -> list[str]:
+    """Return the scenario's optional features that `choice` selects."""
+    return [name for name in (VolumeBackups.name, Registry.name) if name in select_features(choice, seed)]
 
 
 def draw_theme(seed: str) -> tuple[str, ...]:
