@@ -241,7 +241,7 @@ PLANTS: dict[Callable[[], list[Patch]], str] = {
     restore_repeats_a_move: "454",
     last_changes_are_left: "2",
     last_pass_has_no_deadline: "47",
-    scale_down_keeps_the_empty_volume: "53",
+    scale_down_keeps_the_empty_volume: "100",
     external_volume_ignores_its_home: "18",
     failback_starts_empty: "180",
     forgotten_volume_starts_stale: "27",
