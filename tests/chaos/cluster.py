@@ -194,6 +194,21 @@ class ChaosCluster:
         """Force-remove the record of a permanently lost node, through another manager."""
         self._insist("node", "rm", "--force", self.ids[name], through=self.other(name))
 
+    def wait_for_all_voters(self) -> None:
+        """Wait until every manager votes and has caught up, so that the cluster can lose any one of them."""
+        wait_until(lambda: all(map(self._is_current_voter, self.managers)), "all managers have recovered", READY_S)
+
+    def _is_current_voter(self, name: str) -> bool:
+        # A manager whose disk was set back learns that only from the leader, so its own status is not enough.
+        with suppress(SwarmError):
+            if leader := self.leader_of(name):
+                committed = self.status(leader).commit_index
+                status = self.status(name)
+                voters = sorted(member.node_id for member in status.members if not member.learner)
+                is_complete = voters == sorted(self.ids[manager] for manager in self.managers)
+                return is_complete and not status.has_lost and status.applied_index >= committed
+        return False
+
     def _insist(self, *command: str, through: str) -> None:
         """Retry a command until it succeeds. Others may have changed the same record, or an election may be in progress."""
         end = time.monotonic() + READY_S

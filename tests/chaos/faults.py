@@ -3,7 +3,7 @@ at most two are active at a time.
 
 Each kind is a function that injects the fault and returns a function that heals it. Faults change the cluster only
 through `ChaosCluster` and its network. A manager that leaves or loses its log needs the other managers to agree, so
-such faults never overlap with another.
+such faults never overlap with another, or with the recovery from another.
 """
 
 from __future__ import annotations
@@ -98,6 +98,8 @@ class Faults:
         at = max(at for at, name in enumerate(self._bag) if not (beside and name in ALONE))
         name = self._bag.pop(at)
         self._last = name
+        if name in ALONE:
+            self.cluster.wait_for_all_voters()
         about, heal = self.kinds[name](self)
         self.counts[name] += 1
         self._say(f"{name}: {about}")
