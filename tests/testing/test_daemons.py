@@ -34,7 +34,8 @@ def test_cleanup_kills_tasks_that_start_during_cleanup(monkeypatch: pytest.Monke
         with local_cluster() as cluster:
             monkeypatch.setattr(LocalCluster, "task_pids", look_too_early)
             start(cluster)
-        assert [process.wait(0) for process in started] == [-signal.SIGKILL] * 2
+        # A dying process loses its environment, by which the cluster finds it, before it can be reaped.
+        assert [process.wait() for process in started] == [-signal.SIGKILL] * 2
     finally:
         for process in started:
             process.kill()

@@ -405,8 +405,17 @@ async def test_round_waits_for_a_health_probe(tmp_path: Path, monkeypatch: pytes
     monkeypatch.setattr(capture, "HEALTH_PROBE_POLL_INTERVAL_S", 0.01)
     async with pair(tmp_path) as them, trio.open_nursery() as nursery:
         them.here.containers["db.1.x"] = describe_container(status)
+        polls = trio.Semaphore(0)
+
+        async def inspect_container(name: str) -> dict[str, Any] | None:
+            polls.release()
+            return them.here.containers.get(name)
+
+        monkeypatch.setattr(them.here, "inspect_container", inspect_container)
         nursery.start_soon(them.copy, "m1")
-        await trio.sleep(0.5)
+        with trio.fail_after(60):
+            for _ in range(20):
+                await polls.acquire()
         assert them.here.pauses == 0 and len(them.asked) == 1, "neither a pause nor a pass comes before the probe"
         them.here.containers["db.1.x"] = describe_container("healthy")
     assert them.here.pauses == 1 and "_copy-m1" in them.kept()
