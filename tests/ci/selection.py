@@ -20,6 +20,7 @@ ROOT = Path(__file__).parents[2]
 ALWAYS = (
     "tests/released/",
     "tests/integration/test_upgrade.py",
+    "tests/integration/test_live_upgrade.py",
     "tests/deployer/",
     "tests/integration/test_access_tokens.py",
     "tests/integration/test_deployers.py",
