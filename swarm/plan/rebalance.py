@@ -34,6 +34,7 @@ from swarm.plan.scheduler.requirements import PlacementDemand, build_placement_d
 from swarm.plan.scheduler.sidecars import get_network_owner
 from swarm.plan.slices import Slices
 from swarm.plan.volumes.local_state import list_local_state, list_untracked_state
+from swarm.plan.volumes.placement import compute_volume_affinity
 from swarm.plan.volumes.ties import TieFinder, TieStrength
 
 REBALANCE_MOVES_MAX = 1_000
@@ -194,7 +195,10 @@ def _find_next_move(
             and (is_named or not list_local_state(view.spec_of(task) or spec, task))
             and not any(not is_named or tie.strength is TieStrength.REQUIRED for tie in ties.list_ties(task.slot))
         ):
-            movable[task.node_id] = task  # the newest task on the node has the least work to lose
+            # Rebalancing moves no volume. A task that must stay with one would only restart, and be chosen again.
+            affinity = compute_volume_affinity(view, service, spec, task.slot, {})
+            if affinity is None or target in affinity.nodes:
+                movable[task.node_id] = task  # the newest task on the node has the least work to lose
     for source in sorted(movable.keys() & loads.keys(), key=lambda id: (loads[id], id), reverse=True):
         if source != target and _improves_balance(loads[source], loads[target], paths[source], paths[target]):
             source_count, target_count = counts[source], counts[target]

@@ -192,3 +192,7 @@ def test_scale_up_warns_of_empty_volumes() -> None:
 )
 def test_scaling_without_a_warning(service: ServiceSpec, replicas: int) -> None:
     assert get_scaling_warnings(service, replicas) == ()
+
+
+def test_named_rebalance_does_not_restart_a_task_for_a_node_that_lacks_its_volume() -> None:
+    assert list_planned_moves(make_unbalanced_world(Mount("/data", "pgdata")), is_named=True) == ()
