@@ -85,6 +85,8 @@ def list_mount_losses(
     for service in obsolete:
         if service.spec.name not in replaced and service.spec.name not in kept:
             losses += _describe_removal(view, _list_service_data(view, service), specs)
+    if created := [it for it in specs if STACK_LABEL in it.labels and view.get_service_by_name(it.name) is None]:
+        losses += _find_forgotten_databases(view, specs, created, orphans())
     return limit_losses(losses)
 
 
@@ -168,6 +170,32 @@ def _list_orphaned_data(
         if record.last_used_at >= stopped_at[record.slot] - SAME_STOP_S
         if record.target not in opaque and _is_unclaimed_data(view, record)
     ]
+
+
+def _find_forgotten_databases(
+    view: StoreView,
+    specs: Sequence[ServiceSpec],
+    created: Sequence[ServiceSpec],
+    orphans: Mapping[str, Sequence[DataMount]],
+) -> Iterator[DataLoss]:
+    """Yield a loss for each unused database of a removed service, whose stack now gets services with other names.
+
+    The removed service's spec is gone, so it is unknown which of the `created` services replaces it, if any.
+    """
+    stack, names = created[0].labels[STACK_LABEL], {spec.name for spec in specs}
+    targets = {mount.target for spec in created for mount in get_mounts(spec)}
+    records = [it for group in orphans.values() for it in group if it.stack == stack and it.service_name not in names]
+    unused = {locate_record(it): it for it in records if it.is_database and _is_unclaimed_data(view, it)}
+    for location, record in unused.items():
+        if any(location in map_locations(view, spec, record.slot).values() for spec in specs):
+            continue
+        remedy = f"keep the name {record.service_name}" if record.is_anonymous else f"mount {location} there"
+        text = (
+            f"the removed service {record.service_name} had {record.content.description} at {record.target}, in "
+            f"{location}, which no service of stack {stack} mounts; to keep using the data, {remedy}"
+        )
+        is_replaced = record.target in targets or len(created) == len(specs)
+        yield DataLoss(LossKind.LEFT_BEHIND, created[0].name, text, needs_confirmation=is_replaced)
 
 
 def _is_renamed_with_stack(view: StoreView, record: DataMount, spec: ServiceSpec) -> bool:

@@ -162,3 +162,14 @@ def test_exactly_the_changed_mount_points_are_reported(old, new):
     losses = plan(world, declare(*map(Mount, new, new.values())))
     image = {} if PATH in old else {PATH: ""}
     assert len(losses) == sum((image | new).get(path) != source for path, source in (image | old).items())
+
+
+@pytest.mark.parametrize(("old", "new"), [((NAMED,), (RENAMED,)), ((), ()), ((BIND,), ())])
+def test_database_of_a_removed_service_is_reported_when_it_returns_under_another_name(old, new):
+    world = ship(StackWorld(), declare(*old))
+    world.remove("shop_db")
+    world.pass_time(60)
+    (loss,) = plan(world, declare(*new, key="pg"))
+    assert loss.needs_confirmation and "shop_db" in loss.text and PATH in loss.text
+    assert plan(world, declare(*old, key="pg" if old else "db")) == ()
+    assert plan(ship(world, declare(*new, key="pg")), declare(*new, key="pg")) == ()
