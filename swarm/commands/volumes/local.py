@@ -220,7 +220,9 @@ def update(
         view = context.ask(policy_request)
     if options.homes:
         view = context.ask(UpdateVolume(name, tuple(options.homes)))
-        holders = {it.node_id for it in view.volume.directories if it.is_mounted_path and not it.is_empty}
+        # A marked directory is already in use, even if its first writes have not been reported yet.
+        mounted = [it for it in view.volume.directories if it.is_mounted_path]
+        holders = {it.node_id for it in mounted if not it.is_empty or it.marker.generation is not None}
         if not may_create:  # `volume create` asks for an empty volume
             output.warn(
                 f"no data of volume {name} was found on {primary.hostname}, so tasks there may start with an empty volume"
