@@ -38,6 +38,8 @@ DISTURBANCES = ("crash", "power", "restart", "kill-tasks")
 STARTUP_S = 1.0
 """Seconds that a server needs before it accepts writes."""
 WRITE_INTERVAL_S = 0.25
+STORY_S_MAX = 900.0
+"""Longer than all of the operator's timeouts together."""
 
 
 @frozen
@@ -53,7 +55,10 @@ class CarelessStory:
         first = draw_first_file(world.seed, [POSTGRES], [Storage.NAMED])
         log = partial(print, file=sys.stderr) if self.log else lambda text: None
         operator = CarelessOperator(world.seed, first, cluster, ledger, log)
-        await shell.host(operator.run)
+        with trio.move_on_after(STORY_S_MAX) as limit:
+            await shell.host(operator.run)
+        if limit.cancelled_caught:
+            ledger.fail(f"a command has not ended after {STORY_S_MAX:g} s")
         world.faults.update(operator.mistakes)
         for violation in ledger.violations:
             world.checkers.fail(violation)
