@@ -216,3 +216,13 @@ def test_split_is_refused_for_a_volume_with_copies() -> None:
         (problem,) = world.deploy(declare(apart, copies=copies), plan_only=True).problems
         assert "separate volume data" in problem.text
         world.ship(declare(together, copies=copies))
+
+
+def test_two_services_cannot_both_be_the_declared_writer() -> None:
+    mount = evolve(NAMED, writers=Writers.ONE)
+    world, other = run(server(mount), None), server(mount, name="new", image="other:1", args=("serve",))
+    with pytest.raises(SwarmError, match="beside db"):
+        request(world, other)
+    request(world, evolve(other, mode=ReplicatedJob(1, 1)))
+    request(world, server(evolve(mount, writers=Writers.MANY), name="backup", image="other:1"))
+    check_one_off_command(world.store, "db", OneOffSpec(("client",)))
