@@ -28,6 +28,7 @@ from swarm.plan.volumes.replica_health import assess_replicas
 from swarm.plan.volumes.replication import find_replication_error
 from swarm.plan.volumes.second_servers import describe_second_server
 from swarm.plan.volumes.uncovered import list_misplaced_data_warnings
+from swarm.plan.volumes.writer_checks import describe_forked_data
 
 VOLUME_WAIT_GRACE_S = 30.0
 """Seconds that a new task may wait for its volume before the wait is reported as a problem. A shorter wait is reported
@@ -209,12 +210,13 @@ def check_waiting_tasks(
 
 
 def check_second_servers(view: StoreView, service: Service) -> list[Finding]:
-    """Return a finding if one of the service's tasks runs beside another server on an exclusive directory."""
+    """Return a finding if a task runs beside another server on an exclusive directory, or replicas have forked one."""
+    remedy = f"swarm svc why {quote_for_shell(service.spec.name)}"
     for task in view.tasks_of_service(service.id):
         if text := describe_second_server(view, task):
-            remedy = f"swarm svc why {quote_for_shell(service.spec.name)}"
             return [Finding(Check.VOLUME, text, remedy, peers=_list_node_names(view, [task.node_id]))]
-    return []
+    text = describe_forked_data(view, service.spec)
+    return [Finding(Check.VOLUME, text, remedy)] if text else []
 
 
 def is_waiting_for_volume(spec: ServiceSpec, task: Task) -> bool:

@@ -76,14 +76,27 @@ def _check_replicas(
         text = f"service {spec.name} cannot run {count} tasks at once: {data.describe_exclusivity()}"
         hint = f"run one task; for separate data per replica, mount a volume with {{{{.Task.Slot}}}} in its name; {_SHARING_HINT}"
         raise SwarmError(ErrorCode.PRECONDITION, f"{text}, which a second server would corrupt or fork", {"hint": hint})
+    yield from _warn_about_fork(view, spec, data)
+
+
+def describe_forked_data(view: StoreView, spec: ServiceSpec) -> str:
+    """Return a warning if the replicas have separate databases that nobody has asked for, or an empty string.
+
+    A first deploy cannot be refused for that, because no node has seen the database yet.
+    """
+    return next((text for data in list_service_paths(view, spec) for text in _warn_about_fork(view, spec, data)), "")
+
+
+def _warn_about_fork(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> Iterator[str]:
     if (
-        count_concurrent_tasks(spec) > 1
+        data.is_exclusive
+        and count_concurrent_tasks(spec) > 1
         and _is_forked(view, spec, data)
         and not _asks_for_separate_data(spec, data.path)
     ):
         yield (
             f"the replicas of {spec.name} have separate data behind one name, and {data.describe_exclusivity()}; "
-            "if they replicate by themselves, limit them to one per node; otherwise run one replica"
+            "if they replicate by themselves, limit them to one per node; otherwise dump each, and run one replica"
         )
 
 

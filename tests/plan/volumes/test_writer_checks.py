@@ -30,6 +30,7 @@ from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.data_paths import list_written_paths
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.plan.autoscale import ScaleDecision, ScaleHistory
+from swarm.plan.doctor.volume_findings import check_second_servers
 from swarm.plan.requests.one_off import check_one_off_command
 from swarm.plan.requests.service_specs import normalize_service_spec
 from swarm.plan.requests.services import rollback_service
@@ -226,3 +227,17 @@ def test_two_services_cannot_both_be_the_declared_writer() -> None:
     request(world, evolve(other, mode=ReplicatedJob(1, 1)))
     request(world, server(evolve(mount, writers=Writers.MANY), name="backup", image="other:1"))
     check_one_off_command(world.store, "db", OneOffSpec(("client",)))
+
+
+@pytest.mark.parametrize("mount", [BIND, ANONYMOUS, None])
+def test_doctor_reports_a_database_that_its_first_deploy_forked(mount: Mount | None) -> None:
+    def examine(world: World) -> list[str]:
+        return [finding.text for finding in check_second_servers(world.store, world.service("db"))]
+
+    world = run(server(mount, 2))
+    (text,) = examine(world)
+    assert "separate data" in text
+    world.scale(1, "db")
+    assert not examine(world)
+    assert not examine(run(server(mount, 2, placement=APART)))
+    assert not examine(run(server(mount, 2), DirectoryContent.FILES))
