@@ -13,7 +13,7 @@ from swarm.model.states import TaskState, UpdateOrder
 from swarm.model.volumes.data_paths import list_written_paths
 from swarm.model.volumes.writers import WriterConflictKind
 from swarm.plan.services.context import NodeCondition, ServiceContext
-from swarm.plan.volumes.exclusive import ReportedPath, list_slot_paths
+from swarm.plan.volumes.exclusive import ReportedPath, is_bystander, list_slot_paths
 
 
 def describe_overlap_ban(ctx: ServiceContext, task: Task, successor: Task | None = None) -> str:
@@ -64,6 +64,7 @@ def list_network_writers(ctx: ServiceContext, tasks: Iterable[Task]) -> list[Tas
 
 def _list_contested_paths(ctx: ServiceContext, task: Task) -> list[ReportedPath]:
     """Return the exclusive directories that both the task and a task of the current spec write to."""
-    exclusive = [data for data in list_slot_paths(ctx.view, ctx.spec, task.slot) if data.is_exclusive]
+    paths = list_slot_paths(ctx.view, ctx.spec, task.slot)
+    exclusive = [data for data in paths if data.is_exclusive and not is_bystander(ctx.view, ctx.spec, data)]
     old_paths = list_written_paths(ctx.spec_of(task), task.slot) if exclusive else []
     return [data for data in exclusive if not data.path.source or any(map(data.path.overlaps, old_paths))]

@@ -7,6 +7,7 @@ that the gate would block, and to refuse mistakes early.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from pathlib import PurePosixPath
 
 from attrs import evolve, frozen
 
@@ -19,6 +20,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.data_paths import FIRST_SLOT, DataPath, list_written_paths
 from swarm.model.volumes.inventory import DataMount
+from swarm.model.volumes.programs import guess_program
 from swarm.model.volumes.writers import get_default_writers, is_exclusive
 
 
@@ -80,6 +82,32 @@ def list_service_paths(view: StoreView, spec: ServiceSpec, slot: Slot = FIRST_SL
         _match_records(path, _list_reachable_records(view, spec, path.source) if path.source else own)
         for path in (*list_written_paths(spec, slot), *_list_image_paths(spec, current))
     ]
+
+
+def is_bystander(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> bool:
+    """Return True if another service is known to serve the directory's database, as when an application mounts a project
+    directory that contains it. The start gate lets such a program run several times.
+    """
+    databases = [record for record in data.records if record.is_in_use and record.is_database]
+    if not databases or data.path.writers is Writers.ONE or _guess_server(spec):
+        return False
+    return all(_has_other_server(view, spec, record) for record in databases)
+
+
+def _has_other_server(view: StoreView, spec: ServiceSpec, record: DataMount) -> bool:
+    directory = PurePosixPath(record.source, record.subpath)
+    return any(
+        service.spec.name != spec.name and _guess_server(service.spec) is record.content
+        for other in view.data_mounts.list_for_node(record.node_id)
+        if other.is_in_use and other.content is record.content and not other.is_read_only
+        if PurePosixPath(other.source, other.subpath).is_relative_to(directory)
+        if (service := view.service(other.service_id)) is not None
+    )
+
+
+def _guess_server(spec: ServiceSpec) -> DirectoryContent | None:
+    runtime = spec.task.runtime
+    return guess_program(runtime).server if type(runtime) is ContainerSpec else None
 
 
 def _list_reachable_records(view: StoreView, spec: ServiceSpec, source: str) -> list[DataMount]:

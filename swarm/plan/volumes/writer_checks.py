@@ -29,7 +29,7 @@ from swarm.model.volumes.data_paths import (
 from swarm.model.volumes.mounts import find_owned_volumes
 from swarm.model.volumes.programs import is_same_server, parse_program
 from swarm.plan.volumes.colocation import find_candidate_services
-from swarm.plan.volumes.exclusive import ReportedPath, list_service_paths
+from swarm.plan.volumes.exclusive import ReportedPath, is_bystander, list_service_paths
 from swarm.plan.volumes.scaling import check_protected_volumes, count_allowed_nodes
 from swarm.plan.volumes.spreading import describe_spread_request, is_split
 
@@ -92,6 +92,7 @@ def _warn_about_fork(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> 
         data.is_exclusive
         and count_concurrent_tasks(spec) > 1
         and _is_forked(view, spec, data)
+        and not is_bystander(view, spec, data)
         and not _asks_for_separate_data(spec, data.path)
     ):
         yield (
@@ -120,7 +121,7 @@ def _allows_one_replica(view: StoreView, spec: ServiceSpec, data: ReportedPath) 
         or (not path.source and (isinstance(spec.mode, _JOB_MODES) or not data.records))
     ):
         return False
-    if _is_companion(spec, data) or any(".Task." in inner for inner in _list_inner_paths(spec, path)):
+    if _is_companion(view, spec, data) or any(".Task." in inner for inner in _list_inner_paths(spec, path)):
         return False
     if data.is_on_network and ".Node." not in path.source:
         return True
@@ -134,13 +135,15 @@ def _allows_one_replica(view: StoreView, spec: ServiceSpec, data: ReportedPath) 
     return not is_apart and count_allowed_nodes(view, spec) < count_concurrent_tasks(spec)
 
 
-def _is_companion(spec: ServiceSpec, data: ReportedPath, twin_name: str = "") -> bool:
+def _is_companion(view: StoreView, spec: ServiceSpec, data: ReportedPath, twin_name: str = "") -> bool:
     """Return True if the service names a program that is no known server, and the database has another writer, apart
     from the service `twin_name`. Several copies of such a tool may run beside the server.
     """
     runtime = spec.task.runtime
     if type(runtime) is not ContainerSpec or data.path.writers is Writers.ONE:
         return False
+    if is_bystander(view, spec, data):
+        return True
     program = parse_program(runtime)
     has_other_writer = any(
         it.is_in_use and not it.is_read_only and it.service_name not in (spec.name, twin_name) for it in data.records
@@ -173,7 +176,9 @@ def _check_other_services(
         if name == spec.name or (was_writing and old_spec and _are_rivals(old_spec, other.spec, data.path)):
             continue
         # A job may be meant to run while the server is stopped. The start gate keeps the two apart.
-        is_exempt = any(isinstance(it.mode, _JOB_MODES) for it in (spec, other.spec)) or _is_companion(spec, data, name)
+        is_exempt = any(isinstance(it.mode, _JOB_MODES) for it in (spec, other.spec)) or _is_companion(
+            view, spec, data, name
+        )
         if not is_exempt and _are_rivals(spec, other.spec, data.path):
             text = f"service {spec.name} would start a second server beside {name}: {reason}"
             hint = (
@@ -192,7 +197,9 @@ def check_one_off_writer(view: StoreView, spec: ServiceSpec, overrides: OneOffSp
     """Raise PRECONDITION if a one-off task of this service would start a running server again."""
     one_off = apply_overrides(spec, overrides)
     for data in list_service_paths(view, spec, slot):
-        for other, reason in () if _is_companion(one_off, data) else _find_exclusive_writers(view, spec, data, slot):
+        for other, reason in (
+            () if _is_companion(view, one_off, data) else _find_exclusive_writers(view, spec, data, slot)
+        ):
             tasks = (it for it in view.tasks_of_service(other.id) if it.slot == slot or not data.path.is_per_slot)
             if _run_same_server(one_off, other.spec, data.path) and any(it.is_live and it.is_on_node for it in tasks):
                 name = other.spec.name
@@ -253,7 +260,7 @@ def _list_inner_paths(spec: ServiceSpec, path: DataPath) -> set[str]:
 def _warn_about_order(
     view: StoreView, spec: ServiceSpec, old_spec: ServiceSpec | None, data: ReportedPath
 ) -> Iterator[str]:
-    if not _asks_to_start_first(spec):
+    if not _asks_to_start_first(spec) or is_bystander(view, spec, data):
         return
     is_new = old_spec is None or not _asks_to_start_first(old_spec) or not _had_path(old_spec, data.path)
     if data.is_exclusive and (is_new or (old_spec and not can_keep_tasks(old_spec, spec))):

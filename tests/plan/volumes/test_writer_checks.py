@@ -241,3 +241,23 @@ def test_doctor_reports_a_database_that_its_first_deploy_forked(mount: Mount | N
     assert not examine(world)
     assert not examine(run(server(mount, 2, placement=APART)))
     assert not examine(run(server(mount, 2), DirectoryContent.FILES))
+
+
+@pytest.mark.parametrize("source", ["/srv", "/srv/db"])
+def test_application_that_mounts_another_services_database_is_no_server(source: str) -> None:
+    world = run(server(BIND, image="postgres:17"), nodes="a")
+    web = evolve(server(evolve(BIND, source=source), name="web", image="web:1"), update=START_FIRST)
+    world.create(web)
+    world.run()
+    (task,) = world.running("web")
+    (record,) = world.store.data_mounts.all()
+    world.commit(Create(evolve(record, source=source, service_name="web", service_id=task.service_id)))
+    request(world, evolve(web, mode=Replicated(2)))
+    check_one_off_command(world.store, "web", OneOffSpec())
+    with pytest.raises(SwarmError, match="at once"):
+        request(world, server(BIND, 2, image="postgres:17"))
+    updated = evolve(server(evolve(BIND, source=source), name="web", image="web:2"), update=START_FIRST)
+    assert "stop-first" not in request(world, updated)
+    world.declare(updated)
+    world.settle()
+    assert len(world.live("web")) == 2
