@@ -47,6 +47,7 @@ from swarm.plan.stacks.reports import DeployResult, StackProblem
 from swarm.plan.stacks.rollback import build_restored_declaration, choose_rollback_target, find_lost_images
 from swarm.plan.stacks.steps import RestoreHiddenFields, list_ready_steps, plan_steps, resolve_declaration
 from swarm.plan.store_copy import build_store_copy
+from swarm.plan.volumes.writer_checks import describe_rename_conflict
 
 RELEASE_BYTES_MAX = ENTRY_BYTES_MAX // 4
 """The maximum encoded size of a new release. Its entry must also fit the release that it supersedes, or its own rollback."""
@@ -130,6 +131,11 @@ def propose_deploy(
 
     resolved = resolve_declaration(declaration, inventory, restore_or_report)
     resolved = evolve(resolved, services=tuple(drop_unusable_image_platforms(scratch, it) for it in resolved.services))
+    orphans = {service.spec.name for service in find_obsolete_services(resolved, inventory)}
+    for spec in resolved.services if orphans and not prune else ():
+        if text := describe_rename_conflict(scratch, spec, orphans):
+            conflicts.append(Conflict("service", spec.name, text))
+        yield
     draft = evolve(draft, changes=plan_steps(resolved, inventory, prune=prune))
     proposal = yield from _validate(scratch, draft, resolved, inventory, conflicts, checks, ids)
     if not any(loss.needs_confirmation for loss in proposal.result.losses):

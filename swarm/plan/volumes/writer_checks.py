@@ -5,7 +5,7 @@ Only what a change adds is refused, so a service that already runs this way can 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 
 from attrs import evolve
 
@@ -191,6 +191,37 @@ def _check_other_services(
                 f"{reason}, and both {spec.name} and {name} mount it writable; make the mount read-only in the "
                 "service that only reads"
             )
+
+
+def describe_rename_conflict(view: StoreView, spec: ServiceSpec, orphans: Container[str]) -> str:
+    """Return why a stack's new service cannot start beside the `orphans`, which its file no longer has, or an empty string.
+
+    A start script hides the server from the node. But a service that appears in the place of another, with the same
+    image and the same data at the same mount point, is that service under a new name.
+    """
+    if view.get_service_by_name(spec.name) or isinstance(spec.mode, _JOB_MODES) or not count_concurrent_tasks(spec):
+        return ""
+    for data in list_service_paths(view, spec):
+        for other, reason in _find_exclusive_writers(view, spec, data):
+            old = other.spec
+            if old.name in orphans and _is_renamed(spec, old, data.path) and not _is_companion(view, old, data):
+                return (
+                    f"service {spec.name} would start a second server beside {old.name}: {reason}; if it replaces "
+                    f"{old.name}, deploy with --prune; otherwise give it its own data or a read-only mount"
+                )
+    return ""
+
+
+def _is_renamed(spec: ServiceSpec, old: ServiceSpec, path: DataPath) -> bool:
+    one, another = spec.task.runtime, old.task.runtime
+    if type(one) is not ContainerSpec or type(another) is not ContainerSpec or isinstance(old.mode, _JOB_MODES):
+        return False
+    return (
+        parse_program(one).image_name == parse_program(another).image_name
+        and any(it == path and it.mount.target == path.mount.target for it in list_written_paths(old))
+        and _list_inner_paths(spec, path) == _list_inner_paths(old, path)
+        and not _are_rivals(spec, old, path)  # `check_writers` refuses those
+    )
 
 
 def check_one_off_writer(view: StoreView, spec: ServiceSpec, overrides: OneOffSpec, slot: Slot) -> None:

@@ -261,3 +261,22 @@ def test_application_that_mounts_another_services_database_is_no_server(source: 
     world.declare(updated)
     world.settle()
     assert len(world.live("web")) == 2
+
+
+def test_rename_with_a_new_start_script_needs_prune() -> None:
+    def scripted(mount: Mount = NAMED, image: str = "db:2") -> ServiceSpec:
+        return evolve(service("pg", image), task=server(mount, image=image, command=("/start.sh",)).task)
+
+    world, old = StackWorld(), mounting(service("db", "db:1"), NAMED)
+    world.ship(declare(old))
+    assert not world.deploy(declare(scripted()), plan_only=True).problems, "ordinary files can be shared"
+    (task,) = world.running(old.name)
+    record = DataMount(task.node_id, DataMountKind.NAMED, "data", old.name, task.slot, "/d", DirectoryContent.MYSQL)
+    world.commit(Create(evolve(record, service_id=task.service_id, is_in_use=True)))
+    for new in (scripted(), mounting(service("pg", "db:1"), NAMED)):
+        (problem,) = world.deploy(declare(new), plan_only=True).problems
+        assert "--prune" in problem.text + problem.hint
+    # A sidecar is declared beside its server, or in a second file for the same stack.
+    for specs in ([old, scripted()], [scripted(evolve(NAMED, target="/source"))], [scripted(image="backup:1")]):
+        assert not world.deploy(declare(*specs), plan_only=True).problems
+    assert world.ship(declare(scripted()), prune=True).error == ""
