@@ -33,6 +33,10 @@ class DataMountTable:
         """Return the records of one slot, on all nodes and at all mount points that it has had."""
         return self._list("slot", service_name.casefold(), slot)
 
+    def list_for_slot_on_node(self, service_name: str, slot: Slot, node_id: NodeId) -> list[DataMount]:
+        """Return one node's records of a slot. All tasks of a global service have the same slot."""
+        return self._list("slot", service_name.casefold(), slot, node_id)
+
     def list_for_source(self, source: str) -> list[DataMount]:
         """Return the records of a volume name or a normalized host path, on all nodes."""
         return self._list("source", source)
@@ -60,4 +64,10 @@ class DataMountTable:
 
 def _list_index_keys(mount: DataMount) -> list[tuple[object, ...]]:
     service = mount.service_name.casefold()
-    return [("service", service), ("slot", service, mount.slot), ("source", mount.source), ("node", mount.node_id)]
+    return [
+        ("service", service),
+        ("slot", service, mount.slot),
+        ("slot", service, mount.slot, mount.node_id),
+        ("source", mount.source),
+        ("node", mount.node_id),
+    ]

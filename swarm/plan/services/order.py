@@ -64,7 +64,7 @@ def list_network_writers(ctx: ServiceContext, tasks: Iterable[Task]) -> list[Tas
 
 def _list_contested_paths(ctx: ServiceContext, task: Task) -> list[ReportedPath]:
     """Return the exclusive directories that both the task and a task of the current spec write to."""
-    paths = list_slot_paths(ctx.view, ctx.spec, task.slot)
+    paths = list_slot_paths(ctx.view, ctx.spec, task.slot, task.node_id)
     exclusive = [data for data in paths if data.is_exclusive and not is_bystander(ctx.view, ctx.spec, data)]
     old_paths = list_written_paths(ctx.spec_of(task), task.slot) if exclusive else []
     return [data for data in exclusive if not data.path.source or any(map(data.path.overlaps, old_paths))]

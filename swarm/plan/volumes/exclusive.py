@@ -12,7 +12,7 @@ from pathlib import PurePosixPath
 from attrs import evolve, frozen
 
 from swarm.model.canonical_form import normalize_path
-from swarm.model.ids import Slot
+from swarm.model.ids import NodeId, Slot
 from swarm.model.placement.constraints import satisfies_constraints
 from swarm.model.specs import ContainerSpec, Mount, ServiceSpec
 from swarm.model.states import MountType, Writers
@@ -63,11 +63,12 @@ class ReportedPath:
         return f"{self.path} holds {self.content.description}" if is_detected else f"{self.path} has `writers=one`"
 
 
-def list_slot_paths(view: StoreView, spec: ServiceSpec, slot: Slot) -> list[ReportedPath]:
-    """Return the directories of a running slot, reading only that slot's records."""
+def list_slot_paths(view: StoreView, spec: ServiceSpec, slot: Slot, node_id: NodeId) -> list[ReportedPath]:
+    """Return the directories of a running slot, reading only that slot's records. A global service's slot is its node."""
     if type(spec.task.runtime) is not ContainerSpec:
         return []
-    records = view.data_mounts.list_for_slot(spec.name, slot)
+    table = view.data_mounts
+    records = table.list_for_slot(spec.name, slot) if slot else table.list_for_slot_on_node(spec.name, slot, node_id)
     paths = [*list_written_paths(spec, slot), *_list_image_paths(spec, [it for it in records if it.is_in_use])]
     return [_match_records(path, records) for path in paths]
 

@@ -29,7 +29,7 @@ from swarm.plan.nodes.one_writer import StartRequest, Writer, WrittenDirectory, 
 def describe_second_server(view: StoreView, task: Task) -> str:
     """Return a warning if the task runs beside another server on an exclusive directory, or an empty string."""
     service = view.service(task.service_id)
-    for record in view.data_mounts.list_for_slot(service.spec.name, task.slot) if service else ():
+    for record in view.data_mounts.list_for_slot_on_node(service.spec.name, task.slot, task.node_id) if service else ():
         own = _build_writer(view, task, record)
         if own is None or not is_exclusive(own.directories[0].writers, record.content):
             continue

@@ -5,12 +5,14 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
+from swarm.model.changes import Create
 from swarm.model.objects import Task
 from swarm.model.specs import Global, Mount, Replicated, ServiceMode
 from swarm.model.states import Availability, NodeState, TaskState, UpdateState, Writers
 from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.model.volumes.writers import WriterConflict, WriterConflictKind
-from tests.plan.volumes.test_writer_checks import NAMED, START_FIRST, STORAGE, report_content, run, server
+from tests.plan.volumes.test_writer_checks import BIND, NAMED, START_FIRST, STORAGE, report_content, run, server
 from tests.plan.volumes.world import World
 from tests.plan.world import service_progress
 
@@ -88,3 +90,13 @@ def test_lost_writer_of_a_network_share_is_still_replaced() -> None:
     world.set_node("a", state=NodeState.DOWN)
     world.pass_time(600)
     assert world.where() == ["b"]
+
+
+def test_global_task_is_ordered_by_its_own_nodes_report() -> None:
+    world = run(evolve(server(BIND), mode=Global()), None, "a b")
+    first, second = world.running("db")
+    record = DataMount(first.node_id, DataMountKind.BIND, BIND.source, "db", first.slot, "/d", DirectoryContent.REDIS)
+    world.commit(Create(evolve(record, service_id=first.service_id, is_in_use=True)))
+    world.declare(evolve(server(BIND, env=("A=b",)), mode=Global(), update=evolve(START_FIRST, parallelism=0)))
+    world.settle()
+    assert not world.task(first.id).is_live and world.task(second.id).is_live
