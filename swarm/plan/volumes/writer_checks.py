@@ -11,12 +11,14 @@ from attrs import evolve
 
 from swarm.model.canonical_form import can_keep_tasks
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import Slot
 from swarm.model.objects import Service
 from swarm.model.one_off import OneOffSpec, apply_overrides
 from swarm.model.published_ports import list_host_ports
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Global, GlobalJob, ReplicatedJob, ServiceSpec
 from swarm.model.states import MountType, UpdateOrder, Writers
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.command_lines import IMAGE_PROGRAM
 from swarm.model.volumes.data_paths import (
@@ -40,6 +42,8 @@ _SHARING_HINT = "if the program allows several writers, set `writers=many` on th
 def check_writers(view: StoreView, spec: ServiceSpec, old_spec: ServiceSpec | None) -> tuple[str, ...]:
     """Return the warnings about the writers of a service's data. Raises PRECONDITION if the change would corrupt or fork it."""
     paths = list_service_paths(view, spec)
+    if any(data.path.mount.writers for data in paths):
+        _check_nodes_support_setting(view, spec)
     warnings = [
         warning
         for data in paths
@@ -48,6 +52,17 @@ def check_writers(view: StoreView, spec: ServiceSpec, old_spec: ServiceSpec | No
     ]
     check_protected_volumes(view, spec, old_spec)
     return tuple(dict.fromkeys(warnings))
+
+
+def _check_nodes_support_setting(view: StoreView, spec: ServiceSpec) -> None:
+    """Raise PRECONDITION if a `writers` setting would drive a running task off its node, and so away from its data."""
+    service = view.get_service_by_name(spec.name)
+    for task in view.tasks_of_service(service.id) if service else ():
+        node = view.node(task.node_id) if task.is_up else None
+        if node is not None and node.description.version < Feature.DATA_SAFETY:
+            name = format_node_name(view, node.id)
+            text = f"service {spec.name} runs on {name}, whose older version of swarm does not support `writers`"
+            raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": f"upgrade {name} first"})
 
 
 def _had_path(old_spec: ServiceSpec | None, path: DataPath) -> bool:

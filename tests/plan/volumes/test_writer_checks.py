@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from swarm.model.changes import Create
+from swarm.model.changes import Create, Update
 from swarm.model.errors import SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.one_off import OneOffSpec
 from swarm.model.specs import (
@@ -280,3 +281,16 @@ def test_rename_with_a_new_start_script_needs_prune() -> None:
     for specs in ([old, scripted()], [scripted(evolve(NAMED, target="/source"))], [scripted(image="backup:1")]):
         assert not world.deploy(declare(*specs), plan_only=True).problems
     assert world.ship(declare(scripted()), prune=True).error == ""
+
+
+@pytest.mark.parametrize("mount", [NAMED, BIND, ANONYMOUS])
+@pytest.mark.parametrize("writers", [Writers.ONE, Writers.MANY])
+def test_setting_does_not_drive_a_task_off_its_older_node(mount: Mount, writers: Writers) -> None:
+    world, declared = run(server(mount), None), server(evolve(mount, writers=writers))
+    request(world, declared)
+    node = world.store.node(world.running("db")[0].node_id)
+    assert node is not None
+    world.commit(Update(evolve(node, description=evolve(node.description, version=Feature.DATA_SAFETY - 1))))
+    request(world, server(mount, image="db:2"))
+    with pytest.raises(SwarmError, match="older version"):
+        request(world, declared)
