@@ -15,14 +15,12 @@ from swarm.model.store.view import StoreView
 from swarm.plan.progress.reports import DrainProgress
 from swarm.plan.volumes.left_behind import list_drain_warnings
 from swarm.plan.volumes.migration import check_move_source, find_colocated_volumes, find_drain_moves
-from swarm.plan.volumes.placement import has_task_ever_run, list_slot_volumes
+from swarm.plan.volumes.placement import list_slot_volumes
 from swarm.plan.volumes.targets import MoveTargets
 
 BLOCKED_REASONS_MAX = 5
 """The maximum number of distinct reasons to report. More would not fit on a screen."""
 _DEFERRED_STOP_MESSAGE = "the node is down, and will stop its old tasks when it comes back"
-_EVICTION_REASONS = (ReasonCode.NODE_DRAINED, ReasonCode.CONSTRAINT)
-"""The reasons with which a drain and a volume move stop a task."""
 
 ServiceSlot: TypeAlias = tuple[ServiceId, Slot]
 
@@ -35,11 +33,19 @@ def find_interrupted_slots(view: StoreView, node_id: NodeId, known: Iterable[Ser
     slots = set(known)
     for task in view.tasks_of_node(node_id):
         is_replica = task.slot and task.job_iteration is None and not task.one_off
-        if is_replica and not task.is_live and any(map(task.has_reason, _EVICTION_REASONS)):
+        if is_replica and not task.is_live and _was_stopped_to_move(view, task):
             slot = task.service_id, task.slot
-            if next(filter(has_task_ever_run, reversed(_list_slot_tasks(view, slot))), None) == task:
+            # A task that never passed its health check was not serving, even though its process ran.
+            tasks = _list_slot_tasks(view, slot)
+            if [it for it in tasks if it.status.state is TaskState.RUNNING or it.status.running_at][-1:] == [task]:
                 slots.add(slot)
     return sorted(slot for slot in slots if not any(task.is_up for task in _list_slot_tasks(view, slot)))
+
+
+def _was_stopped_to_move(view: StoreView, task: Task) -> bool:
+    if task.has_reason(ReasonCode.CONSTRAINT):  # the reason of a volume's move, but also of any earlier eviction
+        return any(volume.move or task.node_id not in volume.nodes for volume in _list_tracked_volumes(view, task))
+    return task.has_reason(ReasonCode.NODE_DRAINED)
 
 
 def compute_drain_progress(

@@ -5,17 +5,19 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.model.changes import Delete, Kind, Update
+from swarm.model.changes import Advance, Delete, Kind, Update
 from swarm.model.ids import NodeId
+from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import EXTERNAL_VOLUME_OPTION, Placement
 from swarm.model.states import Availability, TaskState
 from swarm.plan.progress.drain import compute_drain_progress, find_interrupted_slots
 from tests.plan.volumes.replication_world import ReplicationWorld
 from tests.plan.volumes.test_left_behind import W1, make_cluster
 from tests.plan.volumes.world import database
+from tests.plan.world import World, spec
 
 
-def start_drain(world: ReplicationWorld, *, stops_pinned: bool = False) -> None:
+def start_drain(world: World, *, stops_pinned: bool = False) -> None:
     world.set_node("w1", availability=Availability.DRAIN, stops_stuck=stops_pinned)
     world.run()
 
@@ -83,3 +85,31 @@ def test_move_stops_nothing_if_its_target_became_unusable_during_the_copy(is_ful
     world.commit(Update(evolve(target, version=changed.version)))
     world.finish()
     assert [task.node_id for task in world.running("db")] == ["w2"]
+
+
+def test_drain_does_not_wait_for_a_service_that_a_constraint_evicted_earlier() -> None:
+    world = World("w1")
+    world.create(spec(replicas=1))
+    world.run()
+    (old,) = world.running("web")
+    world.full = {W1}
+    reason = TaskReason(ReasonCode.CONSTRAINT, "a label was removed")
+    world.commit(Advance(old.id, desired=TaskState.SHUTDOWN, reason=reason))
+    world.run()
+    start_drain(world)
+    assert world.live("web") and not world.running("web")
+    assert compute_drain_progress(world.store, W1).converged
+
+
+def test_drain_does_not_wait_for_a_service_that_was_never_healthy() -> None:
+    world = World("w1")
+    world.silent.add(W1)
+    world.create(spec(replicas=1))
+    world.run()
+    (old,) = world.live("web")
+    world.report(old.id, TaskState.STARTING)
+    start_drain(world)
+    world.report(old.id, TaskState.SHUTDOWN, exit_code=143)
+    world.run()
+    assert world.live("web") and not world.running("web")
+    assert compute_drain_progress(world.store, W1).converged
