@@ -139,18 +139,34 @@ def _list_tracked_volumes(view: StoreView, task: Task) -> list[Volume]:
 
 
 def _is_replacement_awaited(view: StoreView, node: Node | None, slot: ServiceSlot) -> bool:
-    """Return False if the slot has no replacement, or if `--stop-pinned` lets it wait for the node's activation."""
+    """Return False if the slot has no replacement, or if `--stop-pinned` accepts that it cannot start."""
     task = _find_replacement(view, slot)
-    if task is None or node is None:
+    if task is None or node is None or (node.spec.stops_stuck and _is_replacement_stuck(view, slot)):
         return False
     if not node.spec.stops_stuck or task.node_id or not task.status.error:
         return True
     return any(node.id not in volume.nodes for volume in _list_tracked_volumes(view, task))
 
 
+def _find_failed_attempt(view: StoreView, slot: ServiceSlot) -> Task | None:
+    # The attempt before the current one counts too, or the failure would disappear during each restart delay.
+    attempts = reversed(_list_slot_tasks(view, slot)[-2:])
+    return next(
+        (it for it in attempts if it.status.state in (TaskState.FAILED, TaskState.REJECTED) and it.node_id), None
+    )
+
+
+def _is_replacement_stuck(view: StoreView, slot: ServiceSlot) -> bool:
+    """Return True if the replacement fails, or waits for a dependency, which the drain may have stopped."""
+    task = _find_replacement(view, slot)
+    return task is not None and bool(task.wait_text or _find_failed_attempt(view, slot))
+
+
 def _describe_abandoned_slots(view: StoreView, slots: Iterable[ServiceSlot]) -> Iterator[str]:
-    """Yield a warning for each slot whose replacement has failed and may not be restarted."""
+    """Yield a warning for each slot whose replacement is stuck, or has failed and may not be restarted."""
     for slot in slots:
+        if _is_replacement_stuck(view, slot):
+            yield f"{_format_service_name(view, slot[0])}.{slot[1]} is down: {_explain_replacement(view, slot)}"
         for task in _list_slot_tasks(view, slot)[-1:]:
             if task.reason is not None and task.reason.code is ReasonCode.NOT_RESTARTED:
                 yield f"{_format_service_name(view, slot[0])}.{slot[1]} is down: its replacement {task.reason.text}"
@@ -207,10 +223,8 @@ def _explain_replacement(view: StoreView, slot: ServiceSlot) -> str:
     volumes = _list_tracked_volumes(view, task)
     if any(volume.move for volume in volumes):
         return ""
-    # The error of an earlier attempt counts too, or the reason would disappear during each restart delay.
-    for attempt in reversed(_list_slot_tasks(view, slot)[-2:]):
-        if attempt.status.state in (TaskState.FAILED, TaskState.REJECTED) and attempt.node_id:
-            return f"cannot start on {format_node_name(view, attempt.node_id)}: {attempt.status.error}"
+    if attempt := _find_failed_attempt(view, slot):
+        return f"cannot start on {format_node_name(view, attempt.node_id)}: {attempt.status.error}"
     if task.node_id:
         wait = task.status.error or (task.waits_for and f"waiting for {task.waits_for}")
         return f"starting on {format_node_name(view, task.node_id)}" + (f" ({wait})" if wait else "")

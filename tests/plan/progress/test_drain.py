@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.model.changes import Advance, Delete, Kind, Update
+from swarm.model.changes import Advance, Create, Delete, Kind, Update
 from swarm.model.ids import NodeId
 from swarm.model.placement_reasons import ReasonCode, TaskReason
-from swarm.model.specs import EXTERNAL_VOLUME_OPTION, Placement
+from swarm.model.specs import EXTERNAL_VOLUME_OPTION, Dependency, Placement
 from swarm.model.states import Availability, TaskState
 from swarm.plan.progress.drain import compute_drain_progress, find_interrupted_slots
 from tests.plan.volumes.replication_world import ReplicationWorld
@@ -87,6 +87,20 @@ def test_move_stops_nothing_if_its_target_became_unusable_during_the_copy(is_ful
     assert [task.node_id for task in world.running("db")] == ["w2"]
 
 
+def test_forced_drain_ends_with_a_warning_if_the_replacement_cannot_start() -> None:
+    world = make_cluster(database())
+    world.refused = {"1"}
+    start_drain(world)
+    for _ in range(2):
+        world.copy()
+        world.tell()
+        world.run()
+    start_drain(world, stops_pinned=True)
+    progress = compute_drain_progress(world.store, W1)
+    assert progress.converged
+    assert progress.left_behind == ("db.1 is down: cannot start on w2: no such image",)
+
+
 def test_drain_does_not_wait_for_a_service_that_a_constraint_evicted_earlier() -> None:
     world = World("w1")
     world.create(spec(replicas=1))
@@ -113,3 +127,18 @@ def test_drain_does_not_wait_for_a_service_that_was_never_healthy() -> None:
     world.run()
     assert world.live("web") and not world.running("web")
     assert compute_drain_progress(world.store, W1).converged
+
+
+def test_forced_drain_does_not_wait_for_a_dependency_of_the_replacement() -> None:
+    world = World("w1")
+    world.create(evolve(spec(replicas=1), name="db"))
+    world.create(evolve(spec(replicas=1), after=(Dependency("db"),)))
+    world.run()
+    start_drain(world, stops_pinned=True)
+    world.add_node("w2")
+    (new,) = world.live("web")
+    world.commit(Delete(Kind.TASK, new.id, new.version))
+    status = evolve(new.status, state=TaskState.READY, error="")
+    world.commit(Create(evolve(new, node_id=NodeId("w2"), status=status, desired=TaskState.RUNNING, waits_for="db")))
+    progress = compute_drain_progress(world.store, W1)
+    assert progress.converged and "waiting for db" in progress.left_behind[0]
