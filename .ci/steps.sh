@@ -105,6 +105,7 @@ step_stories() {
     simulate 10 --minutes 1.5 || status=1  # with features, a story of this size costs several times as much
     simulate 100 --nodes 1,2 --minutes 0.25 --brief || status=1
     simulate 50 --story volumes --nodes 1,3 --minutes 1 || status=1
+    simulate 300 --story careless || status=1
     return "$status"
 }
 
@@ -139,6 +140,13 @@ step_journey() {
     trap '[ $? = 0 ] || keep_journey_logs' EXIT
     run_in_lab make journey
 }
+
+# The careless operator, on more simulated seeds than `stories` runs, and with real databases.
+step_careless() {
+    install_project
+    run .venv/bin/python -m tests.sim "$seed" --seeds 2000 --jobs 2 --story careless
+}
+step_careless_lab() { run_in_lab .venv/bin/python -m tests.careless "$seed" --seeds 20 --jobs 4; }
 
 step_install_check() { run_in_lab make package install-check; }
 
