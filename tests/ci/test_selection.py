@@ -27,7 +27,7 @@ def test_three_turns_select_every_file_and_no_change_exceeds_the_bound(turn: int
 @pytest.mark.parametrize("turn", range(3))
 def test_change_selects_the_closest_files(turn: int) -> None:
     unchanged = select_files(FILES, [], turn)
-    assert select_files(FILES, ["docs/logs.md", "swarm/cli.py"], turn) == unchanged
+    assert select_files(FILES, ["notes/logs.md", "swarm/cli.py"], turn) == unchanged
     assert set(select_files(FILES, ["swarm/plan/volumes/targets.py"], turn)) == {*unchanged, MOVES}
     assert MOVES in select_files(FILES, [MOVES, "swarm/logs/a.py", "swarm/logs/b.py"], turn)
 
