@@ -25,12 +25,10 @@ from swarm.model.specs import (
     STOP_GRACE_S,
     ContainerSpec,
     FileReference,
-    GlobalJob,
     HealthCheck,
     Isolation,
     Mount,
     Port,
-    ReplicatedJob,
 )
 from swarm.model.states import MountType, NetworkMode, PidMode, PublishMode
 from swarm.model.volumes.network_shares import strip_credentials_option
@@ -57,8 +55,6 @@ this label cannot be set by a deployer.
 """
 LABEL_WRITERS = "swarm.writers"
 """The label that holds the `writers` settings of a container's mounts by mount point, encoded like a URL's query."""
-LABEL_JOB = "swarm.job"
-"""The label that is `true` for the container of a job. It is set only together with `LABEL_WRITERS`."""
 LABEL_INHERITED_VOLUMES = "swarm.volumes"
 """The label that lists the volumes that a container inherited from the container it replaced, separated by commas.
 These volumes are deleted with the container.
@@ -173,7 +169,6 @@ def _build_labels(workload: Workload, spec: ContainerSpec) -> JsonObject:
         task_labels[LABEL_STACK] = find_stack(workload.spec)
     if settings := {normpath(mount.target): mount.writers for mount in spec.mounts if mount.writers}:
         task_labels[LABEL_WRITERS] = urlencode(settings, safe="/")
-        task_labels[LABEL_JOB] = str(isinstance(workload.spec.mode, ReplicatedJob | GlobalJob)).lower()
     docker_labels = {  # Docker Swarm tools look for these: dashboards, log shippers, Portainer's agent
         "com.docker.swarm.task": "",
         "com.docker.swarm.task.id": workload.task_id,

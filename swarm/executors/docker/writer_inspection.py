@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl
 
 from attrs import evolve
 
-from swarm.executors.docker.config import LABEL_JOB, LABEL_SERVICE_NAME, LABEL_TASK_ID, LABEL_TASK_NAME, LABEL_WRITERS
+from swarm.executors.docker.config import LABEL_SERVICE_NAME, LABEL_TASK_ID, LABEL_TASK_NAME, LABEL_WRITERS
 from swarm.executors.docker.foreign_writers import ContainerInfo, describe_foreign_container, is_foreign_container
 from swarm.executors.docker.written_directories import MountedDirectory
 from swarm.model.ids import TaskId
@@ -35,7 +35,6 @@ def parse_writer(
         labels.get(LABEL_TASK_NAME, ""),
         program,
         tuple(_parse_directory(container, directory) for directory in mounted),
-        is_job=labels.get(LABEL_JOB) == "true",
         image_id=container["Image"],
         server_directory=find_server_directory(program, env, config.get("WorkingDir") or ""),
     )

@@ -2,8 +2,7 @@
 
 The invariant: a node never starts a server on an exclusive directory while the same server runs on it.
 
-1. Two containers are *rivals* if they are tasks of one service, or run the same server. So are two services that both
-   mount a directory with `writers=one`, unless one is a job. Other programs never wait.
+1. Two containers are *rivals* if they are tasks of one service, or run the same server. Other programs never wait.
 2. Rivals share a directory if their mounts are equal or nested. The `writers` setting decides first.
 3. Without a setting, the directory is exclusive if it holds a database, or if both servers are about to put theirs
    there. A database that demonstrably belongs to only one of them, or to a third container, does not count.
@@ -67,8 +66,6 @@ class Writer:
     """Seconds since the container started, or None if it is about to start."""
     stop_command: str = ""
     """The shell command that stops a foreign container."""
-    is_job: bool = False
-    """Whether its service is a job. It is known only if a mount has a `writers` setting."""
 
     @property
     def is_one_off(self) -> bool:
@@ -141,14 +138,12 @@ def _list_shared(request: StartRequest) -> Iterator[_SharedDirectory]:
     """Yield the directories that the container shares with a rival, unless the user allows many writers."""
     own = request.own
     for other in request.others:
-        is_rival = _is_rival(request, other)
-        are_services = all(writer.service_name and not writer.is_job for writer in (own, other))
+        if not _is_rival(request, other):
+            continue
         for mine in own.directories:
             for theirs in filter(mine.overlaps, other.directories):
                 # Within a service, the starting task has the current setting. Between services, the stricter one wins.
                 settings = {mine.writers} if _is_same_service(own, other) else {mine.writers, theirs.writers}
-                if not is_rival and not (are_services and settings == {Writers.ONE}):
-                    continue
                 if Writers.ONE in settings or Writers.MANY not in settings:
                     inner = mine if mine.path.is_relative_to(theirs.path) else theirs
                     writers = Writers.ONE if Writers.ONE in settings else Writers.AUTO

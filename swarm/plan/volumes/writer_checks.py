@@ -188,13 +188,13 @@ def _check_other_services(
     was_writing = had_path and old_spec is not None and count_concurrent_tasks(old_spec) > 0
     for other, reason in _find_exclusive_writers(view, spec, data) if count_concurrent_tasks(spec) else ():
         name = other.spec.name
-        if name == spec.name or (was_writing and old_spec and _are_rivals(old_spec, other.spec, data.path)):
+        if name == spec.name or (was_writing and old_spec and _run_same_server(old_spec, other.spec, data.path)):
             continue
         # A job may be meant to run while the server is stopped. The start gate keeps the two apart.
         is_exempt = any(isinstance(it.mode, _JOB_MODES) for it in (spec, other.spec)) or _is_companion(
             view, spec, data, name
         )
-        if not is_exempt and _are_rivals(spec, other.spec, data.path):
+        if not is_exempt and _run_same_server(spec, other.spec, data.path):
             text = f"service {spec.name} would start a second server beside {name}: {reason}"
             hint = (
                 f"if {spec.name} replaces {name}, deploy with --prune or first run `swarm svc rm {name}`; otherwise "
@@ -235,7 +235,7 @@ def _is_renamed(spec: ServiceSpec, old: ServiceSpec, path: DataPath) -> bool:
         parse_program(one).image_name == parse_program(another).image_name
         and any(it == path and it.mount.target == path.mount.target for it in list_written_paths(old))
         and _list_inner_paths(spec, path) == _list_inner_paths(old, path)
-        and not _are_rivals(spec, old, path)  # `check_writers` refuses those
+        and not _run_same_server(spec, old, path)  # `check_writers` refuses those
     )
 
 
@@ -274,12 +274,6 @@ def _find_exclusive_writers(
             combined = data.share_with(other)
             if combined.is_exclusive:
                 yield service, combined.describe_exclusivity()
-
-
-def _are_rivals(spec: ServiceSpec, other: ServiceSpec, path: DataPath) -> bool:
-    """Return True if two services run the same server, or each is declared to be the directory's one writer."""
-    settings = {path.writers, *(it.writers for it in list_written_paths(other) if it.overlaps(path))}
-    return settings == {Writers.ONE} or _run_same_server(spec, other, path)
 
 
 def _run_same_server(spec: ServiceSpec, other: ServiceSpec, path: DataPath) -> bool:

@@ -18,7 +18,6 @@ from swarm.model.volumes.mounts import is_writable_data_mount
 from swarm.model.volumes.programs import guess_program
 from swarm.model.volumes.writers import resolve_writers
 from swarm.plan.nodes.one_writer import Writer, WrittenDirectory, list_paths_to_scan
-from swarm.plan.services.job_triggers import is_job
 from swarm.testing.executor import SimulatedMachine
 from swarm.testing.tasks import SimulatedTask
 
@@ -43,7 +42,6 @@ def describe_writer(task: SimulatedTask) -> Writer | None:
         workload.task_id,
         workload.spec.name if workload.one_off is None else "",
         age_s=None if task.started_at is None else trio.current_time() - task.started_at,
-        is_job=is_job(workload.spec),
     )
 
 

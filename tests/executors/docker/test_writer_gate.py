@@ -17,7 +17,7 @@ from swarm.executors.writer_waits import WaitsForWriter
 from swarm.model.ids import TaskId
 from swarm.model.labels import SHARED_DATA_LABEL
 from swarm.model.one_off import OneOffSpec
-from swarm.model.specs import Mount, ReplicatedJob
+from swarm.model.specs import Mount
 from swarm.model.states import MountType, Writers
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.writers import WriterConflictKind
@@ -144,12 +144,3 @@ async def test_foreign_server_is_not_tolerated_like_a_backup(harness: DockerHarn
             await node.start(evolve(first, task_id=TaskId(harness.ids.new())))
         assert raised.value.conflict and raised.value.conflict.kind is WriterConflictKind.WAITS_FOR_FOREIGN_CONTAINER
         assert await node.start(node.make_task("other", Mount("/data", node.volume, writers=Writers.MANY)))
-
-
-async def test_declared_writer_excludes_another_service_but_no_job(harness: DockerHarness, tmp_path: Path) -> None:
-    async with open_node(harness, tmp_path) as node:
-        mount = Mount("/data", node.volume, writers=Writers.ONE)
-        job = node.make_task("backup", mount, "sleep 600")
-        await node.start(evolve(job, spec=evolve(job.spec, mode=ReplicatedJob(1, 1))))
-        first = await node.start_database(mount)
-        await node.expect_wait(node.make_task("renamed", mount, "tail -f /dev/null"), first)

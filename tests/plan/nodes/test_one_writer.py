@@ -53,10 +53,6 @@ def decide(own: Writer, *others: Writer, content: str = "postgresql", **flags: b
         (make("web", "web"), make("web", "web"), "unknown", STARTS),
         (make("a", "web", writers="one"), make("b", "web"), "files", WAITS),
         (make("a", "web", writers="one"), make("b", "web", writers="many"), "files", WAITS),
-        (make("a", "old", writers="one"), make("b", "new", writers="one"), "files", WAITS),
-        (make("a", "old", writers="one"), make("", "client", writers="one"), "files", STARTS),
-        (make("a", "old", writers="one"), make("b", "backup"), "files", STARTS),
-        (make("a", "old", writers="one"), make("b", "backup", writers="many"), "files", STARTS),
         (make("a", "postgres", writers="many"), make("b", "postgres"), "postgresql", STARTS),
     ],
 )
@@ -97,7 +93,7 @@ SERVERS = st.builds(
     age_s=st.none() | st.floats(0, 100),
 )
 BYSTANDERS = st.lists(
-    st.builds(make, st.just("tool"), st.sampled_from(["psql", "mysqld"]), writers=st.sampled_from(["", "many"]))
+    st.builds(make, st.just("tool"), st.sampled_from(["psql", "mysqld"]), writers=st.sampled_from(Writers))
 )
 
 
@@ -105,8 +101,3 @@ BYSTANDERS = st.lists(
 def test_only_a_server_stops_a_server(own: Writer, other: Writer, bystanders: list[Writer], is_batch: bool) -> None:
     assert decide(own, *bystanders, other, is_batch=is_batch) is not STARTS
     assert decide(own, *bystanders, is_batch=is_batch) is STARTS
-
-
-def test_job_and_declared_writer_do_not_wait_for_each_other() -> None:
-    server, job = make("db", "serve", writers="one"), evolve(make("backup", "tar", writers="one"), is_job=True)
-    assert decide(server, job) is decide(job, server) is STARTS

@@ -220,11 +220,10 @@ def test_split_is_refused_for_a_volume_with_copies() -> None:
         world.ship(declare(together, copies=copies))
 
 
-def test_two_services_cannot_both_be_the_declared_writer() -> None:
+def test_declared_writer_may_have_a_sidecar() -> None:
     mount = evolve(NAMED, writers=Writers.ONE)
-    world, other = run(server(mount), None), server(mount, name="new", image="other:1", args=("serve",))
-    with pytest.raises(SwarmError, match="beside db"):
-        request(world, other)
+    world, other = run(server(mount), None), server(mount, name="dump", image="other:1", args=("dump",))
+    assert "mount it writable" in request(world, other)
     request(world, evolve(other, mode=ReplicatedJob(1, 1)))
     request(world, server(evolve(mount, writers=Writers.MANY), name="backup", image="other:1"))
     check_one_off_command(world.store, "db", OneOffSpec(("client",)))
