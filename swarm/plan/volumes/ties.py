@@ -19,7 +19,7 @@ from posixpath import normpath
 
 from attrs import frozen
 
-from swarm.model.ids import NodeId, ServiceId, Slot, TaskId
+from swarm.model.ids import Instant, NodeId, ServiceId, Slot, TaskId
 from swarm.model.objects import Task
 from swarm.model.placement.constraints import ConstraintError, compile_constraints
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ReplicatedJob, ServiceSpec
@@ -127,7 +127,7 @@ class TieFinder:
         """Return the tie to the node where the slot last used `state`. `users` are the tasks that did, newest first."""
         last = next((task for task in users if self._view.node(task.node_id) is not None), None)
         candidates = [record for record in records if last is None or record.node_id == last.node_id]
-        record = max(candidates, key=lambda record: record.recency, default=None)
+        record = max(candidates, key=self._rank_recency, default=None)
         if record is None:
             return None if last is None else NodeTie(last.node_id, state)
         # A volume that is in use may have been written since it was reported as empty.
@@ -140,6 +140,11 @@ class TieFinder:
         ):
             strength = TieStrength.REQUIRED
         return NodeTie(record.node_id, state, strength, record)
+
+    def _rank_recency(self, record: DataMount) -> tuple[bool, Instant]:
+        """Return `DataMount.recency`, given that a lost node cannot report the end of a use."""
+        node = self._view.node(record.node_id)
+        return record.is_in_use and node is not None and node.status.state is not NodeState.DOWN, record.last_used_at
 
     def _list_untracked_sources(self, slot: Slot) -> Iterator[tuple[Mount, LocalState, str]]:
         """Yield the writable bind mounts and the named volumes without a primary node, each with its expanded source."""
@@ -210,7 +215,7 @@ class TieFinder:
                 and (record.service_name.casefold(), record.slot) != (self._spec.name.casefold(), slot)
                 and self._is_allowed(record.node_id)
             ]
-            if record := max(peers, key=lambda record: (record.has_data, record.recency), default=None):
+            if record := max(peers, key=lambda record: (record.has_data, self._rank_recency(record)), default=None):
                 is_required = may_require and record.is_database and self._binds.get(source, True)
                 strength = TieStrength.REQUIRED if is_required else TieStrength.PREFERRED
                 yield NodeTie(record.node_id, state, strength, record, is_own=False)

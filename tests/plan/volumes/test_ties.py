@@ -253,3 +253,15 @@ def test_database_never_runs_elsewhere_and_always_comes_back(kind, at_most_one, 
     world.change_node(availability=Availability.ACTIVE, state=NodeState.READY)
     assert world.where() == list(world.wrote["db"]) == ["w1"]
     assert world.running("db")[0].revision == world.service("db").revision
+
+
+@pytest.mark.parametrize("action", [scale_to_zero_and_back, redeploy])
+def test_last_report_of_a_lost_node_does_not_outrank_newer_data(action):
+    world = TieWorld(DataMountKind.IMAGE, is_in_use=True, last_used_at=1.0)
+    world.change_node(state=NodeState.DOWN)
+    world.update(runtime=ContainerSpec("1", mounts=(Mount(TARGET, options=(ANYWHERE_VOLUME_OPTION,)),)))
+    assert [task.node_id for task in world.live("db")] == ["w2"]
+    world.commit(Create(DataMount("w2", DataMountKind.IMAGE, "beef", "db", 1, TARGET, DATABASE, last_used_at=2.0)))
+    world.update(runtime=ContainerSpec("1"))
+    action(world)
+    assert [task.node_id for task in world.live("db")] == ["w2"]
