@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import PurePosixPath
 from posixpath import normpath
 from typing import Protocol, runtime_checkable
@@ -24,6 +24,10 @@ class DataInventory(Protocol):
 
     async def refresh(self) -> tuple[DataMount, ...]:
         """Bring the records up to date, delete the anonymous volumes that have expired, and return the records."""
+        ...
+
+    async def age_volumes(self, orphans: Collection[str], elapsed_s: float) -> None:
+        """Record that the records with these IDs, and no others, have had no service for another `elapsed_s`."""
         ...
 
     async def delete_volume(self, name: str) -> None:

@@ -5,11 +5,14 @@ from __future__ import annotations
 import pytest
 import trio
 
+from swarm.actors.volumes import node_inventory
 from swarm.model.ids import NodeId, Slot
 from swarm.model.states import Availability
+from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.plan.volumes.ledger import DataLedger, LedgerEntry
 from swarm.runtime.errors import SwarmError
+from swarm.testing.sim import inventory
 from swarm.testing.sim.images import make_sharing_executors
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import RemoveNode, RemoveService
@@ -65,3 +68,19 @@ def test_prune_reaches_every_node_through_its_manager_and_returns_the_refusal() 
                 await world.ask("m1", PruneAnonymousVolume(mount.short_source))
 
     assert run_world("relayed", story).violations == []
+
+
+def test_anonymous_volume_ages_only_without_its_service(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(node_inventory, "AGING_INTERVAL_S", 5.0)
+    monkeypatch.setattr(inventory, "read_content", lambda *_: DirectoryContent.FILES)
+
+    async def story(world: World) -> None:
+        volumes = await start_database(world)
+        machine, store = world.nodes[find_writer(volumes)].machine, world.checkers.store
+        for name in ("db", "removed"):
+            mount = DataMount(NodeId(machine.node_id), DataMountKind.IMAGE, name, name, Slot(2), "/uploads")
+            machine.data_ledgers[mount.node_id].entries[mount.id] = LedgerEntry(mount, name)
+        await trio.sleep(40)
+        assert [mount.service_name for mount in store.data_mounts.all() if mount.expires_at] == ["removed"]
+
+    assert run_world("aging", story).violations == []

@@ -23,14 +23,14 @@ from swarm.plan.volumes.admission import admit_task
 from swarm.plan.volumes.directories import build_volume_transaction
 from swarm.plan.volumes.failover import apply_failover_report, apply_quarantine_report
 from swarm.plan.volumes.first_use import UnmarkedVolumes
-from swarm.plan.volumes.inventory import apply_mount_report
+from swarm.plan.volumes.inventory import apply_mount_report, list_orphaned_mounts
 from swarm.plan.volumes.migration import apply_copy_pass_report
 from swarm.plan.volumes.reconcile import apply_directory_report
 from swarm.plan.volumes.replication import abort_replication_round, apply_round_report
 from swarm.runtime.actor import handles
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import volume_moves as api
-from swarm.wire.messages.data_mounts import ReportDataMounts
+from swarm.wire.messages.data_mounts import ListOrphanedMounts, ReportDataMounts
 
 
 class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
@@ -118,6 +118,12 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
         """Store the data directories that a node's tasks have mounted."""
         node_id = self._get_calling_node(turn)
         self._commit_report_and_reply(turn, lambda view: apply_mount_report(view, node_id, request.mounts))
+
+    @handles(ListOrphanedMounts)
+    def list_orphans(self, request: ListOrphanedMounts, turn: Turn[tuple[str, ...]]) -> None:
+        """Tell a node which of its anonymous volumes have no service."""
+        node_id = self._get_calling_node(turn)
+        self._commit_report_and_reply(turn, lambda view: ((), list_orphaned_mounts(view, node_id)))
 
     @handles(api.AdmitTask)
     def admit(self, request: api.AdmitTask, turn: Turn[api.TaskAdmission]) -> None:

@@ -18,7 +18,7 @@ from swarm.executors.base import ExecutorError
 from swarm.executors.data_mounts import DataInventory
 from swarm.model.volumes.inventory import DataMount
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.data_mounts import ReportDataMounts
+from swarm.wire.messages.data_mounts import ListOrphanedMounts, ReportDataMounts
 
 log = logging.getLogger(__name__)
 
@@ -26,6 +26,8 @@ REFRESH_DELAY_MIN_S = 0.5
 """Seconds between refreshes just after a task has started or stopped. The delay then grows by `REFRESH_DELAY_FACTOR`."""
 REFRESH_DELAY_FACTOR = 1.3
 REFRESH_DELAY_MAX_S = 10.0
+AGING_INTERVAL_S = 3600.0
+"""Seconds between the requests for the anonymous volumes whose services are gone."""
 
 
 class NodeInventory:
@@ -67,6 +69,16 @@ class NodeInventory:
                 await trio.sleep(REFRESH_DELAY_MIN_S)
                 await self._wake.wait()
                 delay_s = REFRESH_DELAY_MIN_S
+
+    async def age_volumes(self) -> NoReturn:
+        """Count the time for which unused anonymous volumes have had no service. Time without a leader does not count."""
+        while True:
+            await trio.sleep(AGING_INTERVAL_S)
+            if self._is_wanted and self._sent and any(it.can_expire and not it.is_in_use for it in self._sent[1]):
+                with suppress(SwarmError, ExecutorError):
+                    request = ListOrphanedMounts()
+                    orphans = await self._managers.ask_leader(LEADER_ACTOR_NAME, request, timeout_s=REQUEST_TIMEOUT_S)
+                    await self._inventory.age_volumes(orphans, AGING_INTERVAL_S)
 
     async def delete_volume(self, name: str) -> None:
         """Delete an anonymous volume, and report that. Raises `SwarmError`."""

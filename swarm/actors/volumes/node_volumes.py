@@ -120,6 +120,7 @@ class NodeVolumes:
             if self._inventory is not None:
                 self._inventory.set_wanted(False)
                 nursery.start_soon(self._inventory.watch)
+                nursery.start_soon(self._inventory.age_volumes)
             if self._directories is not None:
                 nursery.start_soon(self._directories.watch)
                 nursery.start_soon(self._directories.stagings.run)

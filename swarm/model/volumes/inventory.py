@@ -18,7 +18,7 @@ from swarm.model.union_tags import union_tag
 from swarm.model.volumes.contents import DirectoryContent
 
 RETENTION_DAYS = 30
-"""The days for which an unused anonymous volume with ordinary files is kept. A vacation is shorter."""
+"""The days for which a removed service's anonymous volume with ordinary files is kept. A vacation is shorter."""
 SHORT_NAME_LENGTH = 12
 """The number of characters of an anonymous volume's name that commands show, and that suffice to refer to it."""
 
@@ -67,7 +67,7 @@ class DataMount:
     device: str = ""
     """For a named volume with `o=bind`, the normalized host path."""
     released_at: Instant = NEVER
-    """For an anonymous volume, the time since which no task's container refers to it, or `NEVER` while one does."""
+    """The time from which an anonymous volume's retention counts, or `NEVER`. It advances while the node is away."""
     version: Version = Version(0)
 
     @property
@@ -105,14 +105,14 @@ class DataMount:
 
     @property
     def can_expire(self) -> bool:
-        """Whether the node deletes the directory after `RETENTION_DAYS` without a container. A directory that cannot be
+        """Whether the node may delete the directory after `RETENTION_DAYS` without a service. A directory that cannot be
         read may be a database, so it stays.
         """
         return self.is_anonymous and self.content is DirectoryContent.FILES and not self.is_essential
 
     @property
     def expires_at(self) -> Instant | None:
-        """The time at which the node deletes the directory, or None if no deletion is scheduled."""
+        """The estimated time at which the node deletes the directory, or None if no deletion is scheduled."""
         return Instant(self.released_at + RETENTION_DAYS * 86_400) if self.can_expire and self.released_at else None
 
     @property

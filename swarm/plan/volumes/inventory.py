@@ -41,6 +41,15 @@ def apply_mount_report(view: StoreView, node_id: NodeId, mounts: Sequence[DataMo
     return tuple(changes[:CHANGES_PER_REPORT_MAX]), len(changes) <= CHANGES_PER_REPORT_MAX
 
 
+def list_orphaned_mounts(view: StoreView, node_id: NodeId) -> tuple[str, ...]:
+    """Return the IDs of the node's records that can expire and whose service no longer exists."""
+    return tuple(
+        mount.id
+        for mount in view.data_mounts.list_for_node(node_id)
+        if mount.can_expire and not (view.service(mount.service_id) or view.get_service_by_name(mount.service_name))
+    )
+
+
 def _is_within_limits(mount: DataMount) -> bool:
     text = "".join([value for value in astuple(mount, recurse=False) if isinstance(value, str)])
     has_valid_times = all(0 <= at < TIMESTAMP_MAX for at in (mount.last_used_at, mount.released_at))

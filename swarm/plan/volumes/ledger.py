@@ -5,6 +5,8 @@ The rules for an anonymous volume:
 - It belongs to one mount point of one slot, identified by the service's name and stack. That slot's next task gets it,
   even if the service was created again in between.
 - Without a container, it is deleted only if it is empty, is a declared cache, or has expired.
+- It ages only while the leader confirms that its service is gone. Dates do not count, because a clock can jump, and
+  nobody can export the data of a node that is off.
 - Its record is never evicted, because nothing else says whose data it is.
 """
 
@@ -16,10 +18,13 @@ from attrs import evolve, frozen
 
 from swarm.model.ids import NEVER, Instant, ServiceId, Slot, TaskId
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.model.volumes.inventory import DataMount
+from swarm.model.volumes.inventory import RETENTION_DAYS, DataMount
 
 MOUNTS_PER_NODE_MAX = 2000
 """The number of records that a node reports. Only those of anonymous or mounted directories are kept beyond it."""
+RETENTION_S = RETENTION_DAYS * 86_400.0
+EXPIRY_DRIFT_MAX_S = 3600.0
+"""The error that a record's `expires_at` may have. Each correction is a write to the store."""
 
 
 @frozen
@@ -34,6 +39,8 @@ class LedgerEntry:
     running_tasks: tuple[TaskId, ...] = ()
     initial_fingerprint: str = ""
     """The fingerprint of an anonymous volume when it held only the image's files, or empty if it is unknown."""
+    orphaned_s: float = 0.0
+    """The time for which an anonymous volume is known to have had neither a container nor a service."""
 
 
 class DataLedger:
@@ -59,6 +66,7 @@ class DataLedger:
         self.entries[mount.id] = entry = evolve(
             entry,
             mount=evolve(mount, is_in_use=bool(running), released_at=NEVER),
+            orphaned_s=0.0,
             volume=seen.volume if is_latest else entry.volume,
             tasks=tuple(sorted({*entry.tasks, task_id})),
             running_tasks=tuple(sorted(running)),
@@ -75,8 +83,6 @@ class DataLedger:
             mount = entry.mount
             if mount.is_in_use and not running:
                 mount = evolve(mount, is_in_use=False, last_used_at=now)
-            if mount.is_anonymous and not tasks:
-                mount = evolve(mount, released_at=now)
             self.entries[id] = evolve(entry, mount=mount, tasks=tasks, running_tasks=running)
 
     def record_scan(self, id: str, content: DirectoryContent, *, is_shared: bool = False, device: str = "") -> None:
@@ -101,13 +107,23 @@ class DataLedger:
     def list_for_volume(self, volume: str) -> list[LedgerEntry]:
         return [entry for entry in self.entries.values() if entry.volume == volume]
 
-    def may_delete(self, id: str, content: DirectoryContent, now: Instant) -> bool:
+    def age_volumes(self, orphans: Collection[str], elapsed_s: float, now: Instant) -> None:
+        """Bring the records with these IDs closer to their expiry, and cancel the expiry of all others."""
+        for id, entry in self.entries.items():
+            orphaned_s, released_at = 0.0, NEVER
+            if id in orphans and entry.mount.can_expire and not entry.tasks:
+                orphaned_s, released_at = entry.orphaned_s + elapsed_s, entry.mount.released_at
+                if not released_at or abs(now - orphaned_s - released_at) > EXPIRY_DRIFT_MAX_S:
+                    released_at = max(NEVER, Instant(now - orphaned_s))
+            self.entries[id] = evolve(entry, mount=evolve(entry.mount, released_at=released_at), orphaned_s=orphaned_s)
+
+    def may_delete(self, id: str, content: DirectoryContent) -> bool:
         """Return True if the node may delete a directory unasked. `content` must come from a scan just now."""
         entry = self.entries.get(id)
         if entry is None or entry.tasks or not entry.mount.is_anonymous:
             return False
         mount = evolve(entry.mount, content=content)
-        is_expired = mount.expires_at is not None and now >= mount.expires_at
+        is_expired = mount.can_expire and entry.orphaned_s >= RETENTION_S
         # A second record means that someone has mounted the volume by its name.
         is_unwanted = not mount.has_data or mount.is_cache or is_expired
         return is_unwanted and len(self.list_for_volume(entry.volume)) == 1

@@ -1,4 +1,4 @@
-"""Finds out whether a directory exists, is on a network file system, or has changed. Every function blocks."""
+"""Finds out whether a directory exists, is on a network file system, has changed, or has a database. Every function blocks."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import os
 from hashlib import sha256
 from pathlib import Path
 
+from swarm.model.volumes.contents import recognize_database
 from swarm.ports.volumes.free_space import read_file_system_type
 
 NETWORK_FS_TYPES = frozenset({
@@ -14,6 +15,7 @@ NETWORK_FS_TYPES = frozenset({
 })  # fmt: skip
 FINGERPRINT_FILES_MAX = 200_000
 """The number of files that a fingerprint covers. Reading that many takes about a second from the cache."""
+SQLITE_HEADER = b"SQLite format 3\0"
 
 
 def is_missing(path: str) -> bool:
@@ -47,3 +49,30 @@ def compute_fingerprint(root: str) -> str:
                 if entry.is_dir(follow_symlinks=False):
                     pending.append(entry.path)
     return sha256("\n".join(sorted(lines)).encode()).hexdigest()
+
+
+def has_database(root: str) -> bool:
+    """Return True if there is a SQLite file or a recognized database at any depth below `root`. Raises `OSError`.
+
+    Unlike `content_scan.py`, this has no limit and opens files, so it is only for volumes that no container uses.
+    """
+    pending = [""]
+    while pending:
+        path, names = pending.pop(), set[str]()
+        with os.scandir(f"{root}/{path}") as entries:
+            for entry in entries:
+                if entry.is_file(follow_symlinks=False) and _is_sqlite_file(entry.path):
+                    return True
+                names.add(f"{entry.name}/" if entry.is_dir(follow_symlinks=False) else entry.name)
+        if recognize_database(names, path):
+            return True
+        pending += [path + name for name in names if name.endswith("/")]
+    return False
+
+
+def _is_sqlite_file(path: str) -> bool:
+    fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    try:
+        return os.read(fd, len(SQLITE_HEADER)) == SQLITE_HEADER
+    finally:
+        os.close(fd)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 import trio
 
@@ -48,6 +48,11 @@ class SimInventory:
             else:
                 ledger.record_scan(id, content)
         return ledger.build_report()
+
+    async def age_volumes(self, orphans: Collection[str], elapsed_s: float) -> None:
+        await trio.lowlevel.checkpoint()
+        if ledger := self._machine.data_ledgers.get(NodeId(self._machine.node_id)):
+            ledger.age_volumes(orphans, elapsed_s, self._machine.clock.now())
 
     async def delete_volume(self, name: str) -> None:
         await trio.lowlevel.checkpoint()

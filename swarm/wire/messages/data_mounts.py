@@ -20,6 +20,12 @@ class ReportDataMounts(Request[bool]):
     mounts: tuple[DataMount, ...]
 
 
+@wire_message("volumes.orphaned_mounts", to="volume-moves", at=At.LEADER, roles=NODES)
+@frozen
+class ListOrphanedMounts(Request[tuple[str, ...]]):
+    """List the IDs of the calling node's data mounts that may expire, because their service no longer exists."""
+
+
 @wire_message("volumes.list_anonymous", to="control", at=At.LEADER, roles=OPERATORS)
 @frozen
 class ListAnonymousVolumes(Request[tuple[AnonymousVolumeView, ...]]):

@@ -312,6 +312,7 @@ INTERNAL_MESSAGE_TAGS: Final = frozenset("""
     log_relay.read raft.bulk raft.join raft.leave raft.messages volumes.admit volumes.copied volumes.directories
     volumes.follow volumes.kept volumes.measure volumes.order_failed volumes.recovered volumes.relay_measure
     volumes.commit_import volumes.set_aside volumes.data_mounts volumes.delete_anonymous volumes.relay_delete
+    volumes.orphaned_mounts
     backups.follow_jobs backups.report_progress backups.report_result
     ingress.confirm ingress.follow
     one-off.create one-off.lease

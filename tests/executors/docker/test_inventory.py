@@ -132,12 +132,18 @@ async def test_rejoined_host_adopts_data_only_of_its_cluster_and_of_a_node_that_
     assert await host.run(host.make_task(READ)) == 0
 
 
-async def test_only_ordinary_files_expire(host: Host) -> None:
-    mounts = DATA, Mount("/cache"), Mount("/named", f"swarm-test-{host.cluster_id}"), Mount("/named/inner")
-    await host.run(host.make_task(f"{DATABASE}; touch /cache/x /named/inner/x", *mounts))
-    for days, expired in ((RETENTION_DAYS - 1, set()), (RETENTION_DAYS + 1, {"/cache"})):
+async def test_only_ordinary_files_of_removed_services_expire(host: Host) -> None:
+    named = Mount("/named", f"swarm-test-{host.cluster_id}")
+    mounts = DATA, Mount("/cache"), named, Mount("/named/inner"), Mount("/app")
+    sqlite = r"mkdir -p /app/a/b/c/d; printf 'SQLite format 3\0' >/app/a/b/c/d/state"
+    await host.run(host.make_task(f"{DATABASE}; {sqlite}; touch /cache/x /named/inner/x", *mounts))
+    inventory = host.restart().inventory
+    inventory.clock = Mock(now=Mock(return_value=wall_seconds() + 2 * RETENTION_DAYS * 86_400))
+    ids = [record.id for record in await inventory.refresh()]
+    assert len(ids) == len(mounts), "the date alone deletes nothing"
+    for days, expired in ((RETENTION_DAYS - 1, set()), (2, {"/cache"})):
         inventory = host.restart().inventory
-        inventory.clock = Mock(now=Mock(return_value=wall_seconds() + days * 86_400))
+        await inventory.age_volumes(ids, days * 86_400)
         records = await inventory.refresh()
         assert {record.target for record in records} == {mount.target for mount in mounts} - expired
         assert {record.source for record in records} == await host.list_kept()

@@ -59,10 +59,14 @@ def test_only_empty_or_expired_anonymous_volumes_are_deleted(
     content: DirectoryContent, parent: str, kind: DataMountKind
 ) -> None:
     id = use(ledger := DataLedger(), "t", 1, parent_volume=parent, kind=kind)
-    removed_at = Instant(10 * RETENTION_S)  # the retention does not count the time for which the task was stopped
-    assert not ledger.may_delete(id, content, removed_at)
-    ledger.end_tasks((), [TaskId("t")], removed_at)
-    early, late = (ledger.may_delete(id, content, Instant(removed_at + RETENTION_S + s)) for s in (-1, 1))
+    ledger.record_scan(id, content)
+    ledger.age_volumes([id], RETENTION_S, Instant(2))  # the retention does not count while a container exists
+    assert not ledger.may_delete(id, content)
+    ledger.end_tasks((), [TaskId("t")], Instant(2))
+    ledger.age_volumes([id], RETENTION_S - 1, Instant(10 * RETENTION_S))
+    early = ledger.may_delete(id, content)
+    ledger.age_volumes([id], 1, Instant(3))
+    late = ledger.may_delete(id, content)
     is_anonymous = kind in ("anonymous", "image")
     assert early == (is_anonymous and content == "empty")
     assert late == (early or (is_anonymous and content == "files" and not parent))
@@ -72,8 +76,22 @@ def test_only_empty_or_expired_anonymous_volumes_are_deleted(
 def test_new_use_cancels_the_expiry(fields: dict[str, Any]) -> None:
     id = use(ledger := DataLedger(), "t", 1)
     ledger.end_tasks((), [TaskId("t")], Instant(2))
+    ledger.record_scan(id, DirectoryContent.FILES)
+    ledger.age_volumes([id], RETENTION_S, Instant(2))
     use(ledger, "u", 3, **fields)
-    assert not ledger.may_delete(id, DirectoryContent.FILES, Instant(2 * RETENTION_S))
+    ledger.end_tasks((), [TaskId("u")], Instant(4))
+    assert not ledger.may_delete(id, DirectoryContent.FILES)
+
+
+def test_countdown_changes_no_report_and_ends_when_the_service_exists_again() -> None:
+    id = use(ledger := DataLedger(), "t", 1)
+    ledger.end_tasks((), [TaskId("t")], Instant(2))
+    ledger.record_scan(id, DirectoryContent.FILES)
+    for hour in range(1, 24 * RETENTION_DAYS + 1):
+        ledger.age_volumes([id], 3600, Instant(hour * 3601))
+        assert ledger.entries[id].mount.expires_at == RETENTION_S + 1
+    ledger.age_volumes([], 3600, Instant(2 * RETENTION_S))
+    assert ledger.entries[id].mount.expires_at is None and not ledger.may_delete(id, DirectoryContent.FILES)
 
 
 def test_report_is_unchanged_by_a_failed_scan_and_by_the_removal_of_an_old_task() -> None:
@@ -97,4 +115,4 @@ def test_limit_evicts_old_records_but_not_databases_or_anonymous_volumes() -> No
 def test_database_is_kept_even_if_its_mount_may_start_on_any_node(content: DirectoryContent) -> None:
     id = use(ledger := DataLedger(), "t", 1, is_disposable=True)
     ledger.end_tasks((), [TaskId("t")], Instant(2))
-    assert ledger.may_delete(id, content, Instant(2)) == (content in ("empty", "files"))
+    assert ledger.may_delete(id, content) == (content in ("empty", "files"))

@@ -30,7 +30,7 @@ from swarm.executors.docker.removal import (
     treat_refusals_as_temporary,
 )
 from swarm.executors.docker.task_volumes import list_anonymous_volumes, may_have_volumes, parse_inherited_volumes
-from swarm.model.ids import NodeId, TaskId
+from swarm.model.ids import NEVER, NodeId, TaskId
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import DataMount
 from swarm.plan.networks.stacks import find_stack
@@ -151,6 +151,19 @@ class DockerInventory:
         await self._save(volumes)
         return report
 
+    async def age_volumes(self, orphans: Collection[str], elapsed_s: float) -> None:
+        """See `DataInventory`. A volume is searched completely before it begins to age."""
+        volumes, aging = await self._list_volumes(), list[LedgerEntry]()
+        for entry in filter(None, map(self._ledger.entries.get, orphans)):
+            if entry.tasks:
+                continue
+            if entry.orphaned_s or not await self._scanner.may_hold_database(volumes.get(entry.volume)):
+                aging.append(entry)
+        # A task may have used a volume since it was searched.
+        ids = {entry.mount.id for entry in aging if self._ledger.entries.get(entry.mount.id) == entry}
+        self._ledger.age_volumes(ids, elapsed_s, self.clock.now())
+        await self._save(volumes)
+
     async def delete_volume(self, name: str) -> None:
         """See `DataInventory`. The containers of finished tasks that still refer to the volume are removed too."""
         if not all(entry.mount.is_anonymous for entry in self._ledger.list_for_volume(name)):
@@ -192,7 +205,7 @@ class DockerInventory:
         is_current = self._ledger.entries.get(id) == entry  # otherwise a task may have written since the scan
         self._ledger.record_scan(id, scan.content, is_shared=scan.is_shared, device=scan.device)
         content = DirectoryContent.EMPTY if is_untouched else scan.content
-        if is_current and self._ledger.may_delete(id, content, self.clock.now()):
+        if is_current and self._ledger.may_delete(id, content):
             deleted = self._ledger.list_for_volume(entry.volume)
             if await remove_unused_volume(self._engine, entry.volume):
                 self._ledger.forget(deleted)
@@ -234,7 +247,7 @@ class DockerInventory:
             return
         directories = self._get_directories(await self._list_volumes())
         for noted in await threads.run_sync(self._files.adopt, directories):
-            mount = evolve(noted, node_id=self._node_id, is_in_use=False, released_at=self.clock.now())
+            mount = evolve(noted, node_id=self._node_id, is_in_use=False, released_at=NEVER)
             self._ledger.entries.setdefault(mount.id, LedgerEntry(mount, mount.source))
         self._should_adopt = False
 

@@ -77,6 +77,13 @@ class DirectoryScanner:
         directory = "" if volume is None else self.get_plain_directory(volume)
         return (directory and await self._probe(directory_probe.compute_fingerprint, directory)) or ""
 
+    async def may_hold_database(self, volume: VolumeInfo | None) -> bool:
+        """Return False if a complete search of a volume finds no database. This can take minutes."""
+        if volume is not None and (directory := self.get_plain_directory(volume)):
+            with suppress(OSError):
+                return await threads.run_sync(directory_probe.has_database, directory, abandon_on_cancel=True)
+        return True
+
     async def _scan_host_path(self, path: str, subpath: str) -> DirectoryScan:
         if not self._is_local or (content := await self._contents.scan(path, subpath)) is DirectoryContent.UNKNOWN:
             return DirectoryScan()
