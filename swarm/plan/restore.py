@@ -33,6 +33,7 @@ from swarm.plan.backups.lost_cluster import (
 from swarm.plan.nodes.removal import build_node_removal
 from swarm.plan.stacks.history import cancel_release
 from swarm.plan.user_logins import revoke_logins
+from swarm.plan.volumes.inventory import keep_required_records
 from swarm.plan.volumes.restore import mark_restored_volumes_unverified
 
 
@@ -74,6 +75,8 @@ def restore_cluster_state(
             fate = "was lost" if is_all_lost else "was a manager"
             reason = f"node {node.description.hostname or node.id} {fate} before the cluster was restored from a backup"
             forgotten.append(node.description.hostname or node.id)
+            if not is_all_lost and (kept := keep_required_records(store, node)):
+                _apply_transaction(store, kept)
             _apply_transaction(store, build_node_removal(store, store.cluster, node, now, reason))
     users = tuple([revoke_logins(user, now) for user in store.cluster.people])
     # Limited tokens are dropped because there is no record of how often they were used after the backup.

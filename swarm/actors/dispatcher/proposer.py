@@ -16,6 +16,7 @@ from swarm.model.states import Role, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.removal import build_node_removal
+from swarm.plan.volumes.inventory import keep_required_records
 from swarm.ports.clock import Clock
 from swarm.runtime.actor import Actor
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -107,7 +108,7 @@ async def remove_leaving_node(store: Ref, term: int | None, view: StoreView, nod
         if Role.MANAGER in (node.role, node.spec.desired_role):
             text = f"node {name} is a manager and cannot leave; demote it first with `swarm node demote {name}`"
             raise SwarmError(ErrorCode.PRECONDITION, text)
-        group = build_node_removal(
+        group = keep_required_records(view, node) + build_node_removal(
             view, cluster, node, clock.now(), f"node {name} left the cluster", TaskState.SHUTDOWN
         )
         (result,) = await store.ask(ProposeChanges((group,), term), timeout_s=PROPOSE_TIMEOUT_S)

@@ -38,7 +38,7 @@ class DataMountKind(StrEnum):
 @class_since(Feature.DATA_SAFETY)
 @frozen(weakref_slot=False)
 class DataMount:
-    """One slot's use of one directory on one node. It exists for as long as the directory and the node do."""
+    """One slot's use of one directory on one node. It ends with the directory, and usually with the node."""
 
     node_id: NodeId
     kind: DataMountKind
@@ -69,6 +69,8 @@ class DataMount:
     released_at: Instant = NEVER
     """The time from which an anonymous volume's retention counts, or `NEVER`. It advances while the node is away."""
     version: Version = Version(0)
+    departed_host: str = ""
+    """The hostname of the node, if it has left the cluster and the slot waits for it. See `plan/volumes/departed.py`."""
 
     @property
     def id(self) -> str:

@@ -24,7 +24,7 @@ def list_node_losses(view: StoreView, node_id: NodeId) -> tuple[DataLoss, ...]:
             content = record.content.description if record.is_database else "data"
             text = (
                 f"removing {node} abandons {content} of service {record.service_name} in {locate_record(record)}, "
-                f"mounted at {record.target}; a task on another node starts without it"
+                f"mounted at {record.target}; no task on another node can use it"
             )
             losses.append(DataLoss(LossKind.LEFT_BEHIND, node, text))
     return limit_losses(losses)

@@ -13,9 +13,13 @@ from swarm.plan.volumes.migration import is_node_lost
 
 def list_anonymous_volumes(view: StoreView) -> tuple[AnonymousVolumeView, ...]:
     """Return the anonymous volumes that are not known to be empty, by service, slot and mount point."""
-    mounts = [mount for mount in view.data_mounts.all() if mount.is_anonymous and mount.has_data]
+    mounts = [mount for mount in _list_anonymous_mounts(view) if mount.has_data]
     mounts.sort(key=lambda mount: (mount.service_name, mount.slot, mount.target, mount.recency))
     return tuple([describe_anonymous_volume(view, mount) for mount in mounts])
+
+
+def _list_anonymous_mounts(view: StoreView) -> list[DataMount]:
+    return [mount for mount in view.data_mounts.all() if mount.is_anonymous and not mount.departed_host]
 
 
 def describe_anonymous_volume(view: StoreView, mount: DataMount) -> AnonymousVolumeView:
@@ -43,7 +47,7 @@ def find_anonymous_volume(view: StoreView, name: str) -> DataMount | None:
     """
     if not may_name_anonymous_volume(name) or view.volumes.get_by_name(name) is not None:
         return None
-    found = [mount for mount in view.data_mounts.all() if mount.is_anonymous and mount.source.startswith(name)]
+    found = [mount for mount in _list_anonymous_mounts(view) if mount.source.startswith(name)]
     # A host that has rejoined reports the same volume as the node that it was before.
     found = [mount for mount in found if not is_node_lost(view.node(mount.node_id))] or found[:1]
     if len(found) > 1:
@@ -70,7 +74,7 @@ def require_reachable_node(view: StoreView, mount: DataMount) -> None:
     """Raise PRECONDITION if the volume's node is down."""
     if is_node_lost(view.node(mount.node_id)):
         node = format_node_name(view, mount.node_id)
-        hint = f"start that node, or give up all of its data with `swarm node rm {node}`"
+        hint = f"start that node, or give up all of its data with `swarm node rm --force {node}`"
         raise SwarmError(
             ErrorCode.PRECONDITION, f"volume {mount.short_source} is on {node}, which is down", {"hint": hint}
         )

@@ -22,6 +22,7 @@ from swarm.plan.nodes.removal import build_node_removal
 from swarm.plan.requests.lookup import find_node, require_cluster
 from swarm.plan.requests.transactions import make_out_of_date_error
 from swarm.plan.volumes.failover import abandon_node_volumes, list_volumes_only_on
+from swarm.plan.volumes.inventory import keep_required_records
 
 
 def update_node(view: StoreView, id: NodeId, version: Version, spec: NodeSpec) -> Transaction:
@@ -114,7 +115,8 @@ def remove_node(
             {"hint": f"run `swarm node rm --force {name}` to remove the node anyway and abandon the data"},
         )
     removal = build_node_removal(view, require_cluster(view), node, now, f"node {name} was removed from the cluster")
-    return node, (*abandon_node_volumes(view, node), *removal)
+    kept = () if force else keep_required_records(view, node)
+    return node, (*abandon_node_volumes(view, node), *kept, *removal)
 
 
 def fence_node(view: StoreView, name_or_id: str, now: Instant) -> tuple[Node, Transaction]:

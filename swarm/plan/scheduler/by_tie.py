@@ -21,7 +21,14 @@ from swarm.plan.scheduler.filters import Filter, find_capacity_failure, find_sta
 from swarm.plan.scheduler.requirements import PlacementDemand, build_placement_demand
 from swarm.plan.scheduler.sidecars import has_node_affinity
 from swarm.plan.volumes.placement import VolumeAffinity
-from swarm.plan.volumes.ties import NodeTie, TieStrength, describe_tied_data, format_release_advice, list_task_ties
+from swarm.plan.volumes.ties import (
+    NodeTie,
+    TieStrength,
+    describe_departed_tie,
+    describe_tied_data,
+    format_release_advice,
+    list_task_ties,
+)
 
 
 class NodeFit(Enum):
@@ -45,6 +52,9 @@ def compute_tie_affinity(
     """
     others = [other for other in view.slots_of_service(task.service_id).get(task.slot, ()) if other.id != task.id]
     for tie in ties:
+        if text := describe_departed_tie(view, tie, spec.name):
+            remedy = "the task waits until you choose"
+            return VolumeAffinity(frozenset(), text, remedy=remedy, is_tie=True), NodeFit.UNSUITABLE
         node = view.node(tie.node_id)
         if node is None:
             continue

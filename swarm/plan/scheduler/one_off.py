@@ -44,7 +44,7 @@ from swarm.plan.volumes.placement import (
     has_task_ever_run,
     list_slot_volumes,
 )
-from swarm.plan.volumes.ties import TieFinder
+from swarm.plan.volumes.ties import TieFinder, describe_departed_tie
 
 RETRY_INTERVAL_S = 1.0
 """Seconds between attempts to place a one-off task that fits on no node."""
@@ -122,5 +122,7 @@ def _compute_data_affinity(
         return evolve(affinity, nodes=used or affinity.nodes)
     for tie in TieFinder(view, spec, service.id).list_own_ties(task.slot):
         if not tie.state.is_anonymous:  # a one-off task inherits no anonymous volume
+            if text := describe_departed_tie(view, tie, spec.name):
+                return VolumeAffinity(frozenset(), text)
             return VolumeAffinity(frozenset({tie.node_id}), f"{tie.state} is on {format_node_name(view, tie.node_id)}")
     return None

@@ -11,10 +11,13 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.events import Event
 from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, NodeId, Version
+from swarm.model.objects import Node
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.inventory import DataMount
 from swarm.plan.base import Plan
+from swarm.plan.volumes.departed import list_replaced_records
 from swarm.plan.volumes.ledger import MOUNTS_PER_NODE_MAX
+from swarm.plan.volumes.ties import TieFinder, TieStrength
 
 RECORD_TEXT_BYTES_MAX = 4096
 """The total size of a record's names and paths. A larger record is not stored."""
@@ -38,7 +41,25 @@ def apply_mount_report(view: StoreView, node_id: NodeId, mounts: Sequence[DataMo
             changes.append(Create(evolve(mount, version=Version(0))))
         elif (updated := evolve(mount, version=stored[id].version)) != stored[id]:
             changes.append(Update(updated))
+    # These come last, so that a slot is never without a record.
+    replaced = {old.id for mount in reported.values() for old in list_replaced_records(view, mount)}
+    changes += [Delete(Kind.DATA_MOUNT, id) for id in sorted(replaced)]
     return tuple(changes[:CHANGES_PER_REPORT_MAX]), len(changes) <= CHANGES_PER_REPORT_MAX
+
+
+def keep_required_records(view: StoreView, node: Node) -> Transaction:
+    """Return the changes that make slots wait for their data after this node's removal. See `departed.py`."""
+    changes: list[Change] = []
+    for record in view.data_mounts.list_for_node(node.id):
+        service = view.get_service_by_name(record.service_name)
+        if service is None or not record.is_essential or not record.slot:
+            continue
+        ties = TieFinder(view, service.spec, service.id).list_own_ties(record.slot)
+        others = [it for it in view.data_mounts.list_for_slot(record.service_name, record.slot) if it != record]
+        has_rejoined = record.is_anonymous and any(it.source == record.source for it in others)
+        if not has_rejoined and any(tie.record == record and tie.strength is TieStrength.REQUIRED for tie in ties):
+            changes.append(Update(evolve(record, is_in_use=False, departed_host=node.description.hostname or node.id)))
+    return tuple(changes)
 
 
 def list_orphaned_mounts(view: StoreView, node_id: NodeId) -> tuple[str, ...]:
@@ -53,7 +74,7 @@ def list_orphaned_mounts(view: StoreView, node_id: NodeId) -> tuple[str, ...]:
 def _is_within_limits(mount: DataMount) -> bool:
     text = "".join([value for value in astuple(mount, recurse=False) if isinstance(value, str)])
     has_valid_times = all(0 <= at < TIMESTAMP_MAX for at in (mount.last_used_at, mount.released_at))
-    return has_valid_times and len(text.encode()) <= RECORD_TEXT_BYTES_MAX
+    return has_valid_times and not mount.departed_host and len(text.encode()) <= RECORD_TEXT_BYTES_MAX
 
 
 class DataMountsPlanner:
@@ -73,5 +94,7 @@ class DataMountsPlanner:
 
     def plan(self, view: StoreView, keys: Collection[str], memory: None, now: Instant, ids: IdGenerator) -> Plan[None]:
         removed = [NodeId(key) for key in keys if view.node(NodeId(key)) is None]
-        mounts = [mount for node_id in removed for mount in view.data_mounts.list_for_node(node_id)]
+        mounts = [
+            mount for node_id in removed for mount in view.data_mounts.list_for_node(node_id) if not mount.departed_host
+        ]
         return Plan(memory=None, groups=tuple([(Delete(Kind.DATA_MOUNT, mount.id),) for mount in mounts]))

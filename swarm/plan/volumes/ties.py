@@ -28,6 +28,7 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.model.volumes.mounts import expand_slot_source, expand_volume_names, find_bind_sources
+from swarm.plan.volumes.departed import locate_departed_data
 from swarm.plan.volumes.directories import is_unmanaged_volume
 from swarm.plan.volumes.local_state import LocalState, LocalStateKind, classify_mount, list_loopback_ports
 from swarm.plan.volumes.placement import has_task_ever_run
@@ -125,7 +126,13 @@ class TieFinder:
         self, slot: Slot, state: LocalState, users: Iterable[Task], records: Sequence[DataMount]
     ) -> NodeTie | None:
         """Return the tie to the node where the slot last used `state`. `users` are the tasks that did, newest first."""
+        if departed := next((record for record in records if record.departed_host), None):
+            node_id = locate_departed_data(self._view, departed, self._spec)
+            return None if node_id is None else NodeTie(node_id, state, TieStrength.REQUIRED, departed)
         last = next((task for task in users if self._view.node(task.node_id) is not None), None)
+        newest = max(records, key=self._rank_recency, default=None)
+        if last is not None and newest is not None and self._has_rejoined_since(newest, last):
+            last = None
         candidates = [record for record in records if last is None or record.node_id == last.node_id]
         record = max(candidates, key=self._rank_recency, default=None)
         if record is None:
@@ -140,6 +147,11 @@ class TieFinder:
         ):
             strength = TieStrength.REQUIRED
         return NodeTie(record.node_id, state, strength, record)
+
+    def _has_rejoined_since(self, record: DataMount, task: Task) -> bool:
+        """Return whether a host has brought back a volume that the slot used after this task, as a former node."""
+        node = self._view.node(record.node_id)
+        return node is not None and not task.is_up and task.created_at < record.last_used_at < node.created_at
 
     def _rank_recency(self, record: DataMount) -> tuple[bool, Instant]:
         """Return `DataMount.recency`, given that a lost node cannot report the end of a use."""
@@ -299,6 +311,16 @@ def describe_tied_data(tie: NodeTie) -> str:
     return f"the {'database in the ' if record is not None and record.is_database else ''}{tie.state}{inside}"
 
 
+def describe_departed_tie(view: StoreView, tie: NodeTie, service_name: str) -> str:
+    """Explain the wait for a host that has left the cluster, or return an empty string if the tie causes none."""
+    if tie.record is None or not tie.record.departed_host or view.node(tie.node_id) is not None:
+        return ""
+    return (
+        f"{describe_tied_data(tie)} is on {tie.record.departed_host}, which has left the cluster; join that host "
+        f"again, or, {format_release_advice(view, tie, service_name)}"
+    )
+
+
 def format_release_advice(view: StoreView, tie: NodeTie, service_name: str) -> str:
     """Return the way to let a service run on another node, without the data of this tie."""
     node, name, record = view.node(tie.node_id), format_node_name(view, tie.node_id), tie.record
@@ -307,7 +329,10 @@ def format_release_advice(view: StoreView, tie: NodeTie, service_name: str) -> s
     if record.is_anonymous:
         mount = f"type=volume,target={record.target},volume-home=any"
         return f"to give that data up, run `swarm svc update {record.service_name} --mount-add {mount}`"
+    if record.departed_host:
+        constraint = f"--constraint-add 'node.hostname!={record.departed_host}'"
+        return f"to use that path on another node, run `swarm svc update {record.service_name} {constraint}`"
     if node is None or node.status.state is NodeState.DOWN:
-        return f"to give that data up, run `swarm node rm {name}`"
+        return f"to give that data up, run `swarm node rm --force {name}`"
     action = "rename" if record.kind is DataMountKind.BIND else "remove the volume"
     return f"to run on another node, scale {service_name} to 0, copy the data there, and {action} {record.source} on {name}"

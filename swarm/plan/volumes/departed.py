@@ -1,0 +1,51 @@
+"""Decides where a slot runs after the node with its database has left the cluster. Pure.
+
+A restore, `swarm leave` and `swarm node rm` without `--force` keep the record, and set its `departed_host`. The host
+rejoins as a new node, without its ledger:
+
+- It reports its anonymous volumes again, from the notes beside them. That report replaces the kept record.
+- Nothing marks any other directory, so the host is recognized by its name. The slot's next use replaces the record.
+"""
+
+from __future__ import annotations
+
+from swarm.model.ids import NodeId
+from swarm.model.placement.constraints import ConstraintError, compile_constraints
+from swarm.model.specs import ServiceSpec
+from swarm.model.store.view import StoreView
+from swarm.model.volumes.inventory import DataMount
+
+
+def locate_departed_data(view: StoreView, record: DataMount, spec: ServiceSpec) -> NodeId | None:
+    """Return the node that the host has become, or else its former node. Return None if the spec gives the data up."""
+    if record.is_anonymous:
+        return record.node_id
+    try:
+        constraints = compile_constraints(spec.task.placement.constraints).constraints
+    except ConstraintError:
+        return record.node_id
+    names = {"node.hostname": record.departed_host.casefold(), "node.id": record.node_id.casefold()}
+    is_excluded = any(
+        (names[it.key.lower()] == it.value.casefold()) == it.negated for it in constraints if it.key.lower() in names
+    )
+    if is_excluded:
+        return None
+    if view.count_nodes_with_hostname(record.departed_host) == 1:
+        namesake = next(node for node in view.nodes() if node.description.hostname == record.departed_host)
+        if namesake.created_at >= record.last_used_at:  # otherwise, two hosts had the same name
+            return namesake.id
+    return record.node_id
+
+
+def list_replaced_records(view: StoreView, reported: DataMount) -> list[DataMount]:
+    """Return the records of departed hosts that a reported record replaces."""
+    # A global service has a record on every node, and never waits for one.
+    records = view.data_mounts.list_for_slot(reported.service_name, reported.slot) if reported.slot else []
+    return [record for record in records if record.departed_host and _replaces_record(reported, record)]
+
+
+def _replaces_record(new: DataMount, old: DataMount) -> bool:
+    """Return whether a slot's record from another node shows the same volume, or the directory that the slot uses now."""
+    if old.is_anonymous:
+        return new.is_anonymous and new.target == old.target and (new.is_in_use or new.source == old.source)
+    return new.is_in_use and new.source == old.source
