@@ -312,6 +312,6 @@ def _describe_fate(view: StoreView, location: Location) -> str:
     if all(record.can_expire or not record.has_data for record in records):
         return (
             "if a task wrote to it, `swarm volume ls --anonymous` lists it until it is deleted "
-            f"after {RETENTION_DAYS} days; {remedy}"
+            f"after {RETENTION_DAYS} days, unless it holds a database; {remedy}"
         )
     return f"it has no backup, and `swarm volume ls --anonymous` lists it until you prune it; {remedy}"
