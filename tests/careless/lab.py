@@ -27,7 +27,8 @@ DISTURBANCES = (
 RESET = f"""
     swarm leave --force
     docker ps --all --quiet | xargs --no-run-if-empty docker rm --force
-    docker volume prune --force --all && docker network prune --force && rm -rf {BIND_ROOT}/* /var/lib/swarm/*
+    docker volume ls --quiet | xargs --no-run-if-empty docker volume rm &&
+    docker network prune --force && rm -rf {BIND_ROOT}/* /var/lib/swarm/*
 """
 
 

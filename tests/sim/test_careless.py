@@ -1,0 +1,21 @@
+"""Replays the careless operator's stories that have found a fault."""
+
+import pytest
+
+from swarm.testing.world import run_world
+from tests.careless.simulated import CarelessStory
+
+SEEDS = {
+    "one-off server": "2",
+    "start-first": "3",
+    "renamed volume": "15",
+    "second replica": "17",
+    "renamed service": "26",
+    "renamed after its removal": "99",
+    "endless rebalancing": "101",
+}
+
+
+@pytest.mark.parametrize("seed", SEEDS.values(), ids=SEEDS)
+def test_mistakes_lose_no_write(seed):
+    assert run_world(seed, CarelessStory()).violations == []
