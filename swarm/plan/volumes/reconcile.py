@@ -274,8 +274,9 @@ def _locate_primary(view: StoreView, volume: Volume, primary: VolumePrimary) -> 
     if primary.generation is None or view.node(primary.node_id) is not None:
         return primary
     for directory in volume.directories:
-        if directory.is_mounted_path and _is_current_or_pending_primary(
-            directory, primary.generation, primary.promotion
+        if _is_replica_to_promote(volume, directory, primary.promotion) or (
+            directory.is_mounted_path
+            and _is_current_or_pending_primary(directory, primary.generation, primary.promotion)
         ):
             promotion = None if is_primary_of(directory, primary.generation) else primary.promotion
             node = directory.node_id
@@ -283,6 +284,17 @@ def _locate_primary(view: StoreView, volume: Volume, primary: VolumePrimary) -> 
                 primary, node_id=node, hostname=format_node_name(view, node), is_given_up=False, promotion=promotion
             )
     return primary
+
+
+def _is_replica_to_promote(volume: Volume, directory: VolumeDirectory, promotion: VolumePromotion | None) -> bool:
+    """Return True if this is the replica that a pending promotion names, and no failover may be moving it.
+
+    A snapshot ID identifies its data on any node. The name of a quarantined directory does not.
+    """
+    if promotion is None or directory.marker.role is not DirectoryRole.REPLICA:
+        return False
+    is_failing_over = volume.copies.recovery is not None and not volume.copies.recovery.error
+    return not is_failing_over and (directory.location, directory.token) == (promotion.location, promotion.token)
 
 
 def _is_current_or_pending_primary(

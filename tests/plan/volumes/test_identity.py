@@ -17,10 +17,10 @@ from swarm.model.specs import EXTERNAL_VOLUME_OPTION, Placement, Replicated, Rep
 from swarm.model.states import Availability, NodeState, Role, TaskState, VolumeMovePhase
 from swarm.model.volumes.markers import VolumeMarker, continue_generation, derive_generation, start_generation
 from swarm.model.volumes.replicas import FailoverPolicy
-from swarm.plan.requests.volume_directories import set_primary_nodes
+from swarm.plan.requests.volume_directories import promote_directory, set_primary_nodes
 from swarm.plan.requests.volumes import list_volume_views, move_volume, remove_volumes
 from swarm.plan.volumes.explain import find_volume_loss
-from swarm.plan.volumes.failover import abandon_node_volumes
+from swarm.plan.volumes.failover import abandon_node_volumes, apply_failover_report
 from swarm.plan.volumes.forecast import assume_node_reports
 from swarm.plan.volumes.migration import (
     DRAIN_RETRY_DELAY_S,
@@ -34,6 +34,7 @@ from swarm.plan.volumes.reconcile import reconcile_volume
 from swarm.plan.volumes.replication import abort_replication_round
 from swarm.plan.volumes.restore import mark_restored_volumes_unverified
 from swarm.runtime.errors import SwarmError
+from swarm.wire.messages.volumes import PromoteDirectory
 from tests.plan.volumes.marker_world import (
     INCOMING,
     OPAQUE,
@@ -335,6 +336,36 @@ def test_former_primary_is_set_aside_when_its_host_rejoins_as_a_new_node():
     del world.disks["new"]["data", lost.name]
     world.pass_time(1)
     assert world.volume().copies.lost == ()
+
+
+@pytest.mark.parametrize("has_failover_started", [False, True])
+def test_pending_promotion_of_a_replica_follows_its_rejoined_host(has_failover_started):
+    world = make_running_marker_world(nodes="w1 w2")
+    world.replicate()
+    snapshot = world.volume().copies.kept[0].moment
+    world.held.add("copies")
+    world.move("w2")
+    replaced = world.marker("w2").generation
+    world.held |= {"promotions", "uses"}  # a node refuses a failover to a replica that is older than its primary
+    world.apply(promote_directory(world.store, world.volume(), PromoteDirectory("data", f"w2:{snapshot}"), world.ids))
+    world.pass_time(30)
+    promoted = world.volume().homes[0].generation
+    world.set_node("w2", state=NodeState.DOWN)
+    world.disks["new"] = world.disks["w2"]
+    world.add_node("new")
+    world.pass_time(1)
+    if has_failover_started:
+        world.fence("w2")
+    world.remove_node("w2")
+    world.held.remove("promotions")
+    world.pass_time(60)
+    if has_failover_started:
+        assert world.where() == [], "the failover may be moving the replica"
+        world.apply(apply_failover_report(world.store, snapshot, "new", world.now, "refused"))
+        world.pass_time(60)
+    assert (world.where(), world.volume().copies.recovery) == (["new"], None)
+    assert world.marker("new") == VolumeMarker(PRIMARY, promoted)
+    assert world.marker("new", "data.lost-2026-12-26").generation == replaced
 
 
 def test_replica_missing_from_its_node_is_dropped():
