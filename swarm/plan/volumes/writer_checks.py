@@ -16,7 +16,15 @@ from swarm.model.ids import Slot
 from swarm.model.objects import Service
 from swarm.model.one_off import OneOffSpec, apply_overrides
 from swarm.model.published_ports import list_host_ports
-from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Global, GlobalJob, ReplicatedJob, ServiceSpec
+from swarm.model.specs import (
+    ANYWHERE_VOLUME_OPTION,
+    ContainerSpec,
+    Global,
+    GlobalJob,
+    Replicated,
+    ReplicatedJob,
+    ServiceSpec,
+)
 from swarm.model.states import MountType, UpdateOrder, Writers
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
@@ -35,6 +43,8 @@ from swarm.plan.volumes.exclusive import ReportedPath, is_bystander, list_servic
 from swarm.plan.volumes.scaling import check_protected_volumes, count_allowed_nodes
 from swarm.plan.volumes.spreading import describe_spread_request, is_split
 
+STOP_SPREAD_MAX_S = 600.0
+"""The time within which slots count as having stopped together. It allows for slow shutdowns and for clock skew."""
 _JOB_MODES = (ReplicatedJob, GlobalJob)
 _SHARING_HINT = "if the program allows several writers, set `writers=many` on the mount (Compose: `x-writers: many`)"
 
@@ -172,11 +182,21 @@ def _asks_for_separate_data(spec: ServiceSpec, path: DataPath) -> bool:
 
 
 def _is_forked(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> bool:
-    """Return True if several of the service's slots have their own instance of the directory already."""
+    """Return True if several of the service's slots have their own instance of the directory already.
+
+    A service that has returned to one replica is no longer forked, although the other slots' directories remain.
+    """
     volume = view.volumes.get_by_name(data.path.source)
     if volume is not None and volume.homes:
         return is_split(volume)
     own = [it for it in data.records if it.service_name == spec.name and it.has_data and not it.is_shared]
+    service = view.get_service_by_name(spec.name)
+    if service and isinstance(service.spec.mode, Replicated) and count_concurrent_tasks_max(service.spec) == 1:
+        return False
+    if own and (service is None or not count_concurrent_tasks_max(service.spec)):
+        # The service is stopped or removed, so only the slots that ran until then count.
+        stopped_at = max(it.last_used_at for it in own)
+        own = [it for it in own if it.is_in_use or stopped_at - it.last_used_at <= STOP_SPREAD_MAX_S]
     return len({it.slot for it in own}) > 1 and len({(it.node_id, it.source) for it in own}) > 1
 
 

@@ -10,7 +10,7 @@ from attrs import evolve
 from swarm.model.changes import Create, Update
 from swarm.model.errors import SwarmError
 from swarm.model.features import Feature
-from swarm.model.ids import NodeId
+from swarm.model.ids import Instant, NodeId
 from swarm.model.one_off import OneOffSpec
 from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,
@@ -147,6 +147,35 @@ def test_existing_replicas_can_be_updated_but_not_restored() -> None:
 @STORAGE
 def test_separate_databases_can_be_scaled_with_a_warning(mount: Mount | None) -> None:
     assert "separate data" in request(run(server(mount, 2, placement=APART)), server(mount, 3))
+
+
+def scale_down(world: World, replicas: int) -> None:
+    """Scale `db` down a day later, and report that the slots have stopped one after another."""
+    world.pass_time(86_400)
+    world.scale(replicas, "db")
+    world.run()
+    for record in list(world.store.data_mounts.all()):
+        if record.is_in_use and record.slot not in {task.slot for task in world.running("db")}:
+            world.commit(Update(evolve(record, is_in_use=False, last_used_at=Instant(world.now + 30 * record.slot))))
+
+
+@pytest.mark.parametrize("mount", [BIND, ANONYMOUS, None])
+@pytest.mark.parametrize("steps", [(1,), (1, 0)])
+def test_database_that_returned_to_one_replica_cannot_fork_again(mount: Mount | None, steps: tuple[int, ...]) -> None:
+    world = run(server(mount, 2))
+    for replicas in steps:
+        scale_down(world, replicas)
+    with pytest.raises(SwarmError, match="at once"):
+        request(world, server(mount, 2))
+    request(world, server(mount, 2, placement=APART))
+
+
+@pytest.mark.parametrize("mount", [BIND, ANONYMOUS, None])
+def test_separate_databases_can_be_stopped_and_started_again(mount: Mount | None) -> None:
+    world = run(server(mount, 3))
+    for replicas in (2, 0):
+        scale_down(world, replicas)
+        assert "separate data" in request(world, server(mount, 3))
 
 
 @pytest.mark.parametrize("mount", [NAMED, BIND])
