@@ -41,6 +41,8 @@ class LedgerEntry:
     """The fingerprint of an anonymous volume when it held only the image's files, or empty if it is unknown."""
     orphaned_s: float = 0.0
     """The time for which an anonymous volume is known to have had neither a container nor a service."""
+    disk: str = ""
+    """For a bind mount, the host's mount point of the file system on which a database was last seen."""
 
 
 class DataLedger:
@@ -85,13 +87,16 @@ class DataLedger:
                 mount = evolve(mount, is_in_use=False, last_used_at=now)
             self.entries[id] = evolve(entry, mount=mount, tasks=tasks, running_tasks=running)
 
-    def record_scan(self, id: str, content: DirectoryContent, *, is_shared: bool = False, device: str = "") -> None:
+    def record_scan(
+        self, id: str, content: DirectoryContent, *, is_shared: bool = False, device: str = "", disk: str = ""
+    ) -> None:
         """Record what is in a directory. A failed scan does not erase the knowledge that there is data."""
         if (entry := self.entries.get(id)) is None:
             return
         if content is DirectoryContent.UNKNOWN and entry.mount.has_data:
             content, is_shared = entry.mount.content, is_shared or entry.mount.is_shared
-        self.entries[id] = evolve(entry, mount=evolve(entry.mount, content=content, is_shared=is_shared, device=device))
+        mount = evolve(entry.mount, content=content, is_shared=is_shared, device=device)
+        self.entries[id] = evolve(entry, mount=mount, disk=(disk or entry.disk) if content.is_database else "")
 
     def list_slot_volumes(self, service_id: ServiceId, name: str, stack: str, slot: Slot) -> list[LedgerEntry]:
         """Return the anonymous volumes that a slot's next task gets: for each mount point, the one used last."""

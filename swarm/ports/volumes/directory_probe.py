@@ -27,6 +27,17 @@ def is_missing(path: str) -> bool:
     return False
 
 
+def find_mount_point(path: str) -> str:
+    """Return the mount point of the file system that holds a path. Raises `OSError`."""
+    resolved = Path(os.path.realpath(path, strict=True))
+    return str(next((it for it in (resolved, *resolved.parents) if it.is_mount()), "/"))
+
+
+def is_unmounted(mount_point: str) -> bool:
+    """Return True if a former mount point still exists, but has nothing mounted on it. Raises `OSError`."""
+    return not is_missing(mount_point) and not Path(mount_point).is_mount()
+
+
 def is_on_network_fs(path: str) -> bool:
     """Return True if a path is on a file system that several hosts can mount. Raises `OSError`."""
     return read_file_system_type(Path(path)) in NETWORK_FS_TYPES

@@ -164,6 +164,25 @@ async def test_volume_is_deleted_on_request_only_after_its_task_has_ended(host: 
         assert not await host.list_kept() and not await executor.inventory.refresh()
 
 
+@pytest.mark.parametrize("subdirectory", ["", "db"])
+async def test_record_of_a_database_outlasts_an_unmounted_disk(
+    host: Host, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, subdirectory: str
+) -> None:
+    disk = tmp_path / "disk"
+    (source := disk / subdirectory).mkdir(parents=True)
+    mount_points = {Path("/"), disk}
+    monkeypatch.setattr(Path, "is_mount", lambda path: path in mount_points)
+    async with running_executor(host.restart()) as executor:
+        await run(executor, host.make_task(DATABASE, Mount("/data", str(source), MountType.BIND)))
+        await executor.inventory.refresh()
+    mount_points.remove(disk)
+    disk.rename(tmp_path / "unmounted")
+    disk.mkdir()
+    assert [record.content for record in await host.restart().inventory.refresh()] == ["postgresql"]
+    disk.rmdir()
+    assert await host.restart().inventory.refresh() == ()
+
+
 async def test_record_of_a_bind_mount_ends_with_its_directory(host: Host, tmp_path: Path) -> None:
     (source := tmp_path / "bound").mkdir()
     task = host.make_task(DATABASE, Mount("/data", f"{source}/", MountType.BIND))

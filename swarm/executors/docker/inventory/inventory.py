@@ -190,8 +190,8 @@ class DockerInventory:
         )
 
     async def _scan(self, entry: LedgerEntry, volume: VolumeInfo | None) -> None:
-        if not entry.volume and (scan := await self._scanner.scan_bind(entry.mount)):
-            self._ledger.record_scan(entry.mount.id, scan.content, is_shared=scan.is_shared)
+        if not entry.volume and (scan := await self._scanner.scan_bind(entry.mount, entry.disk)):
+            self._ledger.record_scan(entry.mount.id, scan.content, is_shared=scan.is_shared, disk=scan.disk)
         # The listing may predate the volume.
         elif entry.volume and (volume := volume or await self._engine.find("volume", entry.volume)):
             await self._scan_volume(entry, volume)

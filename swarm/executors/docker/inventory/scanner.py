@@ -27,11 +27,12 @@ PROBE_THREADS_MAX = 8
 
 @frozen
 class DirectoryScan:
-    """The findings about one directory. See `DataMount`."""
+    """The findings about one directory. See `DataMount` and `LedgerEntry`."""
 
     content: DirectoryContent = DirectoryContent.UNKNOWN
     is_shared: bool = False
     device: str = ""
+    disk: str = ""
 
 
 class DirectoryScanner:
@@ -48,9 +49,13 @@ class DirectoryScanner:
         is_plain = volume.get("Driver") == "local" and not (volume.get("Options") or {}).get("device")
         return path if self._is_local and is_plain and basename(path) == DATA else ""
 
-    async def scan_bind(self, mount: DataMount) -> DirectoryScan | None:
-        """Scan a bind mount's source. Return None if it is gone."""
+    async def scan_bind(self, mount: DataMount, disk: str) -> DirectoryScan | None:
+        """Scan a bind mount's source. Return None if it is gone. Its content is unknown while `disk` is unmounted."""
         scan = await self._scan_host_path(mount.source, "")
+        if scan.content.is_database:
+            return evolve(scan, disk=await self._probe(directory_probe.find_mount_point, mount.source) or "")
+        if disk and not mount.is_in_use and await self._probe(directory_probe.is_unmounted, disk) is not False:
+            return DirectoryScan()
         # A path that was never readable may exist only for the engine.
         has_vanished = scan.content is DirectoryContent.UNKNOWN and mount.content is not DirectoryContent.UNKNOWN
         if has_vanished and not mount.is_in_use and await self._probe(directory_probe.is_missing, mount.source):
