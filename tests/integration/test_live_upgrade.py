@@ -20,8 +20,17 @@ from swarm.model.features import VERSION
 from swarm.testing.daemons import LocalCluster, wait_until
 from tests.dataplane.lab import Lab, lab
 from tests.integration.test_networks import IMAGE
+from tests.needs import probe_command
 
-pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine", "git", "unshare")]
+ROOT = Path(__file__).parents[2]
+
+
+def probe_history() -> str:
+    """Return why the released commit is unavailable, as in a shallow clone, or an empty string."""
+    return probe_command("git", "-C", str(ROOT), "cat-file", "-e", RELEASED_COMMIT)
+
+
+pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine", "git", "unshare", probe=probe_history)]
 
 RELEASED_COMMIT = "b22a4de8"
 RELEASED_VERSION = 12
@@ -67,10 +76,7 @@ def write_stack_file(directory: Path) -> int:
 @pytest.fixture
 def release(tmp_path: Path) -> Path:
     """A directory with the released `swarm` package."""
-    root = Path(__file__).parents[2]
-    archive = subprocess.run(["git", "archive", RELEASED_COMMIT, "swarm"], cwd=root, capture_output=True)
-    if archive.returncode:
-        pytest.skip(f"this checkout lacks the commit {RELEASED_COMMIT}")
+    archive = subprocess.run(["git", "archive", RELEASED_COMMIT, "swarm"], cwd=ROOT, capture_output=True, check=True)
     (tmp_path / "release").mkdir()
     subprocess.run(["tar", "-x"], cwd=tmp_path / "release", input=archive.stdout, check=True)
     return tmp_path / "release"

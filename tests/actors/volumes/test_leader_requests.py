@@ -61,7 +61,7 @@ async def test_new_leader_sends_empty_task_list_to_idle_node(
         store = await scope.start("store", lambda: LocalStoreActor(world.store))
         router = SimpleNamespace(report_bug=None)
         context = SimpleNamespace(
-            store=store, raft=None, view=lambda: world.store, node_id="n", clock=None, router=router
+            store=store, raft=None, view=lambda: world.store, node_id="n", clock=SystemClock(), router=router
         )
         moves = await scope.start("volume-moves", lambda: kind(cast(ManagerContext, context)))
         async with moves.stream(follow, window=1) as tasks:
@@ -73,7 +73,7 @@ async def test_new_leader_sends_empty_task_list_to_idle_node(
 
 def test_requests_for_node_with_closed_stream_are_dropped() -> None:
     router = SimpleNamespace(report_bug=None)
-    context = SimpleNamespace(store=None, raft=None, view=None, node_id="n", clock=None, router=router)
+    context = SimpleNamespace(store=None, raft=None, view=None, node_id="n", clock=SystemClock(), router=router)
     actor, sent = VolumeMoveCoordinator(cast(ManagerContext, context)), []
     actor._add_follower(NodeId("n"), SimpleNamespace(on_close=lambda left: left(), offer=sent.append))
     actor._send_work_list(NodeId("n"), VolumeRequests())

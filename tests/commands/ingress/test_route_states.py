@@ -25,6 +25,7 @@ from swarm.plan.progress.reports import ServiceProgress
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import ExplainService, GetService, RollbackService, ServiceWriteResult, WatchService
 from swarm.wire.messages.doctor import ExaminationProgress, ExamineCluster
+from swarm.wire.messages.losses import PreviewServiceRollback
 from swarm.wire.messages.routes import ListRoutes, WatchRoutes
 from swarm.wire.messages.stacks import DeployResult
 from tests.plan.ingress.route_failures import FAILURES, HOST, RouteFailure, RouteWorld
@@ -49,6 +50,7 @@ class WorldContext(Context):
             ExplainService: evolve(
                 explain_service_tasks(world.store, shop, world.now), routes=tuple(world.list_routes(shop))
             ),
+            PreviewServiceRollback: (),
             RollbackService: ServiceWriteResult(build_service_view(world.store, shop).service),
         }
         if type(request) not in replies:

@@ -245,7 +245,7 @@ def test_task_is_placed_only_on_nodes_with_its_plugins(
     world.node("with", engine="20.10", plugins=(("Log", "journald"), ("Volume", "nfs"), ("Volume", "nfs2:latest")))
     world.node("without", engine="20.10", plugins=(("Volume", "local"),))
     world.node("silent")
-    world.service("web", mounts=mounts, log=log, image="image", max_replicas=1)
+    world.service("web", replicas=3, mounts=mounts, log=log, image="image", max_replicas=1)
     world.tasks("web", 3)
     world.run()
     assert set(world.spread("web")) == expected
