@@ -46,7 +46,7 @@ class Raft(Actor):
 @pytest.mark.parametrize(
     ("kind", "follow", "nothing"),
     [
-        (VolumeMoveCoordinator, FollowVolumeRequests(), VolumeRequests(wants_report=True)),
+        (VolumeMoveCoordinator, FollowVolumeRequests(), VolumeRequests(wants_report=True, wants_data_mounts=True)),
         (CsiController, FollowCsiAssignments(), CsiAssignments()),
     ],
 )
