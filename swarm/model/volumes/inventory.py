@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from enum import StrEnum
-from hashlib import sha256
 
 from attrs import frozen
 
@@ -74,6 +73,8 @@ class DataMount:
 
     @property
     def id(self) -> str:
+        from hashlib import sha256  # loads OpenSSL, which most commands do not need
+
         key = self.node_id, self.source, self.subpath, self.service_name.casefold(), str(self.slot), self.target
         return sha256("\0".join(key).encode(errors="replace")).hexdigest()[:32]
 
