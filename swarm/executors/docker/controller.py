@@ -64,6 +64,7 @@ from swarm.executors.docker.inspection import get_health_retries as get_health_r
 from swarm.executors.docker.output import ContainerOutput, LogBuffer
 from swarm.executors.docker.port_forward import connect_to_container
 from swarm.executors.docker.redaction import redact_share_credentials
+from swarm.executors.docker.removal import remove_container as remove_container  # released here
 from swarm.executors.docker.removal import treat_refusals_as_temporary
 from swarm.executors.docker.sidecars import make_sidecar_target
 from swarm.executors.exec import ExecProcess, ExecSpec, FileCopySpec, FileStat
