@@ -1,4 +1,4 @@
-"""Defines planted bugs in the backups and restores of volumes. The random scenarios of `--story volumes` must find them."""
+"""Defines planted bugs in the backups and restores of volumes."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from attrs import evolve
 
 from swarm.actors.backups import leader_operations
 from swarm.plan.backups import restores, sources
+from swarm.testing.faults import WorldAction
+from tests.sim.plants import volume_stories
 from tests.sim.plants.volumes import Patch, patch_everywhere
 
 
@@ -49,9 +51,9 @@ def restore_does_not_ask() -> list[Patch]:
     return patch_everywhere(advance, lambda view, it, *rest: advance(view, evolve(it, is_confirmed=True), *rest))
 
 
-PLANTS: dict[Callable[[], list[Patch]], str] = {
+PLANTS: dict[Callable[[], list[Patch]], str | WorldAction] = {
     partial_snapshot_is_offered: "24",
-    backup_uploads_an_old_replica: "1",
-    restore_does_not_ask: "12",
+    backup_uploads_an_old_replica: volume_stories.back_up_and_restore,
+    restore_does_not_ask: volume_stories.back_up_and_restore,
 }
-"""The planted bugs, each with a seed that has found it."""
+"""The planted bugs, each with a scripted scenario or a seed of `--story volumes` that has found it."""

@@ -1,4 +1,4 @@
-"""Defines planted bugs in volume replication and failover. The random scenarios of `--story volumes` must find them."""
+"""Defines planted bugs in volume replication and failover."""
 
 from __future__ import annotations
 
@@ -17,9 +17,11 @@ from swarm.plan.volumes.replication_planner import ReplicationPlanner
 from swarm.plan.what_if import predict
 from swarm.ports.volumes import procedures
 from swarm.ports.volumes.replica_records import PauseTooLong
+from swarm.testing.faults import WorldAction
 from swarm.transfer.messages import FailureKind
 from swarm.transfer.volumes import execution
 from swarm.transfer.volumes.pauses import ContainerPauses
+from tests.sim.plants import volume_stories
 from tests.sim.plants.volumes import Patch, patch_everywhere
 
 
@@ -119,19 +121,19 @@ def early_target_reports_an_error() -> list[Patch]:
     return [(node_volumes.TRANSIENT_ERROR_GRACE_S, FailureKind.UNKNOWN_TOKEN, 0.0)]
 
 
-PLANTS: dict[Callable[[], list[Patch]], str] = {
+PLANTS: dict[Callable[[], list[Patch]], str | WorldAction] = {
     replica_is_not_flushed: "5",
     deleted_replica_still_counts: "536",
-    failover_has_no_age_limit: "954",
+    failover_has_no_age_limit: volume_stories.lose_node_with_old_replica,
     silence_counts_as_off: "49",
-    copy_starts_before_the_lease_ends: "482",
+    copy_starts_before_the_lease_ends: volume_stories.partition_writer,
     at_most_one_misses_running_tasks: "156",
-    replaced_data_is_deleted: "14",
-    drill_misses_a_failover: "59",
-    rollback_removes_at_most_one: "38",
-    replica_outlives_its_rule: "14",
-    stop_leaves_a_container_paused: "9",
+    replaced_data_is_deleted: volume_stories.fail_over_and_back,
+    drill_misses_a_failover: volume_stories.request_unsafe_changes,
+    rollback_removes_at_most_one: volume_stories.request_unsafe_changes,
+    replica_outlives_its_rule: volume_stories.stop_replicating,
+    stop_leaves_a_container_paused: volume_stories.pause_repeatedly,
     long_pause_is_retried: "34",
     early_target_reports_an_error: "4",
 }
-"""The planted bugs, each with a seed that has found it."""
+"""The planted bugs, each with a scripted scenario or a seed of `--story volumes` that has found it."""

@@ -76,8 +76,11 @@ PLANTS: dict[str, Callable[[], list[Patch]]] = {
     )
 }  # fmt: skip
 
+_VOLUME_PLANTS = {bug.__name__.replace("_", "-"): it for bug, it in (volume_plants.PLANTS | copies.PLANTS).items()}
+_BACKUP_PLANTS = {bug.__name__.replace("_", "-"): it for bug, it in backups.PLANTS.items()}
 
 STORIES = {
+    **{name: story for name, story in (_VOLUME_PLANTS | _BACKUP_PLANTS).items() if not isinstance(story, str)},
     **dict.fromkeys(("admits-anybody", "believes-whoever-forwards", "removed-is-admitted"), intruder),
     **dict.fromkeys(("newcomer-forgotten", "late-user-gets-old-content"), files.create_services_during_rotation),
     "files-not-fetched-again": files.lose_power_before_task_start,
@@ -130,9 +133,9 @@ STORIES = {
     **dict.fromkeys(("commits-an-older-term", "read-before-own-entry", "votes-for-old-logs"), kill_leader_after_commit),
 }
 """Dedicated scenarios for the plants that random scenarios trigger rarely or never."""
-VOLUME_SEEDS = {bug.__name__.replace("_", "-"): seed for bug, seed in (volume_plants.PLANTS | copies.PLANTS).items()}
+VOLUME_SEEDS = {name: seed for name, seed in _VOLUME_PLANTS.items() if isinstance(seed, str)}
 """The plants for the random volume scenarios, each with a seed that has found it. That seed is tried first."""
-BACKUP_SEEDS = {bug.__name__.replace("_", "-"): seed for bug, seed in backups.PLANTS.items()}
+BACKUP_SEEDS = {name: seed for name, seed in _BACKUP_PLANTS.items() if isinstance(seed, str)}
 """The same for the plants that need the feature `volume-backups`."""
 
 

@@ -1,4 +1,4 @@
-"""Defines planted bugs in volume placement and volume moves. The random scenarios of `--story volumes` must find them.
+"""Defines planted bugs in volume placement and volume moves.
 
 Most of these bugs once existed in the product. Where the product now has several independent defenses against a bug,
 the plant removes all of them.
@@ -36,6 +36,8 @@ from swarm.plan.volumes import (
 )
 from swarm.plan.volumes import restore as volume_restore
 from swarm.ports.volumes import procedures
+from swarm.testing.faults import WorldAction
+from tests.sim.plants import volume_stories
 
 Patch = tuple[Any, Any, Any]
 
@@ -179,12 +181,15 @@ def external_volume_ignores_its_home() -> list[Patch]:
             one.source for one in spec.task.runtime.mounts if EXTERNAL_VOLUME_OPTION in one.options
         }
 
-    return patch_everywhere(local, local_volumes)
+    return [*patch_everywhere(local, local_volumes), (ties.TieFinder, "list_ties", lambda *_, **__: [])]
 
 
 def failback_starts_empty() -> list[Patch]:
     """`volume update --home` accepts a node whose data is superseded or quarantined."""
-    return [(volume_directories, "_has_only_stale_data", lambda *_: False)]
+    return [
+        (volume_directories, "_has_only_stale_data", lambda *_: False),
+        (volume_directories, "_require_data_on_chosen_nodes", lambda *_: None),
+    ]
 
 
 def forgotten_volume_starts_stale() -> list[Patch]:
@@ -234,20 +239,20 @@ def volume_moves_to_an_unfit_node() -> list[Patch]:
     return [(targets.MoveTargets, "check", lambda self, volumes, target: self._check_target_for_services((), target))]
 
 
-PLANTS: dict[Callable[[], list[Patch]], str] = {
+PLANTS: dict[Callable[[], list[Patch]], str | WorldAction] = {
     data_left_behind: "2",
     hostname_is_taken_for_a_disk: "21",
     restore_trusts_the_backup: "12",
-    restore_repeats_a_move: "454",
+    restore_repeats_a_move: volume_stories.restore_backup_taken_during_move,
     last_changes_are_left: "2",
-    last_pass_has_no_deadline: "47",
-    scale_down_keeps_the_empty_volume: "100",
-    external_volume_ignores_its_home: "18",
-    failback_starts_empty: "180",
-    forgotten_volume_starts_stale: "27",
-    drain_leaves_idle_volumes: "20",
-    rebalancing_leaves_data: "19",
+    last_pass_has_no_deadline: volume_stories.move_volume_in_use,
+    scale_down_keeps_the_empty_volume: volume_stories.scale_down_while_original_is_away,
+    external_volume_ignores_its_home: volume_stories.mount_volume_as_external,
+    failback_starts_empty: volume_stories.fail_over_and_back,
+    forgotten_volume_starts_stale: volume_stories.redeploy_on_former_node,
+    drain_leaves_idle_volumes: volume_stories.drain_idle_volume,
+    rebalancing_leaves_data: volume_stories.rebalance_bind_mounts,
     drain_kills_a_job: "31",
     volume_moves_to_an_unfit_node: "7",
 }
-"""The planted bugs, each with a seed that has found it."""
+"""The planted bugs, each with a scripted scenario or a seed of `--story volumes` that has found it."""
