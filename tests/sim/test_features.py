@@ -41,6 +41,7 @@ WRITES: Final = frozenset("""
     people.token.create people.token.revoke
     stacks.deploy stacks.remove stacks.rollback
     token.create token.remove volumes.copies volumes.move volumes.promote volumes.prune volumes.remove volumes.update
+    volumes.prune_anonymous
 """.split())  # noqa: SIM905  # fmt: skip
 """Requests that can change the cluster or a machine, at least with some arguments."""
 READS: Final = frozenset("""
@@ -56,7 +57,7 @@ READS: Final = frozenset("""
     people.token.exchange routes.list routes.progress traffic.get traffic.logs
     token.list volumes.get volumes.list volumes.list_directories agent.check_leave audit.read
     stacks.history stacks.progress stacks.upload
-    losses.promotion
+    volumes.list_anonymous losses.promotion
     losses.cluster_retention losses.node_removal losses.service_removal losses.service_rollback losses.volume_retention
 """.split())  # noqa: SIM905  # fmt: skip
 NOT_COMMANDS: Final[Mapping[str, str]] = {

@@ -11,10 +11,12 @@ from swarm.executors.exec import ExecSpec
 from swarm.runtime.message import Request
 from swarm.testing.faults import pick_manager
 from swarm.wire.messages.control import ExplainService, ListRevisions, ListTasks
+from swarm.wire.messages.data_mounts import ListAnonymousVolumes, PruneAnonymousVolume
 from swarm.wire.messages.doctor import ExamineCluster
 from swarm.wire.messages.events import FollowEvents
 from swarm.wire.messages.exec import RunExec
 from swarm.wire.messages.images import ListImages
+from swarm.wire.messages.losses import PreviewNodeRemoval, PreviewServiceRemoval, PreviewServiceRollback
 from swarm.wire.messages.networks import ListNetworks
 from swarm.wire.messages.overview import WatchCluster
 from swarm.wire.messages.rebalance import PlanRebalance
@@ -30,16 +32,23 @@ class Inspection(Feature):
     name = "inspection"
 
     def actions(self) -> Sequence[Action]:
-        return (self.read, self.read, self.watch, self.exec)
+        return (self.read, self.read, self.watch, self.exec, self.prune_named_as_anonymous)
 
     async def read(self) -> None:
         name, node = self.pick_service().spec.name, self.pick_node().id
         requests: list[Request[Any]] = [
             ExplainService(name), ExplainService(name), ListRevisions(name), ListTasks(), RunWhatIf(lost=(node,)),
             RunWhatIf(drained=(node,), added=1), PlanRebalance(), ListImages(), ListNetworks(), ListVolumes(),
-            ListRoutes(),
+            ListRoutes(), ListAnonymousVolumes(), PreviewNodeRemoval(node), PreviewServiceRemoval((name,)),
+            PreviewServiceRollback(name),
         ]  # fmt: skip
         await self.story.ask(self.draw.pick(requests))
+
+    async def prune_named_as_anonymous(self) -> None:
+        """Ask to delete a directory as an anonymous volume. Simulated engines have none, so this must be refused."""
+        name = self.draw.pick([mount.source for mount in self.store.data_mounts.all()] or ["0" * 64])
+        await self.story.ask(PruneAnonymousVolume(name))
+        self.world.checkers.fail(f"{name} was pruned as an anonymous volume")
 
     async def watch(self) -> None:
         routes = WatchRoutes(tuple(sorted(self.world.checkers.store.routes.list_services())), WATCH_S / 2)

@@ -482,7 +482,7 @@ class Volumes(Feature):
             await trio.sleep(OPERATOR_S)
             # A move that has stopped a service must restart it unaided, however long a standalone container keeps running.
             self.volumes.stop_standalone_containers(keep=self._is_stopped_by_move)
-            for name in [volume.name for volume in self.store.volumes.all() if volume.homes]:
+            for name in [volume.name for volume in self.store.volumes.all() if volume.homes or volume.removed_id]:
                 with suppress(SwarmError, NothingToPickError):
                     await self._resolve_wait(name)
 
