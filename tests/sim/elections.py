@@ -14,7 +14,9 @@ from swarm.model.ids import Version
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Request
 from swarm.testing.world import World
+from tests.sim.scenario_helpers import change_node, get_leader_name
 from tests.sim.storm import limits
+from tests.sim.storm.registers import Registers
 
 MANAGERS = 5
 ELECTIONS = 40
@@ -59,6 +61,39 @@ async def kill_leader_after_commit(world: World) -> None:
                 await trio.sleep(world.entropy.uniform(0.5, LED_S))
                 world.start(name)
             nursery.cancel_scope.cancel()
+
+
+async def elect_with_stale_follower(world: World) -> None:
+    """Repeatedly hold an election between a manager that has missed a write and one that has it."""
+    await world.boot(3, workers=0)
+    for number in range(10):
+        await world.converge(60, stays_s=1)
+        leader = get_leader_name(world)
+        stale, current = [name for name in world.nodes if name != leader]
+        await world.crash(stale)
+        await change_node(world, leader, labels={"round": str(number)})
+        await world.crash(leader)
+        await world.crash(current)
+        world.start(stale)
+        world.start(current)
+        await trio.sleep(2 * LED_S)
+        world.start(leader)
+
+
+async def read_from_deposed_leader(world: World) -> None:
+    """Partition the leader while clients read and write through all managers. Their history must be linearizable."""
+    await world.boot(3, workers=0)
+    await world.converge(60, stays_s=1)
+    leader, registers = get_leader_name(world), Registers()
+    for other in world.nodes:
+        if other != leader:
+            world.network.block(leader, other)
+            world.network.block(other, leader)
+    with trio.move_on_after(60):
+        async with trio.open_nursery() as nursery:
+            for number in range(6):
+                nursery.start_soon(registers.client, world, f"c{number}")
+    registers.judge(world)
 
 
 async def _wait_for_leader_ahead(world: World) -> str:

@@ -11,13 +11,14 @@ from swarm.actors.agent.leases import LeaseKeeper
 from swarm.executors.leased import LeasedController
 from swarm.model.states import Availability
 from swarm.plan.nodes.leases import LeaseTracker
-from swarm.plan.services import moves
+from swarm.plan.services import handover, moves
 from swarm.testing.executor import TaskScript
 from swarm.testing.faults import heal, pick_victim
 from swarm.testing.sim_node import SimNode
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
-from tests.sim.scenario_helpers import change_node, make_web_spec, update_web_service
+from tests.sim.plants.volumes import patch_everywhere
+from tests.sim.scenario_helpers import change_node, get_leader_name, make_web_spec, update_web_service
 from tests.sim.storm.features.volumes import kill_guards
 
 Patch = tuple[Any, Any, Any]
@@ -68,7 +69,7 @@ def drain_starts_first() -> list[Patch]:
     def move(ctx: Any, slot: Any, task: Any, work: Any, *, stop_immediately: bool) -> None:
         original(ctx, slot, task, work, stop_immediately=False)
 
-    return [(moves, "move_task", move)]
+    return [(moves, "move_task", move), *patch_everywhere(handover.find_incumbent, lambda ctx, slot: None)]
 
 
 PLANTS = (successor_does_not_wait, new_leader_trusts_silence, drain_starts_first)
@@ -137,6 +138,24 @@ async def partition_without_guard(world: World) -> None:
         nursery.start_soon(kill_guards, node)  # runs until it is canceled
         await _partition_until_replaced(world, node)
         nursery.cancel_scope.cancel()
+
+
+async def drain_holder(world: World) -> None:
+    """Drain the node of a running task."""
+    await world.boot(managers=1, workers=1)
+    await world.ask("m1", CreateService(evolve(make_web_spec(1), at_most_one=True)))
+    await world.converge(60, stays_s=1)
+    (node,) = [node for node in world.nodes.values() if node.machine.tasks.list_running()]
+    await change_node(world, node.name, availability=Availability.DRAIN)
+    await world.converge(60, stays_s=1)
+
+
+async def partition_leader(world: World) -> None:
+    """Partition a leader that runs a task, so that the next leader never hears from the task's node."""
+    await world.boot(managers=3, workers=0)
+    await world.ask("m1", CreateService(evolve(make_web_spec(3), at_most_one=True, replace_after_s=0)))
+    await world.converge(60, stays_s=1)
+    await _partition_until_replaced(world, world.nodes[get_leader_name(world)])
 
 
 async def _partition_until_replaced(world: World, node: SimNode) -> None:

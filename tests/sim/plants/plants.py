@@ -18,7 +18,7 @@ from typing import Any
 import trio
 from attrs import evolve
 
-from tests.sim.elections import elections, kill_leader_after_commit
+from tests.sim.elections import elect_with_stale_follower, elections, kill_leader_after_commit, read_from_deposed_leader
 from tests.sim.intruder import admits_anybody, believes_whoever_forwards, intruder
 from tests.sim.plants import (
     backups,
@@ -120,7 +120,9 @@ STORIES = {
     "paused-counts-as-drained": placement.pause_busy_node,
     "limit-per-node-ignored": placement.scale_beyond_node_limit,
     **dict.fromkeys((it.__name__.replace("_", "-") for it in rebalancing.PLANTS), rebalancing.rebalance_onto_late_node),
-    **dict.fromkeys((it.__name__.replace("_", "-") for it in leases.PLANTS), leases.never_twice),
+    "successor-does-not-wait": leases.never_twice,
+    "new-leader-trusts-silence": leases.partition_leader,
+    "drain-starts-first": leases.drain_holder,
     **dict.fromkeys((it.__name__.replace("_", "-") for it in leases.WHILE_CUT_OFF), leases.partition_during_prepare),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in scaling.PLANTS), scaling.autoscale_under_faults),
     **dict.fromkeys(
@@ -130,7 +132,9 @@ STORIES = {
         (it.__name__.replace("_", "-") for it in workloads.SCHEDULE_PLANTS), workloads.run_cron_job_under_faults
     ),
     "snapshot-leaves-the-deleted": state.remove_service_while_manager_down,
-    **dict.fromkeys(("commits-an-older-term", "read-before-own-entry", "votes-for-old-logs"), kill_leader_after_commit),
+    **dict.fromkeys(("commits-an-older-term", "read-before-own-entry"), kill_leader_after_commit),
+    "votes-for-old-logs": elect_with_stale_follower,
+    **dict.fromkeys(("read-without-round", "read-without-barrier"), read_from_deposed_leader),
 }
 """Dedicated scenarios for the plants that random scenarios trigger rarely or never."""
 VOLUME_SEEDS = {name: seed for name, seed in _VOLUME_PLANTS.items() if isinstance(seed, str)}
