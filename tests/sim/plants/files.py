@@ -24,7 +24,10 @@ from swarm.model.store.validator import TransactionValidator
 from swarm.testing.executor import TaskScript
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService
-from swarm.wire.messages.secrets import CreateFile, UpdateFile
+from swarm.wire.messages.secrets import CreateFile, RemoveFiles, UpdateFile
+from tests.sim.scenario_helpers import update_web_service
+from tests.sim.storm.files import Files
+from tests.sim.storm.registers import Registers
 
 Patch = tuple[Any, Any, Any]
 NEWCOMERS = 20
@@ -182,6 +185,32 @@ async def lose_power_before_task_start(world: World) -> None:
     await trio.sleep(2.0)
     await world.crash("w1", power=True)
     world.start("w1")
+    await world.converge(60)
+
+
+async def _start_secret_consumer(world: World) -> ServiceSpec:
+    await world.boot(1, 1)
+    await world.ask("m1", CreateFile(FileKind.SECRET, "key", b"private"), to="files")
+    spec = ServiceSpec("web", TaskSpec(ProcessSpec(("work",)), files=(FileReference(FileKind.SECRET, "key"),)))
+    await world.ask("m1", CreateService(spec))
+    await world.converge(60)
+    return spec
+
+
+async def request_secret_from_every_node(world: World) -> None:
+    """Let both nodes request the secret of a task that runs on only one of them."""
+    await _start_secret_consumer(world)
+    with trio.move_on_after(100):
+        await Files(Registers()).pry(world)
+
+
+async def recreate_secret(world: World) -> None:
+    """Remove a secret that an old revision references, and create it again with other content."""
+    spec = await _start_secret_consumer(world)
+    await update_web_service(world, evolve(spec, task=evolve(spec.task, files=())))
+    await trio.sleep(60)
+    await world.ask("m1", RemoveFiles(FileKind.SECRET, ("key",)), to="files")
+    await world.ask("m1", CreateFile(FileKind.SECRET, "key", b"other"), to="files")
     await world.converge(60)
 
 

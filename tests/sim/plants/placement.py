@@ -123,6 +123,15 @@ async def drain_during_job(world: World) -> None:
     await world.converge(60)
 
 
+async def fail_job_task(world: World) -> None:
+    """Run a job whose first task fails while most slots are still waiting for their turn."""
+    failures = [TaskScript(runs_s=1.0, exit_code=1)]
+    world.script = lambda workload: failures.pop() if failures else TaskScript(runs_s=3.0)
+    await world.boot(1, 0)
+    await world.ask("m1", CreateService(ServiceSpec("job", TaskSpec(ProcessSpec(("work",))), ReplicatedJob(2, 12))))
+    await world.converge(60)
+
+
 async def pause_busy_node(world: World) -> None:
     """Pause a node that runs tasks, and wait long enough for them to be replaced, which must not happen."""
     await boot_with_web_service(world, managers=1, workers=2, replicas=3)
