@@ -223,7 +223,9 @@ def update(
         # A marked directory is already in use, even if its first writes have not been reported yet.
         mounted = [it for it in view.volume.directories if it.is_mounted_path]
         holders = {it.node_id for it in mounted if not it.is_empty or it.marker.generation is not None}
-        if not may_create:  # `volume create` asks for an empty volume
+        # Choosing the node of a new volume, or `volume create`, asks for an empty one.
+        is_replaced = any(it.generation is not None and it.generation.number > 1 for it in view.volume.homes)
+        if not may_create and (holders or is_replaced):
             output.warn(
                 f"no data of volume {name} was found on {primary.hostname}, so tasks there may start with an empty volume"
                 for primary in view.volume.homes
