@@ -132,7 +132,8 @@ def _is_update_excused(service: Service, task: Task, excuses: Collection[WaitExe
 def _find_job_problem(
     store: Store, service: Service, waiting: list[Task], active_count: int, eligible_nodes: set[NodeId]
 ) -> str:
-    if service.is_dormant or (service.spec.schedule is not None and not service.last_execution):
+    is_idle = service.is_dormant and not service.active_iterations  # a run continues when its schedule is removed
+    if is_idle or (service.spec.schedule is not None and not service.last_execution):
         return f"{active_count} tasks are active although nobody has started a run" if active_count else ""
     if any(
         run.number == service.job_iteration + 1 and run.note.startswith(TIME_LIMIT_NOTE_PREFIX) for run in service.runs
