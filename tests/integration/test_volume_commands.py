@@ -139,5 +139,5 @@ def test_stack_rule_renamed_stack_and_aborted_move(image_builder: Callable[[Any]
         assert "old_data abort:" in operator.run("events --since 1h --until 0s --filter action=abort")
 
         operator.run("stack rm old")
-        assert "volume new_data starts empty" in operator.run(f"{deploy} --plan new")
+        assert "set `name: old_data` on the volume" in operator.run(f"{deploy} --plan new")
         operator.run("volume rm old_data")
