@@ -1,5 +1,6 @@
-"""Decides which of a slot's ties (`plan/volumes/ties.py`) its next task obeys. Pure.
+"""Decides whether a slot's next task must run on the node that has its bind mounts or anonymous volumes. Pure.
 
+Each such reason to stay on a node is a `NodeTie` (`plan/volumes/ties.py`), a required or preferred node affinity.
 The scheduler uses the answer to place the task, and an update uses it to decide when the slot's old task may stop.
 """
 
@@ -47,8 +48,8 @@ class NodeFit(Enum):
 def compute_tie_affinity(
     view: StoreView, spec: ServiceSpec, task: Task, ties: Iterable[NodeTie], volumes: VolumeAffinity | None
 ) -> tuple[VolumeAffinity, NodeFit] | None:
-    """Return the affinity of the first tie that a pending task obeys, and how the task fits on that node. Return None if
-    it obeys none. `volumes` is the affinity of its tracked volumes, which overrides all ties but a required one.
+    """Return a pending task's affinity for the first tied node that it must use, and how it fits there. Return None if
+    there is none. `volumes` is the affinity of its tracked volumes, which overrides all ties but a required one.
     """
     others = [other for other in view.slots_of_service(task.service_id).get(task.slot, ()) if other.id != task.id]
     for tie in ties:
@@ -75,7 +76,7 @@ def compute_tie_affinity(
 
 
 def _should_stay(task: Task, tie: NodeTie, fit: NodeFit, others: Collection[Task]) -> bool:
-    """Return whether a task obeys a tie that is not required."""
+    """Return whether a task stays on the node of a tie that is not required."""
     on_node = [other for other in others if other.node_id == tie.node_id]
     if any(other.is_live and other.has_reason(ReasonCode.SURPLUS) for other in on_node):
         return False  # the user has named the service in a rebalance
