@@ -27,6 +27,8 @@ _SERVERS = {
     "prometheus": DirectoryContent.PROMETHEUS,
 }
 """The well-known servers, by the name of their program."""
+_BASE_IMAGES = dict.fromkeys(("pgvector", "postgis", "timescaledb"), "postgres")
+"""The images that add extensions to a well-known server's image, and keep its command."""
 _NO_DATA_OPTIONS = frozenset({"--version", "-V", "--help", "--sentinel"})
 """The options with which a server does not open its database."""
 _UTILITY_PATTERN = re.compile(
@@ -63,7 +65,7 @@ def parse_program(spec: ContainerSpec, image_command: Sequence[str] = ()) -> Pro
 def guess_program(spec: ContainerSpec) -> Program:
     """Return the program of a container, assuming that an image named after a well-known server runs that server."""
     program = parse_program(spec)
-    name = program.image_name
+    name = _BASE_IMAGES.get(program.image_name, program.image_name)
     server = next((each for each in (name, f"{name}d", f"{name}-server") if each in _SERVERS), None)
     return program if server is None else parse_program(spec, [server])
 

@@ -40,6 +40,7 @@ from swarm.model.volumes.mounts import find_owned_volumes
 from swarm.model.volumes.programs import is_same_server, parse_program
 from swarm.plan.volumes.colocation import find_candidate_services
 from swarm.plan.volumes.exclusive import ReportedPath, is_bystander, list_service_paths
+from swarm.plan.volumes.placement import has_task_ever_run
 from swarm.plan.volumes.scaling import check_protected_volumes, count_allowed_nodes
 from swarm.plan.volumes.spreading import describe_spread_request, is_split
 
@@ -65,10 +66,12 @@ def check_writers(view: StoreView, spec: ServiceSpec, old_spec: ServiceSpec | No
 
 
 def _check_nodes_support_setting(view: StoreView, spec: ServiceSpec) -> None:
-    """Raise PRECONDITION if a `writers` setting would drive a running task off its node, and so away from its data."""
+    """Raise PRECONDITION if a `writers` setting would drive a slot off its node, and so away from its data."""
     service = view.get_service_by_name(spec.name)
-    for task in view.tasks_of_service(service.id) if service else ():
-        node = view.node(task.node_id) if task.is_up else None
+    started = list(filter(has_task_ever_run, view.tasks_of_service(service.id))) if service else []
+    latest = {task.slot: task for task in sorted(started, key=lambda task: task.created_at)}
+    for task in started:
+        node = view.node(task.node_id) if task.is_up or task is latest[task.slot] else None
         if node is not None and node.description.version < Feature.DATA_SAFETY:
             name = format_node_name(view, node.id)
             text = f"service {spec.name} runs on {name}, whose older version of swarm does not support `writers`"
@@ -121,7 +124,7 @@ def _warn_about_fork(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> 
         and not _asks_for_separate_data(spec, data.path)
     ):
         yield (
-            f"the replicas of {spec.name} have separate data behind one name, and {data.describe_exclusivity()}; "
+            f"the replicas of {spec.name} each have separate data, and {data.describe_exclusivity()}; "
             "if they replicate by themselves, limit them to one per node; otherwise dump each, and run one replica"
         )
 
@@ -241,8 +244,8 @@ def describe_rename_conflict(view: StoreView, spec: ServiceSpec, orphans: Contai
             old = other.spec
             if old.name in orphans and _is_renamed(spec, old, data.path) and not _is_companion(view, old, data):
                 return (
-                    f"service {spec.name} would start a second server beside {old.name}: {reason}; if it replaces "
-                    f"{old.name}, deploy with --prune; otherwise give it its own data or a read-only mount"
+                    f"service {spec.name} would start a second server beside {old.name}: {reason}; give it its own "
+                    f"data or a read-only mount, or, if it replaces {old.name}, deploy with --prune to remove that"
                 )
     return ""
 

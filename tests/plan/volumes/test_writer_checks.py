@@ -26,7 +26,7 @@ from swarm.model.specs import (
 )
 from swarm.model.specs.autoscale import Autoscale, MetricKind, ScaleMetric
 from swarm.model.stacks import VolumeCopies
-from swarm.model.states import MountType, UpdateOrder, Writers
+from swarm.model.states import MountType, TaskState, UpdateOrder, Writers
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.data_paths import list_written_paths
 from swarm.model.volumes.inventory import DataMount, DataMountKind
@@ -273,8 +273,9 @@ def test_doctor_reports_a_database_that_its_first_deploy_forked(mount: Mount | N
 
 
 @pytest.mark.parametrize("source", ["/srv", "/srv/db"])
-def test_application_that_mounts_another_services_database_is_no_server(source: str) -> None:
-    world = run(server(BIND, image="postgres:17"), nodes="a")
+@pytest.mark.parametrize("image", ["postgres:17", "pgvector/pgvector:pg17", "postgis/postgis:17-3.5"])
+def test_application_that_mounts_another_services_database_is_no_server(source: str, image: str) -> None:
+    world = run(server(BIND, image=image), nodes="a")
     web = evolve(server(evolve(BIND, source=source), name="web", image="web:1"), update=START_FIRST)
     world.create(web)
     world.run()
@@ -320,5 +321,8 @@ def test_setting_does_not_drive_a_task_off_its_older_node(mount: Mount, writers:
     assert node is not None
     world.commit(Update(evolve(node, description=evolve(node.description, version=Feature.DATA_SAFETY - 1))))
     request(world, server(mount, image="db:2"))
+    with pytest.raises(SwarmError, match="older version"):
+        request(world, declared)
+    world.report(world.running("db")[0].id, TaskState.FAILED)
     with pytest.raises(SwarmError, match="older version"):
         request(world, declared)
