@@ -27,7 +27,7 @@ class DataInventory(Protocol):
         ...
 
     async def age_volumes(self, orphans: Collection[str], elapsed_s: float) -> None:
-        """Record that the records with these IDs, and no others, have had no service for another `elapsed_s`."""
+        """Add `elapsed_s` to the expiry timers of the records with these IDs, and reset all others."""
         ...
 
     async def delete_volume(self, name: str) -> None:

@@ -75,7 +75,7 @@ def restore_cluster_state(
             fate = "was lost" if is_all_lost else "was a manager"
             reason = f"node {node.description.hostname or node.id} {fate} before the cluster was restored from a backup"
             forgotten.append(node.description.hostname or node.id)
-            if not is_all_lost and (kept := keep_required_records(store, node)):
+            if not is_all_lost and (kept := keep_required_records(store, node, now)):
                 _apply_transaction(store, kept)
             _apply_transaction(store, build_node_removal(store, store.cluster, node, now, reason))
     users = tuple([revoke_logins(user, now) for user in store.cluster.people])

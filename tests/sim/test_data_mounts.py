@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 import trio
 
+from swarm.actors.store.messages import ProposeChanges
 from swarm.actors.volumes import node_inventory
+from swarm.model.changes import Create
 from swarm.model.ids import NodeId, Slot
 from swarm.model.states import Availability
 from swarm.model.volumes.contents import DirectoryContent
@@ -16,7 +18,7 @@ from swarm.testing.sim import inventory
 from swarm.testing.sim.images import make_sharing_executors
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import RemoveNode, RemoveService
-from swarm.wire.messages.data_mounts import PruneAnonymousVolume
+from swarm.wire.messages.data_mounts import ListAnonymousVolumes, PruneAnonymousVolume
 from tests.sim.scenario_helpers import change_node
 from tests.sim.test_volumes import find_writer, start_database
 
@@ -68,6 +70,22 @@ def test_prune_reaches_every_node_through_its_manager_and_returns_the_refusal() 
                 await world.ask("m1", PruneAnonymousVolume(mount.short_source))
 
     assert run_world("relayed", story).violations == []
+
+
+def test_prune_gives_up_the_volume_of_a_departed_host() -> None:
+    mount = DataMount(NodeId("gone"), DataMountKind.IMAGE, "a" * 64, "db", Slot(1), "/d", departed_host="w9")
+
+    async def story(world: World) -> None:
+        await world.boot(1, 0)
+        store = world.nodes["m1"].find_actor("node/manager/store").ref
+        await store.ask(ProposeChanges(((Create(mount),),)), timeout_s=10)
+        (listed,) = await world.ask("m1", ListAnonymousVolumes())
+        assert (listed.node, listed.node_id) == ("w9", "")
+        for is_dry_run in (True, False):
+            assert await world.ask("m1", PruneAnonymousVolume(mount.short_source, is_dry_run)) == listed
+        assert not await world.ask("m1", ListAnonymousVolumes())
+
+    assert run_world("departed", story).violations == []
 
 
 def test_anonymous_volume_ages_only_without_its_service(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarm.actors.control.requests import OperatorApiActor
+from swarm.model.changes import Delete, Kind
 from swarm.model.volumes.inventory import AnonymousVolumeView
 from swarm.plan.requests import anonymous_volumes
 from swarm.runtime.actor import handles
@@ -29,10 +30,13 @@ class AnonymousVolumesApi(OperatorApiActor):
 
     async def _prune_anonymous_volume(self, request: api.PruneAnonymousVolume) -> AnonymousVolumeView:
         view = await self._read_latest_view()
-        volume = anonymous_volumes.describe_anonymous_volume(
-            view, anonymous_volumes.find_prunable_volume(view, request.name)
-        )
+        mount = anonymous_volumes.find_prunable_volume(view, request.name)
+        volume = anonymous_volumes.describe_anonymous_volume(view, mount)
         if request.is_dry_run:
+            return volume
+        if mount.departed_host:  # only the record is within reach, and deleting it ends its slot's wait
+            if refusal := await self._commit((Delete(Kind.DATA_MOUNT, mount.id),)):
+                raise refusal
             return volume
         # A worker is connected to only one manager, which need not be the leader.
         relay, reason = api.RelayVolumeDeletion(volume.node_id, volume.name), "the node is not connected"

@@ -108,7 +108,7 @@ async def remove_leaving_node(store: Ref, term: int | None, view: StoreView, nod
         if Role.MANAGER in (node.role, node.spec.desired_role):
             text = f"node {name} is a manager and cannot leave; demote it first with `swarm node demote {name}`"
             raise SwarmError(ErrorCode.PRECONDITION, text)
-        group = keep_required_records(view, node) + build_node_removal(
+        group = keep_required_records(view, node, clock.now()) + build_node_removal(
             view, cluster, node, clock.now(), f"node {name} left the cluster", TaskState.SHUTDOWN
         )
         (result,) = await store.ask(ProposeChanges((group,), term), timeout_s=PROPOSE_TIMEOUT_S)

@@ -87,5 +87,10 @@ def prune(context: Context, names: Sequence[str], *, is_confirmed: bool) -> None
     confirm(effects, "Delete permanently?", is_confirmed=is_confirmed, in_script=ScriptPolicy.REFUSE)
     for volume in volumes:
         context.ask(PruneAnonymousVolume(volume.name), DELETION_TIMEOUT_S)
-    lines = [f"deleted {volume.short_name}" for volume in volumes]
+    lines = [
+        f"deleted {it.short_name}"
+        if it.node_id
+        else f"gave up {it.short_name}; its files stay on {it.node}, which has left the cluster"
+        for it in volumes
+    ]
     context.show(volumes, [volume.name for volume in volumes], lambda: output.print_lines(lines))

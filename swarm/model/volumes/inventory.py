@@ -66,7 +66,7 @@ class DataMount:
     device: str = ""
     """For a named volume with `o=bind`, the normalized host path."""
     released_at: Instant = NEVER
-    """The time from which an anonymous volume's retention counts, or `NEVER`. It advances while the node is away."""
+    """The time from which an anonymous volume's retention counts, or `NEVER`. Disconnected time is excluded."""
     version: Version = Version(0)
     departed_host: str = ""
     """The hostname of the node, if it has left the cluster and the slot waits for it. See `plan/volumes/departed.py`."""
@@ -130,6 +130,7 @@ class AnonymousVolumeView:
 
     name: str
     node_id: NodeId
+    """Empty if the host has left the cluster."""
     node: str
     stack: str
     service: str

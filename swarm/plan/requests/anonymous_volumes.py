@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.ids import NodeId
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
@@ -19,14 +20,14 @@ def list_anonymous_volumes(view: StoreView) -> tuple[AnonymousVolumeView, ...]:
 
 
 def _list_anonymous_mounts(view: StoreView) -> list[DataMount]:
-    return [mount for mount in view.data_mounts.all() if mount.is_anonymous and not mount.departed_host]
+    return [mount for mount in view.data_mounts.all() if mount.is_anonymous]
 
 
 def describe_anonymous_volume(view: StoreView, mount: DataMount) -> AnonymousVolumeView:
     return AnonymousVolumeView(
         name=mount.source,
-        node_id=mount.node_id,
-        node=format_node_name(view, mount.node_id),
+        node_id=NodeId("") if mount.departed_host else mount.node_id,
+        node=mount.departed_host or format_node_name(view, mount.node_id),
         stack=mount.stack,
         service=mount.service_name,
         slot=mount.slot,
@@ -71,7 +72,10 @@ def authorize_anonymous_volume(view: StoreView, user: User, name: str) -> None:
 
 
 def require_reachable_node(view: StoreView, mount: DataMount) -> None:
-    """Raise PRECONDITION if the volume's node is down."""
+    """Raise PRECONDITION if the volume's node is down or has left."""
+    if mount.departed_host:
+        text = f"volume {mount.short_source} is on {mount.departed_host}, which has left the cluster"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "join that host again"})
     if is_node_lost(view.node(mount.node_id)):
         node = format_node_name(view, mount.node_id)
         hint = f"start that node, or give up all of its data with `swarm node rm --force {node}`"
@@ -86,7 +90,8 @@ def find_prunable_volume(view: StoreView, name: str) -> DataMount:
     if mount is None:
         hint = "list them with `swarm volume ls --anonymous`"
         raise SwarmError(ErrorCode.NOT_FOUND, f"there is no anonymous volume {quote_input(name)}", {"hint": hint})
-    require_reachable_node(view, mount)
+    if not mount.departed_host:
+        require_reachable_node(view, mount)
     # The record can lag behind a task that has just stopped.
     tasks = view.slots_of_service(mount.service_id).get(mount.slot, ())
     if mount.is_in_use and any(task.is_on_node and task.node_id == mount.node_id for task in tasks):

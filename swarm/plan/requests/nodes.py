@@ -115,7 +115,7 @@ def remove_node(
             {"hint": f"run `swarm node rm --force {name}` to remove the node anyway and abandon the data"},
         )
     removal = build_node_removal(view, require_cluster(view), node, now, f"node {name} was removed from the cluster")
-    kept = () if force else keep_required_records(view, node)
+    kept = () if force else keep_required_records(view, node, now)
     return node, (*abandon_node_volumes(view, node), *kept, *removal)
 
 

@@ -17,7 +17,7 @@ from swarm.model.volumes.inventory import DataMount
 
 
 def locate_departed_data(view: StoreView, record: DataMount, spec: ServiceSpec) -> NodeId | None:
-    """Return the node that the host has become, or else its former node. Return None if the spec gives the data up."""
+    """Return the host's new node ID if it has rejoined, otherwise its old one. Return None if constraints exclude it."""
     if record.is_anonymous:
         return record.node_id
     try:
@@ -37,10 +37,20 @@ def locate_departed_data(view: StoreView, record: DataMount, spec: ServiceSpec) 
     return record.node_id
 
 
+def is_reported_by_other_node(view: StoreView, record: DataMount) -> bool:
+    """Return whether two nodes have reported this anonymous volume, which shows that its host has rejoined."""
+    return record.is_anonymous and any(
+        other.node_id != record.node_id for other in view.data_mounts.list_for_source(record.source)
+    )
+
+
 def list_replaced_records(view: StoreView, reported: DataMount) -> list[DataMount]:
     """Return the records of departed hosts that a reported record replaces."""
     # A global service has a record on every node, and never waits for one.
     records = view.data_mounts.list_for_slot(reported.service_name, reported.slot) if reported.slot else []
+    if reported.is_database and not reported.is_read_only:  # the service may have been renamed
+        same_source = view.data_mounts.list_for_source(reported.source)
+        records += [record for record in same_source if view.get_service_by_name(record.service_name) is None]
     return [record for record in records if record.departed_host and _replaces_record(reported, record)]
 
 

@@ -15,7 +15,7 @@ from swarm.model.objects import Node
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.inventory import DataMount
 from swarm.plan.base import Plan
-from swarm.plan.volumes.departed import list_replaced_records
+from swarm.plan.volumes.departed import is_reported_by_other_node, list_replaced_records
 from swarm.plan.volumes.ledger import MOUNTS_PER_NODE_MAX
 from swarm.plan.volumes.ties import TieFinder, TieStrength
 
@@ -47,18 +47,18 @@ def apply_mount_report(view: StoreView, node_id: NodeId, mounts: Sequence[DataMo
     return tuple(changes[:CHANGES_PER_REPORT_MAX]), len(changes) <= CHANGES_PER_REPORT_MAX
 
 
-def keep_required_records(view: StoreView, node: Node) -> Transaction:
+def keep_required_records(view: StoreView, node: Node, now: Instant) -> Transaction:
     """Return the changes that make slots wait for their data after this node's removal. See `departed.py`."""
     changes: list[Change] = []
     for record in view.data_mounts.list_for_node(node.id):
         service = view.get_service_by_name(record.service_name)
-        if service is None or not record.is_essential or not record.slot:
+        if service is None or not record.is_essential or not record.slot or is_reported_by_other_node(view, record):
             continue
         ties = TieFinder(view, service.spec, service.id).list_own_ties(record.slot)
-        others = [it for it in view.data_mounts.list_for_slot(record.service_name, record.slot) if it != record]
-        has_rejoined = record.is_anonymous and any(it.source == record.source for it in others)
-        if not has_rejoined and any(tie.record == record and tie.strength is TieStrength.REQUIRED for tie in ties):
-            changes.append(Update(evolve(record, is_in_use=False, departed_host=node.description.hostname or node.id)))
+        if any(tie.record == record and tie.strength is TieStrength.REQUIRED for tie in ties):
+            # The node's clock may be ahead, and the time is compared with the leader's when the host rejoins.
+            stopped = evolve(record, is_in_use=False, last_used_at=min(record.last_used_at, now))
+            changes.append(Update(evolve(stopped, departed_host=node.description.hostname or node.id)))
     return tuple(changes)
 
 

@@ -28,7 +28,7 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.model.volumes.mounts import expand_slot_source, expand_volume_names, find_bind_sources
-from swarm.plan.volumes.departed import locate_departed_data
+from swarm.plan.volumes.departed import is_reported_by_other_node, locate_departed_data
 from swarm.plan.volumes.directories import is_unmanaged_volume
 from swarm.plan.volumes.local_state import LocalState, LocalStateKind, classify_mount, list_loopback_ports
 from swarm.plan.volumes.placement import has_task_ever_run
@@ -149,14 +149,20 @@ class TieFinder:
         return NodeTie(record.node_id, state, strength, record)
 
     def _has_rejoined_since(self, record: DataMount, task: Task) -> bool:
-        """Return whether a host has brought back a volume that the slot used after this task, as a former node."""
+        """Return whether the volume was last used after this task was created, and before its host rejoined."""
         node = self._view.node(record.node_id)
         return node is not None and not task.is_up and task.created_at < record.last_used_at < node.created_at
 
     def _rank_recency(self, record: DataMount) -> tuple[bool, Instant]:
-        """Return `DataMount.recency`, given that a lost node cannot report the end of a use."""
+        """Return a sort key for the last use. A down node cannot report the end of a use, so that counts as having
+        ended when the node went down, unless its host has rejoined and reported the volume again.
+        """
         node = self._view.node(record.node_id)
-        return record.is_in_use and node is not None and node.status.state is not NodeState.DOWN, record.last_used_at
+        if node is not None and node.status.state is not NodeState.DOWN:
+            return record.recency
+        if node is None or not record.is_in_use or is_reported_by_other_node(self._view, record):
+            return False, record.last_used_at
+        return False, max(record.last_used_at, node.status.since)
 
     def _list_untracked_sources(self, slot: Slot) -> Iterator[tuple[Mount, LocalState, str]]:
         """Yield the writable bind mounts and the named volumes without a primary node, each with its expanded source."""
@@ -220,17 +226,23 @@ class TieFinder:
                 continue
             if node_id := next(filter(self._is_allowed, self._find_peer_nodes(source, number)), None):
                 yield NodeTie(node_id, state, is_own=False)
-            peers = [
-                record
+            peers = {
+                record: node_id
                 for record in (chain(*by_slot.values()) if self._is_single else by_slot.get(number, ()))
                 if not record.is_read_only
                 and (record.service_name.casefold(), record.slot) != (self._spec.name.casefold(), slot)
-                and self._is_allowed(record.node_id)
-            ]
+                and (node_id := self._locate_peer_data(record))
+            }
             if record := max(peers, key=lambda record: (record.has_data, self._rank_recency(record)), default=None):
                 is_required = may_require and record.is_database and self._binds.get(source, True)
                 strength = TieStrength.REQUIRED if is_required else TieStrength.PREFERRED
-                yield NodeTie(record.node_id, state, strength, record, is_own=False)
+                yield NodeTie(peers[record], state, strength, record, is_own=False)
+
+    def _locate_peer_data(self, record: DataMount) -> NodeId | None:
+        """Return the node that has another service's data, or None if the constraints exclude it."""
+        node_id = locate_departed_data(self._view, record, self._spec) if record.departed_host else record.node_id
+        is_awaited = bool(record.departed_host) and node_id == record.node_id
+        return node_id if node_id and (is_awaited or self._is_allowed(node_id)) else None
 
     def _group_source_records(self, source: str) -> dict[Slot, list[DataMount]] | None:
         """Return a source's records by slot, or None if it is on a network file system. All slots share the result."""
@@ -313,7 +325,8 @@ def describe_tied_data(tie: NodeTie) -> str:
 
 def describe_departed_tie(view: StoreView, tie: NodeTie, service_name: str) -> str:
     """Explain the wait for a host that has left the cluster, or return an empty string if the tie causes none."""
-    if tie.record is None or not tie.record.departed_host or view.node(tie.node_id) is not None:
+    is_waiting = tie.strength is TieStrength.REQUIRED and view.node(tie.node_id) is None
+    if not is_waiting or tie.record is None or not tie.record.departed_host:
         return ""
     return (
         f"{describe_tied_data(tie)} is on {tie.record.departed_host}, which has left the cluster; join that host "
@@ -326,12 +339,15 @@ def format_release_advice(view: StoreView, tie: NodeTie, service_name: str) -> s
     node, name, record = view.node(tie.node_id), format_node_name(view, tie.node_id), tie.record
     if record is None or tie.strength is not TieStrength.REQUIRED:
         return f"to start without these files, run `swarm svc update {service_name} --constraint-add 'node.hostname!={name}'`"
+    if record.is_anonymous and record.departed_host:
+        return f"to give that data up, run `swarm volume prune {record.short_source}`"
     if record.is_anonymous:
         mount = f"type=volume,target={record.target},volume-home=any"
         return f"to give that data up, run `swarm svc update {record.service_name} --mount-add {mount}`"
     if record.departed_host:
         constraint = f"--constraint-add 'node.hostname!={record.departed_host}'"
-        return f"to use that path on another node, run `swarm svc update {record.service_name} {constraint}`"
+        waiting = record.service_name if tie.is_own else service_name
+        return f"to start on another node without that data, run `swarm svc update {waiting} {constraint}`"
     if node is None or node.status.state is NodeState.DOWN:
         return f"to give that data up, run `swarm node rm --force {name}`"
     action = "rename" if record.kind is DataMountKind.BIND else "remove the volume"

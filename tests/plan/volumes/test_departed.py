@@ -5,15 +5,15 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.model.changes import Update
+from swarm.model.changes import Delete, Kind, Update
 from swarm.model.objects import Node
-from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount, NodeSpec, Placement
+from swarm.model.specs import NodeSpec, Placement
 from swarm.model.states import NodeState, Role
 from swarm.model.volumes.inventory import DataMountKind
 from swarm.plan.requests.nodes import remove_node
 from swarm.plan.restore import restore_cluster_state
 from swarm.plan.volumes.inventory import DataMountsPlanner, apply_mount_report
-from tests.plan.volumes.tie_world import DATABASE, FILES, MOUNTS, TARGET, TieWorld
+from tests.plan.volumes.tie_world import BIND, DATABASE, FILES, MOUNTS, TieWorld, make_spec, pin
 
 
 def settle(world):
@@ -69,6 +69,80 @@ def test_advice_releases_the_slot(kind):
         assert "--constraint-add 'node.hostname!=w1'" in world.error()
         world.update(placement=Placement(constraints=("node.hostname!=w1",)))
     else:
-        assert "volume-home=any" in world.error()
-        world.update(runtime=ContainerSpec("1", mounts=(Mount(TARGET, options=(ANYWHERE_VOLUME_OPTION,)),)))
+        (record,) = world.store.data_mounts.all()
+        assert f"swarm volume prune {record.short_source}" in world.error()
+        world.commit(Delete(Kind.DATA_MOUNT, record.id))
+        world.run()
+    assert world.where() == ["w2"]
+
+
+def rejoin(world):
+    world.add_node("new")
+    node = world.store.node("new")
+    world.commit(Update(evolve(node, description=evolve(node.description, hostname="w1"), created_at=world.now)))
+    world.pass_time(60)
+
+
+def report(world, record):
+    world.commit(*apply_mount_report(world.store, record.node_id, [record])[0])
+
+
+def rename(world, spec):
+    world.commit(Delete(Kind.SERVICE, world.service("db").id))
+    world.create(spec)
+    world.pass_time(60)
+
+
+def test_renamed_service_waits_for_the_host_too():
+    world = TieWorld()
+    (record,) = world.store.data_mounts.all()
+    remove(world)
+    rename(world, make_spec(BIND, name="pg"))
+    assert world.where("pg") == [] and "svc update pg --constraint-add" in world.error("pg")
+    rejoin(world)
+    assert world.where("pg") == ["new"]
+    report(world, evolve(record, node_id="new", service_name="pg", is_in_use=True))
+    assert [it.node_id for it in world.store.data_mounts.all()] == ["new"]
+
+
+def test_service_that_is_pinned_elsewhere_does_not_wait():
+    remove(world := TieWorld())
+    rename(world, pin(make_spec(BIND, name="pg"), "w2"))
+    assert world.where("pg") == ["w2"]
+
+
+def test_same_path_of_another_service_does_not_end_the_wait():
+    world = TieWorld()
+    (record,) = world.store.data_mounts.all()
+    remove(world)
+    report(world, evolve(record, node_id="w2", service_name="other", is_in_use=True))
+    world.pass_time(60)
+    assert world.where() == []
+
+
+def test_host_whose_clock_is_ahead_is_recognized():
+    world = TieWorld()
+    (record,) = world.store.data_mounts.all()
+    report(world, evolve(record, last_used_at=world.now + 3600))
+    remove(world)
+    rejoin(world)
+    assert world.where() == ["new"]
+
+
+def test_abandoned_database_does_not_displace_that_of_a_down_node():
+    world = TieWorld(DataMountKind.IMAGE, is_in_use=True)
+    (record,) = world.store.data_mounts.all()
+    remove(world, force=True)
+    report(world, evolve(record, node_id="w2", source="beef", last_used_at=world.now))
+    world.pass_time(60)
+    stopped_at = world.now  # the removed host's container ran on until now
+    world.pass_time(60)
+    rejoin(world)
+    report(world, evolve(record, node_id="new", is_in_use=False, last_used_at=stopped_at))
+    world.change_node("w2", state=NodeState.DOWN)
+    for replicas in (0, 1):
+        world.scale(replicas, "db")
+        world.pass_time(60)
+    assert world.where() == []
+    world.change_node("w2", state=NodeState.READY)
     assert world.where() == ["w2"]

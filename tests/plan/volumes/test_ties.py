@@ -261,7 +261,9 @@ def test_last_report_of_a_lost_node_does_not_outrank_newer_data(action):
     world.change_node(state=NodeState.DOWN)
     world.update(runtime=ContainerSpec("1", mounts=(Mount(TARGET, options=(ANYWHERE_VOLUME_OPTION,)),)))
     assert [task.node_id for task in world.live("db")] == ["w2"]
-    world.commit(Create(DataMount("w2", DataMountKind.IMAGE, "beef", "db", 1, TARGET, DATABASE, last_used_at=2.0)))
+    world.commit(
+        Create(DataMount("w2", DataMountKind.IMAGE, "beef", "db", 1, TARGET, DATABASE, last_used_at=world.now))
+    )
     world.update(runtime=ContainerSpec("1"))
     action(world)
     assert [task.node_id for task in world.live("db")] == ["w2"]
