@@ -13,6 +13,7 @@ SEEDS = {
     "renamed service": "26",
     "renamed after its removal": "99",
     "endless rebalancing": "101",
+    "volume renamed while its removed service stops": "5139",
 }
 
 

@@ -15,7 +15,7 @@ Read-only mounts, disposable volumes and directories that are known to be empty 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 
 from attrs import frozen
@@ -78,7 +78,7 @@ def list_mount_losses(
             replaced.add(service.spec.name)
             before = _list_service_data(view, service)
         else:
-            before = _list_orphaned_data(view, spec, orphans()) if STACK_LABEL in spec.labels else []
+            before = _list_orphaned_data(view, spec, orphans)
         losses += _compare_mounts(view, before, spec)
         if service is not None and before:
             losses += _find_covered_directories(view, before, service.spec, spec)
@@ -154,13 +154,16 @@ def _group_orphaned_records(view: StoreView) -> dict[str, list[DataMount]]:
 
 
 def _list_orphaned_data(
-    view: StoreView, spec: ServiceSpec, orphans: Mapping[str, Sequence[DataMount]]
+    view: StoreView, spec: ServiceSpec, group_orphans: Callable[[], Mapping[str, Sequence[DataMount]]]
 ) -> list[_MountedData]:
-    """Return the data that a new service had before its stack was removed, possibly under another stack name."""
-    stack = spec.labels[STACK_LABEL]
-    records = orphans.get(spec.name.removeprefix(f"{stack}_"), ())
-    own = [record for record in records if record.stack == stack]
-    records = own or [record for record in records if _is_renamed_with_stack(view, record, spec)]
+    """Return the data that a new service had before it was removed, possibly under another stack name."""
+    stack = spec.labels.get(STACK_LABEL, "")
+    # Outside a stack, names such as `test` are reused for unrelated services, so only a database counts.
+    own = view.data_mounts.list_for_service(spec.name)
+    records = [record for record in own if record.stack == stack and (stack or record.is_database)]
+    if stack and not records:
+        namesakes = group_orphans().get(spec.name.removeprefix(f"{stack}_"), ())
+        records = [record for record in namesakes if _is_renamed_with_stack(view, record, spec)]
     stopped_at = {record.slot: record.last_used_at for record in sorted(records, key=lambda it: it.last_used_at)}
     # A name that only the node can expand cannot be compared with a record.
     opaque = {target for target, it in map_locations(view, spec, Slot(0)).items() if "{{" in it.owner + it.path}
@@ -195,7 +198,9 @@ def _find_forgotten_databases(
             f"{location}, which no service of stack {stack} mounts; to keep using the data, {remedy}"
         )
         is_replaced = record.target in targets or len(created) == len(specs)
-        yield DataLoss(LossKind.LEFT_BEHIND, created[0].name, text, needs_confirmation=is_replaced)
+        volume = view.volumes.get_by_name(record.source)
+        if is_replaced or volume is None or not volume.removed_id:
+            yield DataLoss(LossKind.LEFT_BEHIND, created[0].name, text, needs_confirmation=is_replaced)
 
 
 def _is_renamed_with_stack(view: StoreView, record: DataMount, spec: ServiceSpec) -> bool:
@@ -208,11 +213,15 @@ def _is_renamed_with_stack(view: StoreView, record: DataMount, spec: ServiceSpec
 
 
 def _is_unclaimed_data(view: StoreView, record: DataMount) -> bool:
-    """Return True for local data that no other service has taken over, and that the user has not removed."""
+    """Return True for local data that no other service has taken over. `volume rm` leaves the data on its node, so a
+    removed volume still counts if it holds a database.
+    """
     if not record.has_data or record.is_read_only or record.is_disposable or record.is_shared:
         return False
     volume = view.volumes.get_by_name(record.source)
-    return volume is None or not (volume.removed_id or view.volumes.get_consumers(volume.name))
+    # A removed service's revisions remain until its tasks have stopped.
+    is_claimed = any(map(view.service, view.volumes.list_consumer_services(record.source)))
+    return volume is None or not (is_claimed or (volume.removed_id and not record.is_database))
 
 
 def _compare_mounts(view: StoreView, before: Sequence[_MountedData], spec: ServiceSpec) -> Iterator[DataLoss]:
