@@ -12,16 +12,16 @@ from enum import Enum, auto
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Node, Task
 from swarm.model.placement_reasons import ReasonCode
-from swarm.model.specs import ServiceSpec
+from swarm.model.specs import Replicated, ServiceSpec
 from swarm.model.states import Availability, NodeState, TaskOrigin, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.nodes.leases import get_strictest_spec
 from swarm.plan.scheduler.capacity import NodeCapacity
 from swarm.plan.scheduler.filters import Filter, find_capacity_failure, find_static_failure
 from swarm.plan.scheduler.requirements import PlacementDemand, build_placement_demand
 from swarm.plan.scheduler.sidecars import has_node_affinity
-from swarm.plan.volumes.placement import VolumeAffinity
+from swarm.plan.volumes.exclusive import is_bystander, list_slot_paths
+from swarm.plan.volumes.placement import VolumeAffinity, compute_volume_affinity
 from swarm.plan.volumes.ties import (
     NodeTie,
     TieStrength,
@@ -118,6 +118,27 @@ def _build_demand(view: StoreView, spec: ServiceSpec) -> PlacementDemand:
     return build_placement_demand(spec, view.networks, view.images, view.files, view.gpus)
 
 
+def find_tie_strength(view: StoreView, task: Task) -> TieStrength | None:
+    """Return how firmly the successor of a running task is tied to the task's node, or None if it is not.
+
+    A database in a named volume requires the node too, until the volume has moved.
+    """
+    if _has_named_database(view, task):
+        return TieStrength.REQUIRED
+    return max((tie.strength for tie in list_task_ties(view, task)), default=None)
+
+
+def _has_named_database(view: StoreView, task: Task) -> bool:
+    service = view.service(task.service_id)
+    if service is None or task.one_off is not None or not isinstance(service.spec.mode, Replicated):
+        return False
+    paths = list_slot_paths(view, service.spec, task.slot, task.node_id)
+    if not any(data.is_exclusive and data.records and not is_bystander(view, service.spec, data) for data in paths):
+        return False
+    affinity = compute_volume_affinity(view, service, service.spec, task.slot, {})
+    return affinity is not None and affinity.nodes == {task.node_id} and not affinity.allows_drained
+
+
 def must_outlast_placement(view: StoreView, spec: ServiceSpec, running: Iterable[Task], *, starts_first: bool) -> bool:
     """Return whether a slot's running task keeps running when an update to `spec` creates its successor.
 
@@ -125,24 +146,14 @@ def must_outlast_placement(view: StoreView, spec: ServiceSpec, running: Iterable
     place of the task, the task stops first. If it has to wait for that node, stopping the task would gain nothing.
     """
     for task in running:
-        ties, node = list_task_ties(view, task), view.node(task.node_id)
-        if not ties or node is None:
+        strength, node = find_tie_strength(view, task), view.node(task.node_id)
+        if strength is None or node is None:
             continue
         fit = _check_fit(view, spec, task.service_id, node, view.slots_of_service(task.service_id).get(task.slot, ()))
         if fit is NodeFit.INSTEAD:
             return False
         waits_for_room = fit is NodeFit.NO_ROOM and not has_node_affinity(view, spec)
         waits_from = TieStrength.WHILE_AVAILABLE if waits_for_room else TieStrength.REQUIRED
-        if fit is not NodeFit.BESIDE and ties[0].strength >= waits_from:
+        if fit is not NodeFit.BESIDE and strength >= waits_from:
             return True
     return starts_first
-
-
-def awaits_exclusive_predecessor(view: StoreView, task: Task) -> bool:
-    """Return whether an update's task must not be placed yet, because `must_outlast_placement` has left an at-most-one
-    task running in its slot. This holds even if the tie has ended since.
-    """
-    if task.origin is not TaskOrigin.UPDATE or task.desired is TaskState.READY:
-        return False
-    others = [other for other in view.slots_of_service(task.service_id).get(task.slot, ()) if other.is_on_node]
-    return any((spec := get_strictest_spec(view, other)) is not None and spec.at_most_one for other in others)

@@ -15,7 +15,7 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import make_volume_owner
 from swarm.model.volumes.mounts import find_csi_mounts
-from swarm.plan.scheduler.by_tie import NodeFit, awaits_exclusive_predecessor, compute_tie_affinity
+from swarm.plan.scheduler.by_tie import NodeFit, compute_tie_affinity
 from swarm.plan.scheduler.filters import describe_filter_failure, find_first_failure, is_ready
 from swarm.plan.scheduler.node_set import NodeSet
 from swarm.plan.scheduler.one_off_exclusion import describe_one_off_task, find_exclusive_one_off_task
@@ -77,8 +77,6 @@ def group_by_affinity(
             if tied[1] not in (NodeFit.BESIDE, NodeFit.INSTEAD):
                 yield part, affinity  # the task waits for the node, which is the reason to show
                 continue
-        if any(awaits_exclusive_predecessor(view, task) for task in part):
-            affinity = VolumeAffinity(frozenset(), "waiting for the previous task to stop (--at-most-one)")
         if affinity is not None and in_use & affinity.nodes:
             affinity = evolve(
                 affinity,

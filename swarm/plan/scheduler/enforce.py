@@ -31,8 +31,9 @@ from swarm.plan.base import Plan
 from swarm.plan.formatting import format_cores, format_size
 from swarm.plan.nodes.leases import get_strictest_spec
 from swarm.plan.quarantine import working_on
+from swarm.plan.scheduler.by_tie import find_tie_strength
 from swarm.plan.scheduler.filters import has_scheduling_change
-from swarm.plan.volumes.ties import find_required_tie
+from swarm.plan.volumes.ties import TieStrength
 
 REJECTION_MESSAGE = "rejected by the constraint enforcer"
 PLACEMENT_RACE_WINDOW_S = 60.0
@@ -177,7 +178,7 @@ def _describe_unmet_constraints(task: Task, spec: ServiceSpec, node: Node, view:
         # A malformed constraint is no reason to stop a running task. The scheduler reports it for pending tasks.
         return ""
     # A database keeps running if no other node has its data, because its replacement could not be placed.
-    if not failing or (task.is_up and find_required_tie(view, task) is not None):
+    if not failing or (task.is_up and find_tie_strength(view, task) is TieStrength.REQUIRED):
         return ""
     return "the node no longer meets these constraints: " + ", ".join(constraint.text for constraint in failing)
 

@@ -13,7 +13,6 @@ from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.states import COMPLETE, PENDING
 from swarm.plan.scheduler import report
-from swarm.plan.scheduler.by_tie import awaits_exclusive_predecessor
 from swarm.plan.scheduler.by_volume import describe_affinity_failure, group_by_affinity, record_volume_claims
 from swarm.plan.scheduler.filters import format_no_node_error
 from swarm.plan.scheduler.memory import AffinityScan, PendingGroup
@@ -76,7 +75,7 @@ def _has_tied_task(scheduler_run: SchedulerRun, group: PendingGroup, spec: Servi
         return False
     finder = TieFinder(view, spec, group.service_id, scheduler_run.memory.in_flight)
     tasks = filter(None, map(view.task, group.list_next_tasks(scheduler_run.changes_left)))
-    return any(finder.list_ties(task.slot) or awaits_exclusive_predecessor(view, task) for task in tasks)
+    return any(finder.list_ties(task.slot) for task in tasks)
 
 
 def _place_with_affinity(scheduler_run: SchedulerRun, key: str, group: PendingGroup, spec: ServiceSpec) -> bool:

@@ -26,7 +26,7 @@ from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId
 from swarm.model.objects import Cluster, Node, Service, Task
 from swarm.model.placement_reasons import ReasonCode
-from swarm.model.states import Availability, TaskOrigin, TaskState
+from swarm.model.states import Availability, TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.inventory import DataMount
 from swarm.plan.base import Plan
@@ -171,7 +171,7 @@ class Orchestrator(ABC):
                 or after.status.prefetch != before.status.prefetch
                 or after.status.writer_conflict != before.status.writer_conflict
                 # A prepared successor may be waiting for a live task to stop (see `is_ready_to_take_over`).
-                or (before.status.state < state and state is after.desired and after.origin is not TaskOrigin.UPDATE)
+                or (before.status.state < state and state is after.desired)
                 or is_marked_for_rebalance(after) is not is_marked_for_rebalance(before)
             )
         return (make_slot_key(after.service_id, get_slot_id(after)),) if is_relevant else ()

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm.model.objects import Task
-from swarm.model.states import TaskState, UpdateOrder
+from swarm.model.states import TaskOrigin, TaskState, UpdateOrder
 from swarm.model.volumes.data_paths import list_written_paths
 from swarm.model.volumes.writers import WriterConflictKind
 from swarm.plan.services.context import NodeCondition, ServiceContext
@@ -45,7 +45,21 @@ def is_held_back_by(successor: Task, task: Task) -> bool:
 def is_ready_to_take_over(ctx: ServiceContext, successor: Task, task: Task) -> bool:
     """Return True if `successor` is prepared on its node, and cannot start until `task` has ended."""
     is_prepared = successor.desired is TaskState.READY and successor.status.state is TaskState.READY
-    return is_held_back_by(successor, task) or (is_prepared and bool(list_network_writers(ctx, [task])))
+    return is_held_back_by(successor, task) or (
+        is_prepared and (needs_standby(ctx, task, successor.origin) or bool(list_network_writers(ctx, [task])))
+    )
+
+
+def needs_standby(ctx: ServiceContext, task: Task, origin: TaskOrigin) -> bool:
+    """Return True if a successor of this origin keeps the desired state READY, because an update has left `task` running
+    (see `must_outlast_placement`) although the two may not overlap.
+    """
+    return (
+        origin is TaskOrigin.UPDATE
+        and task.is_up
+        and ctx.get_task_node_condition(task) is not NodeCondition.LOST
+        and bool(describe_overlap_ban(ctx, task))
+    )
 
 
 def list_network_writers(ctx: ServiceContext, tasks: Iterable[Task]) -> list[Task]:

@@ -19,9 +19,7 @@ from swarm.plan.nodes.leases import get_strictest_spec
 from swarm.plan.services.context import ServiceContext, make_task_reason
 from swarm.plan.services.handover import find_incumbent
 from swarm.plan.services.keys import list_slot_tasks
-from swarm.plan.services.order import (
-    list_network_writers,
-)
+from swarm.plan.services.order import list_network_writers, needs_standby
 from swarm.plan.services.restart import compute_old_task_timeout_s
 from swarm.plan.services.slots import Slot, is_still_stopping, make_stop_change, must_wait_for_stop
 
@@ -83,15 +81,13 @@ def make_task_creation_change(
         )
     # A node's slot is ordered by creation time, so the new task must sort last even if an earlier leader's clock was ahead.
     before = list_slot_tasks(ctx.view, service.id, slot.id) if slot.node else ()
-    # An update's step beside an incumbent is held by the scheduler instead. See `awaits_exclusive_predecessor`.
-    is_standby = origin is not TaskOrigin.UPDATE and find_incumbent(ctx, slot) is not None
     task = Task(
         TaskId(ctx.draft.ids.new()),
         service.id,
         number,
         Number(slot.number),
         node_id=slot.node,
-        desired=TaskState.READY if blockers or start_after > now or is_standby else ctx.goal,
+        desired=TaskState.READY if blockers or start_after > now or _is_standby(ctx, slot, origin) else ctx.goal,
         created_at=max([now, *(Instant(other.created_at + TIMESTAMP_RESOLUTION_S) for other in before)]),
         job_iteration=service.job_iteration if ctx.is_job else None,
         reason=reason,
@@ -102,6 +98,11 @@ def make_task_creation_change(
         prefetch=None if number == service.revision else _find_prefetch_request(ctx, slot),
     )
     return Create(task)
+
+
+def _is_standby(ctx: ServiceContext, slot: Slot, origin: TaskOrigin) -> bool:
+    """Return True if the slot's next task may not start until a task that keeps running has been stopped."""
+    return find_incumbent(ctx, slot) is not None or any(needs_standby(ctx, task, origin) for task in slot.tasks)
 
 
 def _find_prefetch_request(ctx: ServiceContext, slot: Slot) -> PrefetchRequest | None:
@@ -144,7 +145,7 @@ def promote_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
         for writer in writers:  # never overdue: nothing else would keep the two tasks apart
             schedule_loss_wakeup(ctx, slot, writer)
         return
-    if find_incumbent(ctx, slot) is not None:
+    if _is_standby(ctx, slot, task.origin):
         return
     overdue_at = NEVER
     for other in (*slot.tasks, *slot.leaving):

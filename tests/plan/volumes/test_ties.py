@@ -139,7 +139,8 @@ def test_at_most_one_holds_when_the_tie_ends_during_a_held_update():
     world.update(placement=ON_W2)
     world.commit(*[Delete(Kind.DATA_MOUNT, record.id) for record in world.store.data_mounts.all()])
     world.settle()
-    assert [task.node_id for task in world.tasks("db") if task.is_on_node] == ["w1"]
+    old, new = world.tasks("db")
+    assert (old.status.state, new.desired) == (TaskState.RUNNING, TaskState.READY)
     world.pass_time(30)
     assert world.where() == ["w2"]
 
