@@ -430,8 +430,8 @@ def prune(
 def rm(context: Context, names: VolumeNames, force: Force = False, yes: Yes = False) -> None:
     """Remove volumes that no service uses. Their data stays on the nodes, and their backups stay in the target.
 
-    A later service uses that data if it can run on the same node, and otherwise starts empty. A driver deletes its
-    volumes and their data, unless they were adopted with --handle.
+    A later service uses that data if it can run on the same node, and otherwise waits for your choice. A driver deletes
+    its volumes and their data, unless they were adopted with --handle.
     """
     from swarm.commands.volumes import local
 
