@@ -94,7 +94,7 @@ def _should_stay(task: Task, tie: NodeTie, fit: NodeFit, others: Collection[Task
 
 
 def _check_fit(
-    view: StoreView, spec: ServiceSpec, service_id: ServiceId, node: Node, slot_tasks: Iterable[Task]
+    view: StoreView, spec: ServiceSpec, service_id: ServiceId, node: Node, stopping: Iterable[Task]
 ) -> NodeFit:
     demand, usage = _build_demand(view, spec), view.get_node_usage(node.id)
     if node.status.state in (NodeState.UNKNOWN, NodeState.DISCONNECTED):
@@ -106,11 +106,11 @@ def _check_fit(
     capacity, replicas = NodeCapacity(0, node, usage), usage.active_by_service.get(service_id, 0)
     if find_capacity_failure(demand, capacity, replicas) is None:
         return NodeFit.BESIDE
-    for task in slot_tasks:
+    for task in stopping:
         if task.node_id == node.id and task.is_on_node and (old_spec := view.spec_of(task)) is not None:
             held = _build_demand(view, old_spec)
             capacity.release(held.need, held.ports, task.generic)
-            replicas -= task.is_live
+            replicas -= task.is_live and task.service_id == service_id
     return NodeFit.INSTEAD if find_capacity_failure(demand, capacity, replicas) is None else NodeFit.NO_ROOM
 
 
@@ -149,7 +149,10 @@ def must_outlast_placement(view: StoreView, spec: ServiceSpec, running: Iterable
         strength, node = find_tie_strength(view, task), view.node(task.node_id)
         if strength is None or node is None:
             continue
-        fit = _check_fit(view, spec, task.service_id, node, view.slots_of_service(task.service_id).get(task.slot, ()))
+        stopping = list(view.slots_of_service(task.service_id).get(task.slot, ()))
+        fit = _check_fit(view, spec, task.service_id, node, stopping)
+        if fit is NodeFit.NO_ROOM:  # two updates may each need what the other's old task has, such as a port
+            fit = _check_fit(view, spec, task.service_id, node, stopping + _list_other_held_tasks(view, task))
         if fit is NodeFit.INSTEAD:
             return False
         waits_for_room = fit is NodeFit.NO_ROOM and not has_node_affinity(view, spec)
@@ -157,3 +160,17 @@ def must_outlast_placement(view: StoreView, spec: ServiceSpec, running: Iterable
         if fit is not NodeFit.BESIDE and strength >= waits_from:
             return True
     return starts_first
+
+
+def _list_other_held_tasks(view: StoreView, task: Task) -> list[Task]:
+    """Return the other services' tasks on the task's node whose updates would fit there if both tasks stopped."""
+    held = []
+    for other in view.tasks_of_node(task.node_id):
+        service, node = view.service(other.service_id), view.node(other.node_id)
+        if service is None or node is None or service.id == task.service_id or not other.is_up:
+            continue
+        slot = view.slots_of_service(service.id).get(other.slot, ())
+        is_waiting = any(it.origin is TaskOrigin.UPDATE and it.is_live and not it.node_id for it in slot)
+        if is_waiting and _check_fit(view, service.spec, service.id, node, (task, other)) is NodeFit.INSTEAD:
+            held.append(other)
+    return held

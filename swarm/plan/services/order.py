@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm.model.objects import Task
-from swarm.model.states import TaskOrigin, TaskState, UpdateOrder
+from swarm.model.states import TaskState, UpdateOrder
 from swarm.model.volumes.data_paths import list_written_paths
 from swarm.model.volumes.writers import WriterConflictKind
 from swarm.plan.services.context import NodeCondition, ServiceContext
@@ -46,17 +46,17 @@ def is_ready_to_take_over(ctx: ServiceContext, successor: Task, task: Task) -> b
     """Return True if `successor` is prepared on its node, and cannot start until `task` has ended."""
     is_prepared = successor.desired is TaskState.READY and successor.status.state is TaskState.READY
     return is_held_back_by(successor, task) or (
-        is_prepared and (needs_standby(ctx, task, successor.origin) or bool(list_network_writers(ctx, [task])))
+        is_prepared and (needs_standby(ctx, task) or bool(list_network_writers(ctx, [task])))
     )
 
 
-def needs_standby(ctx: ServiceContext, task: Task, origin: TaskOrigin) -> bool:
-    """Return True if a successor of this origin keeps the desired state READY, because an update has left `task` running
+def needs_standby(ctx: ServiceContext, task: Task) -> bool:
+    """Return True if the task's successor keeps the desired state READY, because an update has left the task running
     (see `must_outlast_placement`) although the two may not overlap.
     """
     return (
-        origin is TaskOrigin.UPDATE
-        and task.is_up
+        task.is_up
+        and not ctx.is_clean(task)
         and ctx.get_task_node_condition(task) is not NodeCondition.LOST
         and bool(describe_overlap_ban(ctx, task))
     )
@@ -74,6 +74,11 @@ def list_network_writers(ctx: ServiceContext, tasks: Iterable[Task]) -> list[Tas
         and ctx.get_task_node_condition(task) is not NodeCondition.LOST
         and any(data.is_on_network for data in _list_contested_paths(ctx, task))
     ]
+
+
+def has_exclusive_data(ctx: ServiceContext, task: Task) -> bool:
+    """Return True if the task and its successor write to a directory that allows only one of them."""
+    return bool(_list_contested_paths(ctx, task))
 
 
 def _list_contested_paths(ctx: ServiceContext, task: Task) -> list[ReportedPath]:

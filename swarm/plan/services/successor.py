@@ -19,7 +19,7 @@ from swarm.plan.nodes.leases import get_strictest_spec
 from swarm.plan.services.context import ServiceContext, make_task_reason
 from swarm.plan.services.handover import find_incumbent
 from swarm.plan.services.keys import list_slot_tasks
-from swarm.plan.services.order import list_network_writers, needs_standby
+from swarm.plan.services.order import has_exclusive_data, list_network_writers, needs_standby
 from swarm.plan.services.restart import compute_old_task_timeout_s
 from swarm.plan.services.slots import Slot, is_still_stopping, make_stop_change, must_wait_for_stop
 
@@ -87,7 +87,7 @@ def make_task_creation_change(
         number,
         Number(slot.number),
         node_id=slot.node,
-        desired=TaskState.READY if blockers or start_after > now or _is_standby(ctx, slot, origin) else ctx.goal,
+        desired=TaskState.READY if blockers or start_after > now or _is_standby(ctx, slot) else ctx.goal,
         created_at=max([now, *(Instant(other.created_at + TIMESTAMP_RESOLUTION_S) for other in before)]),
         job_iteration=service.job_iteration if ctx.is_job else None,
         reason=reason,
@@ -100,9 +100,9 @@ def make_task_creation_change(
     return Create(task)
 
 
-def _is_standby(ctx: ServiceContext, slot: Slot, origin: TaskOrigin) -> bool:
+def _is_standby(ctx: ServiceContext, slot: Slot) -> bool:
     """Return True if the slot's next task may not start until a task that keeps running has been stopped."""
-    return find_incumbent(ctx, slot) is not None or any(needs_standby(ctx, task, origin) for task in slot.tasks)
+    return find_incumbent(ctx, slot) is not None or any(needs_standby(ctx, task) for task in slot.tasks)
 
 
 def _find_prefetch_request(ctx: ServiceContext, slot: Slot) -> PrefetchRequest | None:
@@ -141,19 +141,19 @@ def promote_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
     if ctx.get_start_time(task) > ctx.now:
         ctx.draft.wake_at(slot.key, task.start_after)
         return
-    if writers := list_network_writers(ctx, (*slot.tasks, *slot.leaving)):
-        for writer in writers:  # never overdue: nothing else would keep the two tasks apart
+    stopping = [other for other in (*slot.tasks, *slot.leaving) if is_still_stopping(ctx, other)]
+    writers = list_network_writers(ctx, (*slot.tasks, *slot.leaving))
+    if writers := writers + [other for other in stopping if has_exclusive_data(ctx, other)]:
+        for writer in writers:  # never overdue, because the two tasks must not overlap
             schedule_loss_wakeup(ctx, slot, writer)
         return
-    if _is_standby(ctx, slot, task.origin):
+    if _is_standby(ctx, slot):
         return
     overdue_at = NEVER
-    for other in (*slot.tasks, *slot.leaving):
-        if is_still_stopping(ctx, other):
-            overdue_at = max(
-                overdue_at, Instant(task.created_at + compute_old_task_timeout_s(get_strictest_spec(ctx.view, other)))
-            )
-            schedule_loss_wakeup(ctx, slot, other)
+    for other in stopping:
+        timeout_s = compute_old_task_timeout_s(get_strictest_spec(ctx.view, other))
+        overdue_at = max(overdue_at, Instant(task.created_at + timeout_s))
+        schedule_loss_wakeup(ctx, slot, other)
     if overdue_at > ctx.now:
         ctx.draft.wake_at(slot.key, overdue_at)
     else:

@@ -268,3 +268,47 @@ def test_last_report_of_a_lost_node_does_not_outrank_newer_data(action):
     world.update(runtime=ContainerSpec("1"))
     action(world)
     assert [task.node_id for task in world.live("db")] == ["w2"]
+
+
+def hold_update():
+    """Return a world in which the database's update to another image has long been waiting for its paused node."""
+    world = TieWorld()
+    world.change_node(availability=Availability.PAUSE)
+    world.update(runtime=ContainerSpec("2", mounts=(BIND,)))
+    world.pass_time(200)
+    return world
+
+
+def test_held_update_waits_for_a_database_that_stops_slowly():
+    world = hold_update()
+    (old,) = world.running("db")
+    world.stubborn.add(old.id)
+    world.change_node(availability=Availability.ACTIVE)
+    assert [task.desired for task in world.live("db")] == [TaskState.READY]
+    world.report(old.id, TaskState.SHUTDOWN)
+    world.pass_time(30)
+    assert world.update_state("db") is UpdateState.COMPLETED
+
+
+def test_replacement_of_a_rejected_standby_does_not_start_beside_the_database():
+    world = hold_update()
+    world.refused.add("2")
+    world.set_node("w1", availability=Availability.ACTIVE)
+    world.pass_time(3)
+    world.refused.clear()
+    world.pass_time(900)
+    assert len(world.running("db")) == 1
+
+
+def test_two_databases_can_swap_their_host_ports():
+    def publish(name, port):
+        return pin(make_spec(evolve(BIND, source=f"/srv/{name}"), name=name, ports=(Port(80, port),)), "w1")
+
+    world = TieWorld(spec=publish("db", 81))
+    world.create(publish("other", 82))
+    world.run()
+    world.commit(Create(DataMount("w1", DataMountKind.BIND, "/srv/other", "other", 1, TARGET, DATABASE)))
+    world.declare(publish("db", 82))
+    world.declare(publish("other", 81))
+    world.pass_time(120)
+    assert world.update_state("db") is world.update_state("other") is UpdateState.COMPLETED
