@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm.model.objects import Task
+from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import TaskState, UpdateOrder
 from swarm.model.volumes.data_paths import list_written_paths
 from swarm.model.volumes.writers import WriterConflictKind
@@ -54,12 +55,12 @@ def needs_standby(ctx: ServiceContext, task: Task) -> bool:
     """Return True if the task's successor keeps the desired state READY, because an update has left the task running
     (see `must_outlast_placement`) although the two may not overlap.
     """
-    return (
-        task.is_up
-        and not ctx.is_clean(task)
-        and ctx.get_task_node_condition(task) is not NodeCondition.LOST
-        and bool(describe_overlap_ban(ctx, task))
-    )
+    if not task.is_up or ctx.is_job or ctx.is_clean(task):
+        return False
+    condition = ctx.get_task_node_condition(task)
+    if condition is NodeCondition.FINE and not task.has_reason(ReasonCode.SURPLUS):
+        return not may_update_start_first(ctx, task)
+    return condition is not NodeCondition.LOST and bool(describe_overlap_ban(ctx, task))  # a move has no update order
 
 
 def list_network_writers(ctx: ServiceContext, tasks: Iterable[Task]) -> list[Task]:

@@ -149,10 +149,12 @@ def promote_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
         return
     if _is_standby(ctx, slot):
         return
+    # An update may have left the old task running for long, until this one was placed.
+    since = max(task.created_at, task.status.applied_at) if task.origin is TaskOrigin.UPDATE else task.created_at
     overdue_at = NEVER
     for other in stopping:
         timeout_s = compute_old_task_timeout_s(get_strictest_spec(ctx.view, other))
-        overdue_at = max(overdue_at, Instant(task.created_at + timeout_s))
+        overdue_at = max(overdue_at, Instant(since + timeout_s))
         schedule_loss_wakeup(ctx, slot, other)
     if overdue_at > ctx.now:
         ctx.draft.wake_at(slot.key, overdue_at)

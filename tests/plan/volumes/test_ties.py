@@ -290,6 +290,19 @@ def test_held_update_waits_for_a_database_that_stops_slowly():
     assert world.update_state("db") is UpdateState.COMPLETED
 
 
+def test_stop_timeout_begins_when_a_held_update_continues():
+    world, port = TieWorld(content=FILES), Port(80, 81)
+    (old,) = world.running("db")
+    world.create(pin(make_spec(name="other", ports=(port,)), "w1"))
+    world.run()
+    world.declare(make_spec(BIND, ports=(port,)))
+    world.pass_time(200)
+    world.stubborn.add(old.id)
+    world.scale(0, "other")
+    world.pass_time(30)
+    assert [task.desired for task in world.live("db")] == [TaskState.READY]
+
+
 def test_replacement_of_a_rejected_standby_does_not_start_beside_the_database():
     world = hold_update()
     world.refused.add("2")
