@@ -14,6 +14,9 @@ SEEDS = {
     "renamed after its removal": "99",
     "endless rebalancing": "101",
     "volume renamed while its removed service stops": "5139",
+    "constraint away from a bind mount": "5593",
+    "--home before the first writes are reported": "961470348",
+    "held update that changes the volume": "961471320",
 }
 
 

@@ -68,6 +68,8 @@ class VolumesApi(OperatorApiActor):
         async def scan_and_update() -> api.VolumeView:
             before = await self._read_latest_view()
             nodes = {find_node(before, name).id for name in request.homes}
+            if stored := before.volumes.get_by_name(request.name):  # its last report may predate the first writes
+                nodes.update(stored.nodes, [it.node_id for it in stored.directories if it.is_mounted_path])
             scans = await self._scan_directories(nodes, request.name, wants_sizes=False)
 
             async def decide(view: StoreView) -> tuple[Transaction, None]:

@@ -38,6 +38,7 @@ from swarm.plan.volumes.directories import (
     has_reported_directories,
     is_generation_superseded,
     is_primary_of,
+    writes_markers,
 )
 from swarm.plan.volumes.first_use import holds_usable_data
 from swarm.plan.volumes.migration import cancel_move, find_volumes_moving_together, is_node_lost
@@ -258,7 +259,7 @@ def set_primary_nodes(
 ) -> Transaction:
     """Return the transaction for `volume update --home`, with which the operator declares which nodes have the data.
 
-    `scans` holds the volume's directories on those of the nodes that have just been asked and have replied.
+    `scans` holds the volume's directories on the nodes that have just been asked and have replied.
     """
     problem = find_volume_name_problem(name)
     if problem or not nodes:
@@ -284,8 +285,8 @@ def set_primary_nodes(
     replaced = [primary for primary in volume.homes if primary.node_id not in chosen and not primary.is_extra]
     primaries = tuple([_build_declared_primary(view, volume, node, replaced, ids) for node in chosen.values()])
     after = volume if primaries == volume.homes else replace_primaries(volume, primaries)
-    if scans is not None and scans.keys() == chosen.keys():
-        _require_data_on_chosen_nodes(view, volume, scans)
+    if scans is not None:
+        _require_data_on_chosen_nodes(view, volume, chosen, scans)
     reason = TaskReason(ReasonCode.CONSTRAINT, f"the data of volume {name} is on {primaries[0].hostname}")
     stops = [Advance(task.id, TaskState.SHUTDOWN, reason=reason) for task in elsewhere]
     return (*build_volume_transaction(stored, after), *stops, *_cancel_other_moves(view, [name], chosen))
@@ -305,20 +306,26 @@ def _add_unmarked_directories(
 
 
 def _require_data_on_chosen_nodes(
-    view: StoreView, volume: Volume, scans: Mapping[NodeId, Sequence[VolumeDirectory]]
+    view: StoreView, volume: Volume, chosen: Mapping[NodeId, Node], scans: Mapping[NodeId, Sequence[VolumeDirectory]]
 ) -> None:
-    """Raise PRECONDITION if the scanned nodes have no data, while a node that is not lost has the volume's data."""
-    has_data = any(it.is_mounted_path and not it.is_empty for directories in scans.values() for it in directories)
-    if has_data or volume.is_unlisted or not scans.keys().isdisjoint(volume.nodes):
+    """Raise PRECONDITION if no data is known on the chosen nodes, while a node that is not lost has the volume's data."""
+    # Only a new scan shows that a primary directory is still empty.
+    stored = [evolve(it, is_empty=it.is_empty and it.node_id not in volume.nodes) for it in volume.directories]
+    directories = [it for it in stored if it.node_id not in scans]
+    directories += [evolve(it, node_id=id) for id in sorted(scans) for it in scans[id]]
+    has_data = any(it.node_id in chosen and it.is_mounted_path and not it.is_empty for it in directories)
+    can_report = all(id in scans or writes_markers(node) for id, node in chosen.items())
+    if has_data or not can_report or volume.is_unlisted or not chosen.keys().isdisjoint(volume.nodes):
         return
-    for directory in volume.directories:
+    for directory in directories:
         id = directory.node_id
-        if id not in scans and holds_usable_data(volume, directory) and not is_node_lost(view.node(id)):
-            target, holder = format_node_name(view, min(scans)), format_node_name(view, id)
+        if holds_usable_data(volume, directory) and not is_node_lost(view.node(id)):
+            target, holder = format_node_name(view, min(chosen)), format_node_name(view, id)
+            finding = "has no" if min(chosen) in scans else "did not answer, and has not reported any"
             use = f"run `swarm volume move {volume.name} {target}`" if volume.homes else f"specify `--home {holder}`"
             raise SwarmError(
                 ErrorCode.PRECONDITION,
-                f"node {target} has no data of volume {volume.name}, which is on {holder}",
+                f"node {target} {finding} data of volume {volume.name}, which is on {holder}",
                 {"hint": f"{use}; to start empty, run `swarm volume promote {volume.name} {target} --empty`"},
             )
 

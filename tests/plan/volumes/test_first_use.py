@@ -8,7 +8,7 @@ from attrs import evolve
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.backups.targets import BackupTarget, TargetConnection
-from swarm.model.changes import Create
+from swarm.model.changes import Create, Update
 from swarm.model.errors import SwarmError
 from swarm.model.objects import Volume
 from swarm.model.specs import EXTERNAL_VOLUME_OPTION, Confinement, Placement, Replicated, ReplicatedJob, RestartPolicy
@@ -136,6 +136,21 @@ def test_home_must_have_data_while_another_node_has_it():
         set_primary_nodes(world.store, "data", ["w2"], world.now, world.ids, {"w2": []})
     copied = {"w2": [VolumeDirectory("data", VolumeMarker(UNMARKED))]}
     world.apply(set_primary_nodes(world.store, "data", ["w2"], world.now, world.ids, copied))
+    assert world.homes() == ["w2"]
+
+
+def test_home_trusts_neither_an_old_report_nor_a_silent_node():
+    world = make_running_marker_world()
+    world.scale(0, "db")
+    world.pass_time(30)
+    volume = world.store.volumes.get_by_name("data")
+    (written,) = volume.directories
+    empty = evolve(written, is_empty=True)
+    world.commit(Update(evolve(volume, directories=(empty,))))
+    for scans in ({"w1": [written], "w2": []}, {"w2": []}, {"w1": [written]}):
+        with pytest.raises(SwarmError, match="which is on w1"):
+            set_primary_nodes(world.store, "data", ["w2"], world.now, world.ids, scans)
+    world.apply(set_primary_nodes(world.store, "data", ["w2"], world.now, world.ids, {"w1": [empty], "w2": []}))
     assert world.homes() == ["w2"]
 
 
