@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from swarm.model.objects import Task
 from swarm.model.placement_reasons import ReasonCode
-from swarm.model.states import TaskState, UpdateOrder
+from swarm.model.states import TaskOrigin, TaskState, UpdateOrder
 from swarm.model.volumes.data_paths import list_written_paths
 from swarm.model.volumes.writers import WriterConflictKind
 from swarm.plan.services.context import NodeCondition, ServiceContext
@@ -47,20 +47,20 @@ def is_ready_to_take_over(ctx: ServiceContext, successor: Task, task: Task) -> b
     """Return True if `successor` is prepared on its node, and cannot start until `task` has ended."""
     is_prepared = successor.desired is TaskState.READY and successor.status.state is TaskState.READY
     return is_held_back_by(successor, task) or (
-        is_prepared and (needs_standby(ctx, task) or bool(list_network_writers(ctx, [task])))
+        is_prepared and (needs_standby(ctx, task, successor.origin) or bool(list_network_writers(ctx, [task])))
     )
 
 
-def needs_standby(ctx: ServiceContext, task: Task) -> bool:
-    """Return True if the task's successor keeps the desired state READY, because an update has left the task running
+def needs_standby(ctx: ServiceContext, task: Task, origin: TaskOrigin) -> bool:
+    """Return True if a successor of this origin keeps the desired state READY, because an update has left the task running
     (see `must_outlast_placement`) although the two may not overlap.
     """
     if not task.is_up or ctx.is_job or ctx.is_clean(task):
         return False
     condition = ctx.get_task_node_condition(task)
-    if condition is NodeCondition.FINE and not task.has_reason(ReasonCode.SURPLUS):
+    if origin is TaskOrigin.UPDATE and condition is NodeCondition.FINE and not task.has_reason(ReasonCode.SURPLUS):
         return not may_update_start_first(ctx, task)
-    return condition is not NodeCondition.LOST and bool(describe_overlap_ban(ctx, task))  # a move has no update order
+    return condition is not NodeCondition.LOST and bool(describe_overlap_ban(ctx, task))
 
 
 def list_network_writers(ctx: ServiceContext, tasks: Iterable[Task]) -> list[Task]:

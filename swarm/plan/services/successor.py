@@ -87,7 +87,7 @@ def make_task_creation_change(
         number,
         Number(slot.number),
         node_id=slot.node,
-        desired=TaskState.READY if blockers or start_after > now or _is_standby(ctx, slot) else ctx.goal,
+        desired=TaskState.READY if blockers or start_after > now or _is_standby(ctx, slot, origin) else ctx.goal,
         created_at=max([now, *(Instant(other.created_at + TIMESTAMP_RESOLUTION_S) for other in before)]),
         job_iteration=service.job_iteration if ctx.is_job else None,
         reason=reason,
@@ -100,9 +100,9 @@ def make_task_creation_change(
     return Create(task)
 
 
-def _is_standby(ctx: ServiceContext, slot: Slot) -> bool:
+def _is_standby(ctx: ServiceContext, slot: Slot, origin: TaskOrigin) -> bool:
     """Return True if the slot's next task may not start until a task that keeps running has been stopped."""
-    return find_incumbent(ctx, slot) is not None or any(needs_standby(ctx, task) for task in slot.tasks)
+    return find_incumbent(ctx, slot) is not None or any(needs_standby(ctx, task, origin) for task in slot.tasks)
 
 
 def _find_prefetch_request(ctx: ServiceContext, slot: Slot) -> PrefetchRequest | None:
@@ -147,7 +147,7 @@ def promote_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
         for writer in writers:  # never overdue, because the two tasks must not overlap
             schedule_loss_wakeup(ctx, slot, writer)
         return
-    if _is_standby(ctx, slot):
+    if _is_standby(ctx, slot, task.origin):
         return
     # An update may have left the old task running for long, until this one was placed.
     since = max(task.created_at, task.status.applied_at) if task.origin is TaskOrigin.UPDATE else task.created_at

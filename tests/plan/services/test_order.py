@@ -7,7 +7,7 @@ from attrs import evolve
 
 from swarm.model.changes import Create
 from swarm.model.objects import Task
-from swarm.model.specs import Global, Mount, Replicated, ServiceMode
+from swarm.model.specs import Global, Mount, Replicated, ServiceMode, UpdateConfig
 from swarm.model.states import Availability, NodeState, TaskState, UpdateState, Writers
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import DataMount, DataMountKind
@@ -100,3 +100,16 @@ def test_global_task_is_ordered_by_its_own_nodes_report() -> None:
     world.declare(evolve(server(BIND, env=("A=b",)), mode=Global(), update=evolve(START_FIRST, parallelism=0)))
     world.settle()
     assert not world.task(first.id).is_live and world.task(second.id).is_live
+
+
+def test_crashing_replacements_of_a_canceled_drain_stop_no_stateless_task() -> None:
+    update = UpdateConfig(delay_s=100)
+    world = run(evolve(server(None, 4), update=update), None, nodes="a")
+    world.add_node("b")
+    world.declare(evolve(server(None, 4, image="db:2"), update=update))
+    world.pass_time(10)
+    world.broken.add("db:2")
+    for availability in (Availability.DRAIN, Availability.ACTIVE):
+        world.set_node("a", availability=availability)
+        world.pass_time(2)
+    assert len(world.running("db")) == 4
