@@ -91,7 +91,7 @@ def find_service_problem(store: Store, service: Service, excuses: Collection[Wai
         and meets_constraints(node, service.spec.task.placement.constraints)
     }
     paused = {node.id for node in store.nodes() if node.spec.availability is Availability.PAUSE}
-    unplaced = {task.slot for task in waiting}
+    unplaced = {task.slot for task in under_way if task in waiting or _has_nowhere_to_go(store, task, excuses)}
     misplaced = [task.id for task in under_way if task.node_id not in eligible_nodes and task.slot not in unplaced]
     if misplaced:
         return f"tasks {misplaced} violate the placement constraints, or are unassigned without a valid reason"
@@ -163,6 +163,19 @@ def _has_reason_to_wait(store: Store, task: Task, excuses: Collection[WaitExempt
     if task.status.state < TaskState.RUNNING and any(excuse(task) for excuse in excuses):
         return True
     return task.status.state <= TaskState.PENDING and not any(fits_on_node(store, task, node) for node in store.nodes())
+
+
+def _has_nowhere_to_go(store: Store, task: Task, excuses: Collection[WaitExemption]) -> bool:
+    """Return True if an at-most-one task runs on a drained node, and a replacement would have a reason to wait.
+
+    Other tasks have such a replacement. This one gets none before its volumes have moved.
+    """
+    spec, node = store.spec_of(task), store.node(task.node_id)
+    if spec is None or node is None or not (spec.at_most_one and task.is_up and isinstance(spec.mode, Replicated)):
+        return False
+    replacement = Task(task.id, task.service_id, task.revision, task.slot)
+    is_drained = node.spec.availability is Availability.DRAIN and not node.spec.stops_stuck
+    return is_drained and _has_reason_to_wait(store, replacement, excuses)
 
 
 def _get_task_spec(store: Store, task: Task) -> TaskSpec | None:
