@@ -66,7 +66,7 @@ class DataMount:
     device: str = ""
     """For a named volume with `o=bind`, the normalized host path."""
     released_at: Instant = NEVER
-    """The time from which an anonymous volume's retention counts, or `NEVER`. Disconnected time is excluded."""
+    """The start of an anonymous volume's retention period, or `NEVER`. The period pauses while the node is disconnected."""
     version: Version = Version(0)
     departed_host: str = ""
     """The hostname of the node, if it has left the cluster and the slot waits for it. See `plan/volumes/departed.py`."""

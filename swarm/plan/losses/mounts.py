@@ -156,7 +156,7 @@ def _group_orphaned_records(view: StoreView) -> dict[str, list[DataMount]]:
 def _list_orphaned_data(
     view: StoreView, spec: ServiceSpec, group_orphans: Callable[[], Mapping[str, Sequence[DataMount]]]
 ) -> list[_MountedData]:
-    """Return the data that a new service had before it was removed, possibly under another stack name."""
+    """Return the data left by a removed service of the same name, whose stack may have had another name."""
     stack = spec.labels.get(STACK_LABEL, "")
     # Outside a stack, names such as `test` are reused for unrelated services, so only a database counts.
     own = view.data_mounts.list_for_service(spec.name)

@@ -308,7 +308,7 @@ def _add_unmarked_directories(
 def _require_data_on_chosen_nodes(
     view: StoreView, volume: Volume, chosen: Mapping[NodeId, Node], scans: Mapping[NodeId, Sequence[VolumeDirectory]]
 ) -> None:
-    """Raise PRECONDITION if no data is known on the chosen nodes, while a node that is not lost has the volume's data."""
+    """Raise PRECONDITION if the `--home` nodes have reported no data, but another node that is up has the volume's data."""
     # Only a new scan shows that a primary directory is still empty.
     stored = [evolve(it, is_empty=it.is_empty and it.node_id not in volume.nodes) for it in volume.directories]
     directories = [it for it in stored if it.node_id not in scans]

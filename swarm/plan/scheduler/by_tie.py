@@ -48,8 +48,9 @@ class NodeFit(Enum):
 def compute_tie_affinity(
     view: StoreView, spec: ServiceSpec, task: Task, ties: Iterable[NodeTie], volumes: VolumeAffinity | None
 ) -> tuple[VolumeAffinity, NodeFit] | None:
-    """Return a pending task's affinity for the first tied node that it must use, and how it fits there. Return None if
-    there is none. `volumes` is the affinity of its tracked volumes, which overrides all ties but a required one.
+    """Restrict a pending task to the node with its data. Return that affinity and whether the task fits on the node.
+
+    Return None if no tie applies. `volumes` is the affinity of its named volumes, which overrides all but required ties.
     """
     others = [other for other in view.slots_of_service(task.service_id).get(task.slot, ()) if other.id != task.id]
     for tie in ties:
@@ -76,7 +77,7 @@ def compute_tie_affinity(
 
 
 def _should_stay(task: Task, tie: NodeTie, fit: NodeFit, others: Collection[Task]) -> bool:
-    """Return whether a task stays on the node of a tie that is not required."""
+    """Return whether a task should use the node with its data, although it is allowed to run elsewhere."""
     on_node = [other for other in others if other.node_id == tie.node_id]
     if any(other.is_live and other.has_reason(ReasonCode.SURPLUS) for other in on_node):
         return False  # the user has named the service in a rebalance
@@ -163,7 +164,7 @@ def must_outlast_placement(view: StoreView, spec: ServiceSpec, running: Iterable
 
 
 def _list_other_held_tasks(view: StoreView, task: Task) -> list[Task]:
-    """Return the other services' tasks on the task's node whose updates would fit there if both tasks stopped."""
+    """Return the other services' tasks on this task's node whose pending replacements fit once both old tasks stop."""
     held = []
     for other in view.tasks_of_node(task.node_id):
         service, node = view.service(other.service_id), view.node(other.node_id)

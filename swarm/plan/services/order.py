@@ -52,8 +52,9 @@ def is_ready_to_take_over(ctx: ServiceContext, successor: Task, task: Task) -> b
 
 
 def needs_standby(ctx: ServiceContext, task: Task, origin: TaskOrigin) -> bool:
-    """Return True if a successor of this origin keeps the desired state READY, because an update has left the task running
-    (see `must_outlast_placement`) although the two may not overlap.
+    """Return True if the replacement of a running, outdated task must stay READY until that task has stopped.
+
+    `origin` is why the replacement was created. See `must_outlast_placement` for why the old task may still run.
     """
     if not task.is_up or ctx.is_job or ctx.is_clean(task):
         return False

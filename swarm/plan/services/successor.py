@@ -101,7 +101,7 @@ def make_task_creation_change(
 
 
 def _is_standby(ctx: ServiceContext, slot: Slot, origin: TaskOrigin) -> bool:
-    """Return True if the slot's next task may not start until a task that keeps running has been stopped."""
+    """Return True if the slot's next task must stay READY because the old task is still running."""
     return find_incumbent(ctx, slot) is not None or any(needs_standby(ctx, task, origin) for task in slot.tasks)
 
 
@@ -149,7 +149,7 @@ def promote_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
         return
     if _is_standby(ctx, slot, task.origin):
         return
-    # An update may have left the old task running for long, until this one was placed.
+    # The time that an update's task spent pending does not count toward the old task's stop timeout.
     since = max(task.created_at, task.status.applied_at) if task.origin is TaskOrigin.UPDATE else task.created_at
     overdue_at = NEVER
     for other in stopping:

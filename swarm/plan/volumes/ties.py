@@ -154,8 +154,10 @@ class TieFinder:
         return node is not None and not task.is_up and task.created_at < record.last_used_at < node.created_at
 
     def _rank_recency(self, record: DataMount) -> tuple[bool, Instant]:
-        """Return a sort key for the last use. A down node cannot report the end of a use, so that counts as having
-        ended when the node went down, unless its host has rejoined and reported the volume again.
+        """Return a sort key that is highest for the most recently used directory.
+
+        A down node cannot report that its task has stopped, so the time at which it went down is used instead. That
+        does not apply if the host has rejoined under a new node ID and reported the volume again.
         """
         node = self._view.node(record.node_id)
         if node is not None and node.status.state is not NodeState.DOWN:
@@ -239,7 +241,7 @@ class TieFinder:
                 yield NodeTie(peers[record], state, strength, record, is_own=False)
 
     def _locate_peer_data(self, record: DataMount) -> NodeId | None:
-        """Return the node that has another service's data, or None if the constraints exclude it."""
+        """Return the node that has another service's directory, or None if this service's constraints exclude it."""
         node_id = locate_departed_data(self._view, record, self._spec) if record.departed_host else record.node_id
         is_awaited = bool(record.departed_host) and node_id == record.node_id
         return node_id if node_id and (is_awaited or self._is_allowed(node_id)) else None

@@ -66,7 +66,7 @@ def check_writers(view: StoreView, spec: ServiceSpec, old_spec: ServiceSpec | No
 
 
 def _check_nodes_support_setting(view: StoreView, spec: ServiceSpec) -> None:
-    """Raise PRECONDITION if a `writers` setting would drive a slot off its node, and so away from its data."""
+    """Raise PRECONDITION if the service's node is too old for `writers`, so its next task would start without its data."""
     service = view.get_service_by_name(spec.name)
     started = list(filter(has_task_ever_run, view.tasks_of_service(service.id))) if service else []
     latest = {task.slot: task for task in sorted(started, key=lambda task: task.created_at)}

@@ -166,9 +166,9 @@ def _has_reason_to_wait(store: Store, task: Task, excuses: Collection[WaitExempt
 
 
 def _has_nowhere_to_go(store: Store, task: Task, excuses: Collection[WaitExemption]) -> bool:
-    """Return True if an at-most-one task runs on a drained node, and a replacement would have a reason to wait.
+    """Return True if an at-most-one task runs on a drained node, and no replacement could start elsewhere.
 
-    Other tasks have such a replacement. This one gets none before its volumes have moved.
+    Other tasks get a pending replacement, which is checked instead. This one gets none until its volumes have moved.
     """
     spec, node = store.spec_of(task), store.node(task.node_id)
     if spec is None or node is None or not (spec.at_most_one and task.is_up and isinstance(spec.mode, Replicated)):
