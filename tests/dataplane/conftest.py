@@ -33,6 +33,7 @@ def nodes() -> Iterator[Lab]:
         subprocess.run([*made.on["c"].inside, "iptables-restore"], input=CLOSED.encode(), check=True)
         made.on["b"].run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=1", "net.ipv4.ip_forward=0")
         made.serve("web", 8080, "--constraint", "node.hostname!=a")
+        made.wait_for_tasks(8080, 2)
         yield made
 
 

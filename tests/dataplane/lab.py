@@ -181,6 +181,14 @@ class Lab:
         address = self.on[name].address
         wait_until(lambda: self.ask(address, port, 1, "--timeout", 1).by, f"port {port} answers on {name}", READY_S)
 
+    def wait_for_tasks(self, port: int, count: int) -> None:
+        """Wait until every node routes the port to `count` tasks."""
+        for name, machine in self.on.items():
+            wait_until(
+                lambda at=machine.address: len(self.ask(at, port, ENOUGH, "--timeout", 1).by) == count,
+                f"{name} routes to {count} tasks",
+            )
+
     def key_generations(self) -> list[list[int]]:
         """Return the generations of each node's published tunnel keys. A node has two keys during a rotation."""
         names = [node["node"]["id"] for node in self.json("node", "ls")]

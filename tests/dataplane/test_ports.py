@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -162,21 +161,21 @@ def test_udp_flow_moves_to_another_task_after_a_drain(nodes: Lab) -> None:
         finally:
             process.kill()
             nodes.run("node", "activate", task)
-    for name in NODES:  # the next test needs both tasks everywhere
-        wait_until(lambda at=name: len(nodes.ask(nodes.on[at].address, 8080, ENOUGH).by) == 2, f"{name} leads to both")
+    nodes.wait_for_tasks(8080, 2)  # the next test needs both tasks everywhere
 
 
 def test_published_ports_work_while_all_daemons_are_down(nodes: Lab) -> None:
     for name in NODES:
         nodes.run("stop", node=name)
     try:
-        for machine in nodes.on.values():
+        for name, machine in nodes.on.items():
             answers = nodes.ask(machine.address, 8080, ENOUGH)
             assert not answers.failed
-            assert answers.by.keys() == {"b", "c"}
+            # Node c stops last. If it learns by then that b is disconnected, it prefers its own task.
+            assert answers.by.keys() >= ({"c"} if name == "c" else {"b", "c"})
     finally:
-        with ThreadPoolExecutor() as threads:  # no manager becomes ready until a second one is running
-            list(threads.map(nodes.start, NODES))
+        nodes.restart_all()
+    nodes.wait_for_tasks(8080, 2)
 
 
 def test_tasks_of_a_second_node_on_the_same_host_are_reachable(nodes: Lab) -> None:
