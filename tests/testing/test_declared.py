@@ -36,9 +36,11 @@ GPU = ResourceRequirements(reservations=Resources(generic=(GenericResource("gpu"
 PLAIN = TaskSpec(ProcessSpec(("work",)))
 
 
-def make_store(spec: TaskSpec, *tasks: Task, ports: tuple[Port, ...] = (), replicas: int = 1) -> Store:
+def make_store(
+    spec: TaskSpec, *tasks: Task, ports: tuple[Port, ...] = (), replicas: int = 1, at_most_one: bool = False
+) -> Store:
     store = Store()
-    whole = ServiceSpec("web", spec, Replicated(replicas), ports=ports)
+    whole = ServiceSpec("web", spec, Replicated(replicas), ports=ports, at_most_one=at_most_one)
     node = Node(NodeId("n"), status=NodeStatus(NodeState.READY), description=NodeDescription(resources=HAS))
     service = Create(Service(ServiceId("s"), whole)), Create(Revision(ServiceId("s"), RevisionNumber(1), whole))
     results, _ = store.apply([(Create(node),), service, *((Create(task),) for task in tasks)], Version(1))
@@ -174,6 +176,15 @@ def test_task_must_leave_drained_node_unless_no_other_node_has_capacity() -> Non
         store.apply([(Update(drained),)], Version(2))
         found = find_convergence_problem(store, {"n": {"t1"}})
         assert says in found and bool(says) is bool(found)
+
+
+def test_at_most_one_task_must_leave_drained_node_once_another_node_fits() -> None:
+    store = make_store(PLAIN, make_task(1), at_most_one=True)
+    node = get_node(store)
+    store.apply([(Update(evolve(node, spec=evolve(node.spec, availability=Availability.DRAIN))),)], Version(2))
+    assert find_convergence_problem(store, {"n": {"t1"}}) == ""
+    store.apply([(Create(evolve(node, id=NodeId("other"))),)], Version(3))
+    assert "violate the placement constraints" in find_convergence_problem(store, {"n": {"t1"}, "other": set()})
 
 
 @pytest.mark.parametrize("mode", [Global(), GlobalJob()])
