@@ -6,19 +6,19 @@ that the gate would block, and to refuse mistakes early.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import PurePosixPath
 
 from attrs import evolve, frozen
 
 from swarm.model.canonical_form import normalize_path
-from swarm.model.ids import NodeId, Slot
+from swarm.model.ids import NodeId, ServiceId, Slot
 from swarm.model.placement.constraints import satisfies_constraints
 from swarm.model.specs import ContainerSpec, Mount, ServiceSpec
 from swarm.model.states import MountType, Writers
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.model.volumes.data_paths import FIRST_SLOT, DataPath, list_written_paths
+from swarm.model.volumes.data_paths import FIRST_SLOT, DataPath, count_concurrent_tasks, list_written_paths
 from swarm.model.volumes.inventory import DataMount
 from swarm.model.volumes.programs import guess_program
 from swarm.model.volumes.writers import get_default_writers, is_exclusive
@@ -80,7 +80,7 @@ def list_service_paths(view: StoreView, spec: ServiceSpec, slot: Slot = FIRST_SL
     is_running = own and service is not None and any(task.is_up for task in view.tasks_of_service(service.id))
     current = [record for record in own if record.is_in_use or not is_running]
     return [
-        _match_records(path, _list_reachable_records(view, spec, path.source) if path.source else own)
+        _match_records(path, _list_reachable_records(view, spec, slot, path.source) if path.source else own)
         for path in (*list_written_paths(spec, slot), *_list_image_paths(spec, current))
     ]
 
@@ -111,12 +111,37 @@ def _guess_server(spec: ServiceSpec) -> DirectoryContent | None:
     return guess_program(runtime).server if type(runtime) is ContainerSpec else None
 
 
-def _list_reachable_records(view: StoreView, spec: ServiceSpec, source: str) -> list[DataMount]:
-    """Return the records of a source, except on nodes where the service cannot run: those are other directories."""
+def find_directory_users(view: StoreView, spec: ServiceSpec, data: ReportedPath, slot: Slot) -> Iterator[ServiceId]:
+    """Yield the services that use the directory where this slot may run, or whose next task returns to it."""
+    last = _find_last_databases(view.data_mounts.list_for_source(data.path.source))
+    own = last.get((spec.name, slot))
+    for record in data.records:
+        service = view.get_service_by_name(record.service_name)
+        if service is None or (own is not None and record.node_id != own.node_id and not record.is_shared):
+            continue
+        is_last = record == last.get((record.service_name, record.slot))
+        if record.is_in_use or (is_last and record.slot <= count_concurrent_tasks(service.spec)):
+            yield service.id
+
+
+def _find_last_databases(records: Iterable[DataMount]) -> dict[tuple[str, Slot], DataMount]:
+    """Return the database that each replica has used last, and to which its next task returns, by service name and slot."""
+    latest = {(it.service_name, it.slot): it for it in sorted(records, key=lambda it: it.recency) if it.slot}
+    return {key: record for key, record in latest.items() if record.is_database}
+
+
+def _list_reachable_records(view: StoreView, spec: ServiceSpec, slot: Slot, source: str) -> list[DataMount]:
+    """Return the records of a source, except on nodes where the service cannot run: those are other directories.
+
+    The node with the slot's own database counts regardless of the constraints, because the slot waits for it.
+    """
+    records = view.data_mounts.list_for_source(source)
+    own = _find_last_databases(records).get((spec.name, slot))
     return [
         record
-        for record in view.data_mounts.list_for_source(source)
+        for record in records
         if record.is_shared
+        or (own is not None and record.node_id == own.node_id)
         or ((node := view.node(record.node_id)) and satisfies_constraints(node, spec.task.placement.constraints))
     ]
 

@@ -39,7 +39,7 @@ from swarm.model.volumes.data_paths import (
 from swarm.model.volumes.mounts import find_owned_volumes
 from swarm.model.volumes.programs import is_same_server, parse_program
 from swarm.plan.volumes.colocation import find_candidate_services
-from swarm.plan.volumes.exclusive import ReportedPath, is_bystander, list_service_paths
+from swarm.plan.volumes.exclusive import ReportedPath, find_directory_users, is_bystander, list_service_paths
 from swarm.plan.volumes.placement import has_task_ever_run
 from swarm.plan.volumes.scaling import check_protected_volumes, count_allowed_nodes
 from swarm.plan.volumes.spreading import describe_spread_request, is_split
@@ -140,8 +140,14 @@ def _allows_one_replica(view: StoreView, spec: ServiceSpec, data: ReportedPath) 
     """Return True if a second task would share exclusive data, or get an empty directory that nobody has asked for."""
     path = data.path
     if path.mount.type is MountType.BIND and not data.is_on_network:
-        # Another service's database at this path on one node says nothing about the other nodes.
-        records = [it for it in data.records if it.service_name == spec.name or view.service(it.service_id) is None]
+        # Another program's database at this path on one node says nothing about the other nodes.
+        records = [
+            it
+            for it in data.records
+            if it.service_name == spec.name
+            or (owner := view.service(it.service_id)) is None
+            or _run_same_server(spec, owner.spec, path)
+        ]
         data = evolve(data, records=tuple(records))
     if (
         not data.is_exclusive
@@ -213,11 +219,7 @@ def _check_other_services(
         name = other.spec.name
         if name == spec.name or (was_writing and old_spec and _run_same_server(old_spec, other.spec, data.path)):
             continue
-        # A job may be meant to run while the server is stopped. The start gate keeps the two apart.
-        is_exempt = any(isinstance(it.mode, _JOB_MODES) for it in (spec, other.spec)) or _is_companion(
-            view, spec, data, name
-        )
-        if not is_exempt and _run_same_server(spec, other.spec, data.path):
+        if _is_second_server(view, spec, other.spec, data):
             text = f"service {spec.name} would start a second server beside {name}: {reason}"
             hint = (
                 f"if {spec.name} replaces {name}, deploy with --prune or first run `swarm svc rm {name}`; otherwise "
@@ -248,6 +250,21 @@ def describe_rename_conflict(view: StoreView, spec: ServiceSpec, orphans: Contai
                     f"data or a read-only mount, or, if it replaces {old.name}, deploy with --prune to remove that"
                 )
     return ""
+
+
+def find_competing_servers(view: StoreView, spec: ServiceSpec) -> Iterator[tuple[str, DataPath]]:
+    """Yield the name of each other service whose server would make this one wait, with the directory that they share."""
+    for data in list_service_paths(view, spec) if count_concurrent_tasks(spec) else ():
+        for other, _ in _find_exclusive_writers(view, spec, data):
+            if other.spec.name != spec.name and _is_second_server(view, spec, other.spec, data):
+                yield other.spec.name, data.path
+
+
+def _is_second_server(view: StoreView, spec: ServiceSpec, other: ServiceSpec, data: ReportedPath) -> bool:
+    # A job may be meant to run while the server is stopped. The start gate keeps the two apart.
+    if any(isinstance(it.mode, _JOB_MODES) for it in (spec, other)) or _is_companion(view, spec, data, other.name):
+        return False
+    return _run_same_server(spec, other, data.path)
 
 
 def _is_renamed(spec: ServiceSpec, old: ServiceSpec, path: DataPath) -> bool:
@@ -288,7 +305,7 @@ def _find_exclusive_writers(
     if path.is_private:
         return
     # The tasks of a tracked volume will meet on its node. For other directories, only a report shows that they would.
-    ids = {record.service_id for record in data.records if record.is_in_use}
+    ids = set(find_directory_users(view, spec, data, slot))
     if path.mount.source in find_owned_volumes(spec):
         ids.update(service.id for service in find_candidate_services(view, path.source))
     for service in filter(None, map(view.service, sorted(ids))):

@@ -190,6 +190,48 @@ def test_other_service_is_refused_only_if_it_is_the_same_server(mount: Mount) ->
     assert request(world, server(mount, name="pg")) == ""
 
 
+def test_constraint_does_not_hide_the_database_that_a_service_is_tied_to() -> None:
+    world = run(server(BIND))
+    elsewhere = Placement(constraints=(f"node.hostname != {world.where()[0]}",))
+    with pytest.raises(SwarmError, match="at once"):
+        request(world, server(BIND, 2, placement=elsewhere))
+
+
+def test_second_server_is_refused_while_the_first_restarts() -> None:
+    world = run(server(BIND))
+    (record,) = world.store.data_mounts.all()
+    world.commit(Update(evolve(record, is_in_use=False)))
+    here = Placement(constraints=(f"node.id == {record.node_id}",))
+    with pytest.raises(SwarmError, match="beside db"):
+        request(world, server(BIND, name="pg", placement=here))
+    world.commit(Create(evolve(record, node_id=min({"a", "b"} - {record.node_id}))))  # the service has moved
+    assert request(world, server(BIND, name="pg", placement=here)) == ""
+
+
+def test_successor_of_a_stopped_server_gets_no_second_replica() -> None:
+    world = run(server(BIND))
+    scale_down(world, 0)
+    with pytest.raises(SwarmError, match="at once"):
+        request(world, server(BIND, 2, name="pg"))
+    request(world, server(BIND, 2, name="pg", placement=APART))
+
+
+def test_server_with_its_own_database_on_another_node_does_not_compete() -> None:
+    world = run(server(BIND))
+    (record,) = world.store.data_mounts.all()
+    other = min({"a", "b"} - {record.node_id})
+    world.commit(Create(evolve(record, node_id=other, service_name="pg", service_id="gone", is_in_use=False)))
+    assert request(world, server(BIND, name="pg")) == ""
+
+
+def test_global_service_does_not_claim_a_node_that_it_has_left() -> None:
+    world = run(evolve(server(BIND), mode=Global()), nodes="a")
+    (record,) = world.store.data_mounts.all()
+    world.declare(evolve(server(BIND, placement=Placement(constraints=("node.hostname != a",))), mode=Global()))
+    world.commit(Update(evolve(record, is_in_use=False)))
+    assert request(world, server(BIND, name="pg")) == ""
+
+
 def test_same_path_on_another_node_is_another_directory() -> None:
     world = run(server(BIND))
     elsewhere = Placement(constraints=(f"node.hostname != {world.where()[0]}",))
