@@ -18,6 +18,7 @@ from swarm.model.stacks import ReleaseStep, StackDeclaration, StepVerb
 from swarm.model.states import Writers
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.data_paths import DataPath, count_concurrent_tasks_max, list_written_paths
+from swarm.plan.volumes.writer_checks import find_competing_servers
 
 _STARTING_VERBS = (StepVerb.CREATE, StepVerb.UPDATE)
 
@@ -43,6 +44,14 @@ def find_handovers(before: Mapping[str, ServiceSpec], after: Mapping[str, Servic
     ]
 
 
+def find_overdue_handovers(view: StoreView, spec: ServiceSpec) -> list[Handover]:
+    """Return a handover from each service that already runs this service's server on the same data.
+
+    The start gate lets only one of the two run, so a release that removes the other must not wait for this one first.
+    """
+    return [Handover(name, spec.name, path) for name, path in find_competing_servers(view, spec)]
+
+
 def _subtract_paths(spec: ServiceSpec | None, other: ServiceSpec | None) -> list[DataPath]:
     """Return the directories that tasks of `spec` write to, and tasks of `other` do not."""
     paths, others = (list_written_paths(it) if it and count_concurrent_tasks_max(it) else [] for it in (spec, other))
@@ -60,7 +69,9 @@ def order_removals(
     long as possible. The services in `urgent_names` free a port that other steps need, and do not wait within the stage.
     """
     ordered = list(steps)
-    starts = {it.name: index for index, it in enumerate(steps) if it.kind == "service" and it.verb in _STARTING_VERBS}
+    verbs = (*_STARTING_VERBS, StepVerb.WAIT)
+    starts = {it.name: index for index, it in enumerate(steps) if it.kind == "service" and it.verb in verbs}
+    handovers = [handover for handover in handovers if handover.new_writer in starts]
     for index, step in enumerate(steps):
         is_removal = step.kind == "service" and step.verb is StepVerb.REMOVE
         own = {starts[it.new_writer]: it for it in handovers if it.old_writer == step.name} if is_removal else {}

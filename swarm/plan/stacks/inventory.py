@@ -26,6 +26,7 @@ from swarm.plan.requests.views import FileView, VolumeView
 from swarm.plan.requests.volumes import list_volume_views
 from swarm.plan.services.revise import is_job
 from swarm.plan.slices import Slices
+from swarm.plan.stacks.handovers import Handover, find_overdue_handovers
 from swarm.plan.stacks.jobs import needs_retry
 from swarm.plan.stacks.specs import get_file_key
 
@@ -49,6 +50,8 @@ class Inventory:
     """The names of the services that lack tasks or are being updated, and of the jobs that have not completed."""
     proxy_ports: tuple[int, ...] = ()
     """The HTTP and HTTPS ports of the ingress proxies, which no service may use while the cluster has routes."""
+    overdue_handovers: tuple[Handover, ...] = ()
+    """The databases on which a service that is no longer declared competes with a declared one."""
 
 
 def read_inventory(
@@ -84,6 +87,11 @@ def read_inventory(
         if progress.running < progress.desired or is_updating(service):
             unfinished.add(service.spec.name)
         yield
+    undeclared = {service.spec.name for service in members} - {spec.name for spec in declaration.services}
+    overdue: list[Handover] = []
+    for spec in declaration.services if undeclared else ():
+        overdue += [it for it in find_overdue_handovers(view, spec) if it.old_writer in undeclared]
+        yield
     return Inventory(
         tuple({service.id: service for service in (*members, *named)}.values()),
         tuple(filter(None, map(view.networks.get_by_name, network_names))),
@@ -94,6 +102,7 @@ def read_inventory(
         frozenset([service.spec.name for service in members if needs_retry(view, service)]),
         frozenset(unfinished),
         get_proxy_ports(get_ingress_settings(view)),
+        tuple(overdue),
     )
 
 

@@ -65,6 +65,7 @@ def plan_steps(
     declared = {spec.name: spec for spec in declaration.services}
     stored = {service.spec.name: service.spec for service in inventory.services}
     handovers = find_handovers({name: spec for name, spec in stored.items() if name in handled}, declared)
+    handovers += [handover for handover in inventory.overdue_handovers if handover.old_writer in handled]
     graph, recreated = _order_old_writers_first(declared, stored, handovers)
     # A service that is removed normally keeps serving until the end, unless its successor needs its port or its data.
     urgent = _find_port_holders(declaration, inventory, obsolete) | set(recreated)

@@ -10,9 +10,12 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from swarm.model.changes import Create
 from swarm.model.specs import ContainerSpec, Mount, ServiceSpec
 from swarm.model.stacks import FailurePolicy, ReleaseResult, StackDeclaration
 from swarm.model.states import MountType, TaskState, Writers
+from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.inventory import DataMount, DataMountKind
 from tests.plan.stacks.world import StackWorld, declare, job, service
 
 DATA = Mount("/d", "data")
@@ -96,6 +99,20 @@ def test_task_that_never_stops_fails_the_release_under_any_leader() -> None:
     world.new_leader()
     assert "shop_db still writes to volume data" in world.finish(2000).error
     assert [task.status.state for task in world.store.tasks()] == [TaskState.RUNNING]
+
+
+@pytest.mark.parametrize("is_changed", [True, False])
+@pytest.mark.parametrize(("image", "is_removed_first"), [("db:1", True), ("dump:1", False)])
+def test_pruned_server_does_not_block_the_declared_one(image: str, is_removed_first: bool, is_changed: bool) -> None:
+    world, db = StackWorld(), mounting(service("db", "db:1"), DATA)
+    world.broken |= {"db:2"}
+    broken = mounting(service("db", "db:2"), DATA)
+    world.ship(declare(db if is_changed else broken, mounting(service("pg", image), DATA)))
+    (task,) = world.running("shop_pg")
+    record = DataMount(task.node_id, DataMountKind.NAMED, "data", "shop_pg", 1, "/d", DirectoryContent.POSTGRESQL)
+    world.commit(Create(evolve(record, service_id=task.service_id, is_in_use=True)))
+    assert world.ship(declare(broken, job("migrate", "migrate:1", "db")), prune=True).error
+    assert (world.store.get_service_by_name("shop_pg") is None) == is_removed_first
 
 
 @st.composite
