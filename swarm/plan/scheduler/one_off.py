@@ -44,7 +44,7 @@ from swarm.plan.volumes.placement import (
     has_task_ever_run,
     list_slot_volumes,
 )
-from swarm.plan.volumes.ties import TieFinder, describe_departed_tie
+from swarm.plan.volumes.ties import TieFinder, TieStrength, describe_departed_tie
 
 RETRY_INTERVAL_S = 1.0
 """Seconds between attempts to place a one-off task that fits on no node."""
@@ -120,7 +120,9 @@ def _compute_data_affinity(
     if affinity is not None:  # of several instances of a volume, take the one that the slot has used
         used = affinity.nodes & {writer.node_id for writer in writers[-1:]}
         return evolve(affinity, nodes=used or affinity.nodes)
-    for tie in TieFinder(view, spec, service.id).list_own_ties(task.slot):
+    finder = TieFinder(view, spec, service.id)
+    required = [tie for tie in finder.list_ties(task.slot) if tie.strength is TieStrength.REQUIRED]
+    for tie in (*required, *finder.list_own_ties(task.slot)):
         if not tie.state.is_anonymous:  # a one-off task inherits no anonymous volume
             if text := describe_departed_tie(view, tie, spec.name):
                 return VolumeAffinity(frozenset(), text)

@@ -8,6 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.model.changes import Create, Delete, Kind, Update
+from swarm.model.objects import Task
+from swarm.model.one_off import OneOff
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Isolation, Mount, Placement, Port, UpdateConfig
 from swarm.model.states import Availability, NodeState, TaskState, UpdateOrder, UpdateState
 from swarm.model.volumes.inventory import DataMount, DataMountKind
@@ -152,6 +154,17 @@ def test_renamed_service_waits_for_the_database_in_its_bind_source():
     assert world.where("postgres") == []
     world.change_node(availability=Availability.ACTIVE)
     assert world.where("postgres") == ["w1"]
+
+
+def test_one_off_task_of_a_renamed_service_finds_the_database():
+    world = TieWorld()
+    world.remove("db")
+    world.create(make_spec(BIND, name="pg", replicas=0))
+    world.pass_time(30)
+    service = world.service("pg")
+    world.commit(Create(Task("once", service.id, service.revision, 1, one_off=OneOff(by="w1"))))
+    world.settle()
+    assert world.task("once").node_id == "w1"
 
 
 def test_services_that_are_pinned_apart_may_use_the_same_path():
