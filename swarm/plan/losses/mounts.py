@@ -29,6 +29,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import RETENTION_DAYS, DataMount
 from swarm.plan.backups.schedule import has_data
+from swarm.plan.losses.constraints import find_excluded_databases
 from swarm.plan.losses.locations import (
     Location,
     LocationKind,
@@ -87,6 +88,7 @@ def list_mount_losses(
             losses += _describe_removal(view, _list_service_data(view, service), specs)
     if created := [it for it in specs if STACK_LABEL in it.labels and view.get_service_by_name(it.name) is None]:
         losses += _find_forgotten_databases(view, specs, created, orphans())
+    losses += find_excluded_databases(view, specs, [service.spec.name for service in obsolete])
     return limit_losses(losses)
 
 

@@ -1,0 +1,94 @@
+"""Finds the databases that a service would miss because its constraints exclude their nodes. Pure.
+
+A host path is another directory on each node. A service waits for its own database (`plan/volumes/ties.py`), but not
+for another service's, because a primary and its standby often use the same path. So a service that is renamed and
+constrained to another node starts empty.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+
+from swarm.model.labels import STACK_LABEL
+from swarm.model.placement.constraints import satisfies_constraints
+from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.model.store.node_names import format_node_name
+from swarm.model.store.view import StoreView
+from swarm.model.text.command_lines import IMAGE_PROGRAM
+from swarm.model.volumes.data_paths import FIRST_SLOT, count_concurrent_tasks
+from swarm.model.volumes.inventory import DataMount
+from swarm.model.volumes.programs import is_same_server, parse_program
+from swarm.plan.losses.locations import Location, LocationKind, list_records, locate_record, map_locations
+from swarm.plan.losses.reports import DataLoss, LossKind
+from swarm.plan.volumes.departed import locate_departed_data
+
+
+def find_excluded_databases(
+    view: StoreView, specs: Sequence[ServiceSpec], obsolete_names: Collection[str]
+) -> Iterator[DataLoss]:
+    """Yield a loss for each database that one of `specs` newly misses, unless a server of its own stack keeps using it.
+
+    The loss needs no confirmation if another stack's server does.
+    """
+    changed = {*obsolete_names, *(spec.name for spec in specs)}
+    for spec in specs:
+        stored, excluded = view.get_service_by_name(spec.name), _group_excluded_records(view, spec)
+        known = _group_excluded_records(view, stored.spec) if stored and excluded else {}
+        for records in (records for location, records in excluded.items() if location not in known):
+            others = filter(None, map(view.get_service_by_name, {it.service_name for it in records} - changed))
+            stacks = {
+                other.labels.get(STACK_LABEL)
+                for other in (*specs, *(service.spec for service in others))
+                if _may_be_server(other, spec) and any(_keeps_using(view, other, record) for record in records)
+            }
+            if spec.labels.get(STACK_LABEL) not in stacks:
+                yield _describe_loss(view, spec.name, max(records, key=lambda it: it.recency), is_served=bool(stacks))
+
+
+def _group_excluded_records(view: StoreView, spec: ServiceSpec) -> dict[Location, list[DataMount]]:
+    """Return the records of other services' databases, for each host path at which the service can reach none."""
+    locations = map_locations(view, spec, FIRST_SLOT) if spec.task.placement.constraints else {}
+    groups = {
+        location: [it for it in list_records(view, location) if it.is_database and it.target == target]
+        for target, location in locations.items()
+        if location.kind is LocationKind.HOST_PATH and location.is_written and not location.name
+    }
+    return {
+        key: group for key, group in groups.items() if group and not any(_can_reach(view, spec, it) for it in group)
+    }
+
+
+def _can_reach(view: StoreView, spec: ServiceSpec, record: DataMount) -> bool:
+    """Return True if the service may run where the database is, or would wait for it."""
+    if record.is_shared or record.service_name == spec.name:
+        return True
+    if record.departed_host:
+        return locate_departed_data(view, record, spec) is not None
+    node = view.node(record.node_id)
+    return node is not None and satisfies_constraints(node, spec.task.placement.constraints)
+
+
+def _keeps_using(view: StoreView, spec: ServiceSpec, record: DataMount) -> bool:
+    location = map_locations(view, spec, FIRST_SLOT).get(record.target)
+    is_mounted = location is not None and location.is_written and location == locate_record(record)
+    return is_mounted and count_concurrent_tasks(spec) > 0 and _can_reach(view, spec, record)
+
+
+def _may_be_server(spec: ServiceSpec, peer: ServiceSpec) -> bool:
+    """Return False for a tool: a service that names a program which is neither a well-known server nor that of `peer`."""
+    runtime, peer_runtime = spec.task.runtime, peer.task.runtime
+    if type(runtime) is not ContainerSpec or type(peer_runtime) is not ContainerSpec:
+        return False
+    program = parse_program(runtime)
+    is_default = program.commands[-1][0] == IMAGE_PROGRAM
+    return is_default or program.server is not None or is_same_server(program, parse_program(peer_runtime))
+
+
+def _describe_loss(view: StoreView, name: str, record: DataMount, *, is_served: bool) -> DataLoss:
+    node = record.departed_host or format_node_name(view, record.node_id)
+    text = (
+        f"service {name} would start without the data at {record.target}: {locate_record(record)} on {node} has "
+        f"{record.content.description}, but the constraints exclude that node"
+    )
+    remedy = "" if is_served else f"; to keep using the data, allow {node}, or copy the data first"
+    return DataLoss(LossKind.LEFT_BEHIND, name, text + remedy, needs_confirmation=not is_served)
