@@ -10,6 +10,7 @@ from __future__ import annotations
 import shlex
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
 from typing import Protocol
 
@@ -23,6 +24,7 @@ NODES = ("m1", "w1")
 MISTAKES_RANGE = (3, 6)
 PATIENCE = "12s"
 """How long the operator waits for a command before trying something else."""
+EMPTY_START = "would start without the data"
 RECOVERY_S = 180
 """Seconds within which a correct file must lead to a database that accepts writes."""
 
@@ -132,17 +134,35 @@ class CarelessOperator:
         flags = [flag for flag in ("--prune", "--on-failure=rollback") if self._draw.random() < 0.5]
         self._file = file
         self._stacks.add(file.stack)
-        if file.has_same_storage(self._first) or self._ledger.allows_other_database:
-            self._deploy(file, *flags, self._draw_wait_flag())
+        deploy = partial(self._deploy, file, *flags, self._draw_wait_flag())
+        if not file.has_same_storage(self._first):
+            # A further stack beside the first one is a second installation, and takes nothing away from the first.
+            self._switch_storage(deploy, needs_warning=file.stack == self._first.stack)
+        elif file.node and self._has_renamed_bind_service():
+            self._switch_storage(deploy, EMPTY_START)
+        else:
+            deploy()
+
+    def _has_renamed_bind_service(self) -> bool:
+        """Return whether choosing a node chooses the storage: a new service's host path is a directory of that node."""
+        return self._file.storage is Storage.BIND and self._file.service_name != self._first.service_name
+
+    def _switch_storage(self, command: Callable[[], Output], words: str = "", *, needs_warning: bool = True) -> None:
+        """Run a command that points a service at other storage. Another database may then run if a warning names the
+        original data, and contains `words`.
+        """
+        if self._ledger.allows_other_database:
+            command()
             return
         # The other database may start before the command's output can be read.
         self._ledger.allows_other_database = True
-        lines = self._deploy(file, *flags, self._draw_wait_flag()).text.splitlines()
-        is_warned = any(line.startswith("warning:") and self._first.data_name in line for line in lines)
-        # A further stack beside the first one is a second installation, and takes nothing away from the first.
-        self._ledger.allows_other_database = is_warned or file.stack != self._first.stack
+        lines = command().text.splitlines()
+        is_warned = any(
+            line.startswith("warning:") and self._first.data_name in line and words in line for line in lines
+        )
+        self._ledger.allows_other_database = is_warned or not needs_warning
         if len(self._ledger.histories) > 1 and not self._ledger.allows_other_database:
-            self._ledger.fail(f"left behind: the deploy did not warn about {self._first.data_name}")
+            self._ledger.fail(f"left behind: the command did not warn about {self._first.data_name}")
 
     def _scale(self) -> None:
         for replicas in self._draw.choice(((2,), (3, 1), (0, 1), (0, 2), (0,))):
@@ -158,7 +178,11 @@ class CarelessOperator:
                 "--autoscale 2..3 --autoscale-on cpu=70% --limit-cpu 1",
             )
         )
-        self._run("svc", "update", self._file.service_name, *flags.split(), self._draw_wait_flag())
+        update = partial(self._run, "svc", "update", self._file.service_name, *flags.split(), self._draw_wait_flag())
+        if "--constraint-add" in flags and self._has_renamed_bind_service():
+            self._switch_storage(update, EMPTY_START)
+        else:
+            update()
 
     def _run_one_off(self) -> None:
         command = self._draw.choice(list_server_commands(self._file.database))

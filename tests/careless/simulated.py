@@ -1,25 +1,25 @@
 """Runs the careless operator in the simulator: `python -m tests.sim --story careless`.
 
-The operator types real commands. Simulated engines store only named volumes, so the original database is always in one,
-and a server without one accepts no writes. All of the simulator's other checks apply as well.
+The operator types real commands. Simulated engines have no anonymous volumes, so the original database is in a named
+volume or a bind mount, and a server with neither accepts no writes. All of the simulator's other checks apply as well.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
 
 import trio
 from attrs import frozen
 
+from swarm.actors.agent.finder import RESUBSCRIBE_DELAY_S
 from swarm.executors.base import Workload
 from swarm.model.one_off import OneOffSpec
 from swarm.model.states import MountType
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import SwarmError
-from swarm.testing.checks.volumes import VolumeWriter
 from swarm.testing.faults import FAULTS, pick_manager
 from swarm.testing.sim.images import EngineHooks, make_sharing_executors
 from swarm.testing.sim.machine import SimMachine
@@ -47,12 +47,16 @@ class CarelessStory:
     """The scenario of one seed. A seed that ends in 0 has three managers, and the others have one."""
 
     log: bool = False
+    storages: Sequence[Storage] = (Storage.NAMED, Storage.BIND)
 
     async def __call__(self, world: World) -> None:
         ledger, shell = Ledger(), CommandLine(world)
         cluster = SimulatedCluster(world, shell, ledger)
         await world.boot(managers=3 if world.seed.endswith("0") else 1, workers=1)
-        first = draw_first_file(world.seed, [POSTGRES], [Storage.NAMED])
+        first = draw_first_file(world.seed, [POSTGRES], self.storages)
+        if first.storage is Storage.BIND:
+            # A bind mount is protected only once it is reported, and a new manager's first subscription fails.
+            await trio.sleep(RESUBSCRIBE_DELAY_S)
         log = partial(print, file=sys.stderr) if self.log else lambda text: None
         operator = CarelessOperator(world.seed, first, cluster, ledger, log)
         with trio.move_on_after(STORY_S_MAX) as limit:
@@ -77,6 +81,8 @@ class SimulatedCluster:
         self._shell = shell
         self._ledger = ledger
         self._stop_s = Random(f"stop {world.seed}").choice((0.1, 1.0, 8.0))
+        self._bind_rows: dict[tuple[str, str], list[str]] = {}
+        """The rows in each bind mount, by host and path."""
         hooks = EngineHooks()
         world.executors = make_sharing_executors(world, hooks)
         self._volumes = SimVolumes(world, hooks, SeededEntropy(f"volumes {world.seed}"))
@@ -98,6 +104,8 @@ class SimulatedCluster:
         return name
 
     def is_on_disk(self, row: str) -> bool:
+        if any(row in rows for rows in self._bind_rows.values()):
+            return True
         disks = self._volumes.rules.disks
         return any(int(row) in tree.flushed for disk in disks for tree in disk.iter_complete_directories())
 
@@ -126,21 +134,31 @@ class SimulatedCluster:
         return TaskScript(prepare_s=0.05, start_s=0.05, stop_s=self._stop_s)
 
     def _connect_client(self, machine: SimMachine, task: SimulatedTask) -> None:
-        mounts = task.workload.spec.task.runtime.mounts
-        has_volume = any(mount.type is MountType.VOLUME and mount.target == POSTGRES.directory for mount in mounts)
-        if has_volume and _get_command(task.workload) in list_server_commands(POSTGRES):
-            for writer in self._volumes.rules.list_writers():
-                if writer.task is task:
-                    self._world.start_soon(self._keep_writing, writer)
+        mount = next((it for it in task.workload.spec.task.runtime.mounts if it.target == POSTGRES.directory), None)
+        if mount is None or _get_command(task.workload) not in list_server_commands(POSTGRES):
+            return
+        keep_writing = partial(self._world.start_soon, self._keep_writing, machine.name, task)
+        if mount.type is MountType.BIND:
+            rows = self._bind_rows.setdefault((machine.name, mount.source), [])
 
-    async def _keep_writing(self, writer: VolumeWriter) -> None:
-        def write() -> str:
-            self._volumes.rules.write(writer)
-            return str(max(writer.tree.writes))
+            def append_row() -> str:
+                rows.append(f"{machine.name}:{mount.source}:{len(rows)}")
+                return rows[-1]
 
+            keep_writing(rows.copy, append_row)
+        elif writer := next((it for it in self._volumes.rules.list_writers() if it.task is task), None):
+
+            def write_to_volume() -> str:
+                self._volumes.rules.write(writer)
+                return str(max(writer.tree.writes))
+
+            keep_writing(lambda: list(map(str, writer.tree.writes)), write_to_volume)
+
+    async def _keep_writing(
+        self, host: str, task: SimulatedTask, read: Callable[[], list[str]], write: Callable[[], str]
+    ) -> None:
         await trio.sleep(STARTUP_S)
-        server = f"{writer.task.workload.name} on {writer.disk.host}"
-        session = self._ledger.open_session(server, lambda: list(map(str, writer.tree.writes)))
-        while writer.task.is_running:
+        session = self._ledger.open_session(f"{task.workload.name} on {host}", read)
+        while task.is_running:
             self._ledger.record_write(session, write)
             await trio.sleep(WRITE_INTERVAL_S)

@@ -4,6 +4,7 @@ import pytest
 
 from swarm.testing.world import run_world
 from tests.careless.simulated import CarelessStory
+from tests.careless.stack_file import Storage
 
 SEEDS = {
     "one-off server": "2",
@@ -22,4 +23,9 @@ SEEDS = {
 
 @pytest.mark.parametrize("seed", SEEDS.values(), ids=SEEDS)
 def test_mistakes_lose_no_write(seed):
-    assert run_world(seed, CarelessStory()).violations == []
+    assert run_world(seed, CarelessStory(storages=[Storage.NAMED])).violations == []
+
+
+@pytest.mark.parametrize("seed", ["2081", "2090", "2109"])
+def test_mistakes_lose_no_write_in_a_bind_mount(seed):
+    assert run_world(seed, CarelessStory(storages=[Storage.BIND])).violations == []
