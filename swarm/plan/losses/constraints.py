@@ -35,11 +35,13 @@ def find_excluded_databases(
         stored, excluded = view.get_service_by_name(spec.name), _group_excluded_records(view, spec)
         known = _group_excluded_records(view, stored.spec) if stored and excluded else {}
         for records in (records for location, records in excluded.items() if location not in known):
-            others = filter(None, map(view.get_service_by_name, {it.service_name for it in records} - changed))
+            writers = {it.service_name for it in records if not it.is_read_only}
+            others = filter(None, map(view.get_service_by_name, writers - changed))
             stacks = {
                 other.labels.get(STACK_LABEL)
                 for other in (*specs, *(service.spec for service in others))
-                if _may_be_server(other, spec) and any(_keeps_using(view, other, record) for record in records)
+                if writers == {other.name} or _may_be_server(other, spec)
+                if any(_keeps_using(view, other, record) for record in records)
             }
             if spec.labels.get(STACK_LABEL) not in stacks:
                 yield _describe_loss(view, spec.name, max(records, key=lambda it: it.recency), is_served=bool(stacks))

@@ -14,7 +14,7 @@ from attrs import evolve, frozen
 from swarm.model.canonical_form import normalize_path
 from swarm.model.ids import NodeId, ServiceId, Slot
 from swarm.model.placement.constraints import satisfies_constraints
-from swarm.model.specs import ContainerSpec, Mount, ServiceSpec
+from swarm.model.specs import ContainerSpec, Mount, Replicated, ServiceSpec
 from swarm.model.states import MountType, Writers
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.contents import DirectoryContent
@@ -111,23 +111,27 @@ def _guess_server(spec: ServiceSpec) -> DirectoryContent | None:
     return guess_program(runtime).server if type(runtime) is ContainerSpec else None
 
 
-def find_directory_users(view: StoreView, spec: ServiceSpec, data: ReportedPath, slot: Slot) -> Iterator[ServiceId]:
-    """Yield the services that use the directory where this slot may run, or whose next task returns to it."""
-    last = _find_last_databases(view.data_mounts.list_for_source(data.path.source))
-    own = last.get((spec.name, slot))
+def find_directory_users(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> Iterator[ServiceId]:
+    """Yield the services that use the directory where this service may run, or whose next task returns to it."""
+    current = _find_current_records(view.data_mounts.list_for_source(data.path.source))
+    replicas = spec.mode.replicas if isinstance(spec.mode, Replicated) else 0
+    own = {
+        it.slot: it.node_id for it in data.records if it == current.get((spec.name, it.slot)) and it.slot <= replicas
+    }
+    own_nodes = set(own.values()) if len(own) == replicas else set()  # a replica without a directory may run anywhere
     for record in data.records:
         service = view.get_service_by_name(record.service_name)
-        if service is None or (own is not None and record.node_id != own.node_id and not record.is_shared):
+        if service is None or (own_nodes and record.node_id not in own_nodes and not record.is_shared):
             continue
-        is_last = record == last.get((record.service_name, record.slot))
-        if record.is_in_use or (is_last and record.slot <= count_concurrent_tasks(service.spec)):
+        is_current = record == current.get((record.service_name, record.slot))
+        if record.is_in_use or (is_current and record.slot <= count_concurrent_tasks(service.spec)):
             yield service.id
 
 
-def _find_last_databases(records: Iterable[DataMount]) -> dict[tuple[str, Slot], DataMount]:
-    """Return the database that each replica has used last, and to which its next task returns, by service name and slot."""
+def _find_current_records(records: Iterable[DataMount]) -> dict[tuple[str, Slot], DataMount]:
+    """Return the directory that each replica uses, or the database to which it returns, by service name and slot."""
     latest = {(it.service_name, it.slot): it for it in sorted(records, key=lambda it: it.recency) if it.slot}
-    return {key: record for key, record in latest.items() if record.is_database}
+    return {key: it for key, it in latest.items() if (it.is_in_use or it.is_database) and not it.departed_host}
 
 
 def _list_reachable_records(view: StoreView, spec: ServiceSpec, slot: Slot, source: str) -> list[DataMount]:
@@ -136,12 +140,12 @@ def _list_reachable_records(view: StoreView, spec: ServiceSpec, slot: Slot, sour
     The node with the slot's own database counts regardless of the constraints, because the slot waits for it.
     """
     records = view.data_mounts.list_for_source(source)
-    own = _find_last_databases(records).get((spec.name, slot))
+    own = _find_current_records(records).get((spec.name, slot)) if isinstance(spec.mode, Replicated) else None
     return [
         record
         for record in records
         if record.is_shared
-        or (own is not None and record.node_id == own.node_id)
+        or (own is not None and own.is_database and record.node_id == own.node_id)
         or ((node := view.node(record.node_id)) and satisfies_constraints(node, spec.task.placement.constraints))
     ]
 

@@ -305,7 +305,7 @@ def _find_exclusive_writers(
     if path.is_private:
         return
     # The tasks of a tracked volume will meet on its node. For other directories, only a report shows that they would.
-    ids = set(find_directory_users(view, spec, data, slot))
+    ids = set(find_directory_users(view, spec, data))
     if path.mount.source in find_owned_volumes(spec):
         ids.update(service.id for service in find_candidate_services(view, path.source))
     for service in filter(None, map(view.service, sorted(ids))):

@@ -77,3 +77,9 @@ def test_database_on_a_host_that_has_left_counts():
         world.store, [pin(evolve(world.service("db").spec, name="pg"), "w2")], [world.service("db")]
     )
     assert loss.needs_confirmation and "on w1" in loss.text
+
+
+def test_only_user_of_a_database_is_its_primary_whatever_its_command(world):
+    (old,), new = declare_on("a").services, declare_on("b", key="standby")
+    primary = evolve(old, task=evolve(old.task, runtime=evolve(old.task.runtime, args=("/primary.sh",))))
+    assert plan(world, evolve(new, services=(primary, *new.services))) == ()

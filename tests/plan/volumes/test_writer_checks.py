@@ -222,6 +222,10 @@ def test_server_with_its_own_database_on_another_node_does_not_compete() -> None
     other = min({"a", "b"} - {record.node_id})
     world.commit(Create(evolve(record, node_id=other, service_name="pg", service_id="gone", is_in_use=False)))
     assert request(world, server(BIND, name="pg")) == ""
+    here = Placement(constraints=(f"node.id == {record.node_id}",))
+    for spec in (server(BIND, 2, "pg", APART), evolve(server(BIND, 1, "pg", here), mode=Global())):
+        with pytest.raises(SwarmError, match="beside db"):
+            request(world, spec)
 
 
 def test_global_service_does_not_claim_a_node_that_it_has_left() -> None:
