@@ -6,7 +6,7 @@ that the gate would block, and to refuse mistakes early.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import PurePosixPath
 
 from attrs import evolve, frozen
@@ -90,7 +90,7 @@ def is_bystander(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> bool
     directory that contains it. The start gate lets such a program run several times.
     """
     databases = [record for record in data.records if record.is_in_use and record.is_database]
-    if not databases or data.path.writers is Writers.ONE or _guess_server(spec):
+    if not databases or data.path.writers is Writers.ONE or guess_server(spec):
         return False
     return all(_has_other_server(view, spec, record) for record in databases)
 
@@ -98,7 +98,7 @@ def is_bystander(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> bool
 def _has_other_server(view: StoreView, spec: ServiceSpec, record: DataMount) -> bool:
     directory = PurePosixPath(record.source, record.subpath)
     return any(
-        service.spec.name != spec.name and _guess_server(service.spec) is record.content
+        service.spec.name != spec.name and guess_server(service.spec) is record.content
         for other in view.data_mounts.list_for_node(record.node_id)
         if other.is_in_use and other.content is record.content and not other.is_read_only
         if PurePosixPath(other.source, other.subpath).is_relative_to(directory)
@@ -106,7 +106,8 @@ def _has_other_server(view: StoreView, spec: ServiceSpec, record: DataMount) -> 
     )
 
 
-def _guess_server(spec: ServiceSpec) -> DirectoryContent | None:
+def guess_server(spec: ServiceSpec) -> DirectoryContent | None:
+    """Return the database that the service appears to serve, if it runs a well-known server."""
     runtime = spec.task.runtime
     return guess_program(runtime).server if type(runtime) is ContainerSpec else None
 
@@ -119,12 +120,26 @@ def find_directory_users(view: StoreView, spec: ServiceSpec, data: ReportedPath)
         it.slot: it.node_id for it in data.records if it == current.get((spec.name, it.slot)) and it.slot <= replicas
     }
     own_nodes = set(own.values()) if len(own) == replicas else set()  # a replica without a directory may run anywhere
-    for record in data.records:
-        service = view.get_service_by_name(record.service_name)
-        if service is None or (own_nodes and record.node_id not in own_nodes and not record.is_shared):
+    records = [it for it in data.records if not own_nodes or it.node_id in own_nodes or it.is_shared]
+    yield from _find_arriving_services(view, data.path.source, {it.node_id for it in records if it.is_database})
+    for record in records:
+        if (service := view.get_service_by_name(record.service_name)) is None:
             continue
         is_current = record == current.get((record.service_name, record.slot))
         if record.is_in_use or (is_current and record.slot <= count_concurrent_tasks(service.spec)):
+            yield service.id
+
+
+def _find_arriving_services(view: StoreView, source: str, node_ids: Collection[NodeId]) -> Iterator[ServiceId]:
+    """Yield the services that bind `source` but have no record yet, and follow its database to one of these nodes."""
+    recorded = {record.service_name for record in view.data_mounts.list_for_source(source)}
+    for revision in view.volumes.list_bind_revisions(source, writers_only=True) if node_ids else ():
+        service = view.service(revision.service_id)
+        if service is None or service.spec.name in recorded or not isinstance(service.spec.mode, Replicated):
+            continue
+        used = {task.node_id for task in view.tasks_of_service(service.id) if task.node_id}
+        nodes = filter(None, [view.node(id) for id in node_ids if not used or id in used])
+        if any(satisfies_constraints(node, service.spec.task.placement.constraints) for node in nodes):
             yield service.id
 
 

@@ -39,7 +39,13 @@ from swarm.model.volumes.data_paths import (
 from swarm.model.volumes.mounts import find_owned_volumes
 from swarm.model.volumes.programs import is_same_server, parse_program
 from swarm.plan.volumes.colocation import find_candidate_services
-from swarm.plan.volumes.exclusive import ReportedPath, find_directory_users, is_bystander, list_service_paths
+from swarm.plan.volumes.exclusive import (
+    ReportedPath,
+    find_directory_users,
+    guess_server,
+    is_bystander,
+    list_service_paths,
+)
 from swarm.plan.volumes.placement import has_task_ever_run
 from swarm.plan.volumes.scaling import check_protected_volumes, count_allowed_nodes
 from swarm.plan.volumes.spreading import describe_spread_request, is_split
@@ -139,7 +145,7 @@ def _count_tasks(view: StoreView, spec: ServiceSpec) -> tuple[int, int]:
 def _allows_one_replica(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> bool:
     """Return True if a second task would share exclusive data, or get an empty directory that nobody has asked for."""
     path = data.path
-    if path.mount.type is MountType.BIND and not data.is_on_network:
+    if path.mount.type is MountType.BIND and not data.is_on_network and guess_server(spec) is not data.content:
         # Another program's database at this path on one node says nothing about the other nodes.
         records = [
             it

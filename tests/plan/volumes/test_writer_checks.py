@@ -236,6 +236,25 @@ def test_global_service_does_not_claim_a_node_that_it_has_left() -> None:
     assert request(world, server(BIND, name="pg")) == ""
 
 
+def test_well_known_server_gets_no_second_replica_on_a_database_that_a_tool_has_mounted() -> None:
+    with pytest.raises(SwarmError, match="at once"):
+        request(run(server(BIND, args=("pg_dump",))), server(BIND, 2, name="pg", image="postgres:17"))
+
+
+@pytest.mark.parametrize("is_started", [False, True])
+def test_successor_counts_as_a_server_before_its_node_reports_it(is_started: bool) -> None:
+    world = run(server(BIND))
+    elsewhere = Placement(constraints=(f"node.hostname != {world.where()[0]}",))
+    scale_down(world, 0)
+    world.create(server(BIND, name="standby", placement=elsewhere))
+    assert request(world, server(BIND)) == ""
+    world.create(server(BIND, name="pg"))
+    if is_started:
+        world.run()
+    with pytest.raises(SwarmError, match="beside pg"):
+        request(world, server(BIND))
+
+
 def test_same_path_on_another_node_is_another_directory() -> None:
     world = run(server(BIND))
     elsewhere = Placement(constraints=(f"node.hostname != {world.where()[0]}",))
