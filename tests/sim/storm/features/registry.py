@@ -8,10 +8,10 @@ import trio
 
 from swarm.executors.base import TemporaryError
 from swarm.model.events import Event
+from swarm.model.ids import NodeId
 from swarm.model.objects import Volume
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import VolumeMovePhase
-from swarm.model.store.node_names import format_node_name
 from swarm.plan.volumes.consumers import find_unfinished_consumers
 from swarm.testing.faults import WorldAction
 from swarm.testing.world import World
@@ -34,13 +34,18 @@ class Registry(Feature):
 
     async def _disturb(self, world: World) -> None:
         # The target of a move is not pruned: nothing can protect an image that is deleted just after it was checked.
-        targets = {format_node_name(self.store, it.move.target) for it in self.store.volumes.all() if it.move}
+        targets = {self._get_host(it.move.target) for it in self.store.volumes.all() if it.move}
         self._registry.pulled = {pair for pair in self._registry.pulled if pair[0] in targets}
         self._registry.error, self._registry.pull_s = self.draw.pick(((TemporaryError, 0.0), (None, 5.0)))
         try:
             await trio.sleep(self.draw.uniform(1.0, 20.0))
         finally:
             self._registry.error, self._registry.pull_s = None, 0.0
+
+    def _get_host(self, node_id: NodeId) -> str:
+        """Return the name by which the registry knows a node. A rejoined host's display name also has its ID."""
+        node = self.store.node(node_id)
+        return node_id if node is None else node.description.hostname
 
     def _check_move(self, event: Event) -> None:
         volume = event.after
@@ -53,7 +58,7 @@ class Registry(Feature):
             if (spec := self.store.spec_of(task)) and isinstance(spec.task.runtime, ContainerSpec)
             if spec.task.runtime.image == REGISTRY_IMAGE
         }
-        source, target = self.store.node(move.source), format_node_name(self.store, move.target)
+        source, target = self.store.node(move.source), self._get_host(move.target)
         if source is None or source.spec.stops_stuck:
             self._healthy[move.ticket] = set()
         healthy &= self._healthy.setdefault(move.ticket, healthy)
