@@ -144,7 +144,7 @@ class CarelessOperator:
             deploy()
 
     def _has_renamed_bind_service(self) -> bool:
-        """Return whether choosing a node chooses the storage: a new service's host path is a directory of that node."""
+        """Return whether the database is in a bind mount and its service is renamed, so a constraint can change its data."""
         return self._file.storage is Storage.BIND and self._file.service_name != self._first.service_name
 
     def _switch_storage(self, command: Callable[[], Output], words: str = "", *, needs_warning: bool = True) -> None:

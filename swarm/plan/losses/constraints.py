@@ -1,4 +1,4 @@
-"""Finds the databases that a service would miss because its constraints exclude their nodes. Pure.
+"""Warns when placement constraints keep a service off the node where its bind mount holds a database. Pure.
 
 A host path is another directory on each node. A service waits for its own database (`plan/volumes/ties.py`), but not
 for another service's, because a primary and its standby often use the same path. So a service that is renamed and
@@ -26,9 +26,10 @@ from swarm.plan.volumes.departed import locate_departed_data
 def find_excluded_databases(
     view: StoreView, specs: Sequence[ServiceSpec], obsolete_names: Collection[str]
 ) -> Iterator[DataLoss]:
-    """Yield a loss for each database that one of `specs` newly misses, unless a server of its own stack keeps using it.
+    """Yield a loss for each bind-mounted database whose node a new or changed service's constraints exclude.
 
-    The loss needs no confirmation if another stack's server does.
+    If a server in the same stack still uses the database, the service is assumed to be a standby and nothing is
+    reported. If a server in another stack does, the loss is reported but needs no confirmation.
     """
     changed = {*obsolete_names, *(spec.name for spec in specs)}
     for spec in specs:
@@ -48,7 +49,7 @@ def find_excluded_databases(
 
 
 def _group_excluded_records(view: StoreView, spec: ServiceSpec) -> dict[Location, list[DataMount]]:
-    """Return the records of other services' databases, for each host path at which the service can reach none."""
+    """Return the service's bind mounts that hold a database only on excluded nodes, each with its mount records."""
     locations = map_locations(view, spec, FIRST_SLOT) if spec.task.placement.constraints else {}
     groups = {
         location: [it for it in list_records(view, location) if it.is_database and it.target == target]
@@ -77,7 +78,7 @@ def _keeps_using(view: StoreView, spec: ServiceSpec, record: DataMount) -> bool:
 
 
 def _may_be_server(spec: ServiceSpec, peer: ServiceSpec) -> bool:
-    """Return False for a tool: a service that names a program which is neither a well-known server nor that of `peer`."""
+    """Return True if the service runs its image's default command, a known database server, or `peer`'s program."""
     runtime, peer_runtime = spec.task.runtime, peer.task.runtime
     if type(runtime) is not ContainerSpec or type(peer_runtime) is not ContainerSpec:
         return False

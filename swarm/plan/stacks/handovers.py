@@ -45,9 +45,9 @@ def find_handovers(before: Mapping[str, ServiceSpec], after: Mapping[str, Servic
 
 
 def find_overdue_handovers(view: StoreView, spec: ServiceSpec) -> list[Handover]:
-    """Return a handover from each service that already runs this service's server on the same data.
+    """Return a handover for each other service that runs the same database server on the same directory as `spec`.
 
-    The start gate lets only one of the two run, so a release that removes the other must not wait for this one first.
+    A node starts only one of the two, so `--prune` must remove the other service before it waits for `spec`.
     """
     return [Handover(name, spec.name, path) for name, path in find_competing_servers(view, spec)]
 

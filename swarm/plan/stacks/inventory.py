@@ -51,7 +51,7 @@ class Inventory:
     proxy_ports: tuple[int, ...] = ()
     """The HTTP and HTTPS ports of the ingress proxies, which no service may use while the cluster has routes."""
     overdue_handovers: tuple[Handover, ...] = ()
-    """The databases on which a service that is no longer declared competes with a declared one."""
+    """The pairs of services that run a server on the same data directory, where only one is still in the Compose file."""
 
 
 def read_inventory(

@@ -107,13 +107,13 @@ def _has_other_server(view: StoreView, spec: ServiceSpec, record: DataMount) -> 
 
 
 def guess_server(spec: ServiceSpec) -> DirectoryContent | None:
-    """Return the database that the service appears to serve, if it runs a well-known server."""
+    """Guess the service's database type, such as PostgreSQL, from its image and command. Return None if unknown."""
     runtime = spec.task.runtime
     return guess_program(runtime).server if type(runtime) is ContainerSpec else None
 
 
 def find_directory_users(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> Iterator[ServiceId]:
-    """Yield the services that use the directory where this service may run, or whose next task returns to it."""
+    """Yield the services that mount this directory, or soon will, on a node where a task of `spec` may run."""
     current = _find_current_records(view.data_mounts.list_for_source(data.path.source))
     replicas = spec.mode.replicas if isinstance(spec.mode, Replicated) else 0
     own = {
@@ -131,7 +131,7 @@ def find_directory_users(view: StoreView, spec: ServiceSpec, data: ReportedPath)
 
 
 def _find_arriving_services(view: StoreView, source: str, node_ids: Collection[NodeId]) -> Iterator[ServiceId]:
-    """Yield the services that bind `source` but have no record yet, and follow its database to one of these nodes."""
+    """Yield the replicated services that are expected to bind-mount `source` on these nodes, but are not reported yet."""
     recorded = {record.service_name for record in view.data_mounts.list_for_source(source)}
     for revision in view.volumes.list_bind_revisions(source, writers_only=True) if node_ids else ():
         service = view.service(revision.service_id)
@@ -144,15 +144,15 @@ def _find_arriving_services(view: StoreView, source: str, node_ids: Collection[N
 
 
 def _find_current_records(records: Iterable[DataMount]) -> dict[tuple[str, Slot], DataMount]:
-    """Return the directory that each replica uses, or the database to which it returns, by service name and slot."""
+    """Return the newest mount record for each service name and slot, if it is in use or holds a database."""
     latest = {(it.service_name, it.slot): it for it in sorted(records, key=lambda it: it.recency) if it.slot}
     return {key: it for key, it in latest.items() if (it.is_in_use or it.is_database) and not it.departed_host}
 
 
 def _list_reachable_records(view: StoreView, spec: ServiceSpec, slot: Slot, source: str) -> list[DataMount]:
-    """Return the records of a source, except on nodes where the service cannot run: those are other directories.
+    """Return the mount records of a volume or host path, from network shares and nodes that meet the constraints.
 
-    The node with the slot's own database counts regardless of the constraints, because the slot waits for it.
+    The node that has the slot's own database is always included, because the slot's task can run nowhere else.
     """
     records = view.data_mounts.list_for_source(source)
     own = _find_current_records(records).get((spec.name, slot)) if isinstance(spec.mode, Replicated) else None

@@ -259,7 +259,7 @@ def describe_rename_conflict(view: StoreView, spec: ServiceSpec, orphans: Contai
 
 
 def find_competing_servers(view: StoreView, spec: ServiceSpec) -> Iterator[tuple[str, DataPath]]:
-    """Yield the name of each other service whose server would make this one wait, with the directory that they share."""
+    """Yield each other service that runs the same server on a data directory of `spec`, as its name and that directory."""
     for data in list_service_paths(view, spec) if count_concurrent_tasks(spec) else ():
         for other, _ in _find_exclusive_writers(view, spec, data):
             if other.spec.name != spec.name and _is_second_server(view, spec, other.spec, data):
