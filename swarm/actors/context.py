@@ -13,13 +13,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 import trio
-from attrs import define, field, frozen
+from attrs import define, field
 
 from swarm.actors.meters import Meters
 from swarm.actors.pollers import PollingClientTracker
 from swarm.actors.quarantine import QuarantineRegistry
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
+from swarm.classes import frozen
 from swarm.model.features import VERSION, Reader
 from swarm.model.gates import compute_version
 from swarm.model.ids import ClusterId, NodeId, NodeNumber, RaftId

@@ -13,10 +13,12 @@ from __future__ import annotations
 import hashlib
 import json
 
-from attrs import asdict, frozen
+from attrs import asdict
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
+
+from swarm.classes import frozen
 
 BACKUP_MAGIC = b"swarm backup\n"
 BACKUP_FORMAT_VERSION = 1

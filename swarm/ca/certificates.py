@@ -12,7 +12,6 @@ import hashlib
 from datetime import UTC, datetime
 from functools import lru_cache
 
-from attrs import frozen
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
@@ -29,6 +28,7 @@ from swarm.ca.signing import (
     make_serial_number,
     sign_certificate,
 )
+from swarm.classes import frozen
 
 ROOT_COMMON_NAME = "swarm-ca"
 ROOT_VALIDITY_S = 20 * 365 * 86400.0

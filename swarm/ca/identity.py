@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from attrs import frozen
+from swarm.classes import frozen
 
 TOKEN_CREDENTIAL_PREFIX = "token/"
 LOGIN_CREDENTIAL_PREFIX = "login/"

@@ -8,10 +8,9 @@ certificate that is valid for an hour would be renewed as soon as it is issued.
 
 from __future__ import annotations
 
-from attrs import frozen
-
 from swarm.backoff import compute_backoff_delay_s
 from swarm.ca.certificates import CERTIFICATE_BACKDATE_S, Validity
+from swarm.classes import frozen
 
 RENEWAL_FRACTION_MIN = 0.5
 RENEWAL_FRACTION_MAX = 0.8

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from attrs import field, frozen
+from attrs import field
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import NameOID
 
 from swarm.ca.signing import RSA_BITS_MIN, AuthorityKey, CertificateError, load_authority_key
+from swarm.classes import frozen
 
 INPUT_BYTES_MAX = 64 * 1024
 """The maximum size of a chain or a key before it is parsed."""

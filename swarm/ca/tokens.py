@@ -11,10 +11,11 @@ from __future__ import annotations
 import hashlib
 import hmac
 
-from attrs import field, frozen
+from attrs import field
 
 from swarm.ca.certificates import normalize_bundle
 from swarm.ca.identity import PeerRole
+from swarm.classes import frozen
 
 JOIN_TOKEN_PREFIX = "SWARM-1"
 ACCESS_TOKEN_PREFIX = f"{JOIN_TOKEN_PREFIX}-ACCESS"

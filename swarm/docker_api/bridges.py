@@ -8,8 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.docker_api.ids import derive_network_id
 from swarm.model.addresses.subnets import format_bridge_name
 from swarm.model.objects import Network

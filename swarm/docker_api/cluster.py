@@ -11,10 +11,11 @@ import base64
 from functools import lru_cache
 from typing import Any
 
-from attrs import field, frozen
+from attrs import field
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from swarm.ca.certificates import load_certificates
+from swarm.classes import frozen
 from swarm.docker_api.fields.converters import (
     BOOL_CONVERTER,
     DURATION_CONVERTER,

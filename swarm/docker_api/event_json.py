@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.docker_api.filters import Filters
 from swarm.docker_api.ids import derive_id
 from swarm.docker_api.times import to_unix_nanoseconds

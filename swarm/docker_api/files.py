@@ -6,8 +6,9 @@ import base64
 import binascii
 from typing import Any
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.docker_api.ids import derive_file_id
 from swarm.docker_api.json_field import JsonField
 from swarm.docker_api.times import render_object_meta

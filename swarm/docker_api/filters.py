@@ -14,8 +14,7 @@ from datetime import datetime
 from functools import lru_cache
 from typing import TypeVar
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import Instant
 from swarm.model.text.durations import parse_duration_s
 from swarm.model.text.quote import truncate_input

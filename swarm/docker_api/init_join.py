@@ -7,8 +7,9 @@ from collections.abc import Callable
 from ipaddress import ip_address
 from typing import TypeAlias
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
+from swarm.classes import frozen
 from swarm.docker_api.cluster import (
     DOCKER_DEFAULT_POOL,
     RequestedRootCa,

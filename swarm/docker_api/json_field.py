@@ -6,8 +6,7 @@ import reprlib
 from collections.abc import Iterable
 from typing import Any, NoReturn
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.text.quote import truncate_input
 from swarm.runtime.errors import ErrorCode, SwarmError
 

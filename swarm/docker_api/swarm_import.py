@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
+from swarm.classes import frozen
 from swarm.docker_api.fields.service import BLANK_SERVICE_SPEC, parse_service_spec
 from swarm.docker_api.files import RequestedFile, parse_file_spec
 from swarm.docker_api.json_field import JsonField

@@ -16,8 +16,9 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from enum import IntEnum, StrEnum
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.addresses.subnets import NETWORK_PLUGIN as NETWORK_PLUGIN
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId

@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import Protocol, runtime_checkable
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import ClusterId, NodeId, TaskId
 from swarm.model.specs import NodeDescription

@@ -7,8 +7,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.executors.base import Workload
 from swarm.model.ids import TaskId
 

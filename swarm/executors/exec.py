@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Protocol, TypeAlias, runtime_checkable
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.union_tags import union_tag
 from swarm.moved import add_released_names
 

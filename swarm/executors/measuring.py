@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Protocol, runtime_checkable
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.executors.base import Workload
 from swarm.model.ids import TaskId
 from swarm.moved import add_released_names

@@ -11,8 +11,7 @@ from collections.abc import Sequence
 from importlib import import_module
 from importlib.metadata import EntryPoint, entry_points
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.executors.base import Executor, ExecutorContext, ExecutorFactory, ExecutorUnavailable
 from swarm.moved import add_released_names
 

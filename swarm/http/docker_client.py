@@ -12,8 +12,8 @@ from contextlib import aclosing, contextmanager
 from typing import Any
 
 import trio
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.http.client import HttpClientError, fetch, read_body
 from swarm.http.values import Headers, Response
 

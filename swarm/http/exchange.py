@@ -14,8 +14,8 @@ from urllib.parse import parse_qsl
 
 import h11
 import trio
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.http.routes import split_version
 from swarm.http.streaming import send_stream
 from swarm.http.values import (

@@ -11,8 +11,9 @@ import re
 from collections.abc import Iterable
 from urllib.parse import unquote
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.http.values import Handler, HttpRejection, HttpRequest
 
 _VERSION_PREFIX_PATTERN = re.compile(r"/v([0-9]{1,4})\.([0-9]{1,4})(?=/|\Z)")

@@ -10,7 +10,9 @@ import json
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from typing import Any, Protocol, TypeAlias
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
+
+from swarm.classes import frozen
 
 Headers: TypeAlias = tuple[tuple[str, str], ...]
 """Header names and values, in the order in which they are sent. Names are case-insensitive."""

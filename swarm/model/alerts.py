@@ -10,8 +10,9 @@ from __future__ import annotations
 import re
 from enum import StrEnum
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.features import Feature, class_since
 from swarm.model.ids import NEVER, Instant, Version
 from swarm.model.union_tags import union_tag

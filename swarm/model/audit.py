@@ -6,8 +6,9 @@ import re
 from enum import StrEnum
 from typing import Final
 
-from attrs import define, evolve, frozen
+from attrs import define, evolve
 
+from swarm.classes import frozen
 from swarm.model.ids import Instant, Version
 from swarm.model.union_tags import union_tag
 from swarm.model.users import USER_PREFIX

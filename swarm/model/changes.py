@@ -10,8 +10,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import TypeAlias
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.audit import AuditRecord
 from swarm.model.features import Feature, class_since
 from swarm.model.ids import Instant, NodeId, TaskId, Version

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
+from swarm.classes import frozen
 from swarm.model.features import Feature, class_since, since
 from swarm.model.ids import NEVER, FileNumber, Instant, Version
 from swarm.model.specs import FileReference, Labels, Route, ServiceSpec

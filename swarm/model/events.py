@@ -7,8 +7,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.changes import Kind
 from swarm.model.objects import StoreObject
 

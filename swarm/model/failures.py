@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.features import Feature, class_since
 from swarm.model.ids import NEVER, Instant, RevisionNumber, ServiceId, TaskId, Version
 from swarm.model.union_tags import union_tag

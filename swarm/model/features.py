@@ -22,7 +22,7 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Any, TypeVar
 
-from attrs import frozen
+from swarm.classes import frozen
 
 _Class = TypeVar("_Class", bound=type)
 

@@ -12,8 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Iterator
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.cdi import CDI_NAME_PATTERN
 from swarm.model.cdi import is_cdi_name as is_cdi_name
 from swarm.model.specs import Gpu, Isolation, NodeDescription

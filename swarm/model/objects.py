@@ -11,8 +11,9 @@ from __future__ import annotations
 from ipaddress import IPv4Network, IPv6Network
 from typing import TypeAlias
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.alerts import Alert, Webhook
 from swarm.model.audit import AuditPage
 from swarm.model.backups.operations import BackupOperation

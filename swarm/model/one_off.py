@@ -8,8 +8,9 @@ client, and a password in `--env` never reaches the Raft log.
 
 from __future__ import annotations
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
+from swarm.classes import frozen
 from swarm.model.features import Feature, class_since
 from swarm.model.ids import NodeId
 from swarm.model.specs import ContainerSpec, HealthCheck, LogDriver, ProcessSpec, Replicated, ServiceSpec

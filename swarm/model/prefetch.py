@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from attrs import field, frozen
+from attrs import field
+
+from swarm.classes import frozen
 
 
 @frozen(weakref_slot=False)

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from enum import IntEnum, StrEnum
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.backups.policy import Retention
 from swarm.model.cluster_files import list_used_files
 from swarm.model.features import Feature, class_since, since

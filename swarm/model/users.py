@@ -9,8 +9,9 @@ from __future__ import annotations
 import re
 from enum import IntEnum
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model import features
 from swarm.model.features import Feature
 from swarm.model.ids import Instant, is_id

@@ -18,8 +18,9 @@ from collections.abc import Sequence
 from itertools import takewhile
 from math import ceil, inf, sqrt
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.ids import Instant
 from swarm.model.rules.limits import TASKS_PER_SERVICE_MAX
 from swarm.model.specs.autoscale import UTILIZATION_METRICS, Autoscale, ScaleMetric

@@ -13,8 +13,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Generic, Protocol, TypeVar
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.changes import Transaction
 from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from enum import StrEnum
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
+from swarm.classes import frozen
 from swarm.model.alerts import Alert
 from swarm.model.audit import AuditRecord, AuditResult
 from swarm.model.backups.operations import BackupOperation

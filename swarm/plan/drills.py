@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from attrs import define, field, frozen
+from attrs import define, field
 
+from swarm.classes import frozen
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.objects import Node
 from swarm.model.specs import GlobalJob, ReplicatedJob

@@ -17,8 +17,9 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterator
 
-from attrs import asdict, field, frozen
+from attrs import asdict, field
 
+from swarm.classes import frozen
 from swarm.model.labels import STACK_LABEL
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView

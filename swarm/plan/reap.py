@@ -20,8 +20,9 @@ from bisect import bisect_right
 from collections.abc import Collection, Iterable
 from itertools import pairwise
 
-from attrs import define, field, frozen
+from attrs import define, field
 
+from swarm.classes import frozen
 from swarm.model.changes import Change, Delete, Kind
 from swarm.model.cluster_files import list_used_files
 from swarm.model.events import Event

@@ -15,8 +15,9 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import TypeAlias
 
-from attrs import define, field, frozen
+from attrs import define, field
 
+from swarm.classes import frozen
 from swarm.model.changes import Advance
 from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Task

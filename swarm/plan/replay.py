@@ -11,8 +11,9 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, TypeAlias
 
-from attrs import define, field, frozen
+from attrs import define, field
 
+from swarm.classes import frozen
 from swarm.model.changes import Advance, Assign, Change, Create, Transaction, Update
 from swarm.model.ids import IdGenerator, Instant, Version
 from swarm.model.objects import Service, Task

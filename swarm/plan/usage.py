@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from attrs import define, evolve, field, frozen
+from attrs import define, evolve, field
 
+from swarm.classes import frozen
 from swarm.model.ids import Instant, ServiceId, TaskId
 from swarm.model.objects import Service, Task
 from swarm.model.specs import NANO_CPUS_PER_CORE, MetricKind, ScaleMetric, ServiceSpec

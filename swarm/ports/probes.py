@@ -11,8 +11,8 @@ import subprocess
 from collections.abc import Mapping
 
 import trio
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.ports import threads
 from swarm.ports.system.accounts import Account
 

@@ -13,8 +13,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 import trio
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.runtime.cell import ActorCell, Call
 from swarm.runtime.context import JobContext, replying_job, task_context
 from swarm.runtime.errors import SwarmError, unwrap_swarm_errors

@@ -12,8 +12,8 @@ from contextvars import ContextVar
 from typing import Any
 
 import trio
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.runtime.cell import ActorCell, Call
 from swarm.runtime.ref import NO_CHAIN, NO_DEADLINE, Caller, Chain
 from swarm.runtime.step import is_in_step

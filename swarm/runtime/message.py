@@ -11,7 +11,7 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 
-from attrs import frozen
+from swarm.classes import frozen
 
 R = TypeVar("R")
 T = TypeVar("T")

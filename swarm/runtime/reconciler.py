@@ -27,9 +27,9 @@ from collections.abc import Awaitable, Callable
 from typing import Generic, TypeAlias, TypeVar
 
 import trio
-from attrs import frozen
 
 from swarm.backoff import compute_backoff_delay_s
+from swarm.classes import frozen
 from swarm.runtime.actor import Actor
 
 T = TypeVar("T")

@@ -10,8 +10,9 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Message, Request, Subscribe
 

@@ -13,8 +13,9 @@ from logging import Logger
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import trio
-from attrs import define, field, frozen
+from attrs import define, field
 
+from swarm.classes import frozen
 from swarm.runtime.actor import Actor
 from swarm.runtime.cell import ActorCell, Call
 from swarm.runtime.context import TurnContext, task_context

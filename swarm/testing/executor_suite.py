@@ -20,8 +20,9 @@ from contextlib import asynccontextmanager
 from typing import Protocol
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.executors.base import Controller, Executor, ExecutorError, LogOptions, Stream, Workload
 from swarm.model.ids import Instant, TaskId
 from swarm.model.specs import FileReference, GenericSpec, NodeDescription

@@ -5,8 +5,9 @@ from __future__ import annotations
 from math import inf
 
 import trio
-from attrs import define, field, frozen
+from attrs import define, field
 
+from swarm.classes import frozen
 from swarm.executors.base import Exit, LogLine, Workload
 from swarm.model.objects import TaskAddress
 from swarm.moved import add_released_names

@@ -7,8 +7,9 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.ports.entropy import Entropy
 from swarm.ports.volumes.replica_records import PauseTooLong
 from swarm.ports.volumes.storage import VolumeStorage

@@ -28,12 +28,13 @@ from contextvars import copy_context
 from typing import TypeVar
 
 import trio
-from attrs import define, evolve, frozen
+from attrs import define, evolve
 
 import swarm.actors.node.manager_code  # noqa: F401  # else imported while a story is timed
 from swarm.actors.context import JoinTarget
 from swarm.actors.manager.restore import restore_state
 from swarm.actors.store.messages import ProposeChanges
+from swarm.classes import frozen
 from swarm.executors.base import Executor, Workload
 from swarm.model.changes import Update
 from swarm.model.ids import TaskId

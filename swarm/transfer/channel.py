@@ -14,9 +14,10 @@ from typing import Generic, TypeAlias, TypeVar, cast, get_args
 import cattrs
 import msgpack
 import trio
-from attrs import field, frozen
+from attrs import field
 from cattrs.strategies import configure_tagged_union
 
+from swarm.classes import frozen
 from swarm.transfer.messages import AnyTransferRequest, Failure, TransferRequest
 
 R = TypeVar("R")

@@ -13,8 +13,9 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 import trio
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.http.docker_client import DockerClient, EngineError, EngineUnavailable
 from swarm.http.values import Headers
 from swarm.model.image import PINNED_IMAGE_HOST, parse_registry_image

@@ -9,8 +9,9 @@ from __future__ import annotations
 from enum import Enum
 from typing import ClassVar, Generic, TypeAlias, TypeVar
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.specs import Platform, SharedName
 from swarm.model.volumes.markers import Generation
 

@@ -15,10 +15,10 @@ from email.utils import parsedate_to_datetime
 from typing import Any
 
 import trio
-from attrs import frozen
 
 from swarm.backoff import Backoff
 from swarm.ca.acme import create_host_csr, sign_request
+from swarm.classes import frozen
 from swarm.model.certificates import AcmeAccount
 from swarm.plan.certificates.problems import AcmeError
 from swarm.plan.certificates.renewal import RenewalWindow

@@ -11,9 +11,10 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Any, TypeVar
 
-from attrs import fields_dict, frozen, has
+from attrs import fields_dict, has
 
 from swarm.ca.identity import PeerRole
+from swarm.classes import frozen
 from swarm.model.features import VERSION
 from swarm.model.specs import FIRST_PROTOCOL_VERSION
 from swarm.model.versions import compute_message_version

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from attrs import field, frozen
+from attrs import field
 
 from swarm.actors.agent.tasks.csi_mounts import CsiMounter
 from swarm.actors.agent.tasks.volume_gate import StartGate
@@ -12,6 +12,7 @@ from swarm.actors.networks.messages import NameServer
 from swarm.actors.pollers import PollingClientTracker
 from swarm.actors.published_ports.messages import HiddenPortStatus
 from swarm.actors.tunnel.messages import Underlay
+from swarm.classes import frozen
 from swarm.executors.base import Executor, Workload
 from swarm.model.ids import NodeId
 from swarm.model.one_off import OneOffSpec

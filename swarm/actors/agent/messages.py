@@ -5,8 +5,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node
 from swarm.model.specs import ClusterSettings

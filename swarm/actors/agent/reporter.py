@@ -12,9 +12,10 @@ from collections.abc import Mapping
 from itertools import islice
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
 from swarm.backoff import compute_backoff_delay_s
+from swarm.classes import frozen
 from swarm.model.ids import TaskId
 from swarm.model.objects import TaskStatus
 from swarm.model.states import TaskState

@@ -10,10 +10,10 @@ from __future__ import annotations
 from typing import Protocol
 
 import trio
-from attrs import frozen
 
 from swarm.actors.agent.description import NodeDescriber
 from swarm.backoff import Backoff
+from swarm.classes import frozen
 from swarm.model.ids import NodeId
 from swarm.model.specs import NodeDescription
 from swarm.ports.entropy import Entropy

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from attrs import evolve, frozen
+from attrs import evolve
 
 from swarm.actors.agent.config import AgentConfig
 from swarm.actors.agent.reporter import GetStatuses
 from swarm.actors.agent.tasks.logs import LogReaders, send_logs
 from swarm.actors.agent.tasks.one_off_session import OneOffSession
 from swarm.actors.agent.tasks.tasks import AgentTasks
+from swarm.classes import frozen
 from swarm.executors.base import ExecutorError
 from swarm.executors.exec import SupportsExec
 from swarm.executors.leased import LeasedController

@@ -13,9 +13,9 @@ from math import isfinite
 from urllib.parse import quote, urlsplit
 
 import trio
-from attrs import frozen
 
 from swarm.actors.agent.session import SessionUp
+from swarm.classes import frozen
 from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.guarded import GuardedExecutor
 from swarm.executors.measuring import TaskResourceUsage

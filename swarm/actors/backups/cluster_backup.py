@@ -6,11 +6,12 @@ is never written to a local disk.
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
 from swarm.actors.raft.messages import SnapshotTaken, TakeSnapshot
 from swarm.actors.store.messages import ReadBarrier
 from swarm.ca import backup as backup_file
+from swarm.classes import frozen
 from swarm.model.backups.recovery import is_within_time_limit
 from swarm.model.backups.repositories import Backup
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, BackupTarget, RepositoryAccess, build_repository_id

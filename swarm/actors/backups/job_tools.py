@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
-from attrs import frozen
-
 from swarm.actors.volumes.node_directories import NodeDirectories
 from swarm.actors.volumes.node_volumes import TransferProcessClient
+from swarm.classes import frozen
 from swarm.ports.clock import Clock
 from swarm.ports.storage.state_dir import StateDir
 from swarm.transfer.messages import Failure, FailureKind, TransferRequest

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import TypeAlias
 
 import trio
-from attrs import define, evolve, frozen
+from attrs import define, evolve
 
 from swarm.actors.certificates import probes
 from swarm.actors.certificates.ca_clock import CaClock
@@ -23,6 +23,7 @@ from swarm.ca.acme import compute_certificate_id, compute_thumbprint, encode_bas
 from swarm.ca.certificates import KEY_RANDOM_BYTES, generate_key
 from swarm.ca.server_certificates import validate_server_certificate
 from swarm.ca.signing import CertificateError
+from swarm.classes import frozen
 from swarm.model.certificates import AcmeAccount, AcmeOrder, CertificateProblem
 from swarm.model.changes import Create, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError

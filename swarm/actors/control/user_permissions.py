@@ -12,10 +12,11 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, TypeAlias
 
-from attrs import fields_dict, frozen
+from attrs import fields_dict
 
 from swarm.actors.control.user_replies import filter_reply, restore_hidden_fields
 from swarm.ca.identity import Peer
+from swarm.classes import frozen
 from swarm.executors.exec import ExecSpec, FileCopySpec
 from swarm.model.access.field_rules import (
     NESTED_FIELDS_RULE,

@@ -6,10 +6,9 @@ a tick.
 
 from __future__ import annotations
 
-from attrs import frozen
-
 from swarm.actors.dispatcher.batch import PendingWrites, WriteBatch
 from swarm.actors.store.messages import ProposeChanges
+from swarm.classes import frozen
 from swarm.model.changes import TransactionResult
 from swarm.model.ids import NodeId
 from swarm.model.states import Role, TaskState

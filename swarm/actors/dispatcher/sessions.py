@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import logging
 
-from attrs import define, evolve, field, frozen
+from attrs import define, evolve, field
 
 from swarm.actors.quarantine import summarize_exception
 from swarm.ca.roots import hash_root_key
+from swarm.classes import frozen
 from swarm.model.ids import NodeId, TaskId
 from swarm.model.objects import Cluster, ManagerStatus, Node
 from swarm.model.specs import ClusterSettings, IngressSettings

@@ -14,7 +14,7 @@ from contextlib import suppress
 from itertools import chain
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
 import swarm
 from swarm.actors.context import ManagerContext
@@ -25,6 +25,7 @@ from swarm.actors.doctor.node_requests import CONCURRENT_NODES_MAX, examine_node
 from swarm.actors.doctor.service_probes import run_service_probes
 from swarm.actors.raft.messages import RaftStatusView
 from swarm.actors.store.messages import ProposeChanges
+from swarm.classes import frozen
 from swarm.model.addresses.published_ports import TUNNEL_PLUGIN, has_mesh_address
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.features import VERSION

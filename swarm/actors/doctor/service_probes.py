@@ -7,11 +7,11 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 import trio
-from attrs import frozen
 
 from swarm.actors.context import ManagerContext
 from swarm.actors.doctor.examiner import map_concurrently
 from swarm.actors.doctor.node_requests import CONCURRENT_NODES_MAX, send_examiner_request
+from swarm.classes import frozen
 from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.ids import Instant, NodeId
 from swarm.model.image import get_registry_host

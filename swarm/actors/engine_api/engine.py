@@ -14,9 +14,10 @@ from contextlib import aclosing, suppress
 from typing import Any, TypeAlias
 
 import trio
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
 from swarm.actors.engine_api.versions import ApiVersion, format_api_version, parse_api_version
+from swarm.classes import frozen
 from swarm.http.client import HttpClientError, fetch, read_body
 from swarm.http.values import (
     Body,

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
 from swarm.actors.context import ManagerContext, NodeContext, NodePorts
 from swarm.actors.engine_api.audit import record_engine_request
@@ -28,6 +28,7 @@ from swarm.actors.engine_api.engine import EngineBackend
 from swarm.actors.engine_api.remote_containers import RemoteContainers
 from swarm.actors.serving import HttpListeners, ServedSocket
 from swarm.ca.identity import PeerRole
+from swarm.classes import frozen
 from swarm.http.routes import NOT_FOUND, Route
 from swarm.http.server import HttpServer
 from swarm.http.values import HandlerResult, HttpRejection, HttpRequest

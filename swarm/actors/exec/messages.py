@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.runtime.message import Message
 from swarm.runtime.ref import Inlet
 from swarm.wire.messages.exec import ExecInput

@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, TypeVar
 
 import trio
-from attrs import define, field, frozen
+from attrs import define, field
 
 from swarm.actors.identity.authority import NODE_ROLES_BY_PEER_ROLE, parse_join_token
 from swarm.ca.certificates import (
@@ -33,6 +33,7 @@ from swarm.ca.credentials import Credentials
 from swarm.ca.identity import Peer, PeerRole
 from swarm.ca.roots import check_new_root
 from swarm.ca.tokens import TokenError, check_token_matches_root
+from swarm.classes import frozen
 from swarm.model.ids import ClusterId, Instant, NodeId
 from swarm.model.objects import Cluster
 from swarm.model.specs import NEW_CLUSTER_SETTINGS, ClusterSettings, NodeSpec

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import Peer, PeerRole
+from swarm.classes import frozen
 from swarm.runtime.message import Message
 
 

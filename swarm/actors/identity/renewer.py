@@ -17,7 +17,7 @@ from functools import partial
 from typing import Protocol, TypeVar
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
 from swarm.actors.identity.messages import CredentialsChanged, DiskLocked, RenewCertificateNow, TrustRoots
 from swarm.ca.certificates import (
@@ -35,6 +35,7 @@ from swarm.ca.certificates import (
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
 from swarm.ca.renewal import RenewalState, compute_renewal_delay_s
+from swarm.classes import frozen
 from swarm.model.ids import Instant
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.messages.image_uploads import (
     CompleteUpload,

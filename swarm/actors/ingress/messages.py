@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from attrs import define, field, frozen
+from attrs import define, field
 
+from swarm.classes import frozen
 from swarm.plan.ingress.access_log import LogChunk
 from swarm.plan.ingress.proxy_state import ProxyState, RouteCounters
 from swarm.runtime import Message, Request

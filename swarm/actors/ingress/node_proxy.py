@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
 from swarm.actors.ingress.messages import (
     ProxyAssignment,
@@ -31,6 +31,7 @@ from swarm.actors.ingress.messages import (
 )
 from swarm.actors.published_ports.messages import HiddenPortStatus
 from swarm.backoff import Backoff, compute_backoff_delay_s
+from swarm.classes import frozen
 from swarm.plan.ingress.access_log import LogChunk
 from swarm.plan.ingress.proxy_state import ProxyState
 from swarm.plan.ingress.updates import IngressTable, IngressUpdate

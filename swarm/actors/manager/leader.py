@@ -11,8 +11,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from attrs import frozen
-
 from swarm.actors.alerts.notifier import AlertNotifier
 from swarm.actors.backups.api import BackupApi
 from swarm.actors.backups.coordinator import BackupCoordinator
@@ -39,6 +37,7 @@ from swarm.actors.volumes.csi_controller import CsiController
 from swarm.actors.volumes.moves import VolumeMoveCoordinator
 from swarm.ca.tokens import SECRET_RANDOM_BYTES, generate_token
 from swarm.ca.unlock_key import UNLOCK_KEY_BYTES
+from swarm.classes import frozen
 from swarm.model.changes import Change, Create
 from swarm.model.ids import NodeId
 from swarm.model.objects import Cluster, JoinTokens, ManagerLock, ManagerStatus, Node

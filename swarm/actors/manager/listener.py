@@ -10,9 +10,8 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
-from attrs import frozen
-
 from swarm.actors.accepting import AcceptingActor
+from swarm.classes import frozen
 from swarm.ports.network.net import Listener, Net
 from swarm.runtime.actor import handles
 from swarm.runtime.message import Message, Request

@@ -16,13 +16,13 @@ from itertools import islice
 from typing import Generic, TypeVar
 
 import trio
-from attrs import frozen
 
 from swarm.actors.manager.wakeups import WakeupQueue
 from swarm.actors.meters import PlannerMeter
 from swarm.actors.quarantine import QuarantineRegistry
 from swarm.actors.store.messages import Committed, ProposeChanges, WatchStore
 from swarm.backoff import compute_backoff_delay_s
+from swarm.classes import frozen
 from swarm.model.changes import Kind, TransactionResult
 from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant

@@ -7,8 +7,6 @@ an interrupted restore leaves a directory without a node.
 
 from __future__ import annotations
 
-from attrs import frozen
-
 from swarm.actors.context import DEFAULT_LISTEN_ADDRESS, NodeConfig, NodePorts
 from swarm.actors.identity.authority import record_certificate
 from swarm.actors.raft.membership import RAFT_ID_MAX
@@ -16,6 +14,7 @@ from swarm.actors.store.snapshots import decode_snapshot, encode_snapshot
 from swarm.ca.certificates import KEY_RANDOM_BYTES, SERIAL_RANDOM_BYTES, create_csr, generate_key
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
+from swarm.classes import frozen
 from swarm.model.codec.plain import CodecError
 from swarm.model.ids import NodeId, RaftId, Version
 from swarm.model.objects import ManagerStatus, Node

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from enum import IntEnum
 from socket import AF_INET, AF_INET6, inet_pton
 
-from attrs import frozen
+from swarm.classes import frozen
 
 TCP_BYTES_MAX = 65_535
 """The maximum size of a DNS message over TCP, where it has a two-byte length prefix."""

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Protocol, TypeAlias
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.executors.capabilities import DnsClient
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.plan.networks.names import NameTable, NetworkChange

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, TypeAlias
 
-from attrs import define, field, frozen
+from attrs import define, field
 
 import swarm
 from swarm.actors.agent.agent import Agent
@@ -45,6 +45,7 @@ from swarm.actors.tunnel.tunnel import TunnelActor
 from swarm.actors.web.metrics import MetricsCollector
 from swarm.actors.web.web import WebServer, build_node_routes
 from swarm.ca.certificates import hash_issuer_key
+from swarm.classes import frozen
 from swarm.executors.capabilities import (
     HasDataDirectory,
     PullsImages,

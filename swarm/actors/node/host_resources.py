@@ -12,10 +12,10 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING
 
 import trio
-from attrs import frozen
 
 from swarm.actors.context import NodeConfig, NodePorts
 from swarm.actors.engine_api.engine_api import DockerApi, open_docker_api
+from swarm.classes import frozen
 from swarm.ports.storage.state_dir import StateDir
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from contextlib import suppress
 
 import trio
 import trio.lowlevel
-from attrs import evolve, frozen
+from attrs import evolve
 
 from swarm.actors.agent.messages import AgentStatus, GetAgentStatus, LeaveSession, RemoveAllTasks, StayInCluster
 from swarm.actors.context import NodeContext
@@ -21,6 +21,7 @@ from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
 from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
 from swarm.actors.tunnel.messages import LeaveTunnels
 from swarm.ca.identity import PeerRole
+from swarm.classes import frozen
 from swarm.model.states import Role
 from swarm.runtime.errors import ActorDied, AskTimeout, ErrorCode, SwarmError
 from swarm.runtime.ref import Ref, Sink

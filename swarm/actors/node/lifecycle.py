@@ -12,7 +12,7 @@ import math
 from collections.abc import Callable
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
 from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.context import NodeConfig, NodeContext, NodePorts
@@ -24,6 +24,7 @@ from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
 from swarm.actors.node.node import NodeActor, apply_node_credentials
 from swarm.actors.node.role_states import RoleStateMachine
 from swarm.actors.raft.messages import NO_QUORUM_TEXT
+from swarm.classes import frozen
 from swarm.executors.registry import AUTO_EXECUTOR_NAME
 from swarm.ports.network.net import DialError
 from swarm.runtime.scope import open_scope

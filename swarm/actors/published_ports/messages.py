@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from attrs import define, frozen
+from attrs import define
 
+from swarm.classes import frozen
 from swarm.plan.published_ports.elements import NftMapContent
 from swarm.plan.published_ports.entries import MeshChange
 from swarm.runtime import Message, Request

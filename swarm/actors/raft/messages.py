@@ -9,8 +9,9 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.ids import NodeId, RaftId
 from swarm.runtime.message import Message, Request, Subscribe
 from swarm.runtime.ref import Ref

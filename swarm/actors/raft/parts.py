@@ -11,8 +11,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from math import inf
 
-from attrs import frozen
-
 from swarm.actors.meters import Meters
 from swarm.actors.raft.clients import RaftClients
 from swarm.actors.raft.leadership import LeadershipPublisher
@@ -24,6 +22,7 @@ from swarm.actors.raft.peers import RaftPeers
 from swarm.actors.raft.pump import RaftPump
 from swarm.actors.raft.start import InitialRaftState
 from swarm.actors.raft.ticks import RaftTicker
+from swarm.classes import frozen
 from swarm.model.ids import RaftId
 from swarm.ports.storage.raft_log.store import LogStore
 from swarm.raft.core import Raft

@@ -10,10 +10,11 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Protocol
 
 import trio
-from attrs import define, frozen
+from attrs import define
 
 from swarm.backoff import Backoff
 from swarm.ca.identity import Peer
+from swarm.classes import frozen
 from swarm.model.ids import NodeId, RaftId
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.net import DialError

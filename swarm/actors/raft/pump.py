@@ -7,9 +7,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import trio
-from attrs import frozen
 
 from swarm.actors.raft.log.disk import RaftLogWriter
+from swarm.classes import frozen
 from swarm.raft.core import Raft
 from swarm.runtime.actor import Actor
 from swarm.runtime.message import Message

@@ -9,11 +9,12 @@ from __future__ import annotations
 import logging
 
 import trio
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
 from swarm.actors.raft.log.disk import WRITE_RETRY_DELAY_S
 from swarm.actors.raft.peers import PeerLinks
 from swarm.actors.raft.survivors import check_other_managers
+from swarm.classes import frozen
 from swarm.ports.storage.raft_log.store import LogBatch, LogStore, LogWriteFailed, RecoveredLog
 from swarm.raft import messages as raft
 from swarm.raft.bootstrap import bootstrap_cluster, force_new_cluster

@@ -6,8 +6,9 @@ whole objects.
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.audit import AuditedRequest
 from swarm.model.changes import Kind, Transaction, TransactionResult
 from swarm.model.events import Event

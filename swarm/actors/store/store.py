@@ -14,7 +14,6 @@ from collections import deque
 from collections.abc import Sequence
 
 import trio
-from attrs import frozen
 
 from swarm.actors.meters import Meters
 from swarm.actors.raft.messages import (
@@ -39,6 +38,7 @@ from swarm.actors.store.proposals import (
     TransactionTooLarge,
 )
 from swarm.actors.store.snapshots import decode_snapshot, encode_snapshot
+from swarm.classes import frozen
 from swarm.model.audit import AuditedRequest, format_record
 from swarm.model.changes import AppendAudit, Kind, Transaction
 from swarm.model.codec.changes import decode_transactions

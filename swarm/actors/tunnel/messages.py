@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.addresses.published_ports import TUNNEL_PLUGIN, USERSPACE_TUNNEL_PLUGIN, has_mesh_address
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.addresses.tunnels import TUNNEL_OVERHEAD_BYTES

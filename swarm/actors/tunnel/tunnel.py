@@ -14,10 +14,11 @@ from contextlib import suppress
 from functools import partial
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
 from swarm.actors.tunnel.keys import TunnelKeyring
 from swarm.actors.tunnel.messages import LeaveTunnels, TunnelKeySettings, TunnelRequirements, Underlay
+from swarm.classes import frozen
 from swarm.model.addresses.published_ports import TUNNEL_DEVICES, TUNNEL_PORTS, has_mesh_address
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.plan.networks.tunnels import (

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.volumes.archives import ArchiveGrant, VolumeArchiveSpec
 from swarm.runtime.message import Subscribe
 from swarm.runtime.ref import Inlet

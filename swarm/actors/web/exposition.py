@@ -10,9 +10,8 @@ import math
 from collections.abc import Iterable
 from typing import TypeAlias
 
-from attrs import frozen
-
 from swarm.actors.meters import Histogram
+from swarm.classes import frozen
 
 OPENMETRICS_MEDIA_TYPE = "application/openmetrics-text"
 OPENMETRICS_CONTENT_TYPE = f"{OPENMETRICS_MEDIA_TYPE}; version=1.0.0; charset=utf-8"

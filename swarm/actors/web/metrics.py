@@ -13,7 +13,6 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from importlib.resources import files
 
 import trio
-from attrs import frozen
 
 from swarm.actors.context import ManagerContext, NodeContext
 from swarm.actors.ingress.messages import ProxyStatus, ReadProxyStatus
@@ -28,6 +27,7 @@ from swarm.actors.web.exposition import (
     wants_openmetrics,
 )
 from swarm.actors.web.health import explain_not_ready
+from swarm.classes import frozen
 from swarm.executors.capabilities import PullsImages
 from swarm.http.routes import NOT_FOUND, Route
 from swarm.http.values import JSON_CONTENT_TYPE, HandlerResult, HttpRequest, Response

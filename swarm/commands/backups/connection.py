@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.commands.common.context import exit_with_usage_error, read_secret, report_usage_errors
 from swarm.commands.common.input import SECRET_BYTES_MAX, describe_read_error, read_at_most
 from swarm.model.backups.connections import check_connection, check_password, normalize_url, parse_environment

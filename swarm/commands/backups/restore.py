@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import typer
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.commands.backups.waiting import format_operation_progress
 from swarm.commands.common import output
 from swarm.commands.common.confirmation import ScriptPolicy, confirm, require_terminal

@@ -6,8 +6,9 @@ import base64
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 
-from attrs import astuple, evolve, frozen
+from attrs import astuple, evolve
 
+from swarm.classes import frozen
 from swarm.commands.backups.connection import (
     PASSWORD_HINT,
     ConnectionOptions,

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.commands.backups.settings import format_schedule, parse_keep_flag, parse_schedule_flag
 from swarm.commands.backups.waiting import wait_for_operations
 from swarm.commands.common import listing, output

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.commands.common.context import exit_with_usage_error
 from swarm.commands.common.input import describe_read_error, read_at_most
 

@@ -15,8 +15,9 @@ from enum import Enum, IntEnum
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.input import SECRET_BYTES_MAX, describe_read_error, read_at_most, read_first_line
 from swarm.model.text.durations import parse_duration_s

@@ -12,8 +12,9 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Generic, TypeVar
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, report_usage_errors
 

@@ -15,8 +15,9 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from typing import NoReturn, TypeVar
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error, fail
 from swarm.model.ids import TaskId

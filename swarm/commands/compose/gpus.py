@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.commands.common.gpus import build_gpu_request
 from swarm.commands.compose.values import ComposeSection, ComposeValue
 from swarm.model.gpus import (

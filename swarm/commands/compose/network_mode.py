@@ -6,8 +6,9 @@ from __future__ import annotations
 
 from collections.abc import Container
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.commands.compose import attachments
 from swarm.commands.compose.scope import ComposeScope, qualify_name
 from swarm.commands.compose.source.text import SourceText

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.commands.common.input import describe_read_error
 from swarm.commands.compose.source.paths import FileReader, make_absolute
 from swarm.commands.compose.values import ComposeValue

@@ -9,8 +9,9 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Interface
 
-from attrs import asdict, evolve, field, frozen
+from attrs import asdict, evolve, field
 
+from swarm.classes import frozen
 from swarm.commands.compose import order
 from swarm.commands.compose.attachments import DEFAULT_NETWORK, parse_writers
 from swarm.commands.compose.backups import BACKUP_KEY, parse_backup

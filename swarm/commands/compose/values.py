@@ -12,8 +12,9 @@ from difflib import get_close_matches
 from enum import StrEnum
 from typing import TypeVar
 
-from attrs import define, evolve, field, frozen
+from attrs import define, evolve, field
 
+from swarm.classes import frozen
 from swarm.commands.compose.keys import SECTIONS, ComposeKeyTable, SupportLevel
 from swarm.commands.compose.source.coercion import coerce_like_compose, resolve_number
 from swarm.commands.compose.source.dialect import name_invisible_character

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
+from swarm.classes import frozen
 from swarm.commands.compose.service import validate_spec
 from swarm.commands.compose.values import ComposeValue
 from swarm.model.canonical_form import normalize_path

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, fail, report_usage_errors
 from swarm.commands.diagnostics.events import parse_time_range

@@ -10,8 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_on_error, fail
 from swarm.commands.common.progress import WaitOptions, wait_for_service

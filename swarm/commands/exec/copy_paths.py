@@ -9,7 +9,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from posixpath import basename, dirname, normpath
 
-from attrs import frozen
+from swarm.classes import frozen
 
 CONTENTS = "."
 """The name of a source whose entries are copied directly into the target directory."""

@@ -18,8 +18,7 @@ from contextlib import contextmanager
 from posixpath import dirname, join, normpath
 from typing import IO, cast
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.commands.common.context import Context, ExitCode, exit_with_error, exit_with_usage_error, fail
 from swarm.commands.common.streams import note
 from swarm.commands.exec.copy_paths import (

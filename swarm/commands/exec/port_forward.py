@@ -15,8 +15,9 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack, suppress
 
 import trio
-from attrs import define, field, frozen
+from attrs import define, field
 
+from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import (
     Context,

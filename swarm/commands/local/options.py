@@ -6,8 +6,9 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.commands.cluster.external_ca import read_external_ca
 from swarm.commands.cluster.nodes import warn_about_labels
 from swarm.commands.common import parse

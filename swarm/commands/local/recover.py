@@ -12,8 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.commands.backups.connection import PASSWORD_VARIABLE, ConnectionOptions, read_connection, require_password
 from swarm.commands.backups.waiting import follow_operation
 from swarm.commands.common import output

@@ -8,11 +8,11 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import trio
-from attrs import frozen
 
 from swarm.actors.manager.leader import PLANNERS
 from swarm.actors.store.proposals import ENTRY_ID_BYTES
 from swarm.actors.store.snapshots import decode_snapshot
+from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import exit_with_error, report_usage_errors
 from swarm.commands.diagnostics.events import parse_time_range

@@ -12,8 +12,9 @@ from enum import Enum, Flag, auto
 from typing import Annotated, Any
 
 import typer
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.commands.common import completion
 
 

@@ -15,8 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import IO, Any, cast
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker.connection.engine import Engine, EngineRefused, apply_docker_context
 from swarm.model.image import UPLOAD_CHUNK_BYTES_MAX, is_locally_built, list_registry_digests

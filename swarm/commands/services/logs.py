@@ -12,8 +12,9 @@ from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
 from functools import partial
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_usage_error, fail, report_usage_errors
 from swarm.commands.common.parse import parse_duration_s

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.commands.common.context import Context
 from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import Labels

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NoReturn
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.commands.common import listing, output
 from swarm.commands.common.backup_coverage import fetch_covered_volumes, fetch_volumes_with_policy, report_ended_backups
 from swarm.commands.common.confirmation import confirm, is_interactive

@@ -7,8 +7,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.services.tasks import format_usage
 from swarm.commands.top.state import TopState

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, TypeAlias
 
-from attrs import asdict, evolve, fields, frozen
+from attrs import asdict, evolve, fields
 
+from swarm.classes import frozen
 from swarm.commands.common.output import format_size
 from swarm.commands.services.tasks import NODE_DOWN_TEXT, format_cpu, format_published_ports
 from swarm.commands.tables import format_mode, format_ports, format_workload

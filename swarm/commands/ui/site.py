@@ -17,8 +17,9 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from importlib.resources import files
 from typing import Any, TypeVar
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.commands.ui.daemon import DaemonConnection, describe_interruption
 from swarm.commands.ui.guard import SECURITY_HEADERS, check_request
 from swarm.commands.ui.older_leaders import OlderLeaderAdapter

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.commands.backups.settings import format_schedule
 from swarm.commands.common.output import format_count, format_size
 from swarm.commands.ui.tones import Tone

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.commands.common import listing, output
 from swarm.commands.common.confirmation import confirm
 from swarm.commands.common.context import (

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.docker_api.fields.converters import (
     BOOL_CONVERTER,
     DURATION_CONVERTER,

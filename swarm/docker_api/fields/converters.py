@@ -13,8 +13,7 @@ from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from typing import Any
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.docker_api.fields.table import Json, NameTranslator, ValueConverter
 from swarm.docker_api.json_field import INT64_MAX, JsonField
 from swarm.model.canonical_form import parse_ulimits

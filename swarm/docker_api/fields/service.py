@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.docker_api.fields.container import RuntimeConverter
 from swarm.docker_api.fields.converters import (
     DURATION_CONVERTER,

@@ -13,8 +13,9 @@ from functools import cache
 from operator import attrgetter
 from typing import Any, Protocol, TypeAlias
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.docker_api.json_field import JsonField
 from swarm.model.states import FileKind
 

@@ -19,8 +19,9 @@ from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.executors.attach import AttachedStreams
 from swarm.executors.base import (
     CommandError,

@@ -10,8 +10,9 @@ from functools import partial
 from operator import methodcaller
 from typing import Any
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.executors.base import ExecutorError, LogOptions, TemporaryError, Workload
 from swarm.executors.capabilities import SharedImage
 from swarm.executors.docker.cluster_networks.networks import DockerNetworks

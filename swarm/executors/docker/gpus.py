@@ -9,8 +9,7 @@ A GPU reaches a container in one of three ways:
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.executors.base import ExecutorError, Workload
 from swarm.model.gpus import (
     CDI_DRIVER,

@@ -11,7 +11,7 @@ from pathlib import PurePosixPath
 from posixpath import normpath
 from typing import Any
 
-from attrs import frozen
+from swarm.classes import frozen
 
 KERNEL_MOUNTS = ("/dev", "/proc", "/sys")
 """The mount points that the runtime creates in every container. `/dev` includes `/dev/shm`."""

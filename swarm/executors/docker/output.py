@@ -15,8 +15,9 @@ from contextlib import closing, suppress
 from typing import Any, TypeAlias
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.executors.base import ExecutorError, LineEnd, LogLine, LogOptions, Stream
 from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.connection.streams import InterruptibleStream

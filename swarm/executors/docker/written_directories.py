@@ -11,8 +11,7 @@ from pathlib import PurePosixPath
 from posixpath import join
 from typing import Any
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.executors.docker.archives import has_container_path
 from swarm.executors.docker.connection.calls import RawEngineClient
 from swarm.executors.docker.connection.engine import Engine

@@ -9,8 +9,9 @@ from __future__ import annotations
 import signal
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.executors.base import OUT_OF_MEMORY, Exit, Stream, TemporaryError
 from swarm.executors.measuring import TaskResourceUsage
 from swarm.executors.process.layout import TaskLayout

@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 import trio
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.executors.process.disk_state import TaskDiskState
 from swarm.executors.race import race
 from swarm.model.specs import HealthCheck

@@ -10,8 +10,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from posixpath import dirname
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.executors.base import CommandError, ExecutorError, Workload
 from swarm.executors.process.record import EXIT_CODE_NOT_EXECUTABLE, EXIT_CODE_NOT_FOUND
 from swarm.executors.process.shim import JOIN_CGROUPS_SCRIPT, PRIVATE_VARIABLE_PREFIX, SHELL, SWITCH_USER_SCRIPT

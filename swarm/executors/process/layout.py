@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.executors.base import Stream
 from swarm.model.ids import TaskId
 from swarm.moved import add_released_names

@@ -8,8 +8,9 @@ call.
 from __future__ import annotations
 
 import trio
-from attrs import define, field, frozen
+from attrs import define, field
 
+from swarm.classes import frozen
 from swarm.executors.process.launch import TASK_ID_VARIABLE
 from swarm.executors.process.process_tag import compute_process_tag
 from swarm.model.ids import TaskId

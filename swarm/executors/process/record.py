@@ -17,8 +17,7 @@ from __future__ import annotations
 
 import signal
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.executors.base import OUT_OF_MEMORY, Exit
 from swarm.model.specs import STOP_GRACE_S
 from swarm.moved import add_released_names

@@ -9,8 +9,7 @@ the record, and leaks no descriptor to the command.
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.moved import add_released_names
 
 SHELL = "/bin/sh"

@@ -11,9 +11,9 @@ from __future__ import annotations
 import signal
 
 import trio
-from attrs import frozen
 
 from swarm.backoff import Backoff
+from swarm.classes import frozen
 from swarm.executors.base import TemporaryError
 from swarm.executors.process.process_scan import ProcessScanner
 from swarm.model.ids import TaskId

@@ -12,8 +12,7 @@ import struct
 from bisect import bisect_left
 from collections.abc import Sequence
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import Instant
 from swarm.moved import add_released_names
 

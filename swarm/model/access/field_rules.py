@@ -14,8 +14,8 @@ from functools import cached_property
 from typing import Any, TypeAlias
 
 import attrs
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.model.access.privileges import Privilege, Requirement
 from swarm.model.codec.plain_class import get_default_factory
 from swarm.model.specs import Port, ServiceSpec

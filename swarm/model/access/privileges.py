@@ -7,7 +7,9 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable
 from enum import StrEnum
 
-from attrs import evolve, frozen
+from attrs import evolve
+
+from swarm.classes import frozen
 
 
 class Privilege(StrEnum):

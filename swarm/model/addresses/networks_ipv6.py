@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from ipaddress import IPv6Network
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import ClusterId, NodeNumber
 from swarm.model.text.quote import quote_input
 

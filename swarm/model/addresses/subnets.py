@@ -17,8 +17,7 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from ipaddress import IPv4Network, ip_network
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.addresses.networks_ipv6 import compute_ipv6_node_range
 from swarm.model.addresses.published_ports import MESH_NODE_NUMBER_MAX, MESH_SUBNET
 from swarm.model.ids import NodeNumber

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.features import Feature, class_since
 from swarm.model.ids import NEVER, NO_NODE, Instant, NodeId, Version
 from swarm.model.union_tags import union_tag

@@ -5,8 +5,7 @@ from __future__ import annotations
 import math
 from enum import StrEnum
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.backups.repositories import OperationFailure
 from swarm.model.ids import NEVER, Instant
 

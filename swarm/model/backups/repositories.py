@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.backups.operations import OperationKind
 from swarm.model.backups.targets import build_repository_id
 from swarm.model.features import Feature, class_since

@@ -14,8 +14,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.backups.policy import Retention
 from swarm.model.features import Feature, class_since
 from swarm.model.ids import NEVER, Instant, Version

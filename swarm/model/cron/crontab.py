@@ -11,8 +11,7 @@ import re
 from functools import lru_cache
 from zlib import crc32
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.specs.cron import INTERVAL_KEYWORD
 from swarm.model.text.durations import parse_duration_s
 from swarm.model.text.quote import quote_input, truncate_input

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId
 
 RUN_HISTORY_MAX = 10

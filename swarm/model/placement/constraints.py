@@ -16,8 +16,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import TypeAlias
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.objects import Node
 from swarm.model.text.quote import quote_input
 

@@ -15,8 +15,8 @@ from functools import cache
 from typing import Any
 
 import attrs
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.model.ingress.validation import ROUTES_PER_SERVICE_MAX
 from swarm.model.rules.network_rules import NETWORKS_PER_TASK_MAX
 from swarm.model.rules.secret_rules import FILES_PER_TASK_MAX

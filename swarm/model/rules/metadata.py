@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from itertools import chain
 
-from attrs import frozen
+from swarm.classes import frozen
 
 METADATA_ENTRIES_MAX = 1_000
 METADATA_BYTES_MAX = 32 << 10

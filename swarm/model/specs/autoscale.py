@@ -7,8 +7,7 @@ from __future__ import annotations
 from enum import StrEnum
 from urllib.parse import urlsplit
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.moved import add_released_names
 
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")

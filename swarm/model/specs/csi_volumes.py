@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.features import Feature, class_since, since
 from swarm.model.specs.runtimes import Labels
 from swarm.model.states import Availability, VolumeScope, VolumeSharing

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.specs.runtimes import Labels
 
 EVEN_SPLIT_PREFIX_MIN = 23

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.features import Feature, Reader, since
 from swarm.model.specs.csi_volumes import CsiPluginDescription
 from swarm.model.specs.routes import IngressSettings

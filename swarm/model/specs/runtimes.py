@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.cdi import is_cdi_name
 from swarm.model.features import Feature, Reader, class_since, since
 from swarm.model.states import MountType, NetworkMode, PidMode, Writers

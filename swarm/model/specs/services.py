@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.features import Feature, Reader, since
 from swarm.model.ids import FileNumber
 from swarm.model.specs.autoscale import Autoscale

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from attrs import frozen
+from swarm.classes import frozen
 
 
 class StartCondition(StrEnum):

@@ -17,8 +17,9 @@ from itertools import dropwhile, takewhile
 from operator import attrgetter
 from typing import Final
 
-from attrs import define, evolve, field, frozen
+from attrs import define, evolve, field
 
+from swarm.classes import frozen
 from swarm.model.audit import AuditPage, AuditRecord, Retention
 from swarm.model.ids import Instant, Version
 

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.changes import Kind
 from swarm.model.cluster_files import list_used_files
 from swarm.model.objects import StoreObject, make_network_key, make_reference_key

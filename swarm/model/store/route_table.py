@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.certificates import to_wildcard
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Revision, Service

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.specs import ContainerSpec, FileReference, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind
 from swarm.model.templates.context import build_sample_context

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.features import Feature, class_since
 from swarm.model.union_tags import union_tag
 from swarm.model.volumes.markers import Generation

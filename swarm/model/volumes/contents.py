@@ -11,7 +11,7 @@ import re
 from collections.abc import Set
 from enum import StrEnum
 
-from attrs import frozen
+from swarm.classes import frozen
 
 
 class DirectoryContent(StrEnum):

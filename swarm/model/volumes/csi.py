@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.ids import NO_NODE, Instant, NodeId, Slot, Version
 from swarm.model.specs import CsiVolumeSpec, Global, GlobalJob, Labels, Mount, ServiceSpec, Topology
 from swarm.model.states import CsiClaimPhase, CsiVolumePhase

@@ -5,8 +5,9 @@ from __future__ import annotations
 from contextlib import suppress
 from posixpath import normpath
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.ids import Slot
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.states import MountType, Writers

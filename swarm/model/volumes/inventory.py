@@ -9,8 +9,7 @@ from __future__ import annotations
 import re
 from enum import StrEnum
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.features import Feature, class_since
 from swarm.model.ids import NEVER, Instant, NodeId, ServiceId, Slot, Version
 from swarm.model.union_tags import union_tag

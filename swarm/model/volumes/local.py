@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.backups.recovery import VolumeRecovery
 from swarm.model.features import Feature, class_since, since

@@ -13,8 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from enum import StrEnum
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import NEVER, Instant, NodeId
 
 GENERATION_HISTORY_MAX = 32

@@ -11,8 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.specs import ContainerSpec
 from swarm.model.text.command_lines import IMAGE_PROGRAM, Command, is_setting, list_commands
 from swarm.model.volumes.contents import DirectoryContent

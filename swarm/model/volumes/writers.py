@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from enum import StrEnum
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import TaskId
 from swarm.model.labels import SHARED_DATA_LABEL
 from swarm.model.specs import ContainerSpec, Mount

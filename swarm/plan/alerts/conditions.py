@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, TypeAlias
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.alerts import AlertKind
 from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.ids import NEVER, Instant, NodeId, ServiceId

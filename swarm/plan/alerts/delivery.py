@@ -11,9 +11,10 @@ from datetime import UTC
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
 from swarm.backoff import compute_backoff_delay_s
+from swarm.classes import frozen
 from swarm.model.alerts import Webhook
 from swarm.model.ids import Instant
 from swarm.model.store.view import StoreView

@@ -10,8 +10,9 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.ids import SHORT_ID_LENGTH
 from swarm.plan.alerts.delivery import AlertBatch
 from swarm.plan.alerts.transitions import AlertTransition

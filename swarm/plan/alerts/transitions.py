@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.alerts import Alert, AlertKind
 from swarm.model.ids import Instant
 

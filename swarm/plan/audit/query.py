@@ -6,8 +6,7 @@ from collections.abc import Iterable
 from fnmatch import fnmatchcase
 from operator import attrgetter
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.audit import AuditPage, AuditRecord, AuditResult
 from swarm.model.ids import Instant
 from swarm.model.users import USER_PREFIX

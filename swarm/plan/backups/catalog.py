@@ -10,8 +10,9 @@ import math
 import re
 from collections.abc import Collection, Sequence
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationKind, OperationPhase
 from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Update

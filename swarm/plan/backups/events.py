@@ -9,8 +9,9 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationKind, OperationPhase
 from swarm.model.backups.targets import BackupTarget
 from swarm.model.store.node_names import format_node_name

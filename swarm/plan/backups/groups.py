@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.backups.targets import build_repository_id, build_volume_repository_path
 from swarm.model.changes import Transaction

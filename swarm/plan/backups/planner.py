@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
+from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation
 from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, IMAGES_REPOSITORY, build_repository_id

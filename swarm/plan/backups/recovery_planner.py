@@ -13,9 +13,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
-from attrs import evolve, frozen
+from attrs import evolve
 
 from swarm.backoff import compute_backoff_delay_s
+from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationPhase
 from swarm.model.backups.recovery import RecoveryState, VolumeRecovery, is_within_time_limit
 from swarm.model.backups.repositories import Backup, BackupRepository, OperationFailure

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationPhase
 from swarm.model.changes import Kind, Transaction
 from swarm.model.events import Event

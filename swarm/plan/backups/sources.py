@@ -14,8 +14,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TypeAlias
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.repositories import BackupRepository
 from swarm.model.changes import Kind, Transaction, Update

@@ -13,8 +13,7 @@ from collections.abc import Collection, Iterable, Sequence
 from enum import Enum, auto
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.certificates import CertificateProblem
 from swarm.plan.certificates import problems
 from swarm.plan.certificates.problems import Problem

@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from ipaddress import ip_address
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.certificates import CertificateProblem
 from swarm.plan.formatting import truncate_text
 

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.certificates import AcmeRateBucket
 from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Update
 from swarm.model.ids import Instant

@@ -5,8 +5,7 @@ Certificate lifetimes vary widely, so the rules use fractions of the lifetime in
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.certificates import HostCertificate
 from swarm.model.ids import Instant
 

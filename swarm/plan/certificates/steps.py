@@ -18,8 +18,9 @@ import hashlib
 from enum import Enum, auto
 from math import inf
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.certificates import CertificateProblem, HostCertificate, to_wildcard
 from swarm.model.changes import Create, Delete, Kind, Transaction, Update
 from swarm.model.ids import NEVER, Instant

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.cron.runs import RunState
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import NEVER, Node, Service, Task

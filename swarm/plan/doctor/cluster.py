@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
-from attrs import frozen
-
 from swarm.ca.roots import hash_root_key, parse_root_validity
+from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster
 from swarm.model.states import NodeState, Role

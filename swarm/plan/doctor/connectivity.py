@@ -10,8 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, MESH_MTU, TUNNEL_DEVICES, TUNNEL_PORTS
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeId

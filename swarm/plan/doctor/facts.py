@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.features import ungated
 from swarm.model.ids import Instant, NodeId, NodeNumber
 from swarm.model.objects import NEVER

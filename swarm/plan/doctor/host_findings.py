@@ -5,8 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.plan.doctor.facts import Check, Finding, KernelTable, KernelTableName, MachineFacts
 from swarm.plan.doctor.phrases import DISK_LOAD_COMMAND, RESTART_COMMAND, quote_for_shell
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
-from attrs import evolve, frozen
+from attrs import evolve
 
 from swarm.ca.certificates import CERTIFICATE_BACKDATE_S, Validity
 from swarm.ca.renewal import compute_renewal_time
+from swarm.classes import frozen
 from swarm.model.addresses.published_ports import USERSPACE_TUNNEL_PLUGIN
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node

@@ -11,8 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Task
 from swarm.model.states import TaskState

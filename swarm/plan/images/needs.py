@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import NodeId, RevisionNumber
 from swarm.model.image import is_immutable_reference, to_familiar_name
 from swarm.model.objects import Node

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import json
 
-from attrs import asdict, field, frozen
+from attrs import asdict, field
 
+from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId
 from swarm.model.image import get_registry_host as get_image_registry_host
 from swarm.model.objects import ClusterFile

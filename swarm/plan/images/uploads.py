@@ -14,8 +14,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import Instant, NodeId

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.image import add_default_tag
 from swarm.model.objects import Node
 from swarm.model.specs import HostedImage

@@ -12,8 +12,9 @@ from collections.abc import Collection, Iterator
 from functools import cache
 from typing import TypeAlias
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.certificates import to_wildcard
 from swarm.model.ids import FileNumber, ServiceId
 from swarm.model.objects import Service

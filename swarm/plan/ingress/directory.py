@@ -18,8 +18,9 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Iterable
 
-from attrs import define, field, frozen
+from attrs import define, field
 
+from swarm.classes import frozen
 from swarm.model.codec.plain import dumps
 from swarm.model.ids import NodeId, Version
 from swarm.model.objects import Node

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.features import Feature
 from swarm.model.objects import Node
 from swarm.model.specs import IngressSettings

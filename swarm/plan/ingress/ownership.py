@@ -16,8 +16,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.certificates import to_wildcard
 from swarm.model.ids import FileNumber
 from swarm.model.objects import Revision, Service

@@ -11,8 +11,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TypeAlias
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.canonical_form import canonicalize_route
 from swarm.model.ids import ServiceId
 from swarm.model.ingress.syntax import ACCESS_KEYS

@@ -10,8 +10,7 @@ from __future__ import annotations
 import hashlib
 import re
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.addresses.published_ports import PROXY_DESTINATIONS
 from swarm.plan.ingress.proxy_state import LATENCY_BOUNDS_MS
 

@@ -27,8 +27,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from enum import StrEnum
 from ipaddress import ip_network
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.specs import RouteProtocol
 from swarm.plan.ingress.proxy_state import ProxySettings, ProxyState, RouteTarget, Site
 

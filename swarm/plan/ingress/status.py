@@ -11,8 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property
 from typing import TypeAlias
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import NEVER, Instant, RevisionNumber
 from swarm.model.objects import Node, Service, Task
 from swarm.model.specs import Replicated, Route, ServiceSpec

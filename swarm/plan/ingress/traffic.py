@@ -11,8 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import zip_longest
 from typing import TypeAlias
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import NodeId
 from swarm.plan.ingress.proxy_state import LATENCY_BOUNDS_MS, RouteCounters
 

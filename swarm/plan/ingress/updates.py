@@ -6,8 +6,9 @@ them until the last one has arrived, so that its proxy never serves a partial st
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.plan.ingress.proxy_state import ProxySettings, ProxyState, ServerCertificate, Site
 
 

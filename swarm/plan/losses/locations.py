@@ -10,8 +10,9 @@ from enum import Enum, auto
 from pathlib import PurePosixPath
 from posixpath import join, normpath, relpath
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
+from swarm.classes import frozen
 from swarm.model.ids import ServiceId, Slot
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount, ServiceSpec
 from swarm.model.states import MountType

@@ -18,8 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import Slot
 from swarm.model.image import to_familiar_name
 from swarm.model.labels import STACK_LABEL

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from enum import StrEnum
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
+
+from swarm.classes import frozen
 
 LOSSES_LISTED_MAX = 20
 """The maximum number of losses in one reply, chosen so that they fit on a screen."""

@@ -12,8 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.subnets import NodeNetwork, get_virtual_address
 from swarm.model.ids import NO_NODE, NodeId, NodeNumber, Slot

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import pairwise
 
-from attrs import frozen
+from swarm.classes import frozen
 
 POLL_DETECTION_REQUESTS = 3
 """The number of requests needed to recognize that a client polls at regular intervals. Regularity distinguishes pollers

@@ -22,8 +22,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import TypeAlias
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.plan.networks.stacks import belongs_to_stacks
 
 AddressesByStack: TypeAlias = Mapping[str, tuple[str, ...]]

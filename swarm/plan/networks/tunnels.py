@@ -15,8 +15,9 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Mapping, Sequence
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.addresses.published_ports import TUNNEL_DEVICES, has_mesh_address
 from swarm.model.addresses.tunnels import get_tunnel_addresses_for_generation, get_tunnel_device, get_tunnel_port
 from swarm.model.ids import Instant, NodeId, NodeNumber

@@ -13,8 +13,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import Task
 from swarm.model.prefetch import PrefetchRequest

@@ -24,8 +24,9 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterable
 
-from attrs import define, frozen
+from attrs import define
 
+from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node
 from swarm.model.states import NodeState

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from typing import TypeAlias
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.changes import Update
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.objects import ManagerStatus, Node

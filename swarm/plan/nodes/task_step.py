@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.ids import Instant
 from swarm.model.objects import PortStatus, TaskAddress, TaskStatus
 from swarm.model.states import TaskState

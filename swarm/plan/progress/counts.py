@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import Instant
 from swarm.model.objects import Service, Task
 from swarm.model.placement_reasons import ReasonCode

@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import TypeAlias
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeId, NodeNumber, ServiceId
 from swarm.model.states import PortProtocol

@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterator
 
-from attrs import frozen
+from swarm.classes import frozen
 
 DOCKER_USER_CHAIN = "DOCKER-USER"
 """The name of Docker's iptables chain for user-defined rules. The chain runs before Docker's own rules, which drop

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.addresses.published_ports import get_mesh_address, has_mesh_address
 from swarm.model.ids import NodeNumber
 from swarm.model.states import PortProtocol

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.backups.policy import KEEP_ALL, Retention
 from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.backups.targets import BackupTarget

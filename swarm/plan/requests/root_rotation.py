@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from heapq import nsmallest
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
 from swarm.ca.certificates import (
     KEY_RANDOM_BYTES,
@@ -16,6 +16,7 @@ from swarm.ca.certificates import (
 from swarm.ca.roots import check_new_root, compute_root_fingerprint, cross_sign, hash_root_key, parse_root_validity
 from swarm.ca.signing import SERIAL_RANDOM_BYTES
 from swarm.ca.tokens import SECRET_RANDOM_BYTES, generate_token
+from swarm.classes import frozen
 from swarm.model.changes import Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature

@@ -6,8 +6,9 @@ imports this module, so the module must import only from `model`.
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.backups.repositories import Backup
 from swarm.model.ids import NEVER, FileNumber, Instant, NodeId

@@ -12,8 +12,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Protocol
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationKind, OperationPhase
 from swarm.model.changes import Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError

@@ -11,8 +11,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from shlex import quote
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.addresses.host_port import is_loopback
 from swarm.model.addresses.published_ports import MESH_NODE_NUMBER_MAX, MESH_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN

@@ -10,8 +10,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import TypeAlias
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.gpus import CDI_DRIVER, GPU_RESOURCE_KIND, GpuRequirement, find_requested_vendor, list_device_ids
 from swarm.model.host_privileges import (
     count_reserved_gpus,

@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import TypeAlias
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import NodeId, ServiceId, Slot
 from swarm.model.objects import Task
 from swarm.model.specs import ReplicatedJob

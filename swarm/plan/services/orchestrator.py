@@ -19,8 +19,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterable
 from typing import ClassVar, TypeAlias
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.changes import Advance
 from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId

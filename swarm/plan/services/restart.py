@@ -10,8 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.objects import Task
 from swarm.model.specs import ContainerSpec, ProcessSpec, RestartPolicy, ServiceSpec

@@ -13,8 +13,7 @@ from enum import IntEnum
 from itertools import chain
 from operator import attrgetter
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.changes import Advance
 from swarm.model.ids import NO_NODE, NodeId, ServiceId
 from swarm.model.objects import Task

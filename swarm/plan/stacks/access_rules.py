@@ -14,8 +14,9 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.cluster_files import make_auth_reference
 from swarm.model.errors import SwarmError
 from swarm.model.ids import Instant, RevisionNumber

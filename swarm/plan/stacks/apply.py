@@ -10,8 +10,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
+from swarm.classes import frozen
 from swarm.model.canonical_form import can_keep_tasks
 from swarm.model.changes import Change, Create, Transaction, Update
 from swarm.model.cluster_files import replace_file_versions

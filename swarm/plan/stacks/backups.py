@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.ids import Instant, ServiceId, Slot
 from swarm.model.specs import ContainerSpec, Replicated, ServiceSpec

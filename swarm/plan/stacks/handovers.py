@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Container, Mapping, Sequence
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Task
 from swarm.model.specs import ServiceSpec

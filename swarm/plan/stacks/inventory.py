@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.cluster_files import list_used_files
 from swarm.model.ids import Instant
 from swarm.model.labels import STACK_LABEL

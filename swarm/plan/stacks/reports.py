@@ -5,8 +5,7 @@ These classes are serialized as is, so new fields must be added at the end and h
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.objects import Service
 from swarm.model.stacks import Release, ReleaseStep
 from swarm.plan.losses.reports import DataLoss

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.audit import AuditPage
 from swarm.model.changes import Change, Create, Transaction, Update
 from swarm.model.codec.changes import ENTRY_BYTES_MAX

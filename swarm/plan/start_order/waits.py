@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from attrs import define, field, frozen
+from attrs import define, field
 
+from swarm.classes import frozen
 from swarm.model.canonical_form import can_keep_tasks
 from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.ids import Instant

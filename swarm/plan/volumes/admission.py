@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.changes import Change, Transaction
 from swarm.model.ids import IdGenerator, Instant
 from swarm.model.objects import Node, Task, Volume, VolumePrimary

@@ -8,8 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from enum import StrEnum
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import PurePosixPath
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.canonical_form import normalize_path
 from swarm.model.ids import NodeId, ServiceId, Slot
 from swarm.model.placement.constraints import satisfies_constraints

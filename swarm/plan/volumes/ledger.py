@@ -14,8 +14,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.ids import NEVER, Instant, ServiceId, Slot, TaskId
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import RETENTION_DAYS, DataMount

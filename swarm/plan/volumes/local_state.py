@@ -19,8 +19,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.objects import Task
 from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,

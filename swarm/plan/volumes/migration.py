@@ -14,9 +14,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
-from attrs import evolve, frozen
+from attrs import evolve
 
 from swarm.backoff import compute_backoff_delay_s
+from swarm.classes import frozen
 from swarm.model.changes import Advance, Transaction, Update
 from swarm.model.ids import NEVER, IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Task, Volume, VolumeMove, VolumePrimary

@@ -6,8 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.changes import Kind, Transaction, Update
 from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant

@@ -14,8 +14,9 @@ from datetime import UTC, datetime
 from enum import Enum, auto
 from typing import Any
 
-from attrs import asdict, frozen
+from attrs import asdict
 
+from swarm.classes import frozen
 from swarm.model.ids import Instant
 from swarm.model.volumes.markers import DirectoryRole, Generation, VolumeDirectory, VolumeMarker
 

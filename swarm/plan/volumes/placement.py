@@ -13,8 +13,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import TypeAlias
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.changes import Advance
 from swarm.model.ids import Instant, NodeId, ServiceId, Slot
 from swarm.model.objects import NEVER, Service, Task, Volume, VolumeMove, VolumePrimary

@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.changes import Kind, Transaction
 from swarm.model.events import Event
 from swarm.model.features import Feature

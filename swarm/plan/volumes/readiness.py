@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.backups.recovery import RecoveryState, VolumeRecovery
 from swarm.model.features import Feature
 from swarm.model.objects import Node, Volume, VolumePrimary

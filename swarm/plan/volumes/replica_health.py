@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.local import Volume

@@ -11,8 +11,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.changes import Transaction, Update
 from swarm.model.ids import NO_NODE, Instant, NodeId
 from swarm.model.objects import NEVER, Volume

@@ -12,8 +12,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.changes import Advance, Change, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature

@@ -17,8 +17,7 @@ from enum import IntEnum
 from itertools import chain
 from posixpath import normpath
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId, ServiceId, Slot, TaskId
 from swarm.model.objects import Task
 from swarm.model.placement.constraints import ConstraintError, compile_constraints

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.changes import Advance, Change, Create, Update
 from swarm.model.ids import IdGenerator, Instant, NodeId, NodeNumber, ServiceId, TaskId, Version
 from swarm.model.objects import Cluster, Node, NodeStatus, StoreObject, Task, TaskStatus, Volume

@@ -5,7 +5,7 @@ They are separate from `predict.py` because every node needs the message types, 
 
 from __future__ import annotations
 
-from attrs import frozen
+from swarm.classes import frozen
 
 
 @frozen

@@ -13,8 +13,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from math import ceil
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.changes import Create, Update
 from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber, ServiceId, Version
 from swarm.model.objects import Revision, Service, StoreObject, Task

@@ -12,8 +12,9 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Protocol, TypeAlias
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.backups.targets import RepositoryAccess
 from swarm.model.ids import Instant
 

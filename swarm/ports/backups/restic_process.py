@@ -19,8 +19,9 @@ from io import FileIO
 from pathlib import Path
 
 import trio
-from attrs import define, field, frozen
+from attrs import define, field
 
+from swarm.classes import frozen
 from swarm.ports import threads
 from swarm.ports.backups.restic import ResticError, ResticErrorKind
 from swarm.ports.backups.restic_errors import ErrorOutput

@@ -20,8 +20,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.plan.ingress.proxy_config import LOG_VARIABLE, SOCKET_VARIABLE, TEMPLATE_DIGEST
 from swarm.plan.ingress.proxy_output import INSTALL_ADVICE, explain_start_failure, is_supported_version
 from swarm.ports.ingress.proxy import ProxyError

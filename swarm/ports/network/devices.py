@@ -14,8 +14,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from ipaddress import ip_address
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.ports.network import netlink
 from swarm.ports.network.netlink import NetlinkMessage, parse_attributes
 

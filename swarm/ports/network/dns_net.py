@@ -16,7 +16,8 @@ from pathlib import Path
 from typing import Protocol, TypeAlias
 
 import trio
-from attrs import frozen
+
+from swarm.classes import frozen
 
 DNS_PORT = 53
 QUERY_BYTES_MAX = 4_096

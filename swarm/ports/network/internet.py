@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
-from attrs import field, frozen
+from attrs import field
+
+from swarm.classes import frozen
 
 RESPONSE_BYTES_MAX = 128 * 1024
 

@@ -17,8 +17,8 @@ from itertools import starmap
 from typing import Any, TypeVar
 
 import trio
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.plan.nodes.offers import NOT_ROOT_REASON
 from swarm.ports import threads

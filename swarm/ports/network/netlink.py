@@ -11,8 +11,9 @@ import socket
 import struct
 from collections.abc import Iterator, Sequence
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.ports.network.sockets import close_on_error
 
 NETLINK_NETFILTER = 12

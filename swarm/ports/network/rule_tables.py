@@ -6,8 +6,7 @@ from __future__ import annotations
 
 import socket
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.ports.network import netlink
 from swarm.ports.network.netlink import TABLES, NetlinkMessage, pack_string, parse_attributes
 

@@ -6,8 +6,9 @@ from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from typing import Protocol
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeNumber
 from swarm.plan.published_ports.elements import NftMapContent

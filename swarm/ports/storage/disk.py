@@ -14,8 +14,7 @@ import stat
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import Instant
 from swarm.ports.storage.directory_stack import remove_entry
 

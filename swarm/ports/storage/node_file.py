@@ -6,8 +6,9 @@ import json
 from typing import Any
 
 import cattrs
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.ids import ClusterId, Instant, NodeId, RaftId
 from swarm.model.states import Role
 from swarm.ports.storage.files import parse_json

@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 
 import cattrs
-from attrs import field, frozen
+from attrs import field
 
 from swarm.ca.certificates import KEY_RANDOM_BYTES, CertificateError, generate_key, load_key
+from swarm.classes import frozen
 from swarm.model.specs import NEW_CLUSTER_HEARTBEAT_S, NEW_CLUSTER_SETTINGS, ClusterSettings, NodeSpec
 from swarm.model.states import Role
 from swarm.ports.entropy import Entropy

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Protocol, TypeVar
 
 import trio
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.model.codec import plain
 from swarm.model.ids import TaskId
 from swarm.model.objects import Task, TaskStatus, make_revision_key

@@ -13,9 +13,10 @@ import re
 import shutil
 from collections.abc import Sequence
 
-from attrs import field, frozen
+from attrs import field
 
 from swarm.ca.credentials import Credentials
+from swarm.classes import frozen
 from swarm.ports.storage import disk
 from swarm.ports.storage.default_paths import (
     CURRENT_CONTEXT_FILE,

@@ -17,8 +17,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
+from swarm.classes import frozen
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.files import Files, StateDirError, parse_json
 from swarm.ports.storage.seal import DATA_KEY_BYTES, SALT_BYTES, DecryptionError, Sealer

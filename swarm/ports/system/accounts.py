@@ -6,7 +6,7 @@ import grp
 import os
 import pwd
 
-from attrs import frozen
+from swarm.classes import frozen
 
 
 @frozen

@@ -21,8 +21,9 @@ import re
 from collections.abc import Iterable
 from itertools import takewhile
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.process_limits import list_cgroup_controllers
 from swarm.ports.storage import disk
 

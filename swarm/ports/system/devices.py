@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.model.gpus import (
     AMD,
     INTEL,

@@ -16,8 +16,9 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 
-from attrs import define, frozen
+from attrs import define
 
+from swarm.classes import frozen
 from swarm.ports.system import processes
 from swarm.ports.system.processes import SpawnRequest
 from swarm.ports.system.syscalls import check_libc_result, load_libc

@@ -5,8 +5,7 @@ from __future__ import annotations
 import os
 import resource
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.ports.system import cgroups
 
 _NANO_CPUS_PER_CORE = 1_000_000_000

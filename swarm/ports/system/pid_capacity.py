@@ -6,8 +6,7 @@ capacity is kept in reserve, since without it the node could not even stop the t
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.ports.storage import disk
 from swarm.ports.system.cgroups import CgroupHierarchy
 

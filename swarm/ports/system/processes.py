@@ -15,8 +15,8 @@ import signal
 from collections.abc import Iterable, Iterator, Mapping
 
 import trio
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.ports.storage.disk import read_boot_id as read_boot_id
 from swarm.ports.storage.disk import read_bytes
 from swarm.ports.system.syscalls import FileAction, pidfd_open, pidfd_send_signal, spawn_session

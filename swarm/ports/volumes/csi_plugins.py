@@ -15,8 +15,7 @@ from pathlib import Path
 from typing import Any, Protocol
 from urllib.parse import quote, unquote
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.csi.errors import CsiCallError
 from swarm.ports import threads
 from swarm.ports.storage import disk

@@ -17,8 +17,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import Instant
 from swarm.ports.storage import disk
 from swarm.ports.volumes.free_space import read_free_bytes

@@ -14,8 +14,7 @@ from collections.abc import Generator, Iterator
 from contextlib import closing
 from pathlib import Path
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.ports.volumes import tree_files
 from swarm.ports.volumes.tree_copy import BLOCK_BYTES, BYTES_READ_PER_CHUNK_MAX, encode_no_space_refusal
 from swarm.ports.volumes.tree_files import TreeEntry, walk

@@ -20,10 +20,11 @@ from pathlib import Path
 from typing import TypeAlias
 
 import msgpack
-from attrs import field, frozen
+from attrs import field
 from xxhash import xxh3_128
 from xxhash import xxh3_128_digest as digest_of
 
+from swarm.classes import frozen
 from swarm.ports.storage import disk
 from swarm.ports.volumes import tree_clones, tree_files, tree_manifest
 from swarm.ports.volumes.disk_reserve import DiskReserve

@@ -15,8 +15,9 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO
 
-from attrs import define, field, frozen
+from attrs import define, field
 
+from swarm.classes import frozen
 from swarm.model.ids import NEVER, Instant
 from swarm.model.volumes.markers import Generation
 from swarm.ports.storage import disk
@@ -101,7 +102,7 @@ def commit_replica(
     snapshot: str,
     host: str,
     origin: str,
-    parameters: ReplicationRoundParameters = ReplicationRoundParameters(),
+    parameters: ReplicationRoundParameters = ReplicationRoundParameters(),  # noqa: B008  # it is immutable
     storage: VolumeStorage | None = None,
 ) -> None:
     """Finish a fully received replica: record its source, flush it to disk, give it its final name, and rotate the

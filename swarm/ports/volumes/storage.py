@@ -15,8 +15,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Protocol, TypeVar
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import NEVER, Instant
 from swarm.ports.volumes.tree_copy import TreeCopyError
 

@@ -23,8 +23,9 @@ from contextlib import closing
 from pathlib import Path
 from typing import IO, Any, cast
 
-from attrs import astuple, frozen
+from attrs import astuple
 
+from swarm.classes import frozen
 from swarm.ports.storage import tar_archives
 from swarm.ports.storage.directory_stack import DirectoryStack, shorten_path
 from swarm.ports.storage.tar_archives import HEADER_BYTES_MAX, PathComponents

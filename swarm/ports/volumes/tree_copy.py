@@ -29,9 +29,10 @@ from contextlib import closing
 from pathlib import Path
 from typing import IO, Any
 
-from attrs import define, field, frozen
+from attrs import define, field
 from xxhash import xxh3_128_digest as digest_of
 
+from swarm.classes import frozen
 from swarm.ports.storage.directory_stack import PATH_BYTES_MAX, shorten_path
 from swarm.ports.volumes import tree_files
 from swarm.ports.volumes.tree_files import TreeEntry, walk

@@ -13,8 +13,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import IO
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.ports.storage import disk
 from swarm.ports.storage.directory_stack import DirectoryStack, remove_entry
 

@@ -17,8 +17,7 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TypeAlias
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationKind, OperationPhase
 from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.backups.targets import BackupTarget

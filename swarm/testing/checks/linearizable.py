@@ -18,8 +18,9 @@ from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from math import inf
 
-from attrs import asdict, evolve, frozen
+from attrs import asdict, evolve
 
+from swarm.classes import frozen
 from swarm.moved import add_released_names
 
 SEARCH_STEPS_MAX = 2_000_000

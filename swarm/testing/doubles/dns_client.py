@@ -5,8 +5,7 @@ from __future__ import annotations
 import struct
 from ipaddress import ip_address
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.moved import add_released_names
 
 A, NS, CNAME, PTR, TXT, AAAA, ANY = 1, 2, 5, 12, 16, 28, 255

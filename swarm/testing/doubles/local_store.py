@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
 from swarm.actors.store.messages import Committed, ProposeChanges, ReadBarrier, WatchStore
+from swarm.classes import frozen
 from swarm.model.changes import Change, Kind, Transaction, TransactionResult
 from swarm.model.events import Event
 from swarm.model.ids import Version

@@ -16,8 +16,9 @@ from pathlib import Path
 from typing import Protocol, TypeAlias
 
 import trio
-from attrs import define, field, frozen
+from attrs import define, field
 
+from swarm.classes import frozen
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, RepositoryAccess
 from swarm.model.ids import Instant
 from swarm.ports.backups.restic import (

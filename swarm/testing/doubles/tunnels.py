@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 import trio
-from attrs import define, evolve, field, frozen
+from attrs import define, evolve, field
 
+from swarm.classes import frozen
 from swarm.model.addresses.tunnels import get_tunnel_device
 from swarm.model.ids import NodeNumber
 from swarm.moved import add_released_names

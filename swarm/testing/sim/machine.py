@@ -13,8 +13,9 @@ from functools import lru_cache
 from typing import Any
 
 import trio
-from attrs import define, field, frozen
+from attrs import define, field
 
+from swarm.classes import frozen
 from swarm.executors.base import Executor
 from swarm.model.ids import Instant, NodeId, NodeNumber, TaskId
 from swarm.model.specs import DiskSpace

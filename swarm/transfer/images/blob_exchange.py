@@ -24,9 +24,9 @@ from typing import TypeAlias
 from urllib.parse import urlencode
 
 import trio
-from attrs import frozen
 
 from swarm.backoff import Backoff
+from swarm.classes import frozen
 from swarm.http.client import fetch, read_body
 from swarm.http.docker_client import parse_error_message
 from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, get_header, json_response

@@ -12,8 +12,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from attrs import asdict, evolve, field, frozen
+from attrs import asdict, evolve, field
 
+from swarm.classes import frozen
 from swarm.model.image import PINNED_IMAGE_HOST, add_default_tag, make_pinned_name
 from swarm.model.specs import Platform, SharedName
 from swarm.ports.storage import disk

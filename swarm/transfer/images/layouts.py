@@ -19,8 +19,9 @@ from pathlib import Path
 
 import cattrs
 import trio
-from attrs import asdict, frozen
+from attrs import asdict
 
+from swarm.classes import frozen
 from swarm.model.specs import SharedName
 from swarm.ports import threads
 from swarm.ports.storage import disk

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 import trio
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.http.docker_client import EngineError
 from swarm.ports import threads
 from swarm.ports.volumes import replica_records

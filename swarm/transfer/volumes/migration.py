@@ -22,8 +22,8 @@ from pathlib import Path
 from urllib.parse import quote, unquote, urlencode
 
 import trio
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.http.docker_client import EngineError
 from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, get_header
 from swarm.plan.volumes.node_rules import format_day

@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import NoReturn, Protocol
 
 import trio
-from attrs import define, frozen
+from attrs import define
 
+from swarm.classes import frozen
 from swarm.http.docker_client import EngineError, EngineUnavailable
 from swarm.ports.volumes import replica_records
 from swarm.runtime.scope import run_shielded

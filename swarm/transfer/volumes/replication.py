@@ -23,8 +23,9 @@ from urllib.parse import urlencode
 
 import cattrs
 import trio
-from attrs import asdict, define, evolve, field, frozen
+from attrs import asdict, define, evolve, field
 
+from swarm.classes import frozen
 from swarm.http.client import read_body
 from swarm.http.docker_client import EngineError
 from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, json_response

@@ -23,8 +23,8 @@ from pathlib import Path
 from typing import Protocol, assert_never
 
 import trio
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.model.volumes.markers import Generation
 from swarm.plan.formatting import format_size
 from swarm.ports.clock import Clock

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.alerts import Alert
 from swarm.model.ids import Instant
 from swarm.runtime.message import Request

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.audit import AuditRecord
 from swarm.plan.audit.query import AuditQuery
 from swarm.runtime.message import Request, Subscribe

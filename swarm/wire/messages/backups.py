@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.policy import Retention
 from swarm.model.backups.targets import TargetConnection

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.ids import NodeId
 from swarm.model.states import Availability
 from swarm.runtime.message import Request

@@ -7,8 +7,9 @@ again and retry.
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.executors.base import Stream
 from swarm.model.features import ungated
 from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceId, TaskId, Version

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.specs import CsiVolumeSpec
 from swarm.model.states import Availability
 from swarm.runtime.message import Request

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import NodeId
 from swarm.model.volumes.inventory import AnonymousVolumeView, DataMount
 from swarm.runtime.message import Request

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from typing import ClassVar, TypeAlias
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.ids import ClusterId, FileNumber, NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import Node, Task, TaskStatus
 from swarm.model.specs import ClusterSettings, NodeDescription, ServiceSpec

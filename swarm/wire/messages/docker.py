@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.runtime.message import Subscribe
 from swarm.wire.messages.exec import ExecOutput
 from swarm.wire.registry import USERS, At, Lane, wire_message

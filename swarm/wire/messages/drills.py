@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import NodeId
 from swarm.plan.drills import DrillReport
 from swarm.runtime.message import Request

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import Instant
 from swarm.plan.cluster_events import ClusterEvent
 from swarm.runtime.message import Subscribe

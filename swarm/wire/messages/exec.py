@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.executors.exec import ExecSpec, FileCopySpec, FileStat
 from swarm.model.features import Feature, class_since
 from swarm.model.ids import NodeId, TaskId

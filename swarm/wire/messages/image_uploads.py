@@ -6,8 +6,9 @@ The client opens `UploadImage` and keeps the stream open. It then sends `SendLay
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.ids import NodeId
 from swarm.model.specs import Platform
 from swarm.runtime.message import Request, Subscribe

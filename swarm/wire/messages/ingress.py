@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.plan.ingress.updates import IngressUpdate
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import NODES, At, Lane, wire_message

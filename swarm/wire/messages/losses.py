@@ -5,8 +5,7 @@ These are messages of their own because an older leader would ignore a new `plan
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.backups.policy import Retention
 from swarm.model.ids import RevisionNumber
 from swarm.plan.losses.reports import DataLoss as DataLoss

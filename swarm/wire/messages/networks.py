@@ -5,8 +5,9 @@
 
 from __future__ import annotations
 
-from attrs import asdict, field, frozen
+from attrs import asdict, field
 
+from swarm.classes import frozen
 from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.features import Feature, since
 from swarm.model.objects import Network

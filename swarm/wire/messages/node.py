@@ -4,8 +4,7 @@ node's agent.
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.executors.base import LineEnd, LogOptions, Stream
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.runtime.message import Request, Subscribe

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.alerts import Alert
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import NEVER

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.specs import FIRST_PROTOCOL_VERSION
 from swarm.runtime.message import Message, Request

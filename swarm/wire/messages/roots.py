@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.plan.requests.views import RootView as RootView
 from swarm.plan.requests.views import RotationView as RotationView
 from swarm.plan.requests.views import UnrotatedNode as UnrotatedNode

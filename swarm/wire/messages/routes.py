@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.plan.ingress.reports import RouteProgress, RouteStatus
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import OPERATORS, At, wire_message

@@ -6,8 +6,9 @@ content is returned only by `ReadConfig`. Messages with content use the bulk lan
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.features import Feature, since
 from swarm.model.ids import FileNumber
 from swarm.model.specs import LATEST_FILE_NUMBER, Labels

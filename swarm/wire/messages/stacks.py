@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from attrs import asdict, frozen
+from attrs import asdict
 
+from swarm.classes import frozen
 from swarm.model.objects import Service
 from swarm.model.stacks import BACKUP_STEP_KIND, FailurePolicy, Release, ReleaseStep, StackDeclaration, StepVerb
 from swarm.plan.stacks.reports import DeployResult as DeployResult

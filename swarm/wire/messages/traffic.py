@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.ids import NodeId
 from swarm.plan.ingress.access_log import AccessLogLine
 from swarm.plan.ingress.proxy_state import RouteCounters

@@ -6,8 +6,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import ServiceId
 from swarm.model.specs import ScaleMetric
 from swarm.model.usage import MetricFailure, TaskUsage

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.features import Feature, since
 from swarm.model.ids import Instant
 from swarm.model.users import CredentialUse, Quota, QuotaUsage, UserRole

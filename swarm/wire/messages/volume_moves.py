@@ -5,8 +5,9 @@ A node running an older release ignores the fields and request lists that it doe
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.features import ungated
 from swarm.model.ids import NodeId, ServiceId, TaskId
 from swarm.model.prefetch import VolumeImage

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation
 from swarm.model.ids import Instant
 from swarm.plan.requests.volume_restores import RestoreView as RestoreView

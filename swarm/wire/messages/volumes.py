@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.features import Feature, since
 from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.plan.requests.views import DirectoryView as DirectoryView

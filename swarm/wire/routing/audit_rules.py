@@ -10,8 +10,9 @@ from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto
 from typing import Any, Final, TypeAlias
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.executors.exec import ExecSpec, FileCopySpec
 from swarm.model.alerts import is_webhook_name
 from swarm.model.audit import LOGIN_ACTION, Retention

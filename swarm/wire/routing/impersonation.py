@@ -10,9 +10,8 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from attrs import frozen
-
 from swarm.ca.identity import Peer, PeerRole
+from swarm.classes import frozen
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.runtime.message import Request, Subscribe

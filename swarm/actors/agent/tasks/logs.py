@@ -12,8 +12,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 
 import trio
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.executors.base import Executor, ExecutorError, LineEnd, LogOptions, Stream, Workload
 from swarm.executors.guarded import make_bug_error
 from swarm.executors.log_merge import LogMerger, LogMergeSource

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import TypeAlias
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
 from swarm.actors.agent.tasks.csi_mounts import CsiMounter
 from swarm.actors.agent.tasks.fetched_secrets import TaskFileManager
@@ -19,6 +19,7 @@ from swarm.actors.agent.tasks.logs import LogReaders
 from swarm.actors.agent.tasks.network_keepers import MeshKeeper, NetworkKeeper
 from swarm.actors.agent.tasks.one_off_session import OneOffSession
 from swarm.actors.agent.tasks.volume_gate import StartGate
+from swarm.classes import frozen
 from swarm.executors.attach import SupportsAttach
 from swarm.executors.base import (
     CommandError,

@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 
 import trio
-from attrs import define, evolve, frozen
+from attrs import define, evolve
 
 from swarm.actors.agent.reporter import StatusChanged
 from swarm.actors.agent.tasks.one_off_session import OneOffSession
@@ -29,6 +29,7 @@ from swarm.actors.agent.tasks.operations import (
 from swarm.actors.agent.tasks.prefetch import prefetch_image
 from swarm.actors.agent.tasks.volume_gate import NotAdmitted
 from swarm.backoff import compute_backoff_delay_s
+from swarm.classes import frozen
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.writer_waits import WaitsForWriter
 from swarm.model.ids import TaskId

@@ -8,11 +8,11 @@ from contextvars import ContextVar
 from typing import TypeVar
 
 import trio
-from attrs import frozen
 
 from swarm.actors.context import ManagerContext, NodeContext
 from swarm.actors.store.messages import ReadBarrier
 from swarm.ca.identity import Peer, PeerRole
+from swarm.classes import frozen
 from swarm.model.store.view import StoreView
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request, Subscribe

@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Iterable, Iterator
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
 from swarm.actors.engine_api.cluster.answers import is_flag_set, parse_time_parameter
 from swarm.actors.engine_api.cluster.reads import ClusterHandlers
+from swarm.classes import frozen
 from swarm.docker_api.times import format_api_timestamp
 from swarm.executors.base import LineEnd, Stream
 from swarm.http.routes import Route

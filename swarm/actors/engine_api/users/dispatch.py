@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 from urllib.parse import unquote
 
-from attrs import define, field, frozen
+from attrs import define, field
 
 from swarm.actors.control.user_permissions import authenticate_peer, authorize_message, refuse_credential_request
 from swarm.actors.engine_api.cluster.answers import is_flag_set
@@ -35,6 +35,7 @@ from swarm.actors.engine_api.users.inspection import filter_container_inspection
 from swarm.actors.engine_api.users.rights import RouteBackend, authorize_route, find_route_rule
 from swarm.actors.engine_api.versions import check_api_version
 from swarm.ca.identity import Peer
+from swarm.classes import frozen
 from swarm.docker_api.bridges import derive_bridges, translate_container
 from swarm.docker_api.containers import render_containers
 from swarm.docker_api.filters import parse_filters

@@ -10,9 +10,8 @@ from __future__ import annotations
 import re
 from enum import Enum, auto
 
-from attrs import frozen
-
 from swarm.actors.control.user_permissions import get_rule, require_role
+from swarm.classes import frozen
 from swarm.model.users import User, UserRole
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.authorize import LOCAL_ONLY_MESSAGE

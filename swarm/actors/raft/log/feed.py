@@ -10,11 +10,11 @@ from collections import deque
 from collections.abc import Sequence
 
 import trio
-from attrs import frozen
 
 from swarm.actors.raft.messages import AppliedEntry, ApplyEntries, InstallSnapshot
 from swarm.actors.raft.peers import OwningActor
 from swarm.actors.raft.waiting import PendingProposals
+from swarm.classes import frozen
 from swarm.ports.storage.raft_log.store import LogStore
 from swarm.raft.core import Raft
 from swarm.raft.messages import Entry, EntryKind, Index, RaftSnapshot

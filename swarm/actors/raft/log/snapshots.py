@@ -11,11 +11,11 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 import trio
-from attrs import frozen
 
 from swarm.actors.raft.log.feed import StoreFeed
 from swarm.actors.raft.messages import SnapshotTaken, TakeSnapshot
 from swarm.actors.raft.peers import OwningActor
+from swarm.classes import frozen
 from swarm.model.specs import RaftSettings
 from swarm.ports.storage.raft_log.store import LogStore
 from swarm.raft.config import COMPACTION_RETAINED_ENTRIES_MAX

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from posixpath import dirname, join
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.commands.common.input import describe_read_error
 from swarm.commands.compose.source.env_files import parse_env_file
 from swarm.commands.compose.source.merge import apply_merge_tags, finalize_merge, merge_values

@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from typing import NoReturn
 
 import yaml
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.commands.compose.source import dialect
 from swarm.commands.compose.source.text import (
     TOO_LARGE_MESSAGE,

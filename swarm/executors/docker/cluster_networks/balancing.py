@@ -11,8 +11,9 @@ from collections.abc import Set as AbstractSet
 from contextlib import suppress
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.executors.docker.cluster_networks.config import get_tunnel_names
 from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.subnets import NodeNetwork, format_bridge_name

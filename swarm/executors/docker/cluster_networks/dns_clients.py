@@ -11,8 +11,8 @@ from ipaddress import ip_interface
 from typing import Any
 
 import trio
-from attrs import frozen
 
+from swarm.classes import frozen
 from swarm.executors.base import ExecutorError
 from swarm.executors.capabilities import DnsClient
 from swarm.executors.docker.config import LABEL_STACK

@@ -13,8 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.codec import plain
 from swarm.model.volumes.inventory import DataMount
 from swarm.plan.volumes.ledger import LedgerEntry

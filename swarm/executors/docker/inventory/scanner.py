@@ -8,8 +8,9 @@ from posixpath import basename, normpath
 from typing import Any, TypeAlias, TypeVar
 
 import trio
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import DataMount
 from swarm.ports import threads

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.text.quote import QUOTED_LENGTH_MAX, truncate_input
 
 ESCAPE_HINT = 'to insert two literal braces, write {{"{{"}}'

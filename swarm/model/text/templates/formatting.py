@@ -11,8 +11,9 @@ import re
 from collections.abc import Sequence
 from decimal import Decimal
 
-from attrs import define, evolve, field, frozen
+from attrs import define, evolve, field
 
+from swarm.classes import frozen
 from swarm.model.text.templates.budget import ExpansionBudget
 from swarm.model.text.templates.errors import Problem
 from swarm.model.text.templates.escaping import can_backquote, quote_string

@@ -6,8 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import TypeAlias
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.text.quote import quote_input
 from swarm.model.text.templates.budget import ExpansionBudget
 from swarm.model.text.templates.errors import ESCAPE_HINT, DataProblem, Location, Problem

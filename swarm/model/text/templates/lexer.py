@@ -8,8 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.text.quote import quote_input
 from swarm.model.text.templates.budget import ExpansionBudget
 from swarm.model.text.templates.errors import ESCAPE_HINT, Location, PlaceholderError, Problem

@@ -10,8 +10,9 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import TypeAlias
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.model.text.quote import truncate_input
 from swarm.model.text.templates.errors import Problem
 

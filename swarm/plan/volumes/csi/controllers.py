@@ -15,8 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.model.ids import NO_NODE, NodeId
 from swarm.model.objects import Node
 from swarm.model.specs import CsiPluginDescription, Topology

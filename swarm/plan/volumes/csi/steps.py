@@ -14,9 +14,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 
-from attrs import evolve, field, frozen
+from attrs import evolve, field
 
 from swarm.backoff import compute_backoff_delay_s
+from swarm.classes import frozen
 from swarm.model.ids import NO_NODE, IdGenerator, Instant, NodeId, ServiceId
 from swarm.model.objects import Node, Task
 from swarm.model.specs import CsiPluginDescription, Labels, ServiceSpec, Topology

@@ -16,8 +16,9 @@ import threading
 import zlib
 from pathlib import Path
 
-from attrs import evolve, frozen
+from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.ports.storage.disk import sync_directory
 from swarm.ports.storage.raft_log.store import LogGap
 

@@ -10,8 +10,9 @@ from collections.abc import Sequence
 from typing import Any
 
 import msgpack
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.ports.storage.seal import Sealer
 from swarm.raft.messages import Entry, EntryKind, HardState, Index
 

@@ -12,8 +12,7 @@ from collections.abc import Sequence
 from itertools import islice, takewhile
 from pathlib import Path
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.ports.storage.raft_log.errors import make_corruption_error
 from swarm.ports.storage.raft_log.records import InvalidRecordError, make_row_associated_data, unpack_record
 from swarm.ports.storage.seal import DecryptionError, Sealer

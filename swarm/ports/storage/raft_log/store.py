@@ -11,8 +11,9 @@ from collections.abc import Callable, Sequence
 from enum import IntEnum
 from typing import Protocol, TypeAlias
 
-from attrs import field, frozen
+from attrs import field
 
+from swarm.classes import frozen
 from swarm.raft.messages import Entry, HardState, Index, RaftSnapshot, SnapshotMeta
 from swarm.runtime.errors import ErrorCode, SwarmError
 

@@ -24,8 +24,7 @@ import struct
 import tempfile
 from pathlib import Path
 
-from attrs import frozen
-
+from swarm.classes import frozen
 from swarm.ports.storage.raft_log.end_marker import LogEnd
 from swarm.ports.storage.raft_log.errors import make_corruption_error
 from swarm.ports.storage.sqlite_files import READ_ERRORS

@@ -1,0 +1,68 @@
+"""Provides `frozen`, which behaves like `attrs.frozen` but defines a class in less time.
+
+attrs compiles `__eq__`, `__hash__` and `__repr__` for each class. A command defines hundreds of classes and calls
+almost none of these methods, so this decorator installs closures instead, which need no compiler. Comparisons are
+somewhat slower, so a class that is compared in an inner loop may keep `attrs.frozen`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from operator import attrgetter
+from reprlib import recursive_repr
+from typing import TYPE_CHECKING, Any
+
+import attrs
+
+__all__ = ["frozen"]
+
+
+def _define_frozen(cls: type | None = None, /, *, eq: bool = True, weakref_slot: bool = True) -> Any:
+    if cls is None:
+        return partial(_define_frozen, eq=eq, weakref_slot=weakref_slot)
+    if vars(cls).keys() & {"__eq__", "__ne__", "__hash__", "__repr__"}:
+        # attrs decides which methods to generate beside a handwritten one.
+        return attrs.frozen(cls, eq=None if eq else False, weakref_slot=weakref_slot)
+    defined: Any = attrs.frozen(cls, eq=False, repr=False, weakref_slot=weakref_slot)
+    fields = attrs.fields(defined)
+    if any(field.eq_key is not None or callable(field.repr) for field in fields):
+        raise TypeError(f"{cls.__name__} has a field with an `eq` or `repr` function; use attrs.frozen")
+    defined.__repr__ = _make_repr([field.name for field in fields if field.repr])
+    if eq:
+        defined.__eq__ = _make_eq([field.name for field in fields if field.eq])
+        defined.__hash__ = _make_hash(
+            [field.name for field in fields if (field.eq if field.hash is None else field.hash)]
+        )
+    return defined
+
+
+def _make_eq(names: Sequence[str]) -> Callable[[object, object], object]:
+    get_values = attrgetter(*names) if names else lambda _: ()
+
+    def compare(self: object, other: object) -> object:
+        if other.__class__ is not self.__class__:
+            return NotImplemented
+        return self is other or get_values(self) == get_values(other)
+
+    return compare
+
+
+def _make_hash(names: Sequence[str]) -> Callable[[object], int]:
+    get_values = attrgetter(*names) if names else lambda _: ()
+    return lambda self: hash(get_values(self))
+
+
+def _make_repr(names: Sequence[str]) -> Callable[[object], str]:
+    @recursive_repr()
+    def represent(self: object) -> str:
+        values = ", ".join(f"{name}={getattr(self, name, attrs.NOTHING)!r}" for name in names)
+        return f"{type(self).__qualname__.rpartition('>.')[2]}({values})"
+
+    return represent
+
+
+if TYPE_CHECKING:
+    from attrs import frozen  # mypy understands only the decorator of attrs itself
+else:
+    frozen = _define_frozen
