@@ -1,3 +1,7 @@
 """`swarm`: a cluster orchestrator built as actors in Trio nurseries. See docs/design/ for the architecture."""
 
+from swarm.moved import install_import_hooks
+
 __version__ = "0.2.0"
+
+install_import_hooks()

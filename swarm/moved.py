@@ -2,6 +2,7 @@
 
 Only the imports shown in the documentation are API. Earlier releases also offered everything public in `swarm.executors` and
 `swarm.testing`, so the tables below map those names to the current ones. New code must use the current names.
+The tables are frozen: do not rename or move another released name.
 
 An alias is the same object as its target, so `isinstance` works under both names. Overriding or patching a renamed function
 under its old name has no effect, because swarm itself calls the current name.
@@ -13,8 +14,11 @@ import sys
 from collections.abc import Sequence
 from importlib import import_module
 from importlib.machinery import ModuleSpec
-from inspect import getattr_static
 from types import ModuleType
+
+TYPE_CHECKING = False  # importing `typing` would delay every process, including the entry point before it hides secrets
+if TYPE_CHECKING:
+    from typing import Any
 
 
 class _AliasFinder:
@@ -46,22 +50,46 @@ class _AliasFinder:
         module.__spec__ = self._original_specs.pop(module.__spec__.name)
 
 
-_FINDER = _AliasFinder()
+class _RenamedNamesFinder:
+    """An import finder that lets the other finders locate a module in `RENAMED`, and wraps its loader."""
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        """Return the module's spec with a wrapped loader, or None if the module has no renamed names."""
+        if fullname not in RENAMED:
+            return None
+        for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
+            if hasattr(finder, "find_spec") and (spec := finder.find_spec(fullname, path, target)):
+                spec.loader = _RenamedNamesLoader(spec.loader)  # type: ignore[assignment]  # a `Loader` structurally
+                return spec
+        return None
 
 
-def install_module_aliases() -> None:
-    """Make every name in `MOVED_MODULES` importable. Each package that contains such a name calls this."""
-    if _FINDER not in sys.meta_path:
-        sys.meta_path.append(_FINDER)
+class _RenamedNamesLoader:
+    """A wrapper around an import loader that defines a module's released names after the module has run."""
+
+    def __init__(self, loader: Any) -> None:
+        self._loader = loader
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        """Run the module, and then define the aliases that `RENAMED` lists for it."""
+        from inspect import getattr_static  # slow to import, and the entry point must hide secrets first
+
+        self._loader.exec_module(module)
+        for released, current in RENAMED[module.__name__].items():
+            class_name, _, name = released.rpartition(".")
+            owner = getattr(module, class_name) if class_name else module
+            setattr(owner, name, getattr_static(owner, current))
 
 
-def add_released_names(module_name: str) -> None:
-    """Define the aliases that `RENAMED` lists for a module. The module calls this in its last line."""
-    module = sys.modules[module_name]
-    for released, current in RENAMED[module_name].items():
-        class_name, _, name = released.rpartition(".")
-        owner = getattr(module, class_name) if class_name else module
-        setattr(owner, name, getattr_static(owner, current))
+def install_import_hooks() -> None:
+    """Make the names in `MOVED_MODULES` and `RENAMED` importable. The `swarm` package calls this once."""
+    sys.meta_path.insert(0, _RenamedNamesFinder())
+    sys.meta_path.append(_AliasFinder())
 
 
 MOVED_MODULES = {

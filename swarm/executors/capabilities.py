@@ -16,7 +16,6 @@ from swarm.classes import frozen
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import ClusterId, NodeId, TaskId
 from swarm.model.specs import NodeDescription
-from swarm.moved import add_released_names
 
 
 @frozen
@@ -234,6 +233,3 @@ class Networking(Protocol):
         network that no local task uses.
         """
         ...
-
-
-add_released_names(__name__)

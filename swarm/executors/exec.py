@@ -11,7 +11,6 @@ from typing import Protocol, TypeAlias, runtime_checkable
 
 from swarm.classes import frozen
 from swarm.model.union_tags import union_tag
-from swarm.moved import add_released_names
 
 
 @union_tag("Program")
@@ -152,6 +151,3 @@ class SupportsExec(Protocol):
         Raises `ExecutorError` for a device.
         """
         ...
-
-
-add_released_names(__name__)

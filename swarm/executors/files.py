@@ -12,7 +12,6 @@ from pathlib import PurePath
 from posixpath import dirname
 
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
-from swarm.moved import add_released_names
 from swarm.ports.storage import disk
 
 UNCHANGED_ID = -1
@@ -81,6 +80,3 @@ def grant_directory_access(workload: Workload, group_id: int) -> None:
             f"the task's user cannot read the task's secrets and configs: directory {inaccessible_dirs[-1]} is not "
             f"accessible to other users; run `chmod o+x {inaccessible_dirs[-1]}`"
         )
-
-
-add_released_names(__name__)

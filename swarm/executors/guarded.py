@@ -28,7 +28,6 @@ from swarm.executors.measuring import Measuring
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import TaskId
 from swarm.model.specs import NodeDescription
-from swarm.moved import add_released_names
 
 T = TypeVar("T")
 
@@ -193,6 +192,3 @@ class GuardedBalancing(GuardedNetworking):
     async def balance(self, place: NodeNetwork, services: Mapping[str, Collection[str]]) -> None:
         assert isinstance(self._networking, LoadBalancing), "the executor must implement LoadBalancing"
         await self._call_guarded(self._networking.balance(place, services))
-
-
-add_released_names(__name__)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.model.ids import TaskId
-from swarm.moved import add_released_names
 from swarm.ports import threads
 from swarm.ports.system import guards
 from swarm.ports.system.guards import DeadlineGuard, TaskProcessMarkers
@@ -48,6 +47,3 @@ class LeaseGuardMixin:
         visible on this host.
         """
         raise ExecutorError("this executor cannot identify the host processes of a task")
-
-
-add_released_names(__name__)

@@ -13,7 +13,6 @@ from typing import Protocol, runtime_checkable
 from attrs import evolve
 
 from swarm.executors.base import Controller, Exit, LogLine, LogOptions, Running, TaskExited, Workload
-from swarm.moved import add_released_names
 
 LEASE_EXPIRED_DETAIL = (
     "the task's lease expired because the managers did not respond to its node in time (--at-most-one)"
@@ -106,6 +105,3 @@ class LeasedController:
 
     def logs(self, options: LogOptions) -> AsyncIterator[LogLine]:
         return self.inner.logs(options)
-
-
-add_released_names(__name__)

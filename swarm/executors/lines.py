@@ -14,7 +14,6 @@ from attrs import evolve
 
 from swarm.executors.base import LineEnd, LogLine, Stream
 from swarm.model.ids import Instant
-from swarm.moved import add_released_names
 
 JOINED_LINES_BYTES_MAX = 64 << 10
 """The size in bytes at which no more lines are joined into one `LogLine`."""
@@ -92,6 +91,3 @@ def join_log_lines(items: Iterable[LogLine]) -> Iterator[LogLine]:
 
 def _merge_log_lines(items: list[LogLine]) -> LogLine:
     return items[0] if len(items) == 1 else evolve(items[0], data=b"\n".join(item.data for item in items))
-
-
-add_released_names(__name__)

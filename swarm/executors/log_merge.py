@@ -13,7 +13,6 @@ from itertools import count
 import trio
 
 from swarm.model.ids import Instant
-from swarm.moved import add_released_names
 
 SOURCE_IDLE_TIMEOUT_S = 1.0
 """Seconds of silence after which a followed log source is assumed to have sent all of its existing output. The timeout
@@ -109,6 +108,3 @@ class LogMergeSource:
     def mark_live(self) -> None:
         """Record that the source has ended or has caught up with live output. This method is idempotent."""
         self._merger.remove_source(self)
-
-
-add_released_names(__name__)

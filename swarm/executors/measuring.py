@@ -8,7 +8,6 @@ from typing import Protocol, runtime_checkable
 from swarm.classes import frozen
 from swarm.executors.base import Workload
 from swarm.model.ids import TaskId
-from swarm.moved import add_released_names
 
 
 @frozen
@@ -41,6 +40,3 @@ class Measuring(Protocol):
         `ExecutorError` if it fails.
         """
         ...
-
-
-add_released_names(__name__)

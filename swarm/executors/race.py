@@ -8,8 +8,6 @@ from typing import TypeVar
 import outcome
 import trio
 
-from swarm.moved import add_released_names
-
 A = TypeVar("A")
 B = TypeVar("B")
 
@@ -31,6 +29,3 @@ async def race(one: Callable[[], Awaitable[A]], other: Callable[[], Awaitable[B]
         nursery.start_soon(run, one, nursery.cancel_scope)
         nursery.start_soon(run, other, nursery.cancel_scope)
     return ended[0].unwrap()
-
-
-add_released_names(__name__)

@@ -13,7 +13,6 @@ from importlib.metadata import EntryPoint, entry_points
 
 from swarm.classes import frozen
 from swarm.executors.base import Executor, ExecutorContext, ExecutorFactory, ExecutorUnavailable
-from swarm.moved import add_released_names
 
 ENTRY_POINT_GROUP = "swarm.executors"
 AUTO_EXECUTOR_NAME = "auto"
@@ -82,6 +81,3 @@ def _load_factory(entry_point: EntryPoint) -> ExecutorFactory:
     except (ImportError, AttributeError) as error:
         raise ExecutorUnavailable(f"the executor factory {entry_point.value} cannot be imported: {error}") from None
     return factory
-
-
-add_released_names(__name__)

@@ -22,7 +22,6 @@ from swarm.model.templates.specs import expand_spec
 from swarm.model.templates.specs import validate_templates as validate_templates
 from swarm.model.text.templates import TemplateError, TemplateLimitError, TemplateValue
 from swarm.model.text.templates import expand_template as expand_template  # executors of others import it from here
-from swarm.moved import add_released_names
 
 FILES_GROWTH_BYTES_MAX = 16 << 20
 """The maximum number of bytes that expansion may add to a task's files. The node keeps them in memory."""
@@ -84,6 +83,3 @@ def expand_files(
         except TemplateError as error:
             raise ExecutorError(describe_file_error(use.kind, use.name, error)) from None
         yield use, data
-
-
-add_released_names(__name__)

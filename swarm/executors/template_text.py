@@ -5,6 +5,3 @@ from __future__ import annotations
 from swarm.model.text.templates import TemplateError as TemplateError
 from swarm.model.text.templates import describe_known_names as describe_known_names
 from swarm.model.text.templates import expand_template as expand_template
-from swarm.moved import add_released_names
-
-add_released_names(__name__)

@@ -19,7 +19,6 @@ from swarm.model.placement_reasons import TaskReason
 from swarm.model.prefetch import PrefetchRequest
 from swarm.model.specs import GenericResource
 from swarm.model.states import TaskState
-from swarm.moved import add_released_names
 
 
 class Kind(StrEnum):
@@ -178,6 +177,3 @@ Refusal = TransactionRefusal
 """An alias of `TransactionRefusal`, kept for compatibility with earlier releases."""
 TransactionResult: TypeAlias = TransactionRefusal | None
 """The outcome of a transaction: a refusal, or None if it was applied."""
-
-
-add_released_names(__name__)

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from typing import NewType, Protocol
 
-from swarm.moved import add_released_names
-
 ClusterId = NewType("ClusterId", str)
 NodeId = NewType("NodeId", str)
 ServiceId = NewType("ServiceId", str)
@@ -67,6 +65,3 @@ def id_from_bytes(random_bytes: bytes) -> str:
 def is_id(text: str) -> bool:
     """Return True if `text` has the form of an ID."""
     return len(text) == ID_LENGTH and all(character in _BASE36_DIGITS for character in text)
-
-
-add_released_names(__name__)

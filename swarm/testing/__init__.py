@@ -1,5 +1,1 @@
 """The public test kit: runs a whole cluster in one process, in virtual time, with faults determined by a seed."""
-
-from swarm.moved import install_module_aliases
-
-install_module_aliases()

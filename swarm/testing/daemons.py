@@ -18,7 +18,6 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from swarm.moved import add_released_names
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.ports.ingress.location import find_proxy_directory
 from swarm.ports.ingress.proxy_process import find_processes as find_proxy_processes
@@ -206,6 +205,3 @@ def local_cluster() -> Iterator[LocalCluster]:
         _remove_task_files(directory)
         _remove_proxies(directory)
         shutil.rmtree(directory, ignore_errors=True)
-
-
-add_released_names(__name__)

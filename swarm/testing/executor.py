@@ -34,7 +34,6 @@ from swarm.model.objects import PortStatus
 from swarm.model.specs import NANO_CPUS_PER_CORE, STOP_GRACE_S, NodeDescription, Platform, Resources
 from swarm.model.states import PublishMode
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.moved import add_released_names
 from swarm.ports.clock import Clock, SystemClock
 from swarm.testing.doubles.bridges import SimulatedBridges
 from swarm.testing.doubles.loads import SimulatedLoads
@@ -382,6 +381,3 @@ def scripts_by_service(
     scripts: Mapping[str, TaskScript], default: TaskScript = _RUN_UNTIL_STOPPED_SCRIPT
 ) -> Callable[[Workload], TaskScript]:
     return lambda workload: scripts.get(workload.spec.name, default)
-
-
-add_released_names(__name__)

@@ -26,7 +26,6 @@ from swarm.classes import frozen
 from swarm.executors.base import Controller, Executor, ExecutorError, LogOptions, Stream, Workload
 from swarm.model.ids import Instant, TaskId
 from swarm.model.specs import FileReference, GenericSpec, NodeDescription
-from swarm.moved import add_released_names
 
 TEST_CASE_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 25.0
@@ -386,6 +385,3 @@ async def wait_for_line(controller: Controller, wanted: bytes) -> None:
         if line.data == wanted:
             return
     raise AssertionError(f"the task never printed {wanted!r}")
-
-
-add_released_names(__name__)

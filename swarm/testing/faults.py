@@ -19,7 +19,6 @@ from typing import TypeAlias
 import trio
 
 from swarm.executors.base import Exit
-from swarm.moved import add_released_names
 from swarm.runtime.errors import SwarmError
 from swarm.testing.sim_node import SimNode
 from swarm.testing.world import World
@@ -342,6 +341,3 @@ async def _finish_host_replacements(world: World) -> None:
     for record in list(world.checkers.store.nodes()):
         if record.id not in node_ids:
             await remove_lost_node(world, record.id)
-
-
-add_released_names(__name__)

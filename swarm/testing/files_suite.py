@@ -14,7 +14,6 @@ from posixpath import dirname
 from swarm.executors.base import LogOptions, TemporaryError, Workload
 from swarm.model.specs import ContainerSpec, FileReference
 from swarm.model.states import FileKind
-from swarm.moved import add_released_names
 from swarm.ports.storage import disk
 from swarm.testing.executor_suite import (
     Harness,
@@ -90,6 +89,3 @@ def write_files(workload: Workload) -> None:
         path = workload.path_of(use)
         disk.make_directory(dirname(path))
         disk.write_bytes(path, data)
-
-
-add_released_names(__name__)

@@ -9,7 +9,6 @@ from collections.abc import Callable, Mapping
 
 import trio
 
-from swarm.moved import add_released_names
 from swarm.testing.sim_node import SimNode
 
 LEADER_SCOPE_CHECK_INTERVAL_S = 0.5
@@ -40,6 +39,3 @@ def _check_node_leader_scope(
             stale_since.pop(key, None)
         elif trio.current_time() - stale_since.setdefault(key, trio.current_time()) > STALE_LEADER_GRACE_S:
             fail(f"{node.name}: leader actor {path} from term {term} is still running in term {raft.term}")
-
-
-add_released_names(__name__)

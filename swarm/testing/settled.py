@@ -13,7 +13,6 @@ from swarm.ca.certificates import hash_issuer_key
 from swarm.ca.roots import hash_root_key
 from swarm.model.ids import NodeId
 from swarm.model.states import Role
-from swarm.moved import add_released_names
 from swarm.testing.checks.checkers import Checkers
 from swarm.testing.checks.convergence import find_convergence_problem
 from swarm.testing.checks.ingress import find_proxy_problem
@@ -190,6 +189,3 @@ def _iter_links(nodes: Collection[SimNode], operators: Links) -> Iterator[tuple[
     for node in nodes:
         for link in node.find_actor("node/node")._node.links.all:
             yield node.name, link
-
-
-add_released_names(__name__)

@@ -17,7 +17,6 @@ from attrs import define, evolve, field
 from swarm.actors.context import JoinTarget, NodeConfig
 from swarm.actors.node.lifecycle import StartCallbacks, run_node
 from swarm.model.states import Role
-from swarm.moved import add_released_names
 from swarm.ports.network.net import DialError
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import LOCAL_CALLER, Caller
@@ -211,6 +210,3 @@ def _format_leaf_errors(group: BaseException) -> str:
     if isinstance(group, BaseExceptionGroup):
         return "; ".join(_format_leaf_errors(error) for error in group.exceptions)
     return f"{type(group).__name__}: {group}"
-
-
-add_released_names(__name__)

@@ -10,7 +10,6 @@ from attrs import define, field
 from swarm.classes import frozen
 from swarm.executors.base import Exit, LogLine, Workload
 from swarm.model.objects import TaskAddress
-from swarm.moved import add_released_names
 
 
 @frozen
@@ -91,6 +90,3 @@ class SimulatedTask:
         # The lease expired before the scripted exit, so the task was killed.
         if self.started_at is not None and self.leased_until < (inf if self.ends_at is None else self.ends_at):
             self.ends_at, self.exit = self.leased_until, Exit(137, "killed (SIGKILL)")
-
-
-add_released_names(__name__)

@@ -14,7 +14,6 @@ from collections.abc import Mapping
 
 import trio
 
-from swarm.moved import add_released_names
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import SwarmError
 from swarm.testing.checks.tunnels import TunnelChecker
@@ -78,6 +77,3 @@ async def rotate_tunnel_keys(world: World) -> None:
         await world.ask(pick_manager(world), RotateTunnelKeys())
     except SwarmError as error:
         world.checkers.probe(f"replacing keys {error.code.value}")
-
-
-add_released_names(__name__)

@@ -14,7 +14,6 @@ import trio
 from swarm.ca.unlock_key import format_unlock_key
 from swarm.model.events import Event
 from swarm.model.objects import Cluster, ManagerLock
-from swarm.moved import add_released_names
 from swarm.ports.entropy import SeededEntropy
 from swarm.ports.storage.vault import LOCK_FILE, SEALED_PREFIX, SECRET_FILES, Vault
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -89,6 +88,3 @@ def find_lock_problem(files: Mapping[str, bytes], log_keys: int, lock: ManagerLo
     if (lock.key and vault.lock.data_key_generation < lock.generation) or log_keys > 1:
         return "has not rotated its data encryption key"
     return ""
-
-
-add_released_names(__name__)

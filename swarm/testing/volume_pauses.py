@@ -14,7 +14,6 @@ import trio
 from attrs import define, field
 
 from swarm.http.docker_client import EngineError, EngineUnavailable
-from swarm.moved import add_released_names
 from swarm.ports.entropy import Entropy
 from swarm.ports.volumes.tree_copy import TreeCopyError
 from swarm.testing.world import World
@@ -119,6 +118,3 @@ async def _check_containers_unpaused(world: World, machine: _HostPauseState, pau
         await pauses.run()
     for container in machine.paused_from:
         world.checkers.fail(f"container {container} is still paused after a replication round")
-
-
-add_released_names(__name__)

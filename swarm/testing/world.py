@@ -40,7 +40,6 @@ from swarm.model.changes import Update
 from swarm.model.ids import TaskId
 from swarm.model.specs import RaftSettings
 from swarm.model.states import Role
-from swarm.moved import add_released_names
 from swarm.plan.backups.lost_cluster import RecoveryOptions
 from swarm.ports.clock import SystemClock, monotonic_seconds
 from swarm.ports.entropy import SeededEntropy
@@ -438,6 +437,3 @@ async def _cancel_on_violation(world: World, scope: trio.CancelScope) -> None:
         if node.ports is not None:
             node.ports.life.revoked = True
     scope.cancel()
-
-
-add_released_names(__name__)

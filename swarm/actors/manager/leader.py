@@ -43,7 +43,6 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Cluster, JoinTokens, ManagerLock, ManagerStatus, Node
 from swarm.model.states import Role
 from swarm.model.store.view import StoreView
-from swarm.moved import add_released_names
 from swarm.plan import planners
 from swarm.plan.alerts.planner import AlertsPlanner
 from swarm.plan.base import Planner
@@ -184,6 +183,3 @@ def _build_bootstrap_changes(view: StoreView, manager: ManagerContext) -> list[C
         node = Node(manager.node_id, founding.spec, role=Role.MANAGER, manager=status, created_at=manager.clock.now())
         changes.append(Create(record_certificate(node, manager.node.credentials.certificate_pem)))
     return changes
-
-
-add_released_names(__name__)

@@ -15,7 +15,6 @@ from attrs import evolve
 
 from swarm.model.specs import ContainerSpec, Mount
 from swarm.model.states import MountType
-from swarm.moved import add_released_names
 
 ENGINE_SOCKET_PATHS = ("/var/run/docker.sock", "/run/docker.sock")
 SOCKET_MOUNT_DIR = "/run/swarm-api"
@@ -61,6 +60,3 @@ def build_symlink_archive(links: tuple[str, ...], name: str) -> bytes:
 def _resolve_var_run(path: str) -> PurePosixPath:
     """Return the container path with /var/run replaced by /run, because /var/run is a symlink to /run in most images."""
     return PurePosixPath(path.replace("/var/run", "/run", 1) if path.startswith("/var/run") else path)
-
-
-add_released_names(__name__)

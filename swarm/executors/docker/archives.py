@@ -20,7 +20,6 @@ from swarm.executors.exec import ExecOutputCallback, FileCopySpec, FileStat, Str
 from swarm.http.client import HttpClientError
 from swarm.http.values import Response
 from swarm.model.text.quote import truncate_input
-from swarm.moved import add_released_names
 
 GO_FILE_MODE_DIRECTORY_BIT = 1 << 31
 """The directory bit of Go's file mode, which is the format that the engine reports."""
@@ -154,6 +153,3 @@ class ArchiveUpload(StreamOnlyMixin):
 
     async def aclose(self) -> None:
         await trio.aclose_forcefully(self._connection.stream)
-
-
-add_released_names(__name__)

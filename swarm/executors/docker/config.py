@@ -32,7 +32,6 @@ from swarm.model.specs import (
 )
 from swarm.model.states import MountType, NetworkMode, PidMode, PublishMode
 from swarm.model.volumes.network_shares import strip_credentials_option
-from swarm.moved import add_released_names
 from swarm.plan.networks.stacks import find_stack
 
 Json: TypeAlias = "str | int | float | bool | list[Json] | dict[str, Json] | None"
@@ -441,6 +440,3 @@ def _build_healthcheck(health: HealthCheck) -> Json:
         "StartPeriod": to_nanoseconds(health.start_period_s),
         "StartInterval": to_nanoseconds(health.start_interval_s),
     }
-
-
-add_released_names(__name__)

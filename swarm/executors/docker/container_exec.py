@@ -25,7 +25,6 @@ from swarm.executors.docker.connection.calls import (
     format_engine_refusal,
 )
 from swarm.executors.exec import DescriptorOffer, ExecOutputCallback, ExecSpec
-from swarm.moved import add_released_names
 from swarm.ports.clock import monotonic_seconds
 from swarm.ports.system import processes
 from swarm.ports.system.sessions import terminate_session
@@ -257,6 +256,3 @@ async def copy_engine_output(
 
 async def _discard_output(data: bytes, is_error: bool) -> None:
     """Discard the output of `kill`, which prints an error if the process has just exited."""
-
-
-add_released_names(__name__)

@@ -75,7 +75,6 @@ from swarm.model.one_off import EXEC_FAILURE_EXIT_CODES
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import NetworkMode
 from swarm.model.volumes.network_shares import assign_share_names
-from swarm.moved import add_released_names
 from swarm.runtime.errors import flatten_errors
 
 P = ParamSpec("P")
@@ -426,6 +425,3 @@ class DockerController:
             await changed.wait()
         await self._services.read(log_buffer, container_info["Id"], options, bool(container_info["Config"]["Tty"]))
         return True
-
-
-add_released_names(__name__)

@@ -53,7 +53,6 @@ from swarm.model.access.privileges import Privilege
 from swarm.model.addresses.subnets import format_bridge_name
 from swarm.model.ids import TaskId
 from swarm.model.specs import ContainerSpec
-from swarm.moved import add_released_names
 from swarm.ports.storage.disk import is_file, make_directory
 
 DEFAULT_FILE_MODE = 0o444
@@ -265,6 +264,3 @@ class TaskContainer:
             raise
         labels = container_info["Config"].get("Labels") or {}
         return container_info if labels.get(LABEL_TASK_ID) == self._workload.task_id else None
-
-
-add_released_names(__name__)

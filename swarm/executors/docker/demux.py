@@ -17,7 +17,6 @@ from attrs import define, field
 
 from swarm.executors.base import LineEnd, LogLine, Stream
 from swarm.model.ids import Instant
-from swarm.moved import add_released_names
 
 _FRAME_HEADER = struct.Struct(">BxxxL")
 _STREAMS_BY_TYPE = {0: Stream.STDOUT, 1: Stream.STDOUT, 2: Stream.STDERR}
@@ -180,6 +179,3 @@ def parse_time(text: str) -> Instant:
 def format_time(at: Instant) -> str:
     """Format a time for the Engine API, as seconds with nine fractional digits."""
     return f"{max(0.0, at):.9f}"
-
-
-add_released_names(__name__)

@@ -22,7 +22,6 @@ from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.connection.streams import InterruptibleStream
 from swarm.executors.docker.listings import fetch_task_containers, list_containers
 from swarm.model.ids import NodeId, TaskId
-from swarm.moved import add_released_names
 from swarm.ports import threads
 
 RECONNECT_DELAY_MIN_S = 0.2
@@ -188,6 +187,3 @@ def parse_event(line: bytes) -> dict[str, Any]:
     if not isinstance(event, dict):
         raise TemporaryError(f"the Docker Engine sent an invalid event: {line[:80]!r}")
     return event
-
-
-add_released_names(__name__)

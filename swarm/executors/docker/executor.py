@@ -61,7 +61,6 @@ from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.gpus import CDI_DRIVER, GPU_RESOURCE_KIND, NVIDIA, sort_vendors
 from swarm.model.ids import ClusterId, NodeId, TaskId
 from swarm.model.specs import NANO_CPUS_PER_CORE, ContainerSpec, GenericResource, NodeDescription, Platform
-from swarm.moved import add_released_names
 from swarm.plan.nodes.offers import add_plugin_status
 from swarm.ports import threads
 from swarm.ports.network import sockets
@@ -426,6 +425,3 @@ def factory(context: ExecutorContext) -> DockerExecutor:
         api_socket=context.docker_socket if is_here else "",
         prune_guard_file=context.prune_guard_file,
     )
-
-
-add_released_names(__name__)

@@ -26,7 +26,6 @@ from swarm.model.specs import ContainerSpec
 from swarm.model.states import Writers
 from swarm.model.volumes.mounts import is_data_path, is_writable_data_mount
 from swarm.model.volumes.writers import WriterConflict, WriterConflictKind, resolve_writers
-from swarm.moved import add_released_names
 
 if TYPE_CHECKING:
     from docker import APIClient
@@ -156,6 +155,3 @@ def _list_volume_devices(api: APIClient) -> dict[str, str]:
     volumes = api.volumes().get("Volumes") or ()
     devices = {volume["Name"]: str((volume.get("Options") or {}).get("device") or "") for volume in volumes}
     return {name: device for name, device in devices.items() if device.startswith("/")}
-
-
-add_released_names(__name__)

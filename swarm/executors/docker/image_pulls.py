@@ -27,7 +27,6 @@ from swarm.executors.docker.image_access import is_local_tag
 from swarm.executors.docker.registry_credentials import EngineAuthConfig, load_registry_credentials
 from swarm.model.image import add_default_tag, get_registry_host, parse_registry_image
 from swarm.model.specs import ImagePlatforms
-from swarm.moved import add_released_names
 from swarm.ports import threads
 
 if TYPE_CHECKING:
@@ -244,6 +243,3 @@ def parse_auth(registry_auth: str) -> EngineAuthConfig | None:
     if not isinstance(credentials, dict):
         raise ExecutorError("the registry credentials are not a base64-encoded JSON object")
     return credentials
-
-
-add_released_names(__name__)

@@ -11,7 +11,6 @@ from typing import Any
 from swarm.executors.base import OUT_OF_MEMORY, Exit
 from swarm.model.objects import PortStatus
 from swarm.model.specs import Mount
-from swarm.moved import add_released_names
 
 CREATED_STATE = "created"
 SIGKILL_EXIT_CODE = 137
@@ -173,6 +172,3 @@ def describe_start_failure(
         f"port {busy_port} is in use on {node_name} by another program; "
         f"run `ss -tulnp sport = :{busy_port}` on that node to identify the program"
     )
-
-
-add_released_names(__name__)

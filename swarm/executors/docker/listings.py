@@ -18,7 +18,6 @@ from swarm.executors.base import ExecutorError
 from swarm.executors.docker.config import LABEL_SERVICE_ID, LABEL_TASK_ID, LABEL_TASK_NAME
 from swarm.executors.docker.connection.engine import Engine
 from swarm.model.ids import ServiceId
-from swarm.moved import add_released_names
 
 if TYPE_CHECKING:
     from docker import APIClient
@@ -114,6 +113,3 @@ def has_inherited_task_labels(api: APIClient, names: Collection[str], image: str
     except NotFound:  # users may delete the image of an exited container
         return False
     return bool(inherited.get(LABEL_TASK_ID) == labels[LABEL_TASK_ID])
-
-
-add_released_names(__name__)

@@ -24,7 +24,6 @@ from swarm.executors.docker.connection.streams import InterruptibleStream
 from swarm.executors.docker.demux import Demultiplexer, format_time
 from swarm.executors.lines import count_line_ends, join_log_lines, take_last_lines
 from swarm.model.ids import Instant
-from swarm.moved import add_released_names
 from swarm.ports import threads
 
 READER_THREADS_MAX = 16
@@ -328,6 +327,3 @@ class ContainerOutput:
                 raise StopAsyncIteration
             self._batch = deque(join_log_lines(batch)) if self._is_joined else batch
         return self._batch.popleft()
-
-
-add_released_names(__name__)

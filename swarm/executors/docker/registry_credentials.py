@@ -14,7 +14,6 @@ from collections.abc import Mapping
 from typing import Any, TypeAlias
 
 from swarm.executors.base import ExecutorError
-from swarm.moved import add_released_names
 
 EngineAuthConfig: TypeAlias = "dict[str, Any]"
 """An `AuthConfig` object of the Engine API. An empty dict means no credentials."""
@@ -110,6 +109,3 @@ def _query_credential_helper(config: Mapping[str, Any], registry: str) -> Engine
         return auth_config.resolve_authconfig(registry) or {}
     except (DockerException, ValueError, KeyError) as error:
         raise ExecutorError(f"the credential helper {CREDENTIAL_HELPER_PREFIX}{name} failed: {error}") from None
-
-
-add_released_names(__name__)

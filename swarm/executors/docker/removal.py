@@ -11,7 +11,6 @@ import trio
 from swarm.executors.base import TemporaryError
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
 from swarm.executors.docker.task_volumes import parse_inherited_volumes
-from swarm.moved import add_released_names
 
 REMOVE_ATTEMPTS_MAX = 50
 REMOVE_RETRY_DELAY_S = 0.1
@@ -71,6 +70,3 @@ async def _remove_container(engine: Engine, container: str, *, with_volumes: boo
     raise TemporaryError(
         f"cannot remove container {container}: the engine reports that the container is already being removed"
     )
-
-
-add_released_names(__name__)

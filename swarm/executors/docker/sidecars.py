@@ -15,7 +15,6 @@ from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.engine_events import ContainerChangeNotifier
 from swarm.model.ids import TaskId
 from swarm.model.specs import ContainerSpec
-from swarm.moved import add_released_names
 
 CONTAINER_MODE_PREFIX = "container:"
 SERVICE_MODE_PREFIX = "service:"
@@ -88,6 +87,3 @@ def make_sidecar_target(
         if mode.startswith((CONTAINER_MODE_PREFIX, SERVICE_MODE_PREFIX))
         else None
     )
-
-
-add_released_names(__name__)

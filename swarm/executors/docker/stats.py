@@ -16,7 +16,6 @@ from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.measuring import TaskResourceUsage
 from swarm.http.client import HttpClientError, fetch
 from swarm.model.ids import TaskId
-from swarm.moved import add_released_names
 
 STATS_STREAM_IDLE_TIMEOUT_S = 30.0
 """Seconds without a read after which a stats stream is closed."""
@@ -91,6 +90,3 @@ def parse_stats_line(line: bytes, now: float) -> TaskResourceUsage | None:
     details = memory.get("stats") or {}
     idle = next((int(details[name]) for name in _INACTIVE_FILE_KEYS if name in details), 0)
     return TaskResourceUsage(cpu_s, max(0, used - idle), now)
-
-
-add_released_names(__name__)

@@ -34,7 +34,6 @@ from swarm.model.specs import EXTERNAL_VOLUME_OPTION, ContainerSpec, Mount
 from swarm.model.states import MountType
 from swarm.model.volumes.network_shares import CREDENTIAL_KEYS, add_share_credentials, find_share_secret
 from swarm.model.volumes.prune_guard import PRUNE_GUARD_OPTIONS, strip_prune_guard
-from swarm.moved import add_released_names
 from swarm.ports.storage import disk
 
 SUBPATH_API_VERSION_MIN = (1, 45)
@@ -225,6 +224,3 @@ def fetch_image_volume_paths(api: APIClient, image: str) -> list[str]:
 def parse_inherited_volumes(labels: Mapping[str, str]) -> list[str]:
     """Return the anonymous volumes that a container inherited from its predecessor, according to its labels."""
     return [name for name in labels.get(LABEL_INHERITED_VOLUMES, "").split(",") if name]
-
-
-add_released_names(__name__)

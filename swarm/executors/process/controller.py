@@ -39,7 +39,6 @@ from swarm.executors.process.process_tag import compute_process_tag
 from swarm.executors.process.record import TaskRecord
 from swarm.executors.process.shim import RECORD_FD, ShimParameters, is_before_exec
 from swarm.model.specs import STOP_GRACE_S, ProcessSpec
-from swarm.moved import add_released_names
 from swarm.ports import probes
 from swarm.ports.probes import Probe, ProbeResult
 from swarm.ports.storage import disk
@@ -335,6 +334,3 @@ def _describe_unenforced_limits(unenforced: Sequence[str]) -> str:
         else:
             notes.append(f"the {controller} limit is not enforced: {reason}")
     return "; ".join(notes)
-
-
-add_released_names(__name__)

@@ -21,7 +21,6 @@ from swarm.executors.process.record import TaskRecord, parse_record
 from swarm.executors.process.shim import is_supervisor
 from swarm.executors.process.task_processes import TaskProcesses
 from swarm.executors.process.write_order import WriteOrderWatcher
-from swarm.moved import add_released_names
 from swarm.ports import threads
 from swarm.ports.storage import disk
 from swarm.ports.system import cgroups, processes, task_usage
@@ -212,6 +211,3 @@ def _describe_killed_leftovers(count: int) -> str:
     """
     leftovers = "1 background process" if count == 1 else f"{count} background processes"
     return f"killed {leftovers} that outlived the task's command; run the program in the foreground"
-
-
-add_released_names(__name__)

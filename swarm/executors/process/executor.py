@@ -31,7 +31,6 @@ from swarm.executors.template import expand_workload
 from swarm.model.ids import NodeId, TaskId, is_id
 from swarm.model.process_limits import LIMIT_PLUGIN_TYPE
 from swarm.model.specs import HealthCheck, NodeDescription, Platform, ProcessSpec
-from swarm.moved import add_released_names
 from swarm.ports import probes, threads
 from swarm.ports.probes import Probe
 from swarm.ports.storage import disk
@@ -317,6 +316,3 @@ def find_stray_tasks(own: NodeId | None) -> Iterator[StrayTask]:
         if task_id and node_id and node_id != own:
             is_forsaken = processes.is_open_file_deleted(pid, RECORD_FD)
             yield StrayTask(TaskId(task_id), NodeId(node_id), env.get(TASK_NAME_VARIABLE, ""), is_forsaken=is_forsaken)
-
-
-add_released_names(__name__)

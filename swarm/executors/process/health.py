@@ -16,7 +16,6 @@ from swarm.classes import frozen
 from swarm.executors.process.disk_state import TaskDiskState
 from swarm.executors.race import race
 from swarm.model.specs import HealthCheck
-from swarm.moved import add_released_names
 from swarm.ports.probes import ProbeResult
 from swarm.ports.system import processes
 
@@ -118,6 +117,3 @@ class HealthProbe:
 
 Watch = HealthProbe
 """An alias of `HealthProbe`, kept for compatibility with earlier releases."""
-
-
-add_released_names(__name__)

@@ -16,7 +16,6 @@ from swarm.executors.process.record import EXIT_CODE_NOT_EXECUTABLE, EXIT_CODE_N
 from swarm.executors.process.shim import JOIN_CGROUPS_SCRIPT, PRIVATE_VARIABLE_PREFIX, SHELL, SWITCH_USER_SCRIPT
 from swarm.model.specs import NANO_CPUS_PER_CORE, STOP_GRACE_S, GenericResource, ProcessSpec
 from swarm.model.states import FileKind
-from swarm.moved import add_released_names
 from swarm.ports.probes import Probe
 from swarm.ports.storage import disk
 from swarm.ports.system import accounts, processes
@@ -268,6 +267,3 @@ def _wrap_with_env_program(command: tuple[str, ...], env: Mapping[str, str]) -> 
 
 def _is_shell_variable_name(name: str) -> bool:
     return name.isascii() and name.isidentifier() and not name.startswith(PRIVATE_VARIABLE_PREFIX)
-
-
-add_released_names(__name__)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from swarm.classes import frozen
 from swarm.executors.base import Stream
 from swarm.model.ids import TaskId
-from swarm.moved import add_released_names
 
 
 @frozen
@@ -42,6 +41,3 @@ class TaskLayout:
     def get_gap_path(self, stream: Stream) -> str:
         """Return the path of the file that records why the beginning of this stream's output was lost, if any was."""
         return f"{self.directory}/{stream}.gap"
-
-
-add_released_names(__name__)

@@ -22,7 +22,6 @@ from swarm.executors.process.time_marks import (
     thin_marks,
 )
 from swarm.model.ids import Instant
-from swarm.moved import add_released_names
 from swarm.ports.storage import disk
 from swarm.ports.storage.disk import FileUsage
 
@@ -179,6 +178,3 @@ def _compact_time_marks(layout: TaskLayout, stream: Stream) -> None:
         marks = decode_marks(disk.read_bytes(path))
         middle = len(marks) // 2  # keep the newer half intact, since it records the order of the two streams
         disk.replace_bytes(path, encode_marks([*thin_marks(marks[:middle], first), *marks[middle:]]))
-
-
-add_released_names(__name__)

@@ -20,7 +20,6 @@ from swarm.executors.process.layout import TaskLayout
 from swarm.executors.process.log_rotation import GAP_ROTATED_MESSAGE, mark_new_output, read_gap_reason
 from swarm.executors.process.time_marks import OutputTimeline, decode_marks, decode_marks_from
 from swarm.model.ids import Instant
-from swarm.moved import add_released_names
 from swarm.ports.storage import disk
 
 LINE_FRAGMENT_BYTES_MAX = 64 << 10
@@ -246,6 +245,3 @@ class ProcessOutput:
     def _merge_streams(self, *, to_end: bool) -> Iterator[LogLine]:
         streams = [reader.items(to_end=to_end, is_witnessed=self._has_pending_writes) for reader in self._readers]
         return heapq.merge(*streams, key=attrgetter("at"))
-
-
-add_released_names(__name__)

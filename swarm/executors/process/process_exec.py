@@ -26,7 +26,6 @@ from swarm.executors.process.launch import prepare_exec
 from swarm.executors.process.shim import SHELL
 from swarm.model.specs import ProcessSpec
 from swarm.model.text.quote import truncate_input
-from swarm.moved import add_released_names
 from swarm.ports.storage import disk
 from swarm.ports.system import processes
 from swarm.ports.system.sessions import ProcessSession, open_session
@@ -149,6 +148,3 @@ class ProcessExecRunner:
 
     def _resolve_path(self, path: str) -> str:
         return normpath(f"{self.spec.dir or self.scratch}/{path}" if not path.startswith("/") else path)
-
-
-add_released_names(__name__)

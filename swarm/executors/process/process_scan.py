@@ -14,7 +14,6 @@ from swarm.classes import frozen
 from swarm.executors.process.launch import TASK_ID_VARIABLE
 from swarm.executors.process.process_tag import compute_process_tag
 from swarm.model.ids import TaskId
-from swarm.moved import add_released_names
 from swarm.ports import threads
 from swarm.ports.system import processes
 from swarm.ports.system.processes import ProcessStat
@@ -115,6 +114,3 @@ def _read_environment(process: ProcessStat) -> bytes:
             return environment
         trio.from_thread.run(trio.sleep, EXEC_POLL_INTERVAL_S)
     return b""
-
-
-add_released_names(__name__)

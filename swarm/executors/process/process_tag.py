@@ -10,12 +10,8 @@ from __future__ import annotations
 from hashlib import sha256
 
 from swarm.model.ids import TaskId
-from swarm.moved import add_released_names
 
 
 def compute_process_tag(task_id: TaskId) -> int:
     """Return a task's process tag: a nonzero 63-bit number, which every shell's `ulimit` can parse."""
     return int.from_bytes(sha256(task_id.encode()).digest()[:8], "big") >> 1 | 1
-
-
-add_released_names(__name__)

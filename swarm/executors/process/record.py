@@ -20,7 +20,6 @@ import signal
 from swarm.classes import frozen
 from swarm.executors.base import OUT_OF_MEMORY, Exit
 from swarm.model.specs import STOP_GRACE_S
-from swarm.moved import add_released_names
 from swarm.ports.system.processes import ProcessId, parse_stat
 
 EXIT_CODE_NOT_FOUND = 127
@@ -143,6 +142,3 @@ def _parse_process_id(text: str) -> ProcessId | None:
         return parse_stat(text).id
     except ValueError:
         return None
-
-
-add_released_names(__name__)

@@ -10,7 +10,6 @@ the record, and leaks no descriptor to the command.
 from __future__ import annotations
 
 from swarm.classes import frozen
-from swarm.moved import add_released_names
 
 SHELL = "/bin/sh"
 RECORD_FD = 8
@@ -133,6 +132,3 @@ def is_before_exec(command_line: bytes) -> bool:
     line is still that of the supervising shell or of the helper that switches users.
     """
     return SUPERVISOR_SCRIPT.encode() in command_line or SWITCH_USER_SCRIPT.encode() in command_line
-
-
-add_released_names(__name__)

@@ -17,7 +17,6 @@ from swarm.classes import frozen
 from swarm.executors.base import TemporaryError
 from swarm.executors.process.process_scan import ProcessScanner
 from swarm.model.ids import TaskId
-from swarm.moved import add_released_names
 from swarm.ports import threads
 from swarm.ports.system import cgroups, processes
 from swarm.ports.system.processes import ProcessId
@@ -96,6 +95,3 @@ class TaskProcesses:
 
 def _format_pids(process_ids: list[ProcessId]) -> str:
     return ", ".join(str(process.pid) for process in process_ids[:10])
-
-
-add_released_names(__name__)

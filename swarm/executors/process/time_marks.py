@@ -14,7 +14,6 @@ from collections.abc import Sequence
 
 from swarm.classes import frozen
 from swarm.model.ids import Instant
-from swarm.moved import add_released_names
 
 _MARK_STRUCT = struct.Struct("<Qd")
 TIME_MARK_BYTES = _MARK_STRUCT.size
@@ -98,6 +97,3 @@ class OutputTimeline:
     def find_offset_before(self, at: Instant) -> int:
         """Return the offset up to which all output was written before the time `at`."""
         return max((mark.offset for mark in self._marks if mark.at < at), default=0)
-
-
-add_released_names(__name__)

@@ -12,7 +12,6 @@ import trio
 from swarm.executors.base import Stream
 from swarm.executors.process.layout import TaskLayout
 from swarm.executors.process.log_rotation import mark_in_order
-from swarm.moved import add_released_names
 from swarm.ports.storage import disk
 from swarm.ports.storage.disk import FileUsage
 from swarm.ports.system.file_watch import FileWatch
@@ -110,6 +109,3 @@ class WriteOrderWatcher:
 def _stat_log_files(layout: TaskLayout) -> dict[Stream, FileUsage]:
     usages = {stream: disk.stat_file(layout.get_output_path(stream)) for stream in Stream}
     return {stream: facts for stream, facts in usages.items() if facts is not None}
-
-
-add_released_names(__name__)

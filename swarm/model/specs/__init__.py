@@ -70,7 +70,6 @@ from swarm.model.specs.services import (
     UpdateConfig,
 )
 from swarm.model.specs.start_order import Dependency, StartCondition
-from swarm.moved import add_released_names
 
 __all__ = [
     "ANYWHERE_VOLUME_OPTION",
@@ -140,6 +139,3 @@ __all__ = [
     "TunnelKey",
     "UpdateConfig",
 ]
-
-
-add_released_names(__name__)

@@ -8,7 +8,6 @@ from enum import StrEnum
 from urllib.parse import urlsplit
 
 from swarm.classes import frozen
-from swarm.moved import add_released_names
 
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 """The host names that refer to the task itself when they are used in a metric URL."""
@@ -56,6 +55,3 @@ class Autoscale:
     replicas_min: int
     replicas_max: int
     metrics: tuple[ScaleMetric, ...] = ()
-
-
-add_released_names(__name__)

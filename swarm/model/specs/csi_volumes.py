@@ -8,7 +8,6 @@ from swarm.classes import frozen
 from swarm.model.features import Feature, class_since, since
 from swarm.model.specs.runtimes import Labels
 from swarm.model.states import Availability, VolumeScope, VolumeSharing
-from swarm.moved import add_released_names
 
 
 @frozen(weakref_slot=False)
@@ -84,6 +83,3 @@ class CsiPluginDescription:
     """Whether the CSI plugin instance on this node can attach volumes to nodes and detach them."""
     problem: str = ""
     """The reason why the plugin currently accepts no volumes, if any."""
-
-
-add_released_names(__name__)

@@ -11,7 +11,6 @@ from swarm.model.cdi import is_cdi_name
 from swarm.model.features import Feature, Reader, class_since, since
 from swarm.model.states import MountType, NetworkMode, PidMode, Writers
 from swarm.model.union_tags import union_tag
-from swarm.moved import add_released_names
 
 Labels: TypeAlias = "dict[str, str]"
 """A map of labels. It must not be modified once it is part of a spec."""
@@ -212,6 +211,3 @@ class GenericSpec:
 
 
 RuntimeSpec: TypeAlias = ProcessSpec | ContainerSpec | GenericSpec
-
-
-add_released_names(__name__)

@@ -25,7 +25,6 @@ from swarm.model.states import (
     UpdateOrder,
 )
 from swarm.model.union_tags import union_tag
-from swarm.moved import add_released_names
 
 NANO_CPUS_PER_CORE = 1_000_000_000
 
@@ -335,6 +334,3 @@ class ServiceSpec:
         global service or job.
         """
         return str(slot) if slot or isinstance(self.mode, ReplicatedJob) else node
-
-
-add_released_names(__name__)

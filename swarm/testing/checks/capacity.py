@@ -15,7 +15,6 @@ from swarm.model.published_ports import list_host_ports
 from swarm.model.specs import GenericResource, ServiceSpec
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.store import Store
-from swarm.moved import add_released_names
 
 ResourceAmounts: TypeAlias = "Counter[tuple[str, str]]"
 """Resource amounts by kind and name: ("cpu", ""), ("memory", ""), ("generic", KIND), ("port", NUMBER), ("item", KIND/ITEM).
@@ -104,6 +103,3 @@ def _describe_excess_reservations(reserved: ResourceAmounts, node: Node) -> str:
 
 def _get_resource_amount(resource: GenericResource) -> int:
     return len(resource.items) or resource.amount
-
-
-add_released_names(__name__)

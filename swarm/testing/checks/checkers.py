@@ -36,7 +36,6 @@ from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.states import Availability, NodeState, Role, TaskState, VolumeReportState
 from swarm.model.store.store import Store, get_kind
 from swarm.model.versions import compute_transaction_version
-from swarm.moved import add_released_names
 from swarm.plan.nodes.liveness import HEARTBEAT_JITTER_FRACTION_MAX, MISSED_HEARTBEATS_MAX
 from swarm.raft.messages import RaftSnapshot
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -513,6 +512,3 @@ _LOOKUP_FUNCTIONS_BY_KIND: Mapping[Kind, Callable[[Any, str], Any]] = {
 }
 """The lookup function for each object kind. The `StoreView` argument is typed as Any because each kind has its own ID type.
 """
-
-
-add_released_names(__name__)

@@ -10,7 +10,6 @@ from typing import Any
 
 from attrs import define, field
 
-from swarm.moved import add_released_names
 from swarm.testing.doubles.memory_log import MemoryLogStore
 from swarm.testing.sim.machine import SimMachine
 
@@ -72,6 +71,3 @@ def _has_log_entry(disk: MemoryLogStore, index: int, term: int) -> bool:
         return True
     position = index - disk.entries[0].index if disk.entries else -1
     return 0 <= position < len(disk.entries) and disk.entries[position].term == term
-
-
-add_released_names(__name__)

@@ -17,7 +17,6 @@ from swarm.model.objects import Node, Service, Task, TaskStatus
 from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, TaskSpec
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.store import Store
-from swarm.moved import add_released_names
 from swarm.testing.checks.capacity import fits_on_node, meets_constraints
 from swarm.testing.executor import DEFAULT_RUNTIME_KIND
 
@@ -181,6 +180,3 @@ def _has_nowhere_to_go(store: Store, task: Task, excuses: Collection[WaitExempti
 def _get_task_spec(store: Store, task: Task) -> TaskSpec | None:
     spec = store.spec_of(task)
     return None if spec is None else spec.task
-
-
-add_released_names(__name__)

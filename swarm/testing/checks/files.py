@@ -19,7 +19,6 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ClusterFile, Revision, Task, make_reference_key, make_revision_key
 from swarm.model.specs import GlobalJob, ReplicatedJob
 from swarm.model.store.store import Store
-from swarm.moved import add_released_names
 
 ExpectedFiles: TypeAlias = "Mapping[str, bytes]"
 """The content of a task's files, by relative path."""
@@ -155,6 +154,3 @@ class FileRules:
         for object in store.dump():
             if isinstance(object, Revision) and object.spec.task.files:
                 self._record_revision_files(object)
-
-
-add_released_names(__name__)

@@ -21,7 +21,6 @@ from math import inf
 from attrs import asdict, evolve
 
 from swarm.classes import frozen
-from swarm.moved import add_released_names
 
 SEARCH_STEPS_MAX = 2_000_000
 """The maximum number of search steps for one register, which take about ten seconds.
@@ -274,6 +273,3 @@ def _advance_state(state: _SearchState, index: int, value: str | None) -> _Searc
     while mask & 1:
         low, mask = low + 1, mask >> 1
     return _SearchState(low, mask, value)
-
-
-add_released_names(__name__)

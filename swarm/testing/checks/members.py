@@ -11,8 +11,6 @@ from typing import Any
 
 from attrs import define, field
 
-from swarm.moved import add_released_names
-
 
 @define
 class MembershipRules:
@@ -54,6 +52,3 @@ class MembershipRules:
         indexes = sorted(self._committed)
         position = bisect_right(indexes, index)
         return self._committed[indexes[position - 1]] if position else default
-
-
-add_released_names(__name__)

@@ -17,7 +17,6 @@ from swarm.model.objects import Network, Task
 from swarm.model.specs import NetworkAttachment, ServiceSpec
 from swarm.model.states import TaskState
 from swarm.model.store.store import Store
-from swarm.moved import add_released_names
 from swarm.plan.networks.stacks import find_stack
 from swarm.plan.networks.virtual_ips import compute_virtual_address
 from swarm.testing.doubles.bridges import SimulatedBridge, SimulatedBridges
@@ -183,6 +182,3 @@ def _get_node_host(store: Store, node_id: NodeId) -> str:
     if node is None:
         return ""
     return node.status.address if node.manager is None else node.manager.address.split(":")[0]
-
-
-add_released_names(__name__)

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 
-from swarm.moved import add_released_names
 from swarm.wire.mux.mux import Mux
 from swarm.wire.mux.state import MuxState
 from swarm.wire.routing.link import Link
@@ -31,6 +30,3 @@ def find_leaked_call(links: Iterable[tuple[str, Link]]) -> str:
             if canceled_calls and serving is not asking:
                 return f"{host} is still serving {len(canceled_calls)} calls that {peer} has canceled"
     return ""
-
-
-add_released_names(__name__)

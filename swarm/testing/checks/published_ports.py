@@ -13,7 +13,6 @@ from swarm.model.objects import Task
 from swarm.model.specs import Port
 from swarm.model.states import PublishMode, TaskState
 from swarm.model.store.store import Store
-from swarm.moved import add_released_names
 from swarm.plan.published_ports.elements import DROP_VERDICT, NftMap
 from swarm.testing.doubles.data_plane import MemoryDataPlane
 
@@ -105,6 +104,3 @@ def _count_actual_targets(data_plane: MemoryDataPlane, verdicts: NftMap, port: i
     return Counter(
         data_plane.content.get((NftMap.TASKS, f"tcp . {port} . {0x420000 + index:#x}"), "nowhere") for index in picked
     )
-
-
-add_released_names(__name__)

@@ -12,7 +12,6 @@ from typing import Any
 import trio
 from attrs import define, field
 
-from swarm.moved import add_released_names
 from swarm.raft.codec import decode, encode
 from swarm.raft.messages import AppendReply, VoteReply
 from swarm.testing.checks.commits import CommitRules
@@ -157,6 +156,3 @@ class RaftRules:
                         f"{machine.name} acknowledged entry {message.index}, but the log on its disk ends at index "
                         f"{last}"
                     )
-
-
-add_released_names(__name__)

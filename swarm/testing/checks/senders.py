@@ -17,7 +17,6 @@ from swarm.ca.identity import PeerRole
 from swarm.model.events import Event
 from swarm.model.objects import Cluster, Node
 from swarm.model.states import Role
-from swarm.moved import add_released_names
 from swarm.runtime.ref import Caller
 from swarm.wire.registry import At, find_declaration_by_class
 
@@ -89,6 +88,3 @@ class SenderRules:
         if host and expected_host and host != expected_host:
             return f"{message_type} from {caller} came from host {host}, but the caller's node runs on host {expected_host}"
         return ""
-
-
-add_released_names(__name__)

@@ -20,7 +20,6 @@ from swarm.model.objects import Node, NodeStatus, Service, Task
 from swarm.model.specs import Global, GlobalJob, ServiceSpec
 from swarm.model.states import Availability, NodeState, TaskState, UpdateOrder
 from swarm.model.store.store import Store
-from swarm.moved import add_released_names
 from swarm.plan.nodes.liveness import MISSED_HEARTBEATS_MAX
 from swarm.plan.services.moves import is_marked_for_rebalance
 from swarm.plan.services.restart import compute_old_task_timeout_s
@@ -192,6 +191,3 @@ class SlotRules:
         # A node is marked DOWN only after its heartbeat grace period, which counts toward the wait.
         silent_s = MISSED_HEARTBEATS_MAX * settings.heartbeat_period_s if is_down else 0.0
         return max(0.0, self.latest_clock() - status.since) + silent_s >= after_s
-
-
-add_released_names(__name__)

@@ -12,7 +12,6 @@ import trio
 
 from swarm.model.addresses.tunnels import list_tunnel_addresses
 from swarm.model.store.store import Store
-from swarm.moved import add_released_names
 from swarm.plan.networks.tunnels import HANDSHAKE_AGE_MAX_S
 from swarm.testing.doubles.tunnels import MemoryTunnels, SimulatedTunnelNetwork
 
@@ -64,6 +63,3 @@ def find_encryption_problem(store: Store, tunnels: Collection[MemoryTunnels]) ->
         if len(machine.devices) > 1:
             return f"{machine.host} still has two tunnel keys"
     return ""
-
-
-add_released_names(__name__)

@@ -22,7 +22,6 @@ from swarm.model.prefetch import PrefetchState
 from swarm.model.specs import ContainerSpec, ServiceSpec, StartCondition, UpdateConfig
 from swarm.model.states import Availability, NodeState, TaskOrigin, TaskState, UpdateState
 from swarm.model.store.store import Store
-from swarm.moved import add_released_names
 
 NODE_RETURN_LAG_S = 1.0
 """Seconds that the orchestrator may need to notice that a lost node is back. The delay arises because the node's new
@@ -158,6 +157,3 @@ class EarlyStopChecker:
         # All tasks of a global service have slot 0, so the node tells them apart.
         is_successor = stopped.slot == after.slot and (after.slot != 0 or stopped.node_id == after.node_id)
         return find_early_stop(store, stopped, after) if is_successor else ""
-
-
-add_released_names(__name__)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from attrs import define, field
 
 from swarm.model.addresses.subnets import NodeNetwork
-from swarm.moved import add_released_names
 from swarm.plan.networks.names import NameTable
 
 
@@ -40,6 +39,3 @@ class SimulatedBridges:
         for bridge in self.by_number.values():
             bridge.peers = None
             bridge.services = {}
-
-
-add_released_names(__name__)

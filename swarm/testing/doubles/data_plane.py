@@ -8,7 +8,6 @@ from collections.abc import Set as AbstractSet
 import trio
 from attrs import define, field
 
-from swarm.moved import add_released_names
 from swarm.plan.published_ports.elements import NftElement, NftMapContent
 from swarm.plan.published_ports.entries import PortKey
 from swarm.plan.published_ports.stale_flows import FlowTarget
@@ -97,6 +96,3 @@ class MemoryDataPlane:
         await trio.sleep(self.work_s)
         if self.refusing:
             raise LinkError(self.refusing)
-
-
-add_released_names(__name__)

@@ -6,7 +6,6 @@ import struct
 from ipaddress import ip_address
 
 from swarm.classes import frozen
-from swarm.moved import add_released_names
 
 A, NS, CNAME, PTR, TXT, AAAA, ANY = 1, 2, 5, 12, 16, 28, 255
 
@@ -63,6 +62,3 @@ def _parse_domain_name(data: bytes) -> str:
         data = data[1 + data[0] :]
     assert data == b"\0", "the domain name must fill the whole record"
     return ".".join(labels)
-
-
-add_released_names(__name__)

@@ -10,7 +10,6 @@ from ipaddress import IPv4Address, IPv4Network
 import trio
 from attrs import define, field
 
-from swarm.moved import add_released_names
 from swarm.ports.network.dns_net import DnsHandler, DnsListenError, DnsRequest
 
 
@@ -61,6 +60,3 @@ class MemoryDnsNet:
             return None
         askers, answer = self.gateways[gateway]
         return await answer(DnsRequest(query, asker, by_tcp)) if IPv4Address(asker) in askers else None
-
-
-add_released_names(__name__)

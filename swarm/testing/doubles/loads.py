@@ -10,7 +10,6 @@ from attrs import define, field
 from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.measuring import TaskResourceUsage
 from swarm.model.ids import TaskId
-from swarm.moved import add_released_names
 
 SIMULATED_TASK_MEMORY_BYTES = 10 << 20
 
@@ -45,6 +44,3 @@ class SimulatedLoads:
         """Return the simulated output of a task's metric command. See `Measuring`."""
         await trio.lowlevel.checkpoint()
         return self.answers(workload, command)
-
-
-add_released_names(__name__)

@@ -9,7 +9,6 @@ from swarm.model.events import Event
 from swarm.model.ids import Version
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
-from swarm.moved import add_released_names
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
@@ -110,6 +109,3 @@ class LocalStoreActor(Actor):
         for sink, kinds in self._watchers.items():
             if not kinds.isdisjoint(touched) and not sink.offer(Committed(self.store, events, index)):
                 sink.fail(SwarmError(ErrorCode.OVERRUN, "the watcher fell too far behind; restart the watch"))
-
-
-add_released_names(__name__)

@@ -6,8 +6,6 @@ from pathlib import Path, PurePosixPath
 
 from attrs import define, field
 
-from swarm.moved import add_released_names
-
 
 @define
 class MemoryFiles:
@@ -32,6 +30,3 @@ class MemoryFiles:
 
     def close(self) -> None:
         """Do nothing; there are no resources to release."""
-
-
-add_released_names(__name__)

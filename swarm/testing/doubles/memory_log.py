@@ -12,7 +12,6 @@ from copy import copy
 import trio
 from attrs import evolve
 
-from swarm.moved import add_released_names
 from swarm.ports.storage.raft_log.store import (
     LogBatch,
     LogDamaged,
@@ -194,6 +193,3 @@ class MemoryLogStore:
     def _check_writable(self) -> None:
         if self.refuses:
             raise LogWriteFailed(self.refuses)
-
-
-add_released_names(__name__)

@@ -13,7 +13,6 @@ from contextlib import asynccontextmanager
 import trio
 
 from swarm.ca.identity import ANONYMOUS, Peer, PeerRole
-from swarm.moved import add_released_names
 from swarm.ports.network.net import DialError, Listener, Transport, TransportClosed
 
 IN_TRANSIT_MESSAGES_MAX = 16
@@ -144,6 +143,3 @@ class MemoryNet:
                 raise DialError(f"cannot connect to {address}: the server stopped listening") from None
             return client_end
         raise DialError(f"cannot connect to {address}: no response within {timeout_s:g} s")
-
-
-add_released_names(__name__)

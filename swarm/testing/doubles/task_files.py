@@ -8,7 +8,6 @@ import trio
 from attrs import define, field
 
 from swarm.model.ids import TaskId
-from swarm.moved import add_released_names
 from swarm.ports.storage.task_files import TaskFilesFailed
 
 TASK_FILES_ROOT = "/simulated/files"
@@ -58,6 +57,3 @@ class MemoryTaskFiles:
 
 def _parse_task_id(directory: str) -> TaskId:
     return TaskId(directory.rpartition("/")[2])
-
-
-add_released_names(__name__)

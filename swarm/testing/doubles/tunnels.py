@@ -15,7 +15,6 @@ from attrs import define, evolve, field
 from swarm.classes import frozen
 from swarm.model.addresses.tunnels import get_tunnel_device
 from swarm.model.ids import NodeNumber
-from swarm.moved import add_released_names
 from swarm.plan.networks.tunnels import (
     DATA_PACKET_BYTES_MIN,
     TunnelKeyPair,
@@ -246,6 +245,3 @@ class MemoryTunnels:
     async def _simulate_change(self) -> None:
         """Sleep for the duration of a device change, so that other actors can run in between."""
         await trio.sleep(DEVICE_CHANGE_DURATION_S)
-
-
-add_released_names(__name__)

@@ -17,7 +17,6 @@ from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import TaskId
 from swarm.model.objects import TaskAddress
 from swarm.model.specs import NodeDescription
-from swarm.moved import add_released_names
 from swarm.testing.doubles.bridges import SimulatedBridge
 from swarm.testing.executor import SimulatedController, SimulatedExecutor, SimulatedMachine
 from swarm.testing.sim.machine import SimMachine, simulated_executors
@@ -112,6 +111,3 @@ class SimulatedContainers(SimulatedExecutor):
 def simulated_containers(machine: SimMachine) -> Iterable[Executor]:
     """Return the executors for a world with containers: the default process executor and a container executor."""
     return (*simulated_executors(machine), SimulatedContainers(machine.tasks))
-
-
-add_released_names(__name__)

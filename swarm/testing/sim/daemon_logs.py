@@ -9,8 +9,6 @@ from contextvars import ContextVar
 
 import trio
 
-from swarm.moved import add_released_names
-
 CURRENT_NODE: ContextVar[str] = ContextVar("current_node", default="-")
 """The name of the simulated host whose daemon is running the current trio task."""
 
@@ -39,6 +37,3 @@ class _SimulationLogHandler(logging.Handler):
         if record.exc_info:
             text += "\n" + logging.Formatter().formatException(record.exc_info)
         logging.lastResort.stream.write(text + "\n")  # type: ignore[union-attr]  # it is stderr
-
-
-add_released_names(__name__)

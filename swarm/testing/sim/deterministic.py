@@ -23,7 +23,6 @@ from typing import Any, TypeVar
 
 import trio
 
-from swarm.moved import add_released_names
 from swarm.testing.sim.virtual_time import VirtualTime, call_at, run_virtual_time_loop, sleep, wake
 
 _run: Any = import_module("trio._core._run")
@@ -204,6 +203,3 @@ def run_seeded(seed: str, function: Callable[..., Awaitable[T]], *args: object) 
     finally:
         _run._r.setstate(state)
         gc.set_threshold(*thresholds)
-
-
-add_released_names(__name__)

@@ -14,7 +14,6 @@ import trio
 from attrs import define
 
 from swarm.model.ids import TaskId
-from swarm.moved import add_released_names
 from swarm.ports.storage.files import StateDirError
 from swarm.ports.storage.raft_log.store import LogBatch, LogDamaged, LogWriteFailed, RecoveredLog, WriteDoneCallback
 from swarm.runtime.errors import ErrorCode
@@ -158,6 +157,3 @@ class SimTaskFiles:
 
     def directory(self, task_id: TaskId) -> str:
         return self._inner.directory(task_id)
-
-
-add_released_names(__name__)

@@ -22,7 +22,6 @@ from swarm.executors.base import Executor, ExecutorError, Running, Workload
 from swarm.executors.capabilities import ClusterImages
 from swarm.model.image import add_default_tag
 from swarm.model.specs import ContainerSpec, NodeDescription, SharedName
-from swarm.moved import add_released_names
 from swarm.plan.images.needs import extract_digest, find_image_consumers
 from swarm.ports.entropy import SeededEntropy
 from swarm.testing.executor import SimulatedController, SimulatedTask
@@ -321,6 +320,3 @@ def make_sharing_executors(
     container executor.
     """
     return lambda machine: (*simulated_executors(machine), SharingExecutor(machine, world, hooks))
-
-
-add_released_names(__name__)

@@ -19,7 +19,6 @@ from swarm.classes import frozen
 from swarm.executors.base import Executor
 from swarm.model.ids import Instant, NodeId, NodeNumber, TaskId
 from swarm.model.specs import DiskSpace
-from swarm.moved import add_released_names
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.doctor.facts import MachineFacts
@@ -203,6 +202,3 @@ class SimMachine:
 def simulated_executors(machine: SimMachine) -> Iterable[Executor]:
     """Return the default executors of a host: one executor that runs scripted tasks."""
     return (SimulatedExecutor(machine.tasks),)
-
-
-add_released_names(__name__)

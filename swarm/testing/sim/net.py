@@ -18,7 +18,6 @@ from attrs import define, field
 
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import LOCAL, Peer, PeerRole
-from swarm.moved import add_released_names
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.net import DialError, Transport, TransportClosed
 from swarm.testing.sim.virtual_time import call_at
@@ -385,6 +384,3 @@ async def listen_local_simulated(
         yield listener
     finally:
         network.unbind(listener)
-
-
-add_released_names(__name__)

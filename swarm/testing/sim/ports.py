@@ -19,7 +19,6 @@ from swarm.executors.registry import ExecutorRegistry
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import NodeNumber
 from swarm.model.specs import DiskSpace
-from swarm.moved import add_released_names
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.doctor.facts import MachineFacts
@@ -300,6 +299,3 @@ class SimPorts:
     def pid(self) -> int:
         """Return the number of this daemon incarnation in place of a process ID."""
         return self.machine.runs
-
-
-add_released_names(__name__)

@@ -13,7 +13,6 @@ import os
 
 import trio
 
-from swarm.moved import add_released_names
 from swarm.ports.network.net import TransportClosed
 from swarm.testing.sim.net import DaemonIncarnation, SimListener, SimNetwork, SimPipe
 from swarm.wire.websocket.streams import ByteStream
@@ -146,6 +145,3 @@ class SimStreams:
 
 def _split_at(data: bytes, offset: int) -> tuple[bytes, bytes]:
     return data[:offset], data[offset:]
-
-
-add_released_names(__name__)

@@ -9,8 +9,6 @@ from hashlib import blake2b
 
 import trio
 
-from swarm.moved import add_released_names
-
 TURNS_PER_INSTANT_MAX = 200_000
 TURNS_PER_HASH_BATCH = 1000
 """The number of turns that are hashed together. Hashing each turn separately would cost more than recording it."""
@@ -46,6 +44,3 @@ class TurnRecorder:
         self._schedule.update("".join(self._unhashed).encode())
         self._unhashed.clear()
         return self._schedule.hexdigest()
-
-
-add_released_names(__name__)

@@ -20,8 +20,6 @@ from typing import Any
 
 import trio
 
-from swarm.moved import add_released_names
-
 _run: Any = import_module("trio._core._run")
 LOOP_PASSES_PER_IO_POLL = 1000
 """The number of loop passes between two I/O polls, about 50 ms. Polling is needed to notice Ctrl-C."""
@@ -200,6 +198,3 @@ def run_virtual_time_loop(runner: Any, main: Any, args: Any) -> Generator[float,
         _context.__dict__.clear()
         if runner.ki_pending:
             runner.main_task_outcome = _run.Error(KeyboardInterrupt())
-
-
-add_released_names(__name__)

@@ -2,7 +2,3 @@
 
 Each declaration names the receiving actor and the roles that may send the message.
 """
-
-from swarm.moved import install_module_aliases
-
-install_module_aliases()

@@ -17,7 +17,6 @@ from swarm.model.objects import Cluster, Node, Revision, Service, Task, TaskAddr
 from swarm.model.specs import ClusterSettings, NodeSpec, ServiceSpec
 from swarm.model.states import Role
 from swarm.model.usage import TaskUsage
-from swarm.moved import add_released_names
 from swarm.plan.autoscale import ScaleStep
 from swarm.plan.ingress.reports import RouteStatus
 from swarm.plan.losses.reports import DataLoss
@@ -439,6 +438,3 @@ class FollowLogs(Subscribe[LogItem]):
     """Whether to begin with a note if some of the requested output was deleted together with old tasks."""
     run: int = 0
     """The number of the job run to include, or 0. It overrides `task_ids`. Older leaders ignore both."""
-
-
-add_released_names(__name__)

@@ -17,7 +17,6 @@ from swarm.classes import frozen
 from swarm.executors.docker.cluster_networks.config import get_tunnel_names
 from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.subnets import NodeNetwork, format_bridge_name
-from swarm.moved import add_released_names
 from swarm.plan.published_ports.addresses import VipBackends, build_vip_elements, build_vip_rules, build_vip_teardown
 from swarm.plan.published_ports.elements import NftFamily, NftMap, build_nft_transaction
 from swarm.plan.published_ports.stale_flows import ANY_UDP_PORT, FlowTarget
@@ -229,6 +228,3 @@ def _filter_ipv6_vips(services: VipBackends) -> frozenset[str]:
 
 def _collect_task_addresses(services: VipBackends) -> set[str]:
     return {task for tasks in services.values() for task in tasks}
-
-
-add_released_names(__name__)

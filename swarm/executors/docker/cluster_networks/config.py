@@ -24,7 +24,6 @@ from swarm.model.addresses.subnets import (
 from swarm.model.addresses.tunnels import is_tunnel_address
 from swarm.model.ids import NodeId
 from swarm.model.objects import TaskAddress
-from swarm.moved import add_released_names
 from swarm.plan.published_ports.addresses import build_vip_rules
 from swarm.ports.network.devices import NetworkDevice
 from swarm.ports.network.links import IpRoute, build_inet_table
@@ -335,6 +334,3 @@ def list_container_addresses(found: Mapping[str, Any], places: Iterable[NodeNetw
             if endpoint.get("IPAddress")
         ]
     )
-
-
-add_released_names(__name__)

@@ -19,7 +19,6 @@ from swarm.executors.docker.config import LABEL_STACK
 from swarm.executors.docker.connection.engine import Engine
 from swarm.model.addresses.subnets import BRIDGE_NAME_PREFIX, format_bridge_name
 from swarm.model.labels import STACK_LABEL
-from swarm.moved import add_released_names
 
 DNS_CLIENT_CACHE_TTL_S = 60.0
 NEGATIVE_CACHE_TTL_S = 1.0
@@ -121,6 +120,3 @@ def parse_dns_client(found: dict[str, Any]) -> DnsClient:
         tuple(host.get("DnsSearch") or ()),
         labels.get(LABEL_STACK) or labels.get(STACK_LABEL, ""),
     )
-
-
-add_released_names(__name__)

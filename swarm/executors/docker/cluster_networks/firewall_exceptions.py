@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 
 from swarm.model.addresses.subnets import BRIDGE_NAME_PREFIX, NodeNetwork, format_bridge_name
-from swarm.moved import add_released_names
 from swarm.plan.published_ports.elements import NftFamily
 from swarm.plan.published_ports.firewall import FirewallOpening
 from swarm.ports.network.tools import LinkError
@@ -68,6 +67,3 @@ def build_accept_rule_pattern(numbers: Iterable[int]) -> str:
     """
     bridges = rf"{BRIDGE_NAME_PREFIX}(?:{'|'.join(map(str, sorted(numbers)))})"
     return rf"-[io] {bridges} (?:-p (?:udp|tcp) -m (?:udp|tcp) --dport 53|(?:-o {bridges} )?{_MATCH_VALID}|{_MATCH_ESTABLISHED})"
-
-
-add_released_names(__name__)

@@ -46,7 +46,6 @@ from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.published_ports import TUNNEL_DEVICES
 from swarm.model.addresses.subnets import RESOLVERS_MAX, NodeNetwork, format_bridge_name
 from swarm.model.ids import NodeId
-from swarm.moved import add_released_names
 from swarm.plan.nodes.offers import ENGINE_OWN_NETWORK_REASON, ENGINE_PODMAN_REASON, ENGINE_REMOTE_REASON
 from swarm.ports.network.devices import NetworkDevice
 from swarm.ports.network.links import ANY_MAC, NetworkDevices
@@ -459,6 +458,3 @@ def _translate_link_errors() -> Iterator[None]:
         yield
     except LinkError as error:
         raise TemporaryError(f"cannot configure the host's network devices: {error}") from None
-
-
-add_released_names(__name__)

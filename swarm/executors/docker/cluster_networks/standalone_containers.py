@@ -14,7 +14,6 @@ from swarm.executors.docker.config import LABEL_TASK_ID
 from swarm.executors.docker.connection.engine import Engine
 from swarm.model.addresses.subnets import NodeNetwork, format_bridge_name
 from swarm.model.specs import StandaloneContainer
-from swarm.moved import add_released_names
 from swarm.ports.network.devices import TUNNEL, NetworkDevice
 
 STANDALONE_CONTAINERS_MAX = 100
@@ -91,6 +90,3 @@ def _parse_attachments(inspected: Mapping[str, Any], bridges: Mapping[str, str])
             fitting = [name for name in names if 0 < len(name) <= NAME_LENGTH_MAX][:NAMES_PER_CONTAINER_MAX]
             address_ipv6 = endpoint.get("GlobalIPv6Address") or ""
             yield StandaloneContainer(id, bridges[bridge], tuple(fitting), endpoint["IPAddress"], address_ipv6)
-
-
-add_released_names(__name__)

@@ -12,7 +12,6 @@ from attrs import define, field
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.http.docker_client import DockerClient, EngineError, EngineUnavailable, parse_error_message
 from swarm.http.values import Response, get_header
-from swarm.moved import add_released_names
 
 RECEIVE_CHUNK_BYTES = 64 * 1024
 RESPONSE_HEADER_BYTES_MAX = 64 * 1024
@@ -132,6 +131,3 @@ class HijackedEngineConnection:
         while part := await self.receive():
             data += part
         return data
-
-
-add_released_names(__name__)

@@ -16,8 +16,6 @@ from docker import APIClient
 from docker.transport import UnixHTTPAdapter
 from docker.utils import kwargs_from_env
 
-from swarm.moved import add_released_names
-
 CONNECTIONS_MAX = 80
 """The size of the connection pool. It exceeds the number of threads that can use an engine at once: calls, pulls, the
 event stream, and log readers.
@@ -66,6 +64,3 @@ def connect(env: Mapping[str, str], address: str, timeout_s: int) -> APIClient:
         path = address.removeprefix("unix://")
         client.mount("http+docker://", SharedPoolAdapter(path, timeout_s, max_pool_size=CONNECTIONS_MAX))
     return client
-
-
-add_released_names(__name__)

@@ -22,7 +22,6 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypeVar
 import trio
 
 from swarm.executors.base import ExecutorError, TemporaryError
-from swarm.moved import add_released_names
 from swarm.ports import threads
 from swarm.ports.network.engine_net import dial_engine, get_engine_address, has_engine
 from swarm.ports.network.sockets import PERMISSION_DENIED_MESSAGE, probe_socket_address
@@ -314,6 +313,3 @@ def _describe_root_cause(error: BaseException) -> str:
     """Return a short description of an exception's root cause."""
     error = _find_root_cause(error)
     return (getattr(error, "strerror", None) or str(error) or type(error).__name__).strip()
-
-
-add_released_names(__name__)

@@ -12,7 +12,6 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from swarm.executors.base import ExecutorError
-from swarm.moved import add_released_names
 
 if TYPE_CHECKING:
     from docker import APIClient
@@ -70,6 +69,3 @@ def _interrupt_response(response: Response) -> None:
         CancellableStream(iter(()), response).close()  # finds the socket inside the SDK's response
     except (OSError, AttributeError):
         pass  # the response has just been fully read and no longer has a socket
-
-
-add_released_names(__name__)
