@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 import io
 import os
 import sys
 
 from swarm.commands.local.hide_secrets import hide_secrets
 
+GC_THRESHOLD_ALLOCATIONS = 200_000
+"""The number of allocations between garbage collections. Most commands end before the first one; with Python's default,
+they would spend a quarter of their time scanning freshly imported classes. A daemon sets its own thresholds.
+"""
+
 
 def main() -> None:
     """Hide secrets from the process list, then run the command."""
+    gc.set_threshold(GC_THRESHOLD_ALLOCATIONS)
+    atexit.register(gc.freeze)  # skips the collections at interpreter shutdown
     _restart_in_utf8_mode()
     hide_secrets()
     _open_closed_streams()
