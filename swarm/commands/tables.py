@@ -10,6 +10,8 @@ from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.cron.runs import RunState
 from swarm.model.ids import SHORT_ID_LENGTH
 from swarm.model.image import format_image_name
+from swarm.model.node_offers import iter_missing_features
+from swarm.model.node_versions import describe_version, iter_outdated_nodes
 from swarm.model.objects import Node, Service
 from swarm.model.specs import (
     ContainerSpec,
@@ -24,8 +26,6 @@ from swarm.model.specs import (
     ServiceSpec,
 )
 from swarm.model.states import Availability, NodeState, PublishMode, Role
-from swarm.plan.nodes.offers import iter_missing_features
-from swarm.plan.nodes.versions import describe_version, iter_outdated_nodes
 from swarm.wire.messages.control import NodeView, ServiceView
 
 SERVICES_HEADER = ("ID", "NAME", "MODE", "REPLICAS", "RUNS", "PORTS")

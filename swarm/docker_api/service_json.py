@@ -21,8 +21,8 @@ from swarm.model.addresses.subnets import get_virtual_address
 from swarm.model.ingress.label import add_routes_label
 from swarm.model.objects import NEVER, Revision, Service, UpdateStatus
 from swarm.model.specs import GlobalJob, ReplicatedJob, RestartPolicy, ServiceSpec, UpdateConfig
+from swarm.model.specs.services import is_job
 from swarm.model.states import UpdateState
-from swarm.plan.services.revise import is_job
 
 CACHE_ENTRIES_MAX = 20_000
 """The maximum number of entries in the service spec cache and in the task spec cache. Each cache uses about 20 MB when

@@ -13,7 +13,6 @@ is a bug.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping
-from enum import IntEnum, StrEnum
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 from attrs import field
@@ -22,6 +21,9 @@ from swarm.classes import frozen
 from swarm.model.addresses.subnets import NETWORK_PLUGIN as NETWORK_PLUGIN
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
+from swarm.model.logs import LineEnd as LineEnd
+from swarm.model.logs import LogOptions as LogOptions
+from swarm.model.logs import Stream as Stream
 from swarm.model.objects import PortStatus, TaskAddress
 from swarm.model.one_off import ONE_OFF_NAME_SUFFIX, OneOffSpec
 from swarm.model.specs import FileReference, GenericResource, NodeDescription, ServiceSpec
@@ -153,23 +155,6 @@ class TaskExited(ExecutorError):
         self.exit = exit
 
 
-class Stream(StrEnum):
-    """An output stream of a task: stdout or stderr."""
-
-    STDOUT = "stdout"
-    STDERR = "stderr"
-
-
-class LineEnd(IntEnum):
-    """The kind of terminator that follows the data of a `LogLine`."""
-
-    NEWLINE = 0
-    PIECE = 1
-    """The line was split because it is long, and continues in the next item of the same stream."""
-    NOTHING = 2
-    """The output ended without a trailing newline."""
-
-
 @frozen
 class LogLine:
     """One line of a task's output, without the trailing newline.
@@ -186,29 +171,6 @@ class LogLine:
     ending: LineEnd = LineEnd.NEWLINE
     gap: str = ""
     """A human-readable explanation of why output is missing before this line. Empty if nothing is missing."""
-
-
-@frozen
-class LogOptions:
-    """The options that select which log lines to return.
-
-    The result consists of the last `tail` lines written at or after `since`, or all such lines if `tail` is None. If
-    `follow` is set, new lines are streamed afterward.
-    """
-
-    follow: bool = False
-    tail: int | None = None
-    since: Instant | None = None
-    streams: tuple[Stream, ...] = field(default=(Stream.STDOUT, Stream.STDERR))
-    joined: bool = False
-    """True if the reader accepts several lines in one `LogLine`, which is many times faster. An executor may ignore
-    this option.
-
-    When following logs, the executor may send an empty `LogLine` that ends with `LineEnd.PIECE` to signal that all
-    existing output has been sent.
-    """
-    text: str = ""
-    """A substring that lines must contain. The node filters out other lines, so executors do not have to."""
 
 
 @frozen

@@ -6,14 +6,13 @@ from swarm.model.changes import Transaction
 from swarm.model.features import Feature, Reader
 from swarm.model.gates import compute_version
 from swarm.model.objects import Network
+from swarm.model.rules.template_strings import list_template_strings
 from swarm.model.specs import (
     FIRST_PROTOCOL_VERSION,
     ServiceSpec,
     TaskSpec,
 )
 from swarm.model.stacks import StackDeclaration
-from swarm.model.templates.files import has_basic_syntax
-from swarm.model.templates.specs import has_only_basic_templates, make_admission_budget
 
 
 def compute_task_version(task: TaskSpec) -> int:
@@ -55,8 +54,12 @@ def _has_new_templates(message: object) -> bool:
         spec, data = getattr(message, "spec", None), getattr(message, "data", None)
         specs = (spec,) if isinstance(spec, ServiceSpec) else ()
         files = [data] if isinstance(data, bytes) and getattr(message, "template", None) else []
-    if not specs and not files:
+    if not files and not any(map(list_template_strings, specs)):
         return False
+    # Most commands send no template and need not load the engine. A daemon has loaded it at startup.
+    from swarm.model.templates.files import has_basic_syntax
+    from swarm.model.templates.specs import has_only_basic_templates, make_admission_budget
+
     # A manager computes this when it forwards a request that nobody has validated yet, so all parts share one budget.
     budget = make_admission_budget()
     return any(not has_only_basic_templates(it, budget) for it in specs) or any(

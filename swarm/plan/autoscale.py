@@ -21,7 +21,6 @@ from math import ceil, inf, sqrt
 from attrs import evolve
 
 from swarm.classes import frozen
-from swarm.model.ids import Instant
 from swarm.model.rules.limits import TASKS_PER_SERVICE_MAX
 from swarm.model.specs.autoscale import UTILIZATION_METRICS, Autoscale, ScaleMetric
 
@@ -51,14 +50,6 @@ LOAD_RATIO_MAX = 1e12
 the variance calculation from overflowing.
 """
 _ROUNDING_EPSILON = 1e-9
-
-
-@frozen
-class ScaleStep:
-    """A change of the replica count, with its time and a human-readable description of the metrics that caused it."""
-
-    at: Instant
-    text: str
 
 
 @frozen

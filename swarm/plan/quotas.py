@@ -13,11 +13,12 @@ from attrs import astuple
 
 from swarm.model.objects import Service
 from swarm.model.specs import OverlapPolicy, Replicated, ReplicatedJob, ServiceSpec
+from swarm.model.specs.services import is_job
 from swarm.model.store.view import StoreView
 from swarm.model.users import CPU, QuotaUsage, User, owns_name
 from swarm.plan.cron.history import CONCURRENT_RUNS_MAX
 from swarm.plan.formatting import format_cores, format_size
-from swarm.plan.services.revise import build_rollback_spec, is_job
+from swarm.plan.services.revise import build_rollback_spec
 
 SLOW_STOP_THRESHOLD_S = 60.0
 """The longest stop grace period, in seconds, for which a task stops counting against the quota as soon as it is asked

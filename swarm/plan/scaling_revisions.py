@@ -11,9 +11,10 @@ from attrs import evolve
 from swarm.model.changes import Transaction
 from swarm.model.ids import Instant, ServiceId
 from swarm.model.objects import Service
+from swarm.model.reports.progress import ScaleStep
 from swarm.model.specs import Replicated
 from swarm.model.store.view import StoreView
-from swarm.plan.autoscale import ScaleDecision, ScaleStep
+from swarm.plan.autoscale import ScaleDecision
 from swarm.plan.formatting import pluralize
 from swarm.plan.services.revise import revise_service
 from swarm.plan.volumes.writer_checks import describe_replica_limit

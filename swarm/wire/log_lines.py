@@ -12,8 +12,8 @@ from typing import TypeAlias
 
 from attrs import define, evolve, field
 
-from swarm.executors.base import LineEnd, Stream
 from swarm.model.ids import Instant, TaskId
+from swarm.model.logs import LineEnd, Stream
 from swarm.model.objects import NEVER
 from swarm.runtime.errors import ErrorCode
 from swarm.wire.messages.control import LogItem

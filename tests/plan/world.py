@@ -21,6 +21,7 @@ from swarm.model.ids import ClusterId, IdGenerator, Instant, NodeId, RevisionNum
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Node, NodeStatus, Revision, Service, Task, TaskStatus
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.prefetch import PrefetchResult, PrefetchState
+from swarm.model.reports.progress import ServiceProgress
 from swarm.model.specs import (
     ClusterSettings,
     FileReference,
@@ -34,6 +35,7 @@ from swarm.model.specs import (
     TaskSpec,
     UpdateConfig,
 )
+from swarm.model.specs.services import is_job
 from swarm.model.states import Availability, FileKind, NodeState, TaskState, UpdateState
 from swarm.model.store.store import Store
 from swarm.plan.base import Planner
@@ -41,7 +43,6 @@ from swarm.plan.cron.planner import RunsPlanner
 from swarm.plan.nodes.assignments import to_assigned_task
 from swarm.plan.nodes.removal import build_node_removal
 from swarm.plan.progress.progress import compute_service_progress
-from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.reap import Reaper
 from swarm.plan.requests.services import rollback_service, update_service
 from swarm.plan.scheduler.planner import Scheduler
@@ -49,7 +50,6 @@ from swarm.plan.services.global_services import GlobalPlanner
 from swarm.plan.services.jobs import JobsPlanner
 from swarm.plan.services.prefetch import find_unanswered_request
 from swarm.plan.services.replicated import ReplicatedPlanner
-from swarm.plan.services.revise import is_job
 from swarm.plan.slices import run_to_completion
 from swarm.plan.start_order.planner import StartOrderPlanner
 from swarm.plan.what_if.dry_run import DryRun

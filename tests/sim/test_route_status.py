@@ -8,8 +8,8 @@ import pytest
 import trio
 from attrs import evolve
 
+from swarm.model.reports.routes import RouteProgress
 from swarm.model.specs import Route
-from swarm.plan.ingress.reports import RouteProgress
 from swarm.testing.doubles.acme_ca import FakeAcmeCa, RefusedError
 from swarm.testing.doubles.internet import SimInternet, make_proxy_server
 from swarm.testing.sim.machine import SimClock

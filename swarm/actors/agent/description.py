@@ -15,9 +15,9 @@ import trio
 from attrs import evolve
 
 from swarm.executors.base import Executor, ExecutorError
+from swarm.model import node_offers
 from swarm.model.codec.plain import dumps
 from swarm.model.specs import CsiPluginDescription, NodeDescription, Platform
-from swarm.plan.nodes import offers
 from swarm.plan.nodes.runtimes import format_unresponsive_runtime_note
 
 log = logging.getLogger("swarm.agent")
@@ -166,7 +166,7 @@ def fill_missing_fields(current: NodeDescription, previous: NodeDescription) -> 
         generic=current.resources.generic or previous.resources.generic,
     )
     return evolve(
-        offers.fill_missing_plugin_statuses(current, previous),
+        node_offers.fill_missing_plugin_statuses(current, previous),
         platform=previous.platform if current.platform == Platform() else current.platform,
         resources=resources,
         engine_version=current.engine_version or previous.engine_version,

@@ -13,13 +13,13 @@ from swarm.model.backups.operations import BackupOperation
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, BackupTarget
 from swarm.model.changes import Transaction, Update
 from swarm.model.ids import NodeId
+from swarm.model.reports.views import VolumeView
 from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
 from swarm.plan.requests import backup_policies, backup_targets, backup_views
 from swarm.plan.requests.authorization import find_author
 from swarm.plan.requests.backup_policies import find_target
 from swarm.plan.requests.transactions import check_manager_versions, make_out_of_date_error
-from swarm.plan.requests.views import VolumeView
 from swarm.plan.requests.volumes import find_local_volume_view, find_volume
 from swarm.ports.backups.restic import ResticError, ResticErrorKind
 from swarm.runtime.actor import handles

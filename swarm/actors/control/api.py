@@ -39,15 +39,15 @@ from swarm.model.changes import Create, Transaction, Update
 from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH, get_registry_auth, replace_registry_auth
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.objects import ExecRecord, Network, Revision, Service, Task
+from swarm.model.reports.losses import DataLoss
+from swarm.model.reports.progress import ServiceProgress
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, User, UserRole
 from swarm.plan.backups.groups import list_covered_volumes, preview_ended_backups, warn_about_ended_backups
 from swarm.plan.losses.mounts import list_mount_losses
-from swarm.plan.losses.reports import DataLoss
 from swarm.plan.ownership import resolve_user
 from swarm.plan.progress.counts import is_failing_repeatedly
-from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.requests import networks as network_requests
 from swarm.plan.requests import services as service_requests
 from swarm.plan.requests.authorization import authorize_changes

@@ -12,8 +12,8 @@ from swarm.actors.raft.messages import CheckDemotion, RaftStatusView
 from swarm.model.changes import Transaction, Update
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node
+from swarm.model.reports.progress import DrainProgress
 from swarm.model.store.view import StoreView
-from swarm.plan.progress.reports import DrainProgress
 from swarm.plan.requests import nodes as node_requests
 from swarm.plan.requests.lookup import find_node
 from swarm.runtime.actor import handles

@@ -6,9 +6,9 @@ from swarm.actors.control.requests import OperatorApiActor
 from swarm.actors.control.slices import run_in_slices
 from swarm.actors.control.streams.progress import stream_progress
 from swarm.model.ids import ServiceId
+from swarm.model.reports.routes import RouteProgress, RouteStatus
 from swarm.model.store.view import StoreView
 from swarm.plan.ingress.progress import RouteWait
-from swarm.plan.ingress.reports import RouteProgress, RouteStatus
 from swarm.plan.ingress.status import RouteAssessor, list_routed_services
 from swarm.runtime.actor import handles
 from swarm.runtime.ref import Sink

@@ -26,6 +26,7 @@ from swarm.model.changes import Create, Kind, Transaction
 from swarm.model.events import Event
 from swarm.model.objects import Service
 from swarm.model.specs import ServiceSpec
+from swarm.model.stack_fragments import join_fragments, measure_declaration
 from swarm.model.stacks import Release, ReleaseKind, ReleaseStep, Stack, StackDeclaration, StackPart
 from swarm.model.store.node_names import format_author_name
 from swarm.model.store.store import Store
@@ -34,7 +35,7 @@ from swarm.model.users import UserRole
 from swarm.plan.requests.transactions import check_manager_versions, find_commit_error
 from swarm.plan.slices import Slices
 from swarm.plan.stacks import history, validation
-from swarm.plan.stacks.declarations import STACK_BYTES_MAX, STACK_OBJECTS_MAX, join_fragments, measure_declaration
+from swarm.plan.stacks.declarations import STACK_BYTES_MAX, STACK_OBJECTS_MAX
 from swarm.plan.stacks.monitor import ReleaseMonitor, ReleaseStatus
 from swarm.plan.stacks.progress import build_release_progress
 from swarm.plan.stacks.rollback import make_missing_stack_error

@@ -48,6 +48,10 @@ from swarm.model.objects import (
 from swarm.model.one_off import OneOff
 from swarm.model.placement_reasons import FilterRejection, TaskReason
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult
+from swarm.model.reports.losses import DataLoss, PromotionPreview
+from swarm.model.reports.progress import DrainProgress, ScaleStep, ServiceProgress
+from swarm.model.reports.routes import RouteProblem, RouteProgress, RouteStatus
+from swarm.model.reports.views import BackupStatus
 from swarm.model.stacks import Release, ReleaseStep
 from swarm.model.states import FileKind
 from swarm.model.usage import TaskUsage
@@ -76,16 +80,11 @@ from swarm.model.volumes.replicas import (
     VolumeReplica,
 )
 from swarm.plan import rebalance
-from swarm.plan.autoscale import ScaleStep
 from swarm.plan.backups.events import may_see_backup_event
 from swarm.plan.cluster_events import ClusterEvent, EventSubject
 from swarm.plan.doctor.facts import Finding
 from swarm.plan.ingress.access_log import AccessLogLine
-from swarm.plan.ingress.reports import RouteProblem, RouteProgress, RouteStatus
 from swarm.plan.ingress.traffic import RouteTraffic
-from swarm.plan.losses.reports import DataLoss, PromotionPreview
-from swarm.plan.progress.reports import DrainProgress, ServiceProgress
-from swarm.plan.requests.views import BackupStatus
 from swarm.plan.volumes.swap import ReplacedVolume, SwapPreview
 from swarm.plan.what_if.results import (
     PredictedFailover,

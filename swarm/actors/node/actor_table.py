@@ -55,9 +55,9 @@ from swarm.executors.capabilities import (
 )
 from swarm.executors.registry import ExecutorRegistry
 from swarm.model.addresses.published_ports import MESH_PLUGIN, TUNNEL_PLUGIN
+from swarm.model.node_offers import add_plugin_status
 from swarm.model.placement.generic_resources import parse as parse_resources
 from swarm.model.specs import DiskSpace, NodeDescription, Resources
-from swarm.plan.nodes.offers import add_plugin_status
 from swarm.plan.published_ports.entries import PortKey
 from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.storage.paths import SOCKET_NAME

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarm.commands.common.context import exit_with_usage_error, report_usage_errors
 from swarm.model.backups.policy import Retention
-from swarm.plan.backups.retention import parse_retention
+from swarm.model.rules.backup_policies import find_schedule_problem, parse_retention
 
 NO_SCHEDULE = "none"
 
@@ -13,8 +13,6 @@ def parse_schedule_flag(flag: str, text: str | None) -> str | None:
     """Return a flag's cron expression, an empty string for `none`, or None if the flag was not given."""
     if text is None:
         return None
-    from swarm.plan.backups.schedule import find_schedule_problem  # slow to import, and most commands have no schedule
-
     # An empty value usually comes from an unset variable in a script, and must not silently stop the backups.
     if not text.strip():
         exit_with_usage_error(f"{flag} is empty: specify a cron expression, or {NO_SCHEDULE}")

@@ -35,7 +35,7 @@ from swarm.model.backups.connections import TargetKind, get_target_kind, normali
 from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.policy import Retention
 from swarm.model.backups.repositories import BackupRepository, OperationFailure
-from swarm.plan.backups.retention import format_retention
+from swarm.model.rules.backup_policies import format_retention
 from swarm.ports.entropy import SystemEntropy
 from swarm.wire.messages.backups import (
     TARGET_TEST_TIMEOUT_S,

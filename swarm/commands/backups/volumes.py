@@ -13,7 +13,7 @@ from swarm.commands.common.listing import Listing
 from swarm.commands.common.progress import WaitOptions
 from swarm.model.backups.operations import BackupOperation
 from swarm.model.backups.policy import BackupPolicy
-from swarm.plan.backups.retention import format_retention
+from swarm.model.rules.backup_policies import format_retention
 from swarm.wire.messages.backups import BackUpVolume, ListVolumeBackups, SetBackupPolicy, VolumeBackupView
 
 

@@ -28,11 +28,11 @@ from swarm.commands.tables import (
     format_node_version,
 )
 from swarm.model.host_privileges import parse_refused_privileges
+from swarm.model.node_offers import iter_missing_features
 from swarm.model.objects import Node
 from swarm.model.placement.constraints import find_label_problem
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Availability, NodeState, Role
-from swarm.plan.nodes.offers import iter_missing_features
 from swarm.wire.messages.control import (
     FenceNode,
     GetNode,

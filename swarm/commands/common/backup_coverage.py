@@ -10,8 +10,8 @@ from collections.abc import Collection, Iterable, Sequence
 from swarm.commands.common import output
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context
 from swarm.model.objects import Service
+from swarm.model.reports.backups import describe_ended_backups
 from swarm.model.volumes.mounts import find_local_volumes
-from swarm.plan.backups.groups import describe_ended_backups
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.volumes import ListVolumes, VolumeView
 

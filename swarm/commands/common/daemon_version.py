@@ -8,7 +8,7 @@ from __future__ import annotations
 import swarm
 from swarm.commands.common import output
 from swarm.commands.common.context import Context
-from swarm.plan.nodes.versions import describe_pending_restart, make_version_key
+from swarm.model.node_versions import describe_pending_restart, make_version_key
 from swarm.ports.storage.default_paths import CONTEXT_SCHEME
 from swarm.wire.messages.node import NodeStatusView
 

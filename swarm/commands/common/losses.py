@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 from typing import TypeVar
 
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, fail, is_unreachable
-from swarm.plan.losses.reports import DataLoss
+from swarm.model.reports.losses import DataLoss
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Request
 

@@ -22,8 +22,7 @@ from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error, fail
 from swarm.model.ids import TaskId
 from swarm.model.objects import Node, Service
-from swarm.plan.progress.filters import compute_stable_period_s
-from swarm.plan.progress.reports import DrainProgress, ServiceProgress
+from swarm.model.reports.progress import DrainProgress, ServiceProgress, compute_stable_period_s
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Subscribe

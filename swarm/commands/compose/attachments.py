@@ -24,8 +24,8 @@ from swarm.model.specs import (
     NetworkAttachment,
     Port,
 )
+from swarm.model.specs.csi_volumes import parse_volume_group
 from swarm.model.states import FileKind, MountType, PortProtocol, PublishMode, Writers
-from swarm.model.volumes.mounts import parse_volume_group
 
 # --- ports ---------------------------------------------------------------------------------------------------------
 _PORT_RANGE_PATTERN = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?\Z")

@@ -10,12 +10,11 @@ from swarm.commands.compose.source.text import SourceText
 from swarm.commands.compose.values import ComposeValue
 from swarm.model.backups.connections import is_target_name
 from swarm.model.backups.policy import BackupPolicy, Retention
+from swarm.model.rules.backup_policies import find_schedule_problem, format_retention, parse_retention
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, EXTERNAL_VOLUME_OPTION, ContainerSpec, Mount, ServiceSpec
 from swarm.model.stacks import VolumeBackup
 from swarm.model.states import MountType
 from swarm.model.volumes.mounts import find_local_volumes, has_only_slot_and_service_placeholders, is_local_volume
-from swarm.plan.backups.retention import format_retention, parse_retention
-from swarm.plan.backups.schedule import find_schedule_problem
 
 BACKUP_KEY = "x-backup"
 _SECTION = f"volumes.NAME.{BACKUP_KEY}"

@@ -47,8 +47,9 @@ from swarm.model.specs import (
     StartCondition,
     UpdateConfig,
 )
+from swarm.model.specs.csi_volumes import parse_volume_group
 from swarm.model.states import EndpointMode, FileKind, MountType, NetworkMode, PidMode
-from swarm.model.volumes.mounts import expand_volume_names, is_local_volume, parse_volume_group
+from swarm.model.volumes.mounts import expand_volume_names, is_local_volume
 from swarm.model.volumes.replicas import ReplicationPolicy
 
 YamlMapping = dict[str, Any]

@@ -11,6 +11,7 @@ from attrs import evolve
 
 from swarm.commands.compose.scope import ComposeScope, qualify_name
 from swarm.commands.compose.values import ComposeDiagnostics, ComposeValue
+from swarm.model.rules.dependencies import find_dependency_cycle
 from swarm.model.specs import (
     ContainerSpec,
     Dependency,
@@ -19,9 +20,8 @@ from swarm.model.specs import (
     ServiceSpec,
     StartCondition,
 )
+from swarm.model.specs.services import is_job
 from swarm.model.states import RestartCondition
-from swarm.plan.services.revise import is_job
-from swarm.plan.start_order.cycles import find_dependency_cycle
 
 DEPENDENCY_SECTION = "services.NAME.depends_on.SERVICE"
 START_CONDITIONS = {

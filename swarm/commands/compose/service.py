@@ -19,7 +19,6 @@ from swarm.commands.compose.source.env_files import parse_env_file, parse_raw_en
 from swarm.commands.compose.source.text import SourceText, Value
 from swarm.commands.compose.source.variables import NOT_UTF8_MESSAGE, is_valid_utf8
 from swarm.commands.compose.values import ComposeDiagnostics, ComposeSection, ComposeValue, parse_integer
-from swarm.executors import template
 from swarm.model.cron.swarm_cronjob import JOB_RUN_RESTART_POLICY, compute_scheduled_mode, to_job_mode
 from swarm.model.gpus import is_cdi_name
 from swarm.model.labels import ROUTES_LABEL, STACK_LABEL
@@ -35,6 +34,7 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import FileKind, PidMode
+from swarm.model.templates.specs import validate_templates
 
 _SERVICE_SECTION = "services.NAME"
 
@@ -56,7 +56,7 @@ def validate_spec(spec: ServiceSpec) -> list[str]:
     """Return the validation errors for which the leader would reject the spec."""
     problems = find_spec_problems(spec)
     try:
-        template.validate_templates(spec)
+        validate_templates(spec)
     except ValueError as error:
         problems.append(str(error))
     return problems

@@ -14,6 +14,7 @@ from swarm.commands.common.daemon_version import find_pending_restart
 from swarm.commands.common.progress import ProgressDisplay
 from swarm.model.features import Feature
 from swarm.model.ids import Instant
+from swarm.model.node_versions import describe_version, iter_outdated_nodes
 from swarm.model.objects import Node
 from swarm.model.states import Role
 from swarm.model.store.node_names import build_node_names
@@ -22,7 +23,6 @@ from swarm.plan.doctor.leaderless import UnreachableManager, diagnose_without_le
 from swarm.plan.doctor.node_findings import ExaminedNode, NodeBaseline
 from swarm.plan.doctor.pairs import ALL_PAIRS_NODES_MAX
 from swarm.plan.doctor.phrases import RESTART_COMMAND
-from swarm.plan.nodes.versions import describe_version, iter_outdated_nodes
 from swarm.ports.clock import wall_seconds
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import GetCluster, ListNodes

@@ -11,7 +11,7 @@ from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error
 from swarm.commands.common.progress import ProgressDisplay, WaitOptions, exit_after_interrupt, iter_progress
 from swarm.model.objects import Service
-from swarm.plan.ingress.reports import RouteProblem, RouteProgress, Severity
+from swarm.model.reports.routes import RouteProblem, RouteProgress, Severity
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.routes import WatchRoutes
 

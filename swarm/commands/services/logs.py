@@ -20,8 +20,8 @@ from swarm.commands.common.context import Context, ExitCode, exit_with_usage_err
 from swarm.commands.common.parse import parse_duration_s
 from swarm.commands.common.progress import STREAM_HEALTHY_AFTER_S
 from swarm.commands.services.cron_runs import make_run_filter
-from swarm.executors.base import LineEnd, Stream
 from swarm.model.ids import Instant, TaskId
+from swarm.model.logs import LineEnd, Stream
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.runtime.errors import SwarmError
 from swarm.wire.log_lines import RETRYABLE_ERROR_CODES, LineAssembler, ShownLogLines, filter_lines

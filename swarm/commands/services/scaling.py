@@ -15,8 +15,8 @@ from swarm.commands.common.autoscale import (
     parse_replica_bounds,
 )
 from swarm.commands.services.flag_values import Flags
+from swarm.model.reports.progress import ScaleStep
 from swarm.model.specs import Autoscale, ServiceSpec
-from swarm.plan.autoscale import ScaleStep
 
 
 def build_scaling_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:

@@ -34,7 +34,7 @@ from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH, ge
 from swarm.model.image import add_default_tag, format_image_name, is_immutable_reference, to_familiar_name
 from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, ServiceSpec
-from swarm.plan.stacks.specs import get_image
+from swarm.model.specs.services import get_image
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import UpdateService
 

@@ -27,9 +27,9 @@ from swarm.commands.common.progress import (
 from swarm.commands.ingress.waiting import wait_for_routes
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
+from swarm.model.stack_fragments import batch_declaration
 from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult, ReleaseStep, StepVerb
 from swarm.model.users import UserRole, is_in_stack
-from swarm.plan.stacks.declarations import batch_declaration
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import ListServices
 from swarm.wire.messages.stacks import (

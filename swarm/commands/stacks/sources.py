@@ -5,13 +5,15 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import NoReturn
 
 from swarm.commands.common import output
-from swarm.commands.common.context import exit_with_usage_error
+from swarm.commands.common.context import ExitCode, exit_with_usage_error
 from swarm.commands.common.input import describe_read_error, read_at_most
 from swarm.commands.compose.source.env_files import parse_env_file
 from swarm.commands.compose.source.files import ENVIRONMENT_FILE, ComposeFile
-from swarm.commands.compose.source.text import TOTAL_CHARACTERS_MAX, decode_compose_file
+from swarm.commands.compose.source.text import TOTAL_CHARACTERS_MAX, ComposeError, decode_compose_file
+from swarm.commands.compose.stack import Stack, read_stack
 
 DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 """The files to look for in the current directory, in order, when none is named."""
@@ -100,3 +102,21 @@ def _read_dotenv() -> dict[str, str]:
         return parse_env_file(text, ENVIRONMENT_FILE, read_process_environment(), lambda name: None)
     except (OSError, ValueError):
         return {}
+
+
+def _exit_with_compose_errors(error: ComposeError) -> NoReturn:
+    """Print all errors in the files and exit. Nothing has been sent to the cluster at this point."""
+    output.warn(error.warnings)
+    for problem in error.problems:
+        output.note(f"error: {problem}")
+    raise SystemExit(int(ExitCode.USAGE))
+
+
+def load_stack(name: str, files: Sequence[ComposeFile], environment: Mapping[str, str] | None) -> Stack:
+    try:
+        variables = environment or read_process_environment()
+        stack = read_stack(name, files, variables, read_file, reads_dotenv=environment is None)
+    except ComposeError as error:
+        _exit_with_compose_errors(error)
+    output.warn(stack.warnings)
+    return stack

@@ -1,80 +1,44 @@
-"""Implements the `swarm stack` commands, which deploy and remove the services of a Compose file and everything they need."""
+"""Implements the `swarm stack` commands that list, export and remove stacks."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, NoReturn
+from collections.abc import Iterator, Sequence
+from typing import Any
 
-from attrs import evolve
-
-from swarm.classes import frozen
 from swarm.commands.common import listing, output
 from swarm.commands.common.backup_coverage import fetch_covered_volumes, fetch_volumes_with_policy, report_ended_backups
-from swarm.commands.common.confirmation import confirm, is_interactive
-from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, ExitCode, exit_with_error, fail
+from swarm.commands.common.confirmation import confirm
+from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, exit_with_error, fail
 from swarm.commands.common.listing import Listing
-from swarm.commands.common.losses import fetch_effects, fetch_preview, omit_shown
+from swarm.commands.common.losses import fetch_effects, fetch_preview
 from swarm.commands.common.progress import WaitOptions, wait_for_service
 from swarm.commands.compose.export import build_compose_file, dump_compose_yaml, list_omitted_settings
-from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.source.files import load_compose_files as read_files
 from swarm.commands.compose.source.paths import resolve_paths
 from swarm.commands.compose.source.printer import STACK_NAME_PLACEHOLDER, escape_variables, to_yaml
-from swarm.commands.compose.source.text import ComposeError, Value
-from swarm.commands.compose.stack import Stack, read_stack
-from swarm.commands.secrets import warn_about_trailing_newline
+from swarm.commands.compose.source.text import Value
 from swarm.commands.services.service_list import SERVICE_LISTING
 from swarm.commands.services.tasks import print_tasks
 from swarm.commands.stacks import releases
-from swarm.commands.stacks.images import ResolveImagePolicy as ResolveImagePolicy
-from swarm.commands.stacks.images import build_images, pin_images, should_build
 from swarm.commands.stacks.inventory import ClusterInventory, fetch_inventory, summarize_stacks
-from swarm.commands.stacks.sources import load_compose_files, load_environment, read_file, read_process_environment
-from swarm.commands.stacks.stepwise import StepwiseDeploy
-from swarm.model.specs import ServiceSpec
-from swarm.model.stacks import FailurePolicy, StackDeclaration, StackFile
+from swarm.commands.stacks.sources import (
+    load_compose_files,
+    load_environment,
+    load_stack,
+    read_file,
+    read_process_environment,
+)
 from swarm.model.states import FileKind
 from swarm.plan.stacks.steps import group_by_start_order
 from swarm.runtime.errors import SwarmError
-from swarm.wire.messages.control import ListServices, ListTasks, RemoveService
+from swarm.wire.messages.control import ListTasks, RemoveService
 from swarm.wire.messages.losses import (
     PreviewServiceRemoval,
 )
 from swarm.wire.messages.networks import ListNetworks, RemoveNetworks
 from swarm.wire.messages.secrets import RemoveFiles
-from swarm.wire.messages.stacks import DeployResult, DeployStack, ListReleases, RemoveStack
+from swarm.wire.messages.stacks import ListReleases, RemoveStack
 from swarm.wire.messages.volumes import ListVolumes
-
-
-@frozen
-class DeployOptions:
-    prune: bool = False
-    plan: bool = False
-    resolve: ResolveImagePolicy = ResolveImagePolicy.AUTO
-    with_auth: bool = False
-    build: bool = False
-    env_files: tuple[str, ...] = ()
-    on_failure: FailurePolicy = FailurePolicy.AUTO
-    is_confirmed: bool = False
-
-
-# --- reading files -------------------------------------------------------------------------------------------------
-def _exit_with_compose_errors(error: ComposeError) -> NoReturn:
-    """Print all errors in the files and exit. Nothing has been sent to the cluster at this point."""
-    output.warn(error.warnings)
-    for problem in error.problems:
-        output.note(f"error: {problem}")
-    raise SystemExit(int(ExitCode.USAGE))
-
-
-def _load_stack(name: str, files: Sequence[ComposeFile], environment: Mapping[str, str] | None) -> Stack:
-    try:
-        variables = environment or read_process_environment()
-        stack = read_stack(name, files, variables, read_file, reads_dotenv=environment is None)
-    except ComposeError as error:
-        _exit_with_compose_errors(error)
-    output.warn(stack.warnings)
-    return stack
 
 
 def print_config(context: Context, files: Sequence[str], env_files: Sequence[str] = ()) -> None:
@@ -84,7 +48,7 @@ def print_config(context: Context, files: Sequence[str], env_files: Sequence[str
     """
     environment = load_environment(env_files) if env_files else None
     sources = load_compose_files(files, environment)
-    stack, variables = _load_stack("stack", sources, environment), environment or read_process_environment()
+    stack, variables = load_stack("stack", sources, environment), environment or read_process_environment()
     merged = read_files(STACK_NAME_PLACEHOLDER, sources, variables, read_file, reads_dotenv=not env_files)[0]
     tree = escape_variables(resolve_paths(merged, sources[0].directory, variables))
     context.show(
@@ -100,90 +64,6 @@ def _to_json_value(value: Value) -> Any:
     return [_to_json_value(item) for item in value] if isinstance(value, list) else value
 
 
-# --- deploying -----------------------------------------------------------------------------------------------------
-def deploy(context: Context, name: str, files: Sequence[str], options: DeployOptions, wait: WaitOptions) -> None:
-    """Deploy a stack from Compose files: have the leader validate it, show the changes, and follow the release."""
-    environment = load_environment(options.env_files) if options.env_files else None
-    sources = load_compose_files(files, environment)
-    stack = _load_stack(name, sources, environment)
-    if options.build and should_build(context, plan=options.plan):
-        build_images(stack, [file.name for file in sources], environment)
-    views = context.ask(ListServices())
-    services = [view.service for view in views]
-    declaration = pin_images(
-        context,
-        stack,
-        services,
-        resolve=options.resolve,
-        with_auth=options.with_auth,
-        build=options.build,
-        plan=options.plan,
-        databases={view.service.spec.name for view in views if view.has_exclusive_data},
-    ).to_declaration()
-    request = DeployStack(
-        declaration,
-        options.prune,
-        options.plan,
-        on_failure=options.on_failure,
-        timeout_s=wait.timeout_s or 0.0,
-        supports_routes=True,
-    )
-    shown: list[str] = []
-    if not (options.plan or options.is_confirmed) and is_interactive():
-        plan = releases.send_deploy(context, evolve(request, plan_only=True))
-        shown = releases.confirm_plan(plan, f"Deploy {name} anyway?")
-    result = releases.send_deploy(context, request)
-    if isinstance(result, releases.ReleasesUnavailable):
-        result = _deploy_stepwise(context, declaration, options, result)
-    else:
-        _show_plan(context, declaration, evolve(result, warnings=omit_shown(result.warnings, shown)))
-    if not options.plan:
-        releases.wait_for_deploy(context, name, result, services, wait)
-
-
-def _show_plan(context: Context, declaration: StackDeclaration, result: DeployResult) -> None:
-    releases.show_plan(context, result)
-    changed = {(step.kind, step.name) for step in result.steps}
-    files = [file for file in declaration.files if (file.kind.value, file.name) in changed]
-    warn_about_final_newlines(declaration.services, files)
-
-
-def warn_about_final_newlines(services: Sequence[ServiceSpec], files: Sequence[StackFile]) -> None:
-    """Warn about each single-line secret that ends with a newline, unless only routes use the secret. Routes read a
-    secret line by line, so the newline is harmless.
-    """
-    logins = {route.auth for spec in services for route in spec.routes}
-    logins -= {use.name for spec in services for use in spec.task.files if use.kind is FileKind.SECRET}
-    for file in files:
-        if file.name not in logins:
-            warn_about_trailing_newline(file.kind, file.name, file.data)
-
-
-def _deploy_stepwise(
-    context: Context, declaration: StackDeclaration, options: DeployOptions, cause: releases.ReleasesUnavailable
-) -> DeployResult:
-    """Deploy without a release. The result lists the changed services as unfinished."""
-    if options.on_failure is FailurePolicy.ROLLBACK:
-        hint = f"{cause.remedy}; or deploy without --on-failure"
-        exit_with_error(f"--on-failure rollback needs releases, but {cause.reason}", hint=hint)
-    if declaration.backups and cause.is_outdated:
-        exit_with_error(f"x-backup is not supported: {cause.reason}", hint=f"{cause.remedy}; nothing was changed")
-    stepwise = StepwiseDeploy(context, declaration)
-    result = stepwise.plan(options.prune)
-    _show_plan(context, declaration, result)
-    if result.steps and not context.quiet and options.plan:
-        output.note(f"note: {cause.reason}, so the leader has not validated this plan, and a deploy may be refused")
-    elif result.steps and not context.quiet:
-        output.note(
-            f"note: {cause.reason}, so the changes are sent one by one: they are not validated "
-            "together, and `swarm stack rollback` cannot undo them"
-        )
-    if options.plan:
-        return result
-    return evolve(result, unfinished=(*stepwise.apply(result.steps), *result.unfinished))
-
-
-# --- reading and removing ------------------------------------------------------------------------------------------
 def list_stacks(context: Context) -> None:
     listing.show_list(
         context,

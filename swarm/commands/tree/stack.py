@@ -99,15 +99,16 @@ def deploy(
 ) -> None:
     """Deploy or update a stack from a Compose file and wait until it is running."""
     from swarm.commands.common.context import exit_with_usage_error, parse_choice_flag
-    from swarm.commands.stacks import stack
+    from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
+    from swarm.commands.stacks.images import ResolveImagePolicy
     from swarm.model.stacks import FailurePolicy
 
     if not file and name.endswith((".yaml", ".yml")):
         exit_with_usage_error(f"{name} is a file: use `swarm stack deploy -f {shlex.quote(name)} NAME`")
-    resolve = parse_choice_flag("--resolve-image", stack.ResolveImagePolicy, resolve_image)
+    resolve = parse_choice_flag("--resolve-image", ResolveImagePolicy, resolve_image)
     policy = parse_choice_flag("--on-failure", FailurePolicy, on_failure)
-    options = stack.DeployOptions(prune, plan, resolve, with_registry_auth, build, tuple(env_file or ()), policy, yes)
-    stack.deploy(context.copy_with_message(message), name, file or (), options, wait)
+    options = DeployOptions(prune, plan, resolve, with_registry_auth, build, tuple(env_file or ()), policy, yes)
+    deploy_stack(context.copy_with_message(message), name, file or (), options, wait)
 
 
 @app.command("history")

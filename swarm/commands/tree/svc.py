@@ -57,9 +57,9 @@ def svc_create(
     flags: dict[str, Any],
 ) -> None:
     """Create a service and wait until it is running."""
-    from swarm.commands.services import services
+    from swarm.commands.services.create import create_service
 
-    services.create(context.copy_with_message(message), flags, command or (), plan, wait)
+    create_service(context.copy_with_message(message), flags, command or (), plan, wait)
 
 
 @app.command("update", cls=PanelCommand)
@@ -159,18 +159,18 @@ def svc_ls(context: Context, stale: bool) -> None:
 @pass_tasks_context
 def svc_ps(context: Context, names: Names, running: Running = False) -> None:
     """List the tasks of services."""
-    from swarm.commands.services import services
+    from swarm.commands.services import details
 
-    services.list_service_tasks(context, names, not running, now())
+    details.list_service_tasks(context, names, not running, now())
 
 
 @app.command("inspect")
 @pass_context
 def svc_inspect(context: Context, names: Names) -> None:
     """Display detailed information on services."""
-    from swarm.commands.services import services
+    from swarm.commands.services import details
 
-    services.inspect(context, names)
+    details.inspect(context, names)
 
 
 @app.command("logs")
@@ -198,15 +198,15 @@ def svc_logs(
 @app.command("why")
 def svc_why(name: Name, socket: Socket = None, format: Format = "table") -> None:
     """Explain why each task was placed on its node, or why it is not running."""
-    from swarm.commands.services import services
+    from swarm.commands.services import details
 
-    services.explain_service(build_context(socket, format), name)
+    details.explain_service(build_context(socket, format), name)
 
 
 @app.command("history")
 @pass_context
 def svc_history(context: Context, name: Name) -> None:
     """List a service's revisions, with who changed what and when."""
-    from swarm.commands.services import services
+    from swarm.commands.services import details
 
-    services.show_history(context, name)
+    details.show_history(context, name)

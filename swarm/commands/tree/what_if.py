@@ -64,13 +64,13 @@ def add(
 @pass_context
 def deploy(context: Context, name: StackName, file: ComposeFiles = None, env_file: EnvFiles = None) -> None:
     """Show what a stack's Compose file would change. Same as stack deploy --plan."""
-    from swarm.commands.stacks import stack
+    from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
 
-    stack.deploy(
+    deploy_stack(
         context,
         name,
         file or (),
-        stack.DeployOptions(plan=True, env_files=tuple(env_file or ())),
+        DeployOptions(plan=True, env_files=tuple(env_file or ())),
         build_wait_options(True, None, context.quiet),
     )
 

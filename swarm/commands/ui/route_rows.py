@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from typing import Any
 
 from swarm.commands.ui.rows import Tone
+from swarm.model.reports.routes import CertificateState, RouteState, RouteStatus
 from swarm.plan.ingress.proxy_state import LATENCY_BOUNDS_MS
-from swarm.plan.ingress.reports import CertificateState, RouteState, RouteStatus
 from swarm.plan.ingress.traffic import RouteTraffic
 from swarm.wire.messages.traffic import TrafficReport
 

@@ -25,7 +25,6 @@ from swarm.commands.ui.guard import SECURITY_HEADERS, check_request
 from swarm.commands.ui.older_leaders import OlderLeaderAdapter
 from swarm.commands.ui.route_rows import build_routes_document
 from swarm.commands.ui.rows import build_changes_document, group_explanations
-from swarm.executors.base import Stream
 from swarm.http.routes import Route, Routes
 from swarm.http.values import (
     ConnectionTakeover,
@@ -37,6 +36,7 @@ from swarm.http.values import (
     rejection_to_response,
 )
 from swarm.model.ids import NodeId
+from swarm.model.logs import Stream
 from swarm.model.objects import Revision
 from swarm.model.store.node_names import build_node_names, format_revision_author
 from swarm.runtime.errors import SwarmError

@@ -7,9 +7,9 @@ from swarm.commands.backups.settings import format_schedule
 from swarm.commands.common.output import format_count, format_size
 from swarm.commands.ui.tones import Tone
 from swarm.model.backups.targets import CLUSTER_REPOSITORY
+from swarm.model.reports.views import BackupStatus
+from swarm.model.rules.backup_policies import format_retention
 from swarm.plan.backups.health import BackupProblemKind
-from swarm.plan.backups.retention import format_retention
-from swarm.plan.requests.views import BackupStatus
 from swarm.wire.messages.overview import STORAGE_ID_PREFIX, RepositorySummary, VolumeSummary
 
 

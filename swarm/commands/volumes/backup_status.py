@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 from swarm.commands.backups.settings import format_schedule
 from swarm.commands.common import output
-from swarm.plan.backups.retention import format_retention
-from swarm.plan.requests.views import BackupStatus, VolumeView
+from swarm.model.reports.views import BackupStatus, VolumeView
+from swarm.model.rules.backup_policies import format_retention
 
 
 def format_backup_column(view: VolumeView, now: float) -> str:

@@ -60,8 +60,8 @@ from swarm.executors.template import expand_workload
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.gpus import CDI_DRIVER, GPU_RESOURCE_KIND, NVIDIA, sort_vendors
 from swarm.model.ids import ClusterId, NodeId, TaskId
+from swarm.model.node_offers import add_plugin_status
 from swarm.model.specs import NANO_CPUS_PER_CORE, ContainerSpec, GenericResource, NodeDescription, Platform
-from swarm.plan.nodes.offers import add_plugin_status
 from swarm.ports import threads
 from swarm.ports.network import sockets
 from swarm.ports.network.engine_net import get_engine_address

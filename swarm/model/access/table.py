@@ -65,9 +65,9 @@ from swarm.model.specs import (
     Topology,
     UpdateConfig,
 )
+from swarm.model.specs.csi_volumes import parse_volume_group
 from swarm.model.states import MountType
 from swarm.model.text.quote import quote_input, truncate_input
-from swarm.model.volumes.mounts import parse_volume_group
 from swarm.model.volumes.network_shares import CREDENTIALS_OPTION
 
 MOUNT_OPTION = "--mount (volumes)"

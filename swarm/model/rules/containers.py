@@ -24,10 +24,10 @@ from swarm.model.specs import (
     LogDriver,
     Mount,
 )
+from swarm.model.specs.csi_volumes import parse_volume_group
 from swarm.model.states import MountType, NetworkMode
 from swarm.model.text.quote import quote_input, truncate_input
 from swarm.model.volumes.mounts import PATH_LENGTH_MAX as PATH_LENGTH_MAX
-from swarm.model.volumes.mounts import parse_volume_group
 
 VOLUME_NAME_LENGTH_MAX = 255
 """The maximum length of a volume name, which becomes a directory name. See `NAME_MAX` in limits.h(0p)."""

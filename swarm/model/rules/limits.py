@@ -20,6 +20,7 @@ from swarm.classes import frozen
 from swarm.model.ingress.validation import ROUTES_PER_SERVICE_MAX
 from swarm.model.rules.network_rules import NETWORKS_PER_TASK_MAX
 from swarm.model.rules.secret_rules import FILES_PER_TASK_MAX
+from swarm.model.rules.template_strings import list_template_strings
 from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
 from swarm.model.text.quote import quote_input
 
@@ -115,19 +116,6 @@ def find_length_problems(spec: ServiceSpec, previous_spec: ServiceSpec | None = 
         if excess.size > tolerated.get(excess.subject, 0):
             yield excess.message
             return  # later checks are cheap only if the earlier ones have passed
-
-
-def list_template_strings(spec: ServiceSpec) -> list[str]:
-    """Return the spec's strings that support placeholders and contain `{{`."""
-    texts: list[str] = []
-    match spec.task.runtime:
-        case ProcessSpec() as process:
-            texts += (*process.command, *process.env, process.dir)
-        case ContainerSpec() as container:
-            texts += (*container.command, *container.args, *container.env, container.hostname)
-            for mount in container.mounts:
-                texts += (mount.source, mount.target, *mount.labels.values(), *mount.driver_options.values())
-    return [text for text in texts if "{{" in text]
 
 
 def _find_exceeded_limits(spec: ServiceSpec) -> Iterator[_ExceededLimit]:

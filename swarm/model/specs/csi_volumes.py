@@ -9,6 +9,9 @@ from swarm.model.features import Feature, class_since, since
 from swarm.model.specs.runtimes import Labels
 from swarm.model.states import Availability, VolumeScope, VolumeSharing
 
+VOLUME_GROUP_PREFIX = "group:"
+"""The prefix that marks a mount's source as the name of a CSI volume group."""
+
 
 @frozen(weakref_slot=False)
 class Topology:
@@ -83,3 +86,8 @@ class CsiPluginDescription:
     """Whether the CSI plugin instance on this node can attach volumes to nodes and detach them."""
     problem: str = ""
     """The reason why the plugin currently accepts no volumes, if any."""
+
+
+def parse_volume_group(source: str) -> str:
+    """Return the name of the volume group in a mount source, or an empty string if the source names a single volume."""
+    return source.removeprefix(VOLUME_GROUP_PREFIX) if source.startswith(VOLUME_GROUP_PREFIX) else ""

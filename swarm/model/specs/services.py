@@ -334,3 +334,14 @@ class ServiceSpec:
         global service or job.
         """
         return str(slot) if slot or isinstance(self.mode, ReplicatedJob) else node
+
+
+def is_job(spec: ServiceSpec) -> bool:
+    """Return True if the service's tasks run to completion."""
+    return isinstance(spec.mode, ReplicatedJob | GlobalJob)
+
+
+def get_image(spec: ServiceSpec) -> str:
+    """Return the spec's image, or an empty string if it does not run a container."""
+    runtime = spec.task.runtime
+    return runtime.image if isinstance(runtime, ContainerSpec) else ""

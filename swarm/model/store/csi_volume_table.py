@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from swarm.model.objects import Revision
+from swarm.model.specs.csi_volumes import VOLUME_GROUP_PREFIX, parse_volume_group
 from swarm.model.store.consumers import ConsumerIndex, update_consumer_index
 from swarm.model.volumes.csi import CsiVolume, VolumeOwner
-from swarm.model.volumes.mounts import VOLUME_GROUP_PREFIX, find_csi_mounts, parse_volume_group
+from swarm.model.volumes.mounts import find_csi_mounts
 
 
 class CsiVolumeTable:

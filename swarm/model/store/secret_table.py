@@ -13,7 +13,7 @@ from swarm.model.cluster_files import list_used_files
 from swarm.model.features import Feature
 from swarm.model.ids import FileNumber
 from swarm.model.objects import ClusterFile, Node, Revision, make_name_key
-from swarm.model.rules.limits import list_template_strings
+from swarm.model.rules.template_strings import list_template_strings
 from swarm.model.specs import FIRST_PROTOCOL_VERSION, FileReference, ServiceSpec
 from swarm.model.stacks import StackPart
 from swarm.model.states import FileKind

@@ -21,7 +21,7 @@ from difflib import get_close_matches
 from attrs import define, evolve, field
 
 from swarm.model.rules.containers import PATH_LENGTH_MAX
-from swarm.model.rules.limits import list_template_strings
+from swarm.model.rules.template_strings import list_template_strings
 from swarm.model.specs import ContainerSpec, Mount, ProcessSpec, ServiceSpec
 from swarm.model.states import MountType
 from swarm.model.templates.context import build_sample_context

@@ -7,9 +7,9 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.ids import NO_NODE, Instant, NodeId, Slot, Version
 from swarm.model.specs import CsiVolumeSpec, Global, GlobalJob, Labels, Mount, ServiceSpec, Topology
+from swarm.model.specs.csi_volumes import parse_volume_group
 from swarm.model.states import CsiClaimPhase, CsiVolumePhase
 from swarm.model.union_tags import union_tag
-from swarm.model.volumes.mounts import parse_volume_group
 
 OWNER_ID_MAX = (1 << 31) - 1
 """The highest user or group ID that the Docker Engine accepts."""

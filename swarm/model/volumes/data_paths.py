@@ -10,9 +10,10 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.ids import Slot
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ReplicatedJob, ServiceSpec
+from swarm.model.specs.csi_volumes import parse_volume_group
 from swarm.model.states import MountType, Writers
 from swarm.model.text.templates import ExpansionBudget, TemplateError, TemplateValue, expand_template
-from swarm.model.volumes.mounts import is_data_path, parse_volume_group
+from swarm.model.volumes.mounts import is_data_path
 from swarm.model.volumes.writers import resolve_writers
 
 FIRST_SLOT = Slot(1)

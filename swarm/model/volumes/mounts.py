@@ -20,8 +20,6 @@ from swarm.model.specs import (
 from swarm.model.states import MountType
 from swarm.model.text.templates import ExpansionBudget, TemplateError, TemplateValue, expand_template
 
-VOLUME_GROUP_PREFIX = "group:"
-"""The prefix that marks a mount's source as the name of a CSI volume group."""
 PATH_LENGTH_MAX = 4095
 """The maximum length of a path that the kernel accepts."""
 _SLOT_PLACEHOLDER_PATTERN = re.compile(r"\{\{\s*\.Task\.Slot\s*\}\}")
@@ -81,11 +79,6 @@ def find_owned_volumes(spec: ServiceSpec) -> frozenset[str]:
     runtime = spec.task.runtime
     mounts = runtime.mounts if type(runtime) is ContainerSpec else ()
     return find_local_volumes(spec) & {mount.source for mount in mounts if EXTERNAL_VOLUME_OPTION not in mount.options}
-
-
-def parse_volume_group(source: str) -> str:
-    """Return the name of the volume group in a mount source, or an empty string if the source names a single volume."""
-    return source.removeprefix(VOLUME_GROUP_PREFIX) if source.startswith(VOLUME_GROUP_PREFIX) else ""
 
 
 def find_csi_mounts(spec: ServiceSpec) -> dict[str, bool]:

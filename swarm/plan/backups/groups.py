@@ -13,6 +13,7 @@ from swarm.model.backups.targets import build_repository_id, build_volume_reposi
 from swarm.model.changes import Transaction
 from swarm.model.ids import Instant, Slot, Version
 from swarm.model.objects import Service, StoreObject, Volume
+from swarm.model.reports.backups import describe_ended_backups
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import expand_volume_names, find_local_volumes
 from swarm.plan.slices import Slices
@@ -92,14 +93,6 @@ def preview_ended_backups(
     scratch = yield from build_store_copy(objects, version)
     scratch.apply([change], Version(version + 1))
     return warn_about_ended_backups(scratch, covered)
-
-
-def describe_ended_backups(name: str) -> str:
-    """Return the warning for a volume that was separated from the volume whose policy covered it."""
-    return (
-        f"volume {name} will no longer be backed up: it has no backup settings of its own, and is no longer used "
-        f"together with a volume that has them; to continue, run `swarm volume update {name} --backup TARGET`"
-    )
 
 
 def _find_backed_up_names(view: StoreView) -> set[str]:

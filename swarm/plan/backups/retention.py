@@ -1,4 +1,4 @@
-"""Parses retention rules, and selects the backups that they keep. Pure.
+"""Selects the backups that retention rules keep. Pure.
 
 The algorithm is that of `restic forget`, with periods in UTC. The cluster selects the backups itself, because only the
 catalog knows which snapshots are complete: an incomplete snapshot must not displace a good one.
@@ -6,24 +6,19 @@ catalog knows which snapshots are complete: an incomplete snapshot must not disp
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Collection, Iterable, Sequence
 from datetime import UTC, datetime
 
 from attrs import evolve
 
-from swarm.model.backups.policy import KEEP_ALL, BackupPolicy, Retention
+from swarm.model.backups.policy import BackupPolicy, Retention
 from swarm.model.backups.repositories import Backup
 from swarm.model.changes import Transaction, Update
 from swarm.model.ids import NEVER, Instant
 from swarm.model.store.view import StoreView
-from swarm.model.text.quote import quote_input
 from swarm.plan.backups.operations import RESTORE_KINDS
 from swarm.plan.backups.schedule import is_misdated
 
-RETENTION_COUNT_MAX = 1000
-"""The largest number in a retention rule. Every kept backup is an object in the store."""
-_FIELD_BY_UNIT = {"": "last", "h": "hourly", "d": "daily", "w": "weekly", "m": "monthly", "y": "yearly"}
 _PERIOD_BY_FIELD: dict[str, Callable[[datetime], object]] = {
     "hourly": lambda time: (time.date(), time.hour),
     "daily": lambda time: time.date(),
@@ -31,38 +26,6 @@ _PERIOD_BY_FIELD: dict[str, Callable[[datetime], object]] = {
     "monthly": lambda time: (time.year, time.month),
     "yearly": lambda time: time.year,
 }
-_ITEM_PATTERN = re.compile(r"([0-9]{1,9})([hdwmy]?)")
-
-
-def parse_retention(text: str) -> Retention:
-    """Parse a rule such as `7d,4w,6m`, or `all`. Raise `ValueError` with a hint about the syntax.
-
-    The units are `h`, `d`, `w`, `m` and `y`. A number without a unit keeps that many of the latest backups.
-    """
-    if text.strip().lower() == "all":
-        return KEEP_ALL
-    counts: dict[str, int] = {}
-    for item in text.lower().split(","):
-        match = _ITEM_PATTERN.fullmatch(item.strip())
-        if match is None:
-            raise ValueError(
-                f"{quote_input(text)} is not a retention rule: write `all`, or counts such as 7d,4w,6m "
-                "(h: hourly, d: daily, w: weekly, m: monthly, y: yearly; no unit: the latest backups)"
-            )
-        name, count = _FIELD_BY_UNIT[match[2]], int(match[1])
-        if name in counts:
-            raise ValueError(f"{quote_input(text)} has two counts with the same unit: remove one")
-        # A rule of zeros would be equal to `KEEP_ALL`, which is the opposite of what it says.
-        if not 1 <= count <= RETENTION_COUNT_MAX:
-            raise ValueError(f"the counts in {quote_input(text)} must be between 1 and {RETENTION_COUNT_MAX}")
-        counts[name] = count
-    return Retention(**counts)
-
-
-def format_retention(retention: Retention) -> str:
-    """Return a rule in the form that `parse_retention` reads."""
-    counts = [(getattr(retention, name), unit) for unit, name in _FIELD_BY_UNIT.items()]
-    return ",".join([f"{count}{unit}" for count, unit in counts if count]) or "all"
 
 
 def select_kept_backups(backups: Sequence[Backup], rules: Iterable[Retention]) -> set[str]:

@@ -12,19 +12,15 @@ from collections.abc import Iterable
 from swarm.model.backups.operations import OperationKind, OperationPhase
 from swarm.model.backups.repositories import Backup
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, BackupTarget, build_repository_id
-from swarm.model.cron.crontab import parse_cron_expression, split_time_zone
+from swarm.model.cron.crontab import split_time_zone
 from swarm.model.ids import NEVER, Instant
 from swarm.model.objects import Volume
-from swarm.model.rules.validate import find_time_zone_problem
 from swarm.model.specs import CronSchedule
-from swarm.model.specs.cron import has_seconds_or_interval
 from swarm.model.store.view import StoreView
-from swarm.model.text.quote import quote_input
 from swarm.plan.backups.groups import BackupGroup
 from swarm.plan.cron.due import find_last_due, find_next_due
 from swarm.plan.volumes.readiness import is_awaiting_first_use
 
-SCHEDULE_LENGTH_MAX = 500
 OVERDUE_AFTER_S = 3600.0
 """Seconds after its scheduled time at which a missing backup is overdue."""
 UPLOAD_OVERDUE_AFTER_S = 24 * 3600.0
@@ -48,27 +44,6 @@ def find_newest_backup(backups: Iterable[Backup], now: Instant | None) -> Backup
 def find_latest_valid_backup(view: StoreView, repository: str, now: Instant | None) -> Backup | None:
     """Return a repository's newest backup that is not misdated, or None."""
     return next((it for it in view.backups.list_backups(repository) if not is_misdated(it.at, now)), None)
-
-
-def find_schedule_problem(schedule: str) -> str:
-    """Return why a schedule is invalid, or an empty string if it is valid. The empty schedule is valid and never due."""
-    if not schedule:
-        return ""
-    if len(schedule) > SCHEDULE_LENGTH_MAX:
-        return f"schedule {quote_input(schedule)} is longer than {SCHEDULE_LENGTH_MAX} characters"
-    zone, times = split_time_zone(schedule)
-    if has_seconds_or_interval(times):
-        return (
-            f"schedule {quote_input(times)} cannot be used for backups, which support neither seconds nor @every: "
-            "use five fields, as in 'H */6 * * *'"
-        )
-    try:
-        expression = parse_cron_expression(times, "")
-    except ValueError as error:
-        return f"schedule {error}"
-    if not expression.is_satisfiable:
-        return f"schedule {quote_input(times)} never fires: the day of the month does not occur in any of the selected months"
-    return find_time_zone_problem(zone) if zone else ""
 
 
 def find_next_time(schedule: str, repository: str, after: Instant) -> Instant | None:

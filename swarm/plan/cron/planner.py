@@ -17,6 +17,7 @@ from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId
 from swarm.model.objects import NEVER, Node, Service, Task
 from swarm.model.specs import CronSchedule, GlobalJob, OverlapPolicy
+from swarm.model.specs.services import is_job
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
@@ -26,7 +27,6 @@ from swarm.plan.cron.due import find_last_due, find_next_due
 from swarm.plan.cron.run_status import evaluate_run
 from swarm.plan.quarantine import working_on
 from swarm.plan.services.eligible import affects_eligibility
-from swarm.plan.services.revise import is_job
 
 CLOCK_SETBACK_MAX_S = 2 * 86_400.0
 """The largest backward clock jump, in seconds, for which job runs that were already handled are not repeated.

@@ -12,6 +12,8 @@ from swarm.ca.renewal import compute_renewal_time
 from swarm.classes import frozen
 from swarm.model.addresses.published_ports import USERSPACE_TUNNEL_PLUGIN
 from swarm.model.ids import Instant, NodeId
+from swarm.model.node_offers import SETUP_REASONS, iter_missing_features
+from swarm.model.node_versions import describe_pending_restart, make_version_key
 from swarm.model.objects import Node
 from swarm.model.states import Role
 from swarm.plan.doctor.facts import READY_STATE, Check, ExaminationFailure, Finding, TimedNodeFacts
@@ -24,9 +26,7 @@ from swarm.plan.doctor.phrases import (
     quote_for_shell,
     truncate_node_text,
 )
-from swarm.plan.nodes.offers import SETUP_REASONS, iter_missing_features
 from swarm.plan.nodes.runtimes import format_unresponsive_runtime_note
-from swarm.plan.nodes.versions import describe_pending_restart, make_version_key
 from swarm.plan.published_ports.relay_targets import UNREACHABLE_REASON
 
 CLOCK_SKEW_MAX_S = 1.0

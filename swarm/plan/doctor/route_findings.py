@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
+from swarm.model.reports.routes import ProblemKind, RouteProblem, RouteStatus, Severity
 from swarm.plan.doctor.facts import Check, Finding
 from swarm.plan.doctor.phrases import RESTART_COMMAND, quote_for_shell
 from swarm.plan.formatting import pluralize
 from swarm.plan.ingress.node_health import OLD_NODE_MESSAGE, IngressHealth
-from swarm.plan.ingress.reports import ProblemKind, RouteProblem, RouteStatus, Severity
 from swarm.plan.published_ports.relay_targets import UNREACHABLE_REASON
 
 FINDINGS_PER_KIND_MAX = 20

@@ -9,9 +9,9 @@ from datetime import UTC, datetime
 
 from swarm.model.certificates import CertificateProblem, HostCertificate, to_wildcard
 from swarm.model.ids import Instant
+from swarm.model.reports.routes import CertificateState, ProblemKind, RouteProblem, Severity
 from swarm.model.store.view import StoreView
 from swarm.plan.formatting import format_span
-from swarm.plan.ingress.reports import CertificateState, ProblemKind, RouteProblem, Severity
 
 EXPIRING_FRACTION = 0.1
 """The remaining fraction of its lifetime at which a certificate counts as expiring: 9 of 90 days, or 16 of 160 hours.

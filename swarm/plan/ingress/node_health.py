@@ -5,6 +5,7 @@ from __future__ import annotations
 from swarm.classes import frozen
 from swarm.model.features import Feature
 from swarm.model.objects import Node
+from swarm.model.reports.routes import ProblemKind, RouteProblem, Severity
 from swarm.model.specs import IngressSettings
 from swarm.model.states import Membership
 from swarm.model.store.node_names import format_node_name
@@ -13,7 +14,6 @@ from swarm.model.store.view import StoreView
 from swarm.plan.formatting import format_list, truncate_text
 from swarm.plan.ingress.nodes import matches_ingress_constraints
 from swarm.plan.ingress.proxy_state import SKIPPED_ROUTE_REASON
-from swarm.plan.ingress.reports import ProblemKind, RouteProblem, Severity
 
 NODE_TEXT_CHARS_MAX = 300
 """The maximum number of characters kept from a message that a node reports. The message is repeated for each route."""

@@ -18,12 +18,12 @@ from attrs import evolve
 
 from swarm.model.ids import Instant
 from swarm.model.objects import Service
+from swarm.model.reports.routes import ProblemKind, RouteProblem, RouteProgress, RouteStatus, Severity
 from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
 from swarm.model.specs.routes import LETS_ENCRYPT_URL
 from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.view import StoreView
 from swarm.plan.formatting import pluralize
-from swarm.plan.ingress.reports import ProblemKind, RouteProblem, RouteProgress, RouteStatus, Severity
 from swarm.plan.ingress.status import (
     get_previous_spec,
     get_revision_time,

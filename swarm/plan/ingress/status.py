@@ -14,6 +14,7 @@ from typing import TypeAlias
 from swarm.classes import frozen
 from swarm.model.ids import NEVER, Instant, RevisionNumber
 from swarm.model.objects import Node, Service, Task
+from swarm.model.reports.routes import CertificateState, ProblemKind, RouteProblem, RouteState, RouteStatus, Severity
 from swarm.model.specs import Replicated, Route, ServiceSpec
 from swarm.model.states import NodeState
 from swarm.model.store.node_names import format_node_name, format_task_name
@@ -24,7 +25,6 @@ from swarm.plan.formatting import format_list, pluralize
 from swarm.plan.ingress.certificate_health import assess_certificate
 from swarm.plan.ingress.node_health import IngressHealth, assess_ingress_nodes
 from swarm.plan.ingress.proxy_state import Site
-from swarm.plan.ingress.reports import CertificateState, ProblemKind, RouteProblem, RouteState, RouteStatus, Severity
 from swarm.plan.ingress.sites import build_site, choose_serving_routes
 from swarm.plan.slices import Slices
 

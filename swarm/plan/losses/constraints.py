@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterator, Sequence
 
 from swarm.model.labels import STACK_LABEL
 from swarm.model.placement.constraints import satisfies_constraints
+from swarm.model.reports.losses import DataLoss, LossKind
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
@@ -19,7 +20,6 @@ from swarm.model.volumes.data_paths import FIRST_SLOT, count_concurrent_tasks
 from swarm.model.volumes.inventory import DataMount
 from swarm.model.volumes.programs import is_same_server, parse_program
 from swarm.plan.losses.locations import Location, LocationKind, list_records, locate_record, map_locations
-from swarm.plan.losses.reports import DataLoss, LossKind
 from swarm.plan.volumes.departed import locate_departed_data
 
 

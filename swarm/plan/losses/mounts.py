@@ -23,7 +23,9 @@ from swarm.model.ids import Slot
 from swarm.model.image import to_familiar_name
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
+from swarm.model.reports.losses import DataLoss, LossKind, limit_losses
 from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.model.specs.services import is_job
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import RETENTION_DAYS, DataMount
@@ -38,8 +40,6 @@ from swarm.plan.losses.locations import (
     map_locations,
     resolve_path,
 )
-from swarm.plan.losses.reports import DataLoss, LossKind, limit_losses
-from swarm.plan.services.revise import is_job
 from swarm.plan.volumes.placement import has_task_ever_run
 
 SAME_STOP_S = 1.0

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from swarm.model.ids import NodeId
+from swarm.model.reports.losses import DataLoss, LossKind, limit_losses
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.losses.locations import locate_record
-from swarm.plan.losses.reports import DataLoss, LossKind, limit_losses
 
 
 def list_node_losses(view: StoreView, node_id: NodeId) -> tuple[DataLoss, ...]:

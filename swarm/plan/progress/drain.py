@@ -9,10 +9,10 @@ from typing import TypeAlias
 from swarm.model.ids import NodeId, ServiceId, Slot
 from swarm.model.objects import Node, Task, Volume
 from swarm.model.placement_reasons import ReasonCode
+from swarm.model.reports.progress import DrainProgress
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.progress.reports import DrainProgress
 from swarm.plan.volumes.left_behind import list_drain_warnings
 from swarm.plan.volumes.migration import check_move_source, find_colocated_volumes, find_drain_moves
 from swarm.plan.volumes.placement import list_slot_volumes

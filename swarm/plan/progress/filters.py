@@ -7,13 +7,9 @@ import math
 from attrs import evolve
 
 from swarm.model.ids import TaskId
-from swarm.model.specs import ServiceSpec, UpdateConfig
-from swarm.plan.progress.reports import ServiceProgress
+from swarm.model.reports.progress import ServiceProgress
+from swarm.model.specs import UpdateConfig
 
-STABLE_PERIOD_MIN_S = 1.0
-"""The minimum number of seconds that all desired tasks must have been running before a service counts as converged,
-regardless of the service's settings. A program that fails at startup exits within this time.
-"""
 STABLE_PERIOD_AFTER_FAILURE_S = UpdateConfig().monitor_s
 """Seconds that a service's tasks must stay up after a task failure before the service is considered converged.
 
@@ -29,12 +25,6 @@ TASK_REJECTION_GRACE_S = 5.0
 
 The period is short because a rejection resolves by itself only if its cause is a brief registry outage.
 """
-
-
-def compute_stable_period_s(spec: ServiceSpec, timeout_s: float | None) -> float:
-    """Return how long tasks must have been running: the update's monitor period, but at most half of the timeout."""
-    monitor_s = (spec.update or UpdateConfig()).monitor_s
-    return max(STABLE_PERIOD_MIN_S, monitor_s if timeout_s is None else min(monitor_s, timeout_s / 2))
 
 
 class StableConvergenceFilter:

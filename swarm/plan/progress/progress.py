@@ -16,6 +16,7 @@ from attrs import evolve
 
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Service, Task
+from swarm.model.reports.progress import ServiceProgress
 from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.states import (
     ACTIVE_UPDATE_STATES,
@@ -28,7 +29,6 @@ from swarm.model.states import (
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.formatting import pluralize
-from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.progress.serving import SlotCounts, count_slots
 from swarm.plan.progress.stall_detection import describe_stall, has_failed_to_start, is_held_at_gate
 from swarm.plan.progress.waits import collect_wait_reasons, format_slot_name

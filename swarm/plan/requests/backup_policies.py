@@ -14,14 +14,15 @@ from swarm.model.changes import Change, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import NEVER, IdGenerator, Instant
 from swarm.model.objects import Volume
+from swarm.model.rules.backup_policies import find_schedule_problem, format_retention, parse_retention
 from swarm.model.rules.containers import find_volume_name_problem
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input, truncate_input
 from swarm.model.volumes.mounts import is_local_volume
 from swarm.plan.backups.groups import find_backup_groups
 from swarm.plan.backups.operations import queue_operation
-from swarm.plan.backups.retention import format_retention, parse_retention, protect_shared_backups
-from swarm.plan.backups.schedule import find_schedule_problem, has_data
+from swarm.plan.backups.retention import protect_shared_backups
+from swarm.plan.backups.schedule import has_data
 from swarm.plan.requests.volumes import find_volume
 from swarm.plan.volumes.consumers import list_untracked_mounts
 from swarm.plan.volumes.directories import build_volume_transaction

@@ -7,10 +7,10 @@ from attrs import evolve
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, BackupTarget
 from swarm.model.ids import Instant
+from swarm.model.reports.views import BackupStatus, VolumeView
 from swarm.model.store.view import StoreView
 from swarm.plan.backups.groups import BackupGroup, find_backup_groups, list_backup_groups
 from swarm.plan.backups.health import BackupHealth, assess_group, assess_target_repository
-from swarm.plan.requests.views import BackupStatus, VolumeView
 
 
 def add_backup_statuses(view: StoreView, volumes: tuple[VolumeView, ...], now: Instant) -> tuple[VolumeView, ...]:

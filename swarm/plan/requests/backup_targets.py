@@ -31,6 +31,7 @@ from swarm.model.backups.targets import (
 from swarm.model.changes import Create, Delete, Kind, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import NEVER, IdGenerator, Instant
+from swarm.model.reports.backups import BackupTargetView
 from swarm.model.rules.containers import find_volume_name_problem
 from swarm.model.specs import Labels
 from swarm.model.store.view import StoreView
@@ -45,12 +46,7 @@ from swarm.plan.requests.backup_policies import (
     request_operations,
     require_writable,
 )
-from swarm.plan.requests.backup_views import (
-    BackupTargetView,
-    build_target_view,
-    list_target_repositories,
-    list_target_volumes,
-)
+from swarm.plan.requests.backup_views import build_target_view, list_target_repositories, list_target_volumes
 
 T = TypeVar("T")
 

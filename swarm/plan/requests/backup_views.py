@@ -2,50 +2,13 @@
 
 from __future__ import annotations
 
-from swarm.classes import frozen
-from swarm.model.backups.policy import KEEP_ALL, Retention
-from swarm.model.backups.repositories import Backup, BackupRepository
+from swarm.model.backups.repositories import BackupRepository
 from swarm.model.backups.targets import BackupTarget
-from swarm.model.ids import NEVER, Instant
+from swarm.model.ids import Instant
+from swarm.model.reports.backups import BackupTargetView, RepositoryView, VolumeBackupView
 from swarm.model.store.view import StoreView
 from swarm.model.users import User, UserRole, owns_name
 from swarm.plan.backups.schedule import find_newest_backup
-
-
-@frozen
-class RepositoryView:
-    """A repository with a summary of its catalog."""
-
-    repository: BackupRepository
-    backup_count: int = 0
-    latest: Backup | None = None
-
-
-@frozen
-class BackupTargetView:
-    """A target without its password and credentials. Users other than admins see only the first two fields."""
-
-    name: str
-    is_read_only: bool = False
-    url: str = ""
-    variables: tuple[str, ...] = ()
-    """The names of the target's environment variables."""
-    cluster_schedule: str = ""
-    cluster_keep: Retention = KEEP_ALL
-    check_schedule: str = ""
-    volumes: tuple[str, ...] = ()
-    """The volumes whose policies name the target."""
-    repositories: tuple[RepositoryView, ...] = ()
-    created_at: Instant = NEVER
-
-
-@frozen
-class VolumeBackupView:
-    """A backup, with its location and the volumes that it holds."""
-
-    backup: Backup
-    target: str
-    volumes: tuple[str, ...]
 
 
 def build_target_view(view: StoreView, target: BackupTarget, now: Instant | None = None) -> BackupTargetView:

@@ -11,16 +11,17 @@ from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Updat
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import IdGenerator, Instant
 from swarm.model.objects import Volume, VolumePrimary
+from swarm.model.reports.views import VolumeView
 from swarm.model.rules.containers import find_volume_name_problem
 from swarm.model.rules.metadata import MetadataSize, find_metadata_problem, measure_metadata
 from swarm.model.specs import CsiVolumeSpec, Replicated, ServiceSpec
+from swarm.model.specs.csi_volumes import parse_volume_group
 from swarm.model.states import Availability, CsiVolumePhase, FileKind, VolumeScope, VolumeSharing
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
 from swarm.model.volumes.csi import OWNER_ID_MAX, CsiVolume
-from swarm.model.volumes.mounts import find_csi_mounts, parse_volume_group
+from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.requests.in_use import find_potential_consumers
-from swarm.plan.requests.views import VolumeView
 from swarm.plan.volumes.csi.group_assignment import is_needed_by_owner
 from swarm.plan.volumes.csi.node_affinity import format_volume_status
 from swarm.plan.volumes.csi.steps import find_plugin_capabilities, is_existing_volume

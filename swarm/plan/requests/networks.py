@@ -37,6 +37,7 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import ClusterId, Instant
 from swarm.model.objects import Network, Service, Task, TaskAddress, make_network_key
+from swarm.model.reports.views import NetworkDetails, NetworkNode, NetworkService, NetworkView
 from swarm.model.rules.metadata import find_metadata_problem, measure_metadata
 from swarm.model.rules.validate import find_name_problem
 from swarm.model.specs import ClusterSettings, NetworkAttachment, ServiceSpec
@@ -54,7 +55,6 @@ from swarm.plan.requests.in_use import (
     refuse_if_blocked,
 )
 from swarm.plan.requests.parameters import CreateNetworkParameters, ListItemGuard
-from swarm.plan.requests.views import NetworkDetails, NetworkNode, NetworkService, NetworkView
 
 RESERVED_NETWORK_NAMES = frozenset({*map(str, NetworkMode), "bridge", "none"})
 """Names that have a special meaning in `--network`."""

@@ -22,6 +22,7 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import Instant
 from swarm.model.objects import Cluster, JoinTokens, Node, RootRotation
+from swarm.model.reports.views import RootView, RotationView, UnrotatedNode
 from swarm.model.rules.external_ca import check_external_ca_urls
 from swarm.model.states import NodeState
 from swarm.model.store.node_names import format_node_name
@@ -29,7 +30,6 @@ from swarm.model.store.view import StoreView
 from swarm.plan.nodes.root_rotation import compute_rotation_deadline, has_rotated_certificate
 from swarm.plan.requests.lookup import require_cluster
 from swarm.plan.requests.parameters import RandomBytesSource, RotateRootParameters
-from swarm.plan.requests.views import RootView, RotationView, UnrotatedNode
 from swarm.plan.user_logins import require_invitation
 
 ROTATION_GRACE_MIN_S = 60.0

@@ -18,10 +18,12 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import FileNumber, Instant, NodeId
 from swarm.model.objects import ClusterFile, Service, make_name_key
+from swarm.model.reports.views import ConfigContent, FileConsumer, FileView, UpdateFileResult
 from swarm.model.rules.metadata import MetadataSize, find_metadata_problem, measure_metadata
 from swarm.model.rules.secret_rules import TEMPLATE_DRIVER, find_file_problems
 from swarm.model.rules.spec_changes import describe_file_changes
 from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, ServiceSpec
+from swarm.model.specs.services import is_job
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, FileKind, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.model.templates.files import (
@@ -41,8 +43,7 @@ from swarm.plan.requests.in_use import (
 )
 from swarm.plan.requests.parameters import CreateFileParameters, ListItemGuard, UpdateFileParameters
 from swarm.plan.requests.transactions import require_manager_version
-from swarm.plan.requests.views import ConfigContent, FileConsumer, FileView, UpdateFileResult
-from swarm.plan.services.revise import is_job, revise_service
+from swarm.plan.services.revise import revise_service
 
 
 # --- changing secrets and configs -----------------------------------------------------------------------------------

@@ -20,6 +20,7 @@ from swarm.model.features import Feature
 from swarm.model.gpus import NVIDIA, format_gpu_kind
 from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber, ServiceId, Version
 from swarm.model.image import abbreviate_image
+from swarm.model.node_offers import get_missing_plugin_reason
 from swarm.model.objects import NEVER, Revision, Service, UpdateStatus
 from swarm.model.process_limits import LIMIT_PLUGIN_TYPE, PROCESS_RUNTIME_KIND, list_cgroup_controllers
 from swarm.model.published_ports import list_host_ports, list_ingress_ports, list_mesh_ports
@@ -27,6 +28,7 @@ from swarm.model.rules.limits import find_length_problems
 from swarm.model.rules.spec_changes import describe_spec_changes
 from swarm.model.rules.validate import find_spec_problems
 from swarm.model.specs import ContainerSpec, Global, Replicated, ServiceSpec, StartCondition
+from swarm.model.specs.services import is_job
 from swarm.model.states import UpdateOrder, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.model.templates.specs import warn_about_unexpanded_templates
@@ -36,7 +38,6 @@ from swarm.plan.images.holders import has_cluster_image, is_image_lost
 from swarm.plan.images.platforms import check_image_platform
 from swarm.plan.ingress.hidden_ports import assign_hidden_ports
 from swarm.plan.networks.virtual_ips import allocate_vip_numbers
-from swarm.plan.nodes.offers import get_missing_plugin_reason
 from swarm.plan.requests.endpoints import check_virtual_ip_capacity
 from swarm.plan.requests.lookup import find_service
 from swarm.plan.requests.networks import resolve_network_names, warn_about_unpublished_ports
@@ -47,7 +48,7 @@ from swarm.plan.requests.transactions import make_out_of_date_error, require_man
 from swarm.plan.scheduler.filters import find_static_failure, has_required_gpus
 from swarm.plan.scheduler.requirements import build_requirements
 from swarm.plan.services.job_triggers import does_rollback_start_run
-from swarm.plan.services.revise import build_next_revision, build_rollback_spec, is_job, revise_service
+from swarm.plan.services.revise import build_next_revision, build_rollback_spec, revise_service
 from swarm.plan.services.volume_failover import (
     describe_failover_conflict,
     find_newly_unprotected_volume,

@@ -13,6 +13,7 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import Version
 from swarm.model.objects import Cluster, JoinTokens, ManagerLock
+from swarm.model.reports.views import UnlockKeyView
 from swarm.model.rules.validate import find_settings_problems
 from swarm.model.specs import ClusterSettings
 from swarm.model.states import Role
@@ -22,7 +23,6 @@ from swarm.plan.requests.parameters import RandomBytesSource
 from swarm.plan.requests.published_ports import check_data_path_port
 from swarm.plan.requests.routes import check_ingress_ports
 from swarm.plan.requests.transactions import make_out_of_date_error
-from swarm.plan.requests.views import UnlockKeyView
 
 
 def rotate_join_token(view: StoreView, role: Role, new_token: str) -> Transaction:

@@ -15,6 +15,8 @@ from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Volume, VolumePrimary
 from swarm.model.placement_reasons import ReasonCode, TaskReason
+from swarm.model.reports.losses import PromotionPreview
+from swarm.model.reports.views import DirectoryView
 from swarm.model.rules.containers import find_volume_name_problem
 from swarm.model.states import TaskState
 from swarm.model.store.node_names import format_node_name
@@ -22,10 +24,8 @@ from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
 from swarm.model.volumes.local import DataReplacement, DirectoryDeletion
 from swarm.model.volumes.markers import DirectoryRole, PromotionSource, VolumeDirectory, VolumePromotion
-from swarm.plan.losses.reports import PromotionPreview
 from swarm.plan.requests.lookup import find_node
 from swarm.plan.requests.parameters import PromoteDirectoryParameters, PruneDirectoriesParameters
-from swarm.plan.requests.views import DirectoryView
 from swarm.plan.volumes.colocation import find_volume_group
 from swarm.plan.volumes.consumers import find_active_consumers, find_unfinished_consumers
 from swarm.plan.volumes.directories import (

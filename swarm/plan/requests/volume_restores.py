@@ -19,6 +19,7 @@ from swarm.model.backups.operations import BackupOperation, OperationKind, Opera
 from swarm.model.changes import Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import NEVER, Instant
+from swarm.model.reports.backups import VolumeBackupView
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
 from swarm.model.users import User, UserRole, owns_name
@@ -31,7 +32,7 @@ from swarm.plan.backups.restores import (
     queue_restore,
 )
 from swarm.plan.backups.schedule import is_misdated
-from swarm.plan.requests.backup_views import VolumeBackupView, list_volume_backups
+from swarm.plan.requests.backup_views import list_volume_backups
 from swarm.plan.requests.lookup import find_node
 from swarm.plan.requests.volume_archives import check_destination_name
 from swarm.plan.volumes.swap import SwapPreview, preview_swap

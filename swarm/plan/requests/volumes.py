@@ -11,6 +11,7 @@ from swarm.model.changes import Change, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import IdGenerator, Instant
 from swarm.model.objects import Revision, Volume, VolumePrimary
+from swarm.model.reports.views import VolumeView
 from swarm.model.rules.containers import find_volume_name_problem
 from swarm.model.specs import ReplicatedJob
 from swarm.model.states import Availability, NodeState, VolumeMovePhase
@@ -31,7 +32,6 @@ from swarm.plan.requests.csi_volumes import build_csi_volume_removal, build_csi_
 from swarm.plan.requests.in_use import find_potential_consumers
 from swarm.plan.requests.lookup import find_node
 from swarm.plan.requests.parameters import SetReplicationParameters
-from swarm.plan.requests.views import VolumeView
 from swarm.plan.volumes.colocation import find_consumer_services, find_volume_group
 from swarm.plan.volumes.directories import build_volume_transaction, find_data_node
 from swarm.plan.volumes.explain import find_departed_node_problem

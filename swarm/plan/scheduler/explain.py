@@ -26,6 +26,7 @@ from swarm.model.gpus import (
     list_node_vendors,
 )
 from swarm.model.ids import NO_NODE, NodeId, ServiceId
+from swarm.model.node_offers import get_missing_plugin_reason
 from swarm.model.objects import Node, Task
 from swarm.model.placement import generic_resources
 from swarm.model.placement.constraints import Constraint
@@ -35,7 +36,6 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.formatting import format_cores, format_size, pluralize
 from swarm.plan.networks.directory import get_node_address
-from swarm.plan.nodes.offers import get_missing_plugin_reason
 from swarm.plan.scheduler.by_volume import group_by_affinity
 from swarm.plan.scheduler.capacity import NodeCapacity
 from swarm.plan.scheduler.filters import (

@@ -17,6 +17,7 @@ from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.canonical_form import normalize_architecture
 from swarm.model.features import Feature
 from swarm.model.gpus import GPU_RESOURCE_KIND, format_gpu_kind, list_missing_gpus, list_node_vendors
+from swarm.model.node_offers import get_missing_plugin_reason
 from swarm.model.objects import Node
 from swarm.model.placement import generic_resources
 from swarm.model.placement.resources import HostPort
@@ -24,7 +25,6 @@ from swarm.model.placement_reasons import FilterRejection
 from swarm.model.specs import GenericResource, NodeDescription, Platform
 from swarm.model.states import Availability, NodeState
 from swarm.plan.formatting import format_cores, format_size, pluralize
-from swarm.plan.nodes.offers import get_missing_plugin_reason
 from swarm.plan.scheduler.capacity import NodeCapacity
 from swarm.plan.scheduler.requirements import NodeRequirements, PlacementDemand
 

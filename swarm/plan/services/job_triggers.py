@@ -19,13 +19,9 @@ from attrs import evolve
 
 from swarm.model.canonical_form import has_equivalent_tasks
 from swarm.model.ids import FileNumber
-from swarm.model.specs import GlobalJob, ReplicatedJob, ServiceSpec
+from swarm.model.specs import ReplicatedJob, ServiceSpec
+from swarm.model.specs.services import is_job
 from swarm.plan.services.context import strip_nvidia_driver, strip_registry_auth
-
-
-def is_job(spec: ServiceSpec) -> bool:
-    """Return True if the service's tasks run to completion."""
-    return isinstance(spec.mode, ReplicatedJob | GlobalJob)
 
 
 def does_update_start_run(old: ServiceSpec, new: ServiceSpec, *, is_dormant: bool = False) -> bool:

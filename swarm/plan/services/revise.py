@@ -22,6 +22,7 @@ from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.labels import DOCO_CD_LAST_RUN_LABEL
 from swarm.model.objects import Revision, Service, UpdateStatus
 from swarm.model.specs import ServiceSpec
+from swarm.model.specs.services import is_job as is_job
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, UpdateState
 from swarm.model.store.references import find_missing_references
 from swarm.model.store.view import StoreView
@@ -31,7 +32,6 @@ from swarm.plan.ingress.rollback import keep_later_route_changes
 from swarm.plan.networks.virtual_ips import allocate_vip_numbers
 from swarm.plan.services.context import strip_registry_auth
 from swarm.plan.services.job_triggers import does_update_start_run, has_different_work
-from swarm.plan.services.job_triggers import is_job as is_job
 from swarm.plan.services.run_records import record_current_run
 from swarm.plan.services.volume_failover import find_newly_unprotected_volume
 

@@ -21,6 +21,7 @@ from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Revision, Service, UpdateStatus
 from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, Labels, ServiceSpec
+from swarm.model.specs.services import is_job
 from swarm.model.stacks import (
     BACKUP_STEP_KIND,
     Release,
@@ -47,7 +48,7 @@ from swarm.plan.requests.service_specs import normalize_service_spec
 from swarm.plan.requests.services import TemplateCheck
 from swarm.plan.requests.transactions import check_manager_versions, set_change_authors
 from swarm.plan.requests.volumes import set_replication_rule
-from swarm.plan.services.job_triggers import does_rollback_start_run, is_job
+from swarm.plan.services.job_triggers import does_rollback_start_run
 from swarm.plan.services.revise import revise_service
 from swarm.plan.stacks.access_rules import find_lost_operator_rules, iter_rule_followers
 from swarm.plan.stacks.inventory import has_same_content

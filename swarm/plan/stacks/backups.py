@@ -13,6 +13,8 @@ from attrs import evolve
 from swarm.classes import frozen
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.ids import Instant, ServiceId, Slot
+from swarm.model.reports.backups import describe_ended_backups
+from swarm.model.rules.backup_policies import format_retention
 from swarm.model.specs import ContainerSpec, Replicated, ServiceSpec
 from swarm.model.stacks import BACKUP_STEP_KIND, ReleaseStep, StackDeclaration, StepStage, StepVerb, VolumeBackup
 from swarm.model.store.view import StoreView
@@ -22,8 +24,7 @@ from swarm.model.volumes.mounts import (
     find_local_volumes,
     is_slot_in_volume_name,
 )
-from swarm.plan.backups.groups import describe_ended_backups, list_backup_groups
-from swarm.plan.backups.retention import format_retention
+from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.losses.backups import ExpiredBackups, list_backup_losses, read_expired_backups
 from swarm.plan.slices import Slices
 from swarm.plan.stacks.declarations import STACK_OBJECTS_MAX

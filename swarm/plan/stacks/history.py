@@ -16,6 +16,8 @@ from swarm.model.ids import NEVER, IdGenerator, Instant, NodeId, is_id
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network, Revision
 from swarm.model.specs.networks import NetworkSpec
+from swarm.model.specs.services import get_image
+from swarm.model.stack_fragments import get_fragment_key, measure_declaration, split_declaration
 from swarm.model.stacks import (
     Release,
     ReleaseKind,
@@ -35,8 +37,7 @@ from swarm.plan.images.needs import extract_digest, find_image_replicas
 from swarm.plan.progress.progress import compute_service_progress
 from swarm.plan.requests.stack_registration import has_labeled_objects
 from swarm.plan.slices import run_to_completion
-from swarm.plan.stacks.declarations import STACK_OBJECTS_MAX, get_fragment_key, measure_declaration, split_declaration
-from swarm.plan.stacks.specs import get_image
+from swarm.plan.stacks.declarations import STACK_OBJECTS_MAX
 
 RELEASES_KEPT_MAX = 10
 """The number of deploys and rollbacks that a history keeps. It also keeps as many entries for changes outside a release,

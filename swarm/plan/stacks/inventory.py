@@ -15,6 +15,8 @@ from swarm.model.cluster_files import list_used_files
 from swarm.model.ids import Instant
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ClusterFile, Network, Service, make_name_key
+from swarm.model.reports.views import FileView, VolumeView
+from swarm.model.specs.services import is_job
 from swarm.model.stacks import StackDeclaration, StackFile
 from swarm.model.states import ACTIVE_UPDATE_STATES, FileKind
 from swarm.model.store.route_checks import get_ingress_settings, get_proxy_ports
@@ -23,9 +25,7 @@ from swarm.model.users import User, owns_name
 from swarm.model.volumes.mounts import find_owned_volumes
 from swarm.plan.progress.progress import compute_service_progress
 from swarm.plan.requests.in_use import find_current_consumers
-from swarm.plan.requests.views import FileView, VolumeView
 from swarm.plan.requests.volumes import list_volume_views
-from swarm.plan.services.revise import is_job
 from swarm.plan.slices import Slices
 from swarm.plan.stacks.handovers import Handover, find_overdue_handovers
 from swarm.plan.stacks.jobs import needs_retry

@@ -10,11 +10,12 @@ from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.ids import Instant
 from swarm.model.objects import Service, Task
 from swarm.model.specs import ServiceSpec, StartCondition
+from swarm.model.specs.services import is_job
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.cron import history
 from swarm.plan.cron.run_status import evaluate_run
-from swarm.plan.services.job_triggers import has_different_work, is_job
+from swarm.plan.services.job_triggers import has_different_work
 
 ROLLED_BACK_NOTE = "the stack was rolled back"
 

@@ -11,13 +11,13 @@ from attrs import define, evolve, field
 
 from swarm.model.ids import Instant, ServiceId, TaskId
 from swarm.model.objects import Service
+from swarm.model.reports.progress import ServiceProgress, compute_stable_period_s
 from swarm.model.specs import UpdateConfig
 from swarm.model.stacks import BACKUP_STEP_KIND, Release, ReleaseStep, Stack, StepStage, StepVerb
 from swarm.model.states import FailureAction, UpdateState
 from swarm.model.store.view import StoreView
-from swarm.plan.progress.filters import StableConvergenceFilter, StallGracePeriod, compute_stable_period_s
+from swarm.plan.progress.filters import StableConvergenceFilter, StallGracePeriod
 from swarm.plan.progress.progress import compute_service_progress
-from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.slices import Slices
 from swarm.plan.stacks.steps import list_ready_steps, only_creates_services
 

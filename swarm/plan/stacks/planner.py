@@ -23,6 +23,7 @@ from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, ServiceId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ClusterFile, Network, Node, Service, Task
+from swarm.model.specs.services import is_job
 from swarm.model.stacks import (
     FailurePolicy,
     Release,
@@ -41,7 +42,6 @@ from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
 from swarm.plan.requests.authorization import add_quota_guards
 from swarm.plan.requests.stack_registration import has_labeled_objects
-from swarm.plan.services.job_triggers import is_job
 from swarm.plan.slices import run_to_completion
 from swarm.plan.stacks import history
 from swarm.plan.stacks.access_rules import keep_concurrent_rules, keep_operator_rules

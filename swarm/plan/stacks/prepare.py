@@ -17,6 +17,7 @@ from swarm.model.ids import TaskId
 from swarm.model.objects import Task
 from swarm.model.prefetch import PrefetchState
 from swarm.model.specs import ContainerSpec, Global, GlobalJob, Replicated, ServiceSpec, TaskSpec
+from swarm.model.specs.services import get_image
 from swarm.model.stacks import Release, StackDeclaration, StepStage, StepVerb
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
@@ -26,7 +27,6 @@ from swarm.plan.scheduler.requirements import build_requirements
 from swarm.plan.services.prefetch import can_prefetch, find_unanswered_request, get_prefetch_result, request_prefetch
 from swarm.plan.stacks.jobs import is_job_executing, is_unscheduled_job
 from swarm.plan.stacks.monitor import StepFailure
-from swarm.plan.stacks.specs import get_image
 
 PREPARE_TIMEOUT_S = 900.0
 """Seconds after which a release that still waits for an image or a running job fails, unless its own timeout is longer."""

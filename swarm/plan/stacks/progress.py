@@ -5,13 +5,13 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.model.image import format_image_name
+from swarm.model.reports.releases import ReleaseProgress, StepProgress
 from swarm.model.stacks import Release, ReleasePhase
 from swarm.model.store.view import StoreView
 from swarm.plan.formatting import format_list
 from swarm.plan.stacks.declarations import load_parts
 from swarm.plan.stacks.monitor import ReleaseStatus
 from swarm.plan.stacks.prepare import find_executing_job, list_new_images
-from swarm.plan.stacks.reports import ReleaseProgress, StepProgress
 from swarm.plan.stacks.steps import only_creates_services
 
 

@@ -10,7 +10,9 @@ from attrs import evolve
 from swarm.model.cluster_files import list_used_files, replace_file_versions
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.labels import STACK_LABEL
+from swarm.model.reports.releases import StackProblem
 from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, Replicated, ServiceSpec
+from swarm.model.specs.services import get_image, is_job
 from swarm.model.stacks import (
     Release,
     ReleaseKind,
@@ -26,13 +28,11 @@ from swarm.model.stacks import (
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
 from swarm.plan.images.needs import extract_digest, find_image_replicas
-from swarm.plan.services.job_triggers import is_job
 from swarm.plan.stacks.access_rules import keep_operator_rules, restore_follower_rules
 from swarm.plan.stacks.declarations import load_parts
 from swarm.plan.stacks.history import is_restorable
 from swarm.plan.stacks.inventory import has_same_content
-from swarm.plan.stacks.reports import StackProblem
-from swarm.plan.stacks.specs import get_file_key, get_image, strip_operational_state
+from swarm.plan.stacks.specs import get_file_key, strip_operational_state
 
 
 def make_missing_stack_error(name: str) -> SwarmError:

@@ -122,9 +122,3 @@ def _choose_image(stored_image: str, desired_image: str) -> str:
 def get_file_key(reference: FileReference) -> str:
     """Return the name key of the secret or config that a reference names."""
     return make_name_key(reference.kind, reference.name)
-
-
-def get_image(spec: ServiceSpec) -> str:
-    """Return the spec's image, or an empty string if it does not run a container."""
-    runtime = spec.task.runtime
-    return runtime.image if isinstance(runtime, ContainerSpec) else ""

@@ -14,6 +14,7 @@ from attrs import evolve
 from swarm.model.cluster_files import list_used_files
 from swarm.model.objects import Service, make_name_key, make_network_key
 from swarm.model.published_ports import list_ingress_ports
+from swarm.model.rules.dependencies import sort_by_start_order
 from swarm.model.rules.spec_changes import describe_spec_changes
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import ReleaseStep, StackDeclaration, StepStage, StepVerb
@@ -26,7 +27,6 @@ from swarm.plan.stacks.inventory import Inventory, find_obsolete_services, is_up
 from swarm.plan.stacks.jobs import find_awaited_names, is_unscheduled_job
 from swarm.plan.stacks.routes import order_route_moves, spread_access_rules
 from swarm.plan.stacks.specs import get_file_key, keep_file_versions, keep_operational_state, merge_with_stored_spec
-from swarm.plan.start_order.cycles import sort_by_start_order
 
 RestoreHiddenFields: TypeAlias = Callable[[ServiceSpec, Service], ServiceSpec]
 """A function that completes a requested spec with the parts of the stored service that its author cannot see."""

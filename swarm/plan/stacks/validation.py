@@ -19,6 +19,7 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.hidden import get_registry_auth
 from swarm.model.ids import IdGenerator, Instant, NodeId, Version
 from swarm.model.objects import Service, Task
+from swarm.model.reports.releases import DeployResult, StackProblem
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import Release, ReleaseKind, ReleaseResult, ReleaseStep, Stack, StackDeclaration, StepVerb
 from swarm.model.store.store import Store
@@ -44,7 +45,6 @@ from swarm.plan.stacks.conflicts import (
 )
 from swarm.plan.stacks.declarations import find_declaration_problem
 from swarm.plan.stacks.inventory import Inventory, find_obsolete_services, read_inventory
-from swarm.plan.stacks.reports import DeployResult, StackProblem
 from swarm.plan.stacks.rollback import build_restored_declaration, choose_rollback_target, find_lost_images
 from swarm.plan.stacks.steps import RestoreHiddenFields, list_ready_steps, plan_steps, resolve_declaration
 from swarm.plan.store_copy import build_store_copy

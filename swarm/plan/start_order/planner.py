@@ -22,11 +22,12 @@ from swarm.model.ids import IdGenerator, Instant, RevisionNumber, ServiceId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import NEVER, Node, Revision, Service, Task, TaskStatus
 from swarm.model.specs import Dependency, ServiceSpec
+from swarm.model.specs.services import is_job
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, RestartCondition, TaskState, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
-from swarm.plan.services.revise import is_job, revise_service
+from swarm.plan.services.revise import revise_service
 from swarm.plan.services.update import DEPENDENCY_FAILURE_PREFIX, make_resumed_status
 from swarm.plan.start_order.completed_jobs import CompletedJobs
 from swarm.plan.start_order.waits import DependencyChecker, StartBlocker

@@ -18,11 +18,11 @@ from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Service, Task
 from swarm.model.specs import Dependency, Replicated, ServiceSpec, StartCondition
+from swarm.model.specs.services import is_job
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.plan.cron.run_status import evaluate_run
 from swarm.plan.nodes.liveness import DISCOVERY_PERIOD_MIN_S, LEADER_DISCOVERY_PERIODS
-from swarm.plan.services.revise import is_job
 from swarm.plan.start_order.completed_jobs import CompletedJobs
 
 NODE_REPORT_GRACE_S = 5.0

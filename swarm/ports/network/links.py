@@ -20,7 +20,7 @@ import trio
 
 from swarm.classes import frozen
 from swarm.model.addresses.subnets import VXLAN_PORT
-from swarm.plan.nodes.offers import NOT_ROOT_REASON
+from swarm.model.node_offers import NOT_ROOT_REASON
 from swarm.ports import threads
 from swarm.ports.network import netlink
 from swarm.ports.network.devices import NetworkDevice, read_devices, read_neighbors

@@ -8,10 +8,10 @@ from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.policy import Retention
 from swarm.model.backups.targets import TargetConnection
-from swarm.plan.requests.backup_views import BackupTargetView as BackupTargetView
-from swarm.plan.requests.backup_views import RepositoryView as RepositoryView
-from swarm.plan.requests.backup_views import VolumeBackupView as VolumeBackupView
-from swarm.plan.requests.views import VolumeView
+from swarm.model.reports.backups import BackupTargetView as BackupTargetView
+from swarm.model.reports.backups import RepositoryView as RepositoryView
+from swarm.model.reports.backups import VolumeBackupView as VolumeBackupView
+from swarm.model.reports.views import VolumeView
 from swarm.runtime.message import Request
 from swarm.wire.registry import OPERATORS, At, wire_message
 

@@ -10,19 +10,17 @@ from __future__ import annotations
 from attrs import field
 
 from swarm.classes import frozen
-from swarm.executors.base import Stream
 from swarm.model.features import ungated
 from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceId, TaskId, Version
+from swarm.model.logs import Stream, TaskLogLine
 from swarm.model.objects import Cluster, Node, Revision, Service, Task, TaskAddress
+from swarm.model.reports.losses import DataLoss
+from swarm.model.reports.progress import DrainProgress, ScaleStep, ServiceProgress
+from swarm.model.reports.routes import RouteStatus
 from swarm.model.specs import ClusterSettings, NodeSpec, ServiceSpec
 from swarm.model.states import Role
 from swarm.model.usage import TaskUsage
-from swarm.plan.autoscale import ScaleStep
-from swarm.plan.ingress.reports import RouteStatus
-from swarm.plan.losses.reports import DataLoss
-from swarm.plan.progress.reports import DrainProgress, ServiceProgress
 from swarm.runtime.message import Request, Subscribe
-from swarm.wire.messages.node import TaskLogLine
 from swarm.wire.registry import OPERATORS, At, Lane, wire_message
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from attrs import field
 
 from swarm.classes import frozen
-from swarm.plan.requests.views import UnlockKeyView as UnlockKeyView
+from swarm.model.reports.views import UnlockKeyView as UnlockKeyView
 from swarm.runtime.message import Request
 from swarm.wire.registry import LOCAL_ONLY, OPERATORS, At, wire_message
 

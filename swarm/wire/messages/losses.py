@@ -8,8 +8,8 @@ from __future__ import annotations
 from swarm.classes import frozen
 from swarm.model.backups.policy import Retention
 from swarm.model.ids import RevisionNumber
-from swarm.plan.losses.reports import DataLoss as DataLoss
-from swarm.plan.losses.reports import PromotionPreview as PromotionPreview
+from swarm.model.reports.losses import DataLoss as DataLoss
+from swarm.model.reports.losses import PromotionPreview as PromotionPreview
 from swarm.runtime.message import Request
 from swarm.wire.registry import OPERATORS, At, wire_message
 

@@ -11,11 +11,11 @@ from swarm.classes import frozen
 from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.features import Feature, since
 from swarm.model.objects import Network
+from swarm.model.reports.views import NetworkDetails as NetworkDetails
+from swarm.model.reports.views import NetworkNode as NetworkNode
+from swarm.model.reports.views import NetworkService as NetworkService
+from swarm.model.reports.views import NetworkView as NetworkView
 from swarm.model.specs import Labels
-from swarm.plan.requests.views import NetworkDetails as NetworkDetails
-from swarm.plan.requests.views import NetworkNode as NetworkNode
-from swarm.plan.requests.views import NetworkService as NetworkService
-from swarm.plan.requests.views import NetworkView as NetworkView
 from swarm.runtime.message import Request
 from swarm.wire.registry import OPERATORS, At, wire_message
 

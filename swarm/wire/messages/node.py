@@ -5,8 +5,9 @@ node's agent.
 from __future__ import annotations
 
 from swarm.classes import frozen
-from swarm.executors.base import LineEnd, LogOptions, Stream
 from swarm.model.ids import Instant, NodeId, TaskId
+from swarm.model.logs import LogOptions
+from swarm.model.logs import TaskLogLine as TaskLogLine
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import ANYONE, LOCAL_ONLY, MANAGERS, At, Lane, wire_message
 
@@ -110,28 +111,6 @@ class LeaveCluster(Subscribe[LeaveProgress]):
     """
 
     force: bool = False
-
-
-@frozen
-class TaskLogLine:
-    """A line of a task's output. If the reader requested `joined`, an item may hold several lines or a fragment of a
-    long line; see `LogLine`.
-    """
-
-    task_id: TaskId
-    node_id: NodeId
-    stream: Stream
-    at: Instant
-    data: bytes
-    ending: LineEnd = LineEnd.NEWLINE
-    gap: str = ""
-
-    @property
-    def is_backlog_end(self) -> bool:
-        """Whether this item is an end-of-backlog marker instead of output. The backlog is the output that already
-        existed when the reader connected.
-        """
-        return self.ending is LineEnd.PIECE and not self.data
 
 
 @wire_message("agent.logs", to="agent", at=At.NODE, roles=MANAGERS, lane=Lane.BULK)

@@ -6,10 +6,10 @@ from swarm.classes import frozen
 from swarm.model.alerts import Alert
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import NEVER
+from swarm.model.reports.views import BackupStatus, VolumeView
 from swarm.model.stacks import Release
 from swarm.model.usage import TaskUsage
 from swarm.plan.cluster_events import ClusterEvent
-from swarm.plan.requests.views import BackupStatus, VolumeView
 from swarm.runtime.message import Subscribe
 from swarm.wire.messages.control import NodeView, ServiceView, TaskView
 from swarm.wire.registry import OPERATORS, At, Lane, wire_message

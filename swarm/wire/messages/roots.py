@@ -5,9 +5,9 @@ from __future__ import annotations
 from attrs import field
 
 from swarm.classes import frozen
-from swarm.plan.requests.views import RootView as RootView
-from swarm.plan.requests.views import RotationView as RotationView
-from swarm.plan.requests.views import UnrotatedNode as UnrotatedNode
+from swarm.model.reports.views import RootView as RootView
+from swarm.model.reports.views import RotationView as RotationView
+from swarm.model.reports.views import UnrotatedNode as UnrotatedNode
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import OPERATORS, At, wire_message
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm.classes import frozen
-from swarm.plan.ingress.reports import RouteProgress, RouteStatus
+from swarm.model.reports.routes import RouteProgress, RouteStatus
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.registry import OPERATORS, At, wire_message
 

@@ -11,12 +11,12 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.features import Feature, since
 from swarm.model.ids import FileNumber
+from swarm.model.reports.views import ConfigContent as ConfigContent
+from swarm.model.reports.views import FileConsumer as FileConsumer
+from swarm.model.reports.views import FileView as FileView
+from swarm.model.reports.views import UpdateFileResult as UpdateFileResult
 from swarm.model.specs import LATEST_FILE_NUMBER, Labels
 from swarm.model.states import FileKind
-from swarm.plan.requests.views import ConfigContent as ConfigContent
-from swarm.plan.requests.views import FileConsumer as FileConsumer
-from swarm.plan.requests.views import FileView as FileView
-from swarm.plan.requests.views import UpdateFileResult as UpdateFileResult
 from swarm.runtime.message import Request
 from swarm.wire.registry import OPERATORS, At, Lane, wire_message
 

@@ -11,11 +11,11 @@ from attrs import asdict
 
 from swarm.classes import frozen
 from swarm.model.objects import Service
+from swarm.model.reports.releases import DeployResult as DeployResult
+from swarm.model.reports.releases import ReleaseProgress as ReleaseProgress
+from swarm.model.reports.releases import StackProblem as StackProblem
+from swarm.model.reports.releases import StepProgress as StepProgress
 from swarm.model.stacks import BACKUP_STEP_KIND, FailurePolicy, Release, ReleaseStep, StackDeclaration, StepVerb
-from swarm.plan.stacks.reports import DeployResult as DeployResult
-from swarm.plan.stacks.reports import ReleaseProgress as ReleaseProgress
-from swarm.plan.stacks.reports import StackProblem as StackProblem
-from swarm.plan.stacks.reports import StepProgress as StepProgress
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.messages.backups import SetBackupPolicy
 from swarm.wire.messages.control import CreateService, RemoveService, UpdateService

@@ -6,9 +6,9 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.features import Feature, since
+from swarm.model.reports.views import DirectoryView as DirectoryView
+from swarm.model.reports.views import VolumeView as VolumeView
 from swarm.model.volumes.replicas import FailoverPolicy
-from swarm.plan.requests.views import DirectoryView as DirectoryView
-from swarm.plan.requests.views import VolumeView as VolumeView
 from swarm.runtime.message import Request
 from swarm.wire.registry import OPERATORS, At, wire_message
 

@@ -13,11 +13,11 @@ from swarm.actors.control.slices import run_in_slices
 from swarm.actors.control.stacks_api import UPLOAD_TTL_S
 from swarm.model.hidden import get_registry_auth, replace_registry_auth
 from swarm.model.specs.networks import NetworkSpec
+from swarm.model.specs.services import get_image
+from swarm.model.stack_fragments import batch_declaration
 from swarm.model.stacks import ReleaseResult, StackDeclaration, StackFile
 from swarm.model.states import FileKind
 from swarm.model.users import UserRole
-from swarm.plan.stacks.declarations import batch_declaration
-from swarm.plan.stacks.specs import get_image
 from swarm.runtime.errors import SwarmError
 from swarm.testing.world import World
 from swarm.wire.messages.stacks import (

@@ -40,4 +40,6 @@ def test_daemon_loads_only_the_code_for_its_role() -> None:
     worker, manager = map(json.loads, output.splitlines())
     assert find_loaded(MANAGER_ONLY, worker) == []
     assert find_loaded(MANAGER_ONLY, manager) == list(MANAGER_ONLY)
+    # Functions import these late, which would mix two versions if an upgrade replaced the files in between.
+    assert {"swarm.model.templates.files", "swarm.model.templates.specs"} <= set(worker)
     assert find_loaded(LOADED_ON_DEMAND, manager) == []

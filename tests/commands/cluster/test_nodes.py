@@ -25,10 +25,10 @@ from swarm.commands.tables import (
 from swarm.model.addresses.published_ports import MESH_PLUGIN, TUNNEL_PLUGIN, USERSPACE_TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.ids import NodeId, NodeNumber, RaftId
+from swarm.model.node_offers import add_plugin_status
 from swarm.model.objects import ManagerStatus, Node, NodeStatus
 from swarm.model.specs import NodeDescription, NodeSpec
 from swarm.model.states import Availability, NodeState, Role
-from swarm.plan.nodes.offers import add_plugin_status
 from swarm.wire.messages.control import GetNode, ListNodes, NodeView
 from swarm.wire.messages.node import GetNodeStatus
 

@@ -17,12 +17,12 @@ from swarm.commands.local import recover, stopping
 from swarm.commands.volumes import archives
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import NodeStatus, Service
+from swarm.model.reports.losses import DataLoss
+from swarm.model.reports.views import FileView
 from swarm.model.specs import ContainerSpec, CsiVolumeSpec, Mount, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind, NodeState
 from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.local import Volume
-from swarm.plan.losses.reports import DataLoss
-from swarm.plan.requests.views import FileView
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire import client
 from swarm.wire.messages import backups, control, losses, node, stacks, volumes

@@ -8,7 +8,7 @@ from attrs import evolve
 from swarm.commands.compose.export import build_compose_file, dump_compose_yaml
 from swarm.commands.compose.source.text import ComposeError
 from swarm.commands.compose.stack import ComposeFile, Stack, read_stack
-from swarm.commands.stacks.stack import warn_about_final_newlines
+from swarm.commands.stacks.deploy import warn_about_final_newlines
 from swarm.model.ingress.syntax import format_route
 from swarm.model.states import EndpointMode
 

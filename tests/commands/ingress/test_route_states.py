@@ -18,10 +18,11 @@ from swarm.commands.common.progress import WaitOptions
 from swarm.commands.diagnostics.doctor import run_doctor
 from swarm.commands.ingress.routes import list_routes
 from swarm.commands.services import services
+from swarm.commands.services.details import explain_service
 from swarm.commands.stacks.releases import wait_for_deploy
 from swarm.model.labels import STACK_LABEL
+from swarm.model.reports.progress import ServiceProgress
 from swarm.model.users import User
-from swarm.plan.progress.reports import ServiceProgress
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import ExplainService, GetService, RollbackService, ServiceWriteResult, WatchService
 from swarm.wire.messages.doctor import ExaminationProgress, ExamineCluster
@@ -88,7 +89,7 @@ def test_failure_appears_in_all_four_places(failure: RouteFailure, capsys: pytes
     list_routes(context, world.now)
     out, err = capsys.readouterr()
     assert failure.state in out and failure.message in err
-    services.explain_service(context, "shop")
+    explain_service(context, "shop")
     assert failure.message in capsys.readouterr().out
     assert get_exit_code(lambda: run_doctor(context, "", False)) == (0 if failure.is_suggestion else 1)
     assert failure.message in capsys.readouterr().out

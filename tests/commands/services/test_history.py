@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from swarm.commands.common.context import Context
-from swarm.commands.services.services import show_history
+from swarm.commands.services.details import show_history
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId
 from swarm.model.objects import Node, Revision
 from swarm.model.specs import NodeDescription, ProcessSpec, ServiceSpec, TaskSpec

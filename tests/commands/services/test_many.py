@@ -9,7 +9,7 @@ import pytest
 import typer
 
 from swarm.commands.common import output
-from swarm.commands.services.services import UNCONFIRMED_TASKS_PER_NODE_MAX, confirm_large_scale_up
+from swarm.commands.services.changes import UNCONFIRMED_TASKS_PER_NODE_MAX, confirm_large_scale_up
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, NodeStatus
 from swarm.model.specs import Replicated, ReplicatedJob

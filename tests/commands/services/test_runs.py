@@ -10,7 +10,8 @@ from attrs import evolve
 
 from swarm.commands.common.context import Context, ExitCode
 from swarm.commands.common.progress import WaitOptions
-from swarm.commands.services import cron_runs, services
+from swarm.commands.services import cron_runs
+from swarm.commands.services.create import create_service
 from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.ids import ServiceId, TaskId
 from swarm.model.objects import Service
@@ -47,7 +48,7 @@ def test_listing_runs_of_a_non_job_service_fails(capsys: pytest.CaptureFixture[s
 def test_dry_run_of_service_without_tasks_says_it_would_be_created(
     flags: dict[str, Any], when: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    services.create(Daemon("unused"), {"name": "backup", **flags}, ["true"], True, WaitOptions())
+    create_service(Daemon("unused"), {"name": "backup", **flags}, ["true"], True, WaitOptions())
     assert capsys.readouterr().out == f"backup would be created; {when}\n"
 
 

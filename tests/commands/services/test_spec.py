@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.commands.common import parse
+from swarm.commands.services.file_flags import load_file_flags
 from swarm.commands.services.flags import SERVICE_FLAGS, FlagScope
-from swarm.commands.services.services import load_file_flags
 from swarm.commands.services.spec import build_new_spec, build_scaled_spec, build_updated_spec
 from swarm.model.rules.validate import find_spec_problems
 from swarm.model.specs import (

@@ -8,15 +8,15 @@ from attrs import evolve
 from swarm.actors.control.views import build_service_view
 from swarm.commands.services.image_digests import replace_image
 from swarm.commands.stacks import images
+from swarm.commands.stacks.deploy import DeployOptions
 from swarm.commands.stacks.images import ResolveImagePolicy, pin_images
-from swarm.commands.stacks.stack import DeployOptions
 from swarm.model.changes import Create
 from swarm.model.ids import NodeId, Slot
 from swarm.model.specs import ServiceSpec
+from swarm.model.specs.services import get_image
 from swarm.model.states import Writers
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import DataMount, DataMountKind
-from swarm.plan.stacks.specs import get_image
 from tests.commands.services.test_image_upload import Login, read_shop
 from tests.plan.volumes.world import World, database
 

@@ -12,11 +12,12 @@ from swarm.commands.common.context import exit_on_error, fail
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.services import services
 from swarm.commands.stacks import stack
-from swarm.commands.stacks.stack import DeployOptions, ResolveImagePolicy
+from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
+from swarm.commands.stacks.images import ResolveImagePolicy
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.objects import Volume
+from swarm.model.reports.views import BackupStatus
 from swarm.model.users import UserRole
-from swarm.plan.requests.views import BackupStatus
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.backups import ListBackupTargets
 from swarm.wire.messages.control import RemoveService
@@ -44,7 +45,7 @@ def deploy(cluster: Cluster, directory: Path, *, plan: bool) -> None:
     file = directory / "compose.yaml"
     file.write_text(WEB)
     options = DeployOptions(plan=plan, resolve=ResolveImagePolicy.NEVER)
-    stack.deploy(cluster, "shop", [str(file)], options, WaitOptions(detach=True))
+    deploy_stack(cluster, "shop", [str(file)], options, WaitOptions(detach=True))
 
 
 def test_viewer_can_plan_a_deploy(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -103,14 +104,14 @@ def test_stepwise_deploy_changes_nothing_unless_backups_can_be_set(
     cluster, file = BackupCluster("", user=user, is_outdated=is_outdated), tmp_path / "compose.yaml"
     file.write_text("{services: {web: {image: x, volumes: ['data:/d']}}, volumes: {data: {x-backup: {to: nas}}}}")
     with pytest.raises(SystemExit):
-        stack.deploy(cluster, "shop", [str(file)], DeployOptions(resolve=ResolveImagePolicy.NEVER), WaitOptions())
+        deploy_stack(cluster, "shop", [str(file)], DeployOptions(resolve=ResolveImagePolicy.NEVER), WaitOptions())
     assert words in capsys.readouterr().err and cluster.changes == []
 
 
 def test_export_and_removal_of_a_stack_mention_its_backups(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cluster, file = Cluster(""), tmp_path / "compose.yaml"
     file.write_text("{services: {web: {image: x, volumes: ['data:/d']}}, volumes: {data: {}}}")
-    stack.deploy(
+    deploy_stack(
         cluster, "shop", [str(file)], DeployOptions(resolve=ResolveImagePolicy.NEVER), WaitOptions(detach=True)
     )
     cluster.volumes.append(VolumeView(Volume("shop_data", backup=BackupPolicy("nas")), services=("shop_web",)))
@@ -136,7 +137,7 @@ def test_removal_names_the_volumes_whose_backups_end(
 ) -> None:
     cluster, file, wait = SplittingCluster(""), tmp_path / "compose.yaml", WaitOptions(detach=True)
     file.write_text("{services: {web: {image: x, volumes: ['a:/a', 'b:/b']}}, volumes: {a: {}, b: {}}}")
-    stack.deploy(cluster, "shop", [str(file)], DeployOptions(resolve=ResolveImagePolicy.NEVER), wait)
+    deploy_stack(cluster, "shop", [str(file)], DeployOptions(resolve=ResolveImagePolicy.NEVER), wait)
     backups = (BackupStatus("nas", ("shop_a", "shop_b"), ()),)
     for volume in (Volume("shop_a", backup=BackupPolicy("nas")), Volume("shop_b")):
         cluster.volumes.append(VolumeView(volume, services=("shop_web",), backups=backups))
@@ -162,6 +163,6 @@ class VolumelessCluster(Cluster):
 def test_stack_is_removed_even_if_volumes_cannot_be_listed(tmp_path: Path) -> None:
     cluster, file, wait = VolumelessCluster(""), tmp_path / "compose.yaml", WaitOptions(detach=True)
     file.write_text("{services: {web: {image: x, volumes: ['data:/d']}}, volumes: {data: {}}}")
-    stack.deploy(cluster, "shop", [str(file)], DeployOptions(resolve=ResolveImagePolicy.NEVER), wait)
+    deploy_stack(cluster, "shop", [str(file)], DeployOptions(resolve=ResolveImagePolicy.NEVER), wait)
     stack.remove(cluster, ["shop"], wait)
     assert not cluster.services

@@ -10,8 +10,9 @@ from attrs import evolve, frozen
 
 from swarm.actors.control.user_replies import filter_reply, restore_hidden_fields
 from swarm.commands.common.progress import WaitOptions
-from swarm.commands.stacks import images, stack
-from swarm.commands.stacks.stack import DeployOptions, ResolveImagePolicy
+from swarm.commands.stacks import images
+from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
+from swarm.commands.stacks.images import ResolveImagePolicy
 from swarm.model.hidden import get_registry_auth, replace_registry_auth
 from swarm.model.users import User, UserRole
 from swarm.wire.messages.control import GetService, ListServices, ServiceView, ServiceWriteResult, UpdateService
@@ -49,7 +50,7 @@ def test_deploy_updates_only_for_a_different_login(
     def deploy(login: str) -> None:
         monkeypatch.setattr(images, "add_registry_credentials", lambda spec: replace_registry_auth(spec, login))
         options = DeployOptions(resolve=ResolveImagePolicy.NEVER, with_auth=bool(login))
-        stack.deploy(cluster, "shop", [str(file)], options, WaitOptions(detach=True))
+        deploy_stack(cluster, "shop", [str(file)], options, WaitOptions(detach=True))
 
     deploy("first")
     cluster.changes.clear()

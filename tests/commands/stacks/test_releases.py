@@ -13,7 +13,8 @@ from attrs import evolve, field, frozen
 from swarm.commands.common.context import Context
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.stacks import releases, stack
-from swarm.commands.stacks.stack import DeployOptions, ResolveImagePolicy
+from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
+from swarm.commands.stacks.images import ResolveImagePolicy
 from swarm.model.stacks import FailurePolicy
 from swarm.plan.stacks.monitor import ReleaseMonitor
 from swarm.plan.stacks.progress import build_release_progress
@@ -75,7 +76,7 @@ def deploy(cluster: Cluster, version: str, wait: WaitOptions = WaitOptions(), **
     """Deploy the file with `V` set by an env file, and return the exit code."""
     Path("prod.env").write_text(f"V={version}")
     try:
-        stack.deploy(
+        deploy_stack(
             cluster,
             "shop",
             (),

@@ -16,7 +16,8 @@ from swarm.commands.common.progress import WaitOptions
 from swarm.commands.compose.export import STACK_IMAGE_LABEL
 from swarm.commands.stacks import images as stack_images
 from swarm.commands.stacks import stack
-from swarm.commands.stacks.stack import DeployOptions, ResolveImagePolicy
+from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
+from swarm.commands.stacks.images import ResolveImagePolicy
 from swarm.model.ids import FileNumber, NodeId, ServiceId
 from swarm.model.objects import Network, Service, UpdateStatus, Volume, VolumePrimary
 from swarm.model.specs import LATEST_FILE_NUMBER, ContainerSpec, ServiceSpec
@@ -165,7 +166,7 @@ def deploy(cluster: Cluster, text: str, capsys: pytest.CaptureFixture[str], **op
     """Deploy `text` and return the steps that the command reports."""
     Path("compose.yaml").write_text(text)
     capsys.readouterr()
-    stack.deploy(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER, **options), WaitOptions(quiet=True))
+    deploy_stack(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER, **options), WaitOptions(quiet=True))
     return [" ".join(step.values()).strip() for step in json.loads(capsys.readouterr().out)]
 
 
@@ -283,14 +284,14 @@ def test_image_tag_is_resolved_once_and_only_as_the_resolve_mode_requires(
     expected = {ResolveImagePolicy.ALWAYS: 1, ResolveImagePolicy.CHANGED: 0, ResolveImagePolicy.NEVER: 0}
     for resolve, count in expected.items():
         asked.clear()
-        stack.deploy(cluster, "s", (), DeployOptions(resolve=resolve), WaitOptions(quiet=True))
+        deploy_stack(cluster, "s", (), DeployOptions(resolve=resolve), WaitOptions(quiet=True))
         assert asked == ["app"] * count
     images = [it.spec.task.runtime.image for it in cluster.services.values()]  # type: ignore[union-attr]  # containers
     assert images == [f"app:latest@{digest}"] * 2
     assert [type(change) for change in cluster.changes].count(UpdateService) == 0
     digest = "sha256:" + "2" * 64
     capsys.readouterr()
-    stack.deploy(cluster, "s", (), DeployOptions(), WaitOptions(quiet=True))
+    deploy_stack(cluster, "s", (), DeployOptions(), WaitOptions(quiet=True))
     assert [step["verb"] for step in json.loads(capsys.readouterr().out)] == ["update", "update"]
 
 
@@ -300,7 +301,7 @@ def test_unbuilt_image_error_suggests_the_build_command(
     monkeypatch.setattr(stack_images, "resolve_image", lambda _, spec, *__, plan_only: spec)
     Path("compose.yaml").write_text("services: {web: {build: .}}")
     with pytest.raises(SystemExit):
-        stack.deploy(cluster, "shop", (), DeployOptions(), WaitOptions(quiet=True))
+        deploy_stack(cluster, "shop", (), DeployOptions(), WaitOptions(quiet=True))
     said = capsys.readouterr().err
     assert "image shop-web is not on this machine, and no registry has it" in said
     assert "`docker compose -p shop build`, or add --build" in said
@@ -320,7 +321,7 @@ def test_services_missing_from_the_file_are_removed_only_with_prune(
 ) -> None:
     deploy(cluster, FILE, capsys)
     Path("compose.yaml").write_text(WEB)
-    stack.deploy(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER), WaitOptions(quiet=True))
+    deploy_stack(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER), WaitOptions(quiet=True))
     assert "s_db is no longer in the file; --prune removes it" in capsys.readouterr().err
     assert "id-s_db" in cluster.services
     assert deploy(cluster, WEB, capsys, prune=True) == ["remove service s_db no longer in the file"]
@@ -335,7 +336,7 @@ def test_service_in_inactive_profile_is_not_pruned(
     assert "create service s_admin" in deploy(cluster, text, capsys)
     monkeypatch.delenv("COMPOSE_PROFILES")
     assert deploy(cluster, text, capsys, prune=True) == []
-    stack.deploy(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER), WaitOptions(quiet=True))
+    deploy_stack(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER), WaitOptions(quiet=True))
     assert "no longer in the file" not in capsys.readouterr().err
     assert "id-s_admin" in cluster.services
 
@@ -425,7 +426,7 @@ def test_case_only_service_rename_is_rejected_before_any_write(
 def test_network_label_change_is_ignored_with_a_warning(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     deploy(cluster, WEB, capsys)
     Path("compose.yaml").write_text(f"{WEB}\nnetworks: {{default: {{labels: {{a: b}}}}}}")
-    stack.deploy(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER), WaitOptions(quiet=True))
+    deploy_stack(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER), WaitOptions(quiet=True))
     captured = capsys.readouterr()
     assert json.loads(captured.out) == [] and "network s_default keeps its original labels" in captured.err
 
@@ -524,7 +525,7 @@ def test_stack_used_by_outside_services_is_not_removed(cluster: Cluster, capsys:
 def test_error_is_preceded_by_the_unset_variable_warning(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     Path("compose.yaml").write_text("services: {web: {image: 'app:${SHOP_TAG}'}}")
     with pytest.raises(SystemExit) as end:
-        stack.deploy(cluster, "s", (), DeployOptions(), WaitOptions(quiet=True))
+        deploy_stack(cluster, "s", (), DeployOptions(), WaitOptions(quiet=True))
     said = capsys.readouterr().err
     assert end.value.code == 2 and "no tag follows the colon" in said
     assert said.startswith(
@@ -581,7 +582,7 @@ def test_a_renamed_stack_warns_that_its_volume_starts_empty(
 ) -> None:
     cluster.volumes.extend(volumes)
     Path("compose.yaml").write_text(DATABASE)
-    stack.deploy(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER, plan=plan), WaitOptions(quiet=True))
+    deploy_stack(cluster, "s", (), DeployOptions(resolve=ResolveImagePolicy.NEVER, plan=plan), WaitOptions(quiet=True))
     err = capsys.readouterr().err
     assert ("starts empty" in err) == ("set `name: old_data` on volume data" in err) == warns
 

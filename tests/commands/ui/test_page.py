@@ -21,13 +21,13 @@ from swarm.model.alerts import Alert, AlertKind
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Node, NodeStatus, Revision, Service, Task, TaskStatus, Volume
+from swarm.model.reports.routes import RouteProblem, RouteStatus
+from swarm.model.reports.views import BackupStatus, VolumeView
 from swarm.model.specs import NodeDescription, ProcessSpec, Route, ServiceSpec, TaskSpec
 from swarm.model.stacks import Release, ReleasePhase, ReleaseResult, ReleaseStep, StepVerb
 from swarm.model.states import NodeState, TaskState
 from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
-from swarm.plan.ingress.reports import RouteProblem, RouteStatus
 from swarm.plan.ingress.traffic import RouteTraffic
-from swarm.plan.requests.views import BackupStatus, VolumeView
 from swarm.wire.messages.control import (
     FollowLogs,
     ListNodes,

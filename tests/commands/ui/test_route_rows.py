@@ -6,7 +6,7 @@ import pytest
 from attrs import evolve
 
 from swarm.commands.ui.route_rows import build_routes_document
-from swarm.plan.ingress.reports import RouteStatus
+from swarm.model.reports.routes import RouteStatus
 from swarm.plan.ingress.traffic import RouteTraffic
 from swarm.wire.messages.traffic import TrafficReport
 

@@ -8,7 +8,7 @@ from swarm.commands.volumes import local
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.backups.repositories import Backup
 from swarm.model.ids import Instant
-from swarm.plan.requests.views import BackupStatus
+from swarm.model.reports.views import BackupStatus
 from swarm.wire.messages.volumes import InspectVolume, ListVolumes
 from tests.commands.volumes.test_local import NOW, Capture, make_leader, make_view
 

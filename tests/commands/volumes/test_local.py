@@ -18,6 +18,7 @@ from swarm.commands.volumes import directories, local
 from swarm.commands.volumes.undo import undo_restore
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node, NodeStatus, Service
+from swarm.model.reports.losses import PromotionPreview
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState
 from swarm.model.volumes.local import (
@@ -37,7 +38,6 @@ from swarm.model.volumes.markers import (
     start_generation,
 )
 from swarm.model.volumes.replicas import ReplicationPolicy, ReplicationState, VolumeFailover
-from swarm.plan.losses.reports import PromotionPreview
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import GetNode, ListServices, NodeView, ServiceView
 from swarm.wire.messages.losses import PreviewPromotion

@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 
 from swarm.model.backups.policy import DEFAULT_RETENTION, KEEP_ALL, Retention
 from swarm.model.backups.repositories import Backup
-from swarm.plan.backups.retention import format_retention, list_expired_backups, parse_retention, select_kept_backups
+from swarm.model.rules.backup_policies import format_retention, parse_retention
+from swarm.plan.backups.retention import list_expired_backups, select_kept_backups
 from tests.plan.backups.world import BackupWorld
 
 NEW_YEAR = 1_798_761_600

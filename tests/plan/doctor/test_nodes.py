@@ -7,6 +7,7 @@ from attrs import evolve
 
 from swarm.model.addresses.published_ports import MESH_PLUGIN, USERSPACE_TUNNEL_PLUGIN
 from swarm.model.ids import Instant, NodeId, NodeNumber
+from swarm.model.node_offers import NOT_ROOT_REASON, add_plugin_status
 from swarm.model.objects import Node, NodeStatus
 from swarm.model.specs import NodeDescription
 from swarm.model.states import NodeState, Role
@@ -21,7 +22,6 @@ from swarm.plan.doctor.node_findings import (
     mark_locked_managers,
 )
 from swarm.plan.doctor.phrases import NODE_TEXT_CHARS_MAX
-from swarm.plan.nodes.offers import NOT_ROOT_REASON, add_plugin_status
 from swarm.plan.nodes.runtimes import format_unresponsive_runtime_note
 from swarm.plan.published_ports.relay_targets import UNREACHABLE_REASON
 

@@ -12,6 +12,7 @@ from swarm.model.changes import Create, Update
 from swarm.model.features import Feature
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node, Service
+from swarm.model.reports.routes import RouteProgress, RouteStatus
 from swarm.model.specs import IngressSettings, Route, RouteProtocol
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
@@ -20,7 +21,6 @@ from swarm.plan.doctor.facts import Finding
 from swarm.plan.doctor.route_findings import check_routes
 from swarm.plan.ingress.progress import RouteWait
 from swarm.plan.ingress.proxy_state import SKIPPED_ROUTE_REASON
-from swarm.plan.ingress.reports import RouteProgress, RouteStatus
 from swarm.plan.ingress.status import RouteAssessor, list_routed_services
 from swarm.plan.published_ports.relay_targets import UNREACHABLE_REASON
 from swarm.plan.slices import run_to_completion

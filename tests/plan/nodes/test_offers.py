@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from swarm.model.addresses.published_ports import MESH_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
-from swarm.model.specs import NodeDescription
-from swarm.plan.nodes.offers import (
+from swarm.model.node_offers import (
     add_plugin_status,
     fill_missing_plugin_statuses,
     get_missing_plugin_reason,
     iter_missing_features,
 )
+from swarm.model.specs import NodeDescription
 
 BARE = NodeDescription("w1", plugins=(("Log", "local"),))
 

@@ -6,6 +6,7 @@ import pytest
 from attrs import evolve
 
 from swarm.model.ids import Instant, NodeId, ServiceId
+from swarm.model.reports.progress import ServiceProgress
 from swarm.model.specs import (
     ContainerSpec,
     Global,
@@ -20,7 +21,6 @@ from swarm.model.states import Availability, FailureAction, NodeState, RestartCo
 from swarm.plan.progress import progress
 from swarm.plan.progress.drain import compute_drain_progress
 from swarm.plan.progress.progress import compute_service_progress
-from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.slices import run_to_completion
 from tests.plan.world import World, service_progress, spec
 

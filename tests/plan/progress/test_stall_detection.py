@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
+from swarm.model.reports.progress import ServiceProgress
 from swarm.model.specs import (
     ClusterSettings,
     Placement,
@@ -16,7 +17,6 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.states import FailureAction, RestartCondition, TaskState, UpdateState
-from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.progress.stall_detection import CRASH_LOOP_EXITS
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.restart import STABLE_UPTIME_S

@@ -15,6 +15,7 @@ from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.prefetch import PrefetchState
+from swarm.model.reports.progress import ServiceProgress
 from swarm.model.specs import (
     ClusterSettings,
     ContainerSpec,
@@ -47,7 +48,6 @@ from swarm.model.states import (
     UpdateOrder,
     UpdateState,
 )
-from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.prefetch import can_prefetch
 from swarm.runtime.errors import SwarmError

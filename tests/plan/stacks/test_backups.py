@@ -14,7 +14,9 @@ from swarm.model.changes import Create
 from swarm.model.features import Feature
 from swarm.model.ids import Instant
 from swarm.model.objects import Volume
+from swarm.model.reports.releases import DeployResult
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount, TaskSpec
+from swarm.model.stack_fragments import batch_declaration, join_fragments
 from swarm.model.stacks import FailurePolicy, ReleaseResult, StackDeclaration, StackPart, VolumeBackup
 from swarm.model.users import USER_PREFIX, User, UserRole
 from swarm.model.versions import compute_message_version, compute_transaction_version
@@ -22,9 +24,7 @@ from swarm.plan.backups.due import select_snapshots_to_forget
 from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.backups.planner import BackupsPlanner
 from swarm.plan.base import Planner
-from swarm.plan.stacks.declarations import batch_declaration, join_fragments
 from swarm.plan.stacks.history import delete_stack
-from swarm.plan.stacks.reports import DeployResult
 from swarm.wire.messages.backups import SetBackupPolicy
 from swarm.wire.messages.stacks import DeployStack, UploadStackFragment, build_step_request
 from tests.plan.stacks.world import StackWorld, declare, service

@@ -13,6 +13,7 @@ from swarm.model.changes import Update
 from swarm.model.errors import SwarmError
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node
+from swarm.model.reports.releases import ReleaseProgress
 from swarm.model.specs import CronSchedule, Dependency, Placement, Replicated, UpdateConfig
 from swarm.model.stacks import FailurePolicy, ReleasePhase, ReleaseResult
 from swarm.model.states import FailureAction, Role, TaskState
@@ -24,7 +25,6 @@ from swarm.plan.stacks import monitor
 from swarm.plan.stacks.history import cancel_release
 from swarm.plan.stacks.prepare import PREPARE_TIMEOUT_S
 from swarm.plan.stacks.progress import build_release_progress
-from swarm.plan.stacks.reports import ReleaseProgress
 from tests.plan.stacks.world import PASSWORD, StackWorld, declare, job, list_steps, make_shop, secret, service, shop
 
 ANNA = User("anna", UserRole.DEPLOYER, ("shop",))

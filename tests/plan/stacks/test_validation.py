@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
+from swarm.model import stack_fragments
 from swarm.model.changes import Create
 from swarm.model.codec.changes import ENTRY_BYTES_MAX, encode_transactions
 from swarm.model.errors import ErrorCode, SwarmError
@@ -20,7 +21,7 @@ from swarm.model.states import FileKind, MountType, PublishMode
 from swarm.model.users import Quota, User, UserRole
 from swarm.model.volumes.replicas import FailoverPolicy as Failover
 from swarm.plan.requests.secrets import create_file
-from swarm.plan.stacks import declarations, history, validation
+from swarm.plan.stacks import history, validation
 from swarm.plan.stacks.specs import merge_with_stored_spec
 from tests.plan.stacks.world import LABELS, StackWorld, declare, list_steps, make_shop, secret, service, shop
 
@@ -173,8 +174,8 @@ def test_large_stack_is_staged_in_entries_that_fit(monkeypatch: pytest.MonkeyPat
     files = tuple([StackFile(FileKind.CONFIG, f"shop_{number}", bytes(400_000), LABELS) for number in range(5)])
     declaration = declare(service("web", "web:1"), files=files, left_out=("shop_debug",))
     assert world.ship(declaration).error == "" and max(sizes) < ENTRY_BYTES_MAX
-    batches = declarations.batch_declaration(declaration, 1_000_000)
-    assert len(batches) == 3 and declarations.join_fragments("shop", batches) == declaration
+    batches = stack_fragments.batch_declaration(declaration, 1_000_000)
+    assert len(batches) == 3 and stack_fragments.join_fragments("shop", batches) == declaration
 
 
 def test_long_description_is_cut_between_words() -> None:

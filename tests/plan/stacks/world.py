@@ -9,6 +9,7 @@ from attrs import evolve
 from swarm.model.changes import Transaction, Update
 from swarm.model.ids import NodeId
 from swarm.model.labels import STACK_LABEL
+from swarm.model.reports.releases import DeployResult
 from swarm.model.specs import (
     ContainerSpec,
     Dependency,
@@ -28,7 +29,6 @@ from swarm.plan.requests.services import update_service
 from swarm.plan.slices import run_to_completion
 from swarm.plan.stacks import validation
 from swarm.plan.stacks.planner import ReleasesPlanner
-from swarm.plan.stacks.reports import DeployResult
 from tests.plan.world import CountingIds, World, planners
 
 LABELS = {STACK_LABEL: "shop"}

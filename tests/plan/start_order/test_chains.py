@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from swarm.model.rules.dependencies import sort_by_start_order
 from swarm.model.specs import Dependency, Replicated, ReplicatedJob, ServiceMode, StartCondition
 from swarm.model.states import NodeState, TaskState
-from swarm.plan.start_order.cycles import sort_by_start_order
 from swarm.plan.start_order.planner import StartOrderPlanner
 from swarm.plan.start_order.waits import UNMET_DEPENDENCIES_LISTED_MAX, DependencyChecker
 from tests.examples import examples

@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Task
+from swarm.model.reports.progress import ServiceProgress
+from swarm.model.rules.dependencies import find_dependency_cycle, sort_by_start_order
 from swarm.model.specs import (
     CronSchedule,
     Dependency,
@@ -27,9 +29,8 @@ from swarm.model.specs import (
 from swarm.model.states import NodeState, RestartCondition, TaskState, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.plan.progress import progress
-from swarm.plan.progress.reports import ServiceProgress
 from swarm.plan.slices import Slices
-from swarm.plan.start_order.cycles import find_cycle_with_spec, find_dependency_cycle, sort_by_start_order
+from swarm.plan.start_order.cycles import find_cycle_with_spec
 from swarm.plan.start_order.waits import NEW_LEADER_GRACE_S, NODE_REPORT_GRACE_S
 from tests.examples import examples
 from tests.plan.world import World, list_remaining_changes, service_progress, spec

@@ -16,11 +16,11 @@ from swarm.model.changes import Kind
 from swarm.model.events import Event
 from swarm.model.ids import NodeId, Version
 from swarm.model.objects import Node, Revision, Service, Task
+from swarm.model.reports.progress import DrainProgress, ServiceProgress
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.drain import ServiceSlot, compute_drain_progress, find_interrupted_slots
 from swarm.plan.progress.filters import StableConvergenceFilter, StallGracePeriod
 from swarm.plan.progress.progress import compute_service_progress
-from swarm.plan.progress.reports import DrainProgress, ServiceProgress
 from swarm.plan.requests.published_ports import describe_unserved_ports
 from swarm.ports.clock import Clock
 from swarm.runtime.errors import ErrorCode, SwarmError

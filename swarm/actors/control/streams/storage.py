@@ -21,13 +21,13 @@ from swarm.model.backups.targets import BackupTarget, build_repository_id
 from swarm.model.events import Event
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node, Service, Volume
+from swarm.model.reports.views import VolumeView
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.mounts import find_csi_mounts, find_local_volumes
 from swarm.plan.backups.health import TARGET_REPOSITORIES
 from swarm.plan.requests.backup_status import add_volume_backup_statuses, build_repository_status
-from swarm.plan.requests.views import VolumeView
 from swarm.plan.requests.volumes import find_volume_view
 from swarm.plan.volumes.replica_health import assess_replicas
 from swarm.wire.messages.overview import STORAGE_ID_PREFIX, ClusterChanges, RepositorySummary, VolumeSummary

@@ -46,7 +46,7 @@ from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.published_ports import TUNNEL_DEVICES
 from swarm.model.addresses.subnets import RESOLVERS_MAX, NodeNetwork, format_bridge_name
 from swarm.model.ids import NodeId
-from swarm.plan.nodes.offers import ENGINE_OWN_NETWORK_REASON, ENGINE_PODMAN_REASON, ENGINE_REMOTE_REASON
+from swarm.model.node_offers import ENGINE_OWN_NETWORK_REASON, ENGINE_PODMAN_REASON, ENGINE_REMOTE_REASON
 from swarm.ports.network.devices import NetworkDevice
 from swarm.ports.network.links import ANY_MAC, NetworkDevices
 from swarm.ports.network.rule_tables import TableSize

@@ -11,10 +11,10 @@ from attrs import evolve
 
 from swarm.model.ids import NodeId
 from swarm.model.specs import Replicated
+from swarm.model.specs.csi_volumes import VOLUME_GROUP_PREFIX
 from swarm.model.states import Availability, CsiVolumePhase, TaskState, VolumeSharing
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import CsiVolume, VolumeOwner, make_volume_owner
-from swarm.model.volumes.mounts import VOLUME_GROUP_PREFIX
 from swarm.plan.volumes.csi.node_affinity import is_accessible_from
 from swarm.plan.volumes.csi.steps import find_csi_consumers
 

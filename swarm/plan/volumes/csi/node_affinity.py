@@ -9,11 +9,12 @@ from swarm.model.features import Feature
 from swarm.model.ids import NO_NODE, NodeId
 from swarm.model.objects import Node, Task
 from swarm.model.specs import ServiceSpec
+from swarm.model.specs.csi_volumes import VOLUME_GROUP_PREFIX, parse_volume_group
 from swarm.model.states import Availability, CsiClaimPhase, CsiVolumePhase, NodeState, VolumeScope, VolumeSharing
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import CsiCallFailure, CsiClaim, CsiVolume, make_volume_owner
-from swarm.model.volumes.mounts import VOLUME_GROUP_PREFIX, find_csi_mounts, parse_volume_group
+from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.formatting import format_list
 from swarm.plan.volumes.csi.controllers import (
     ControllerNeed,

@@ -15,10 +15,11 @@ from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Revision, Task, make_revision_key
 from swarm.model.placement_reasons import ReasonCode, TaskReason
+from swarm.model.specs.csi_volumes import VOLUME_GROUP_PREFIX, parse_volume_group
 from swarm.model.states import Availability, CsiVolumePhase, TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import CsiVolume
-from swarm.model.volumes.mounts import VOLUME_GROUP_PREFIX, find_csi_mounts, parse_volume_group
+from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
 from swarm.plan.volumes.csi.group_assignment import assign_group_volumes

@@ -14,7 +14,7 @@ from attrs import evolve
 from swarm.model.events import Event
 from swarm.model.objects import Service
 from swarm.model.specs import CronSchedule, OverlapPolicy, ServiceSpec
-from swarm.plan.services.revise import is_job
+from swarm.model.specs.services import is_job
 from swarm.testing.sim.machine import SimMachine
 from swarm.wire.messages.cron_runs import StartJobRun
 from tests.sim.storm.features.base import Action, Feature

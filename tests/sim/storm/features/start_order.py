@@ -8,8 +8,8 @@ from swarm.executors.base import Workload
 from swarm.model.events import Event
 from swarm.model.objects import Service, Task
 from swarm.model.specs import Dependency, HealthCheck, Replicated, ReplicatedJob, ServiceSpec, StartCondition
+from swarm.model.specs.services import is_job
 from swarm.model.states import TaskState
-from swarm.plan.services.revise import is_job
 from swarm.testing.executor import TaskScript
 from tests.sim.storm import poison
 from tests.sim.storm.features.base import Feature

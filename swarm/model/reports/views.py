@@ -1,7 +1,6 @@
-"""Defines the result types that the request handlers in this package return. `wire/messages` exports them as replies.
+"""Defines the result types that the request handlers in `plan/requests` return. `wire/messages` exports them as replies.
 
-The results are sent between nodes of different versions, so a field may be added but never renamed or removed. The CLI
-imports this module, so the module must import only from `model`.
+The results are sent between nodes of different versions, so a field may be added but never renamed or removed.
 """
 
 from __future__ import annotations

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from swarm.classes import frozen
 from swarm.model.objects import Service
+from swarm.model.reports.losses import DataLoss
+from swarm.model.reports.progress import ServiceProgress
 from swarm.model.stacks import Release, ReleaseStep
-from swarm.plan.losses.reports import DataLoss
-from swarm.plan.progress.reports import ServiceProgress
 
 
 @frozen

@@ -7,6 +7,12 @@ from __future__ import annotations
 
 from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
+from swarm.model.specs import ServiceSpec, UpdateConfig
+
+STABLE_PERIOD_MIN_S = 1.0
+"""The minimum number of seconds that all desired tasks must have been running before a service counts as converged,
+regardless of the service's settings. A program that fails at startup exits within this time.
+"""
 
 
 @frozen
@@ -58,3 +64,17 @@ class DrainProgress:
     """The number of volumes that still have to migrate off the node."""
     left_behind: tuple[str, ...] = ()
     """Warnings about data that stays on the node. Set once the drain has converged."""
+
+
+@frozen
+class ScaleStep:
+    """A change of the replica count, with its time and a human-readable description of the metrics that caused it."""
+
+    at: Instant
+    text: str
+
+
+def compute_stable_period_s(spec: ServiceSpec, timeout_s: float | None) -> float:
+    """Return how long tasks must have been running: the update's monitor period, but at most half of the timeout."""
+    monitor_s = (spec.update or UpdateConfig()).monitor_s
+    return max(STABLE_PERIOD_MIN_S, monitor_s if timeout_s is None else min(monitor_s, timeout_s / 2))

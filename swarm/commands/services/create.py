@@ -1,0 +1,38 @@
+"""Implements `swarm svc create`. It has its own module so that it loads only what it needs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from swarm.commands.common.context import Context, report_usage_errors
+from swarm.commands.common.progress import WaitOptions
+from swarm.commands.services.changes import confirm_large_scale_up, print_route_changes, report_and_wait
+from swarm.commands.services.cron import format_schedule
+from swarm.commands.services.file_flags import load_file_flags
+from swarm.commands.services.image_digests import add_registry_credentials, resolve_image
+from swarm.commands.services.spec import build_new_spec
+from swarm.wire.messages.control import CreateService
+
+
+def create_service(
+    context: Context, flags: dict[str, Any], command: Sequence[str], plan_only: bool, wait: WaitOptions
+) -> None:
+    """Create a service and wait for it to converge."""
+    with report_usage_errors():
+        spec = build_new_spec(load_file_flags(flags), command)
+    if not plan_only:
+        confirm_large_scale_up(context, None, spec)
+    if flags.get("with_registry_auth"):
+        spec = add_registry_credentials(spec)
+    if not flags.get("no_resolve_image"):
+        spec = resolve_image(context, spec, set(), flags.get("image_from", ""), plan_only=plan_only)
+    written = context.ask(CreateService(spec, plan_only=plan_only))
+    when = (
+        f"tasks would start on the service's schedule: {format_schedule(spec.schedule)}"
+        if spec.schedule
+        else "no task would start"
+    )
+    if plan_only:
+        print_route_changes(context, (), spec.routes)
+    report_and_wait(context, written, plan_only, wait, f"{spec.name} would be created; {when}")

@@ -1,0 +1,119 @@
+"""Implements `swarm stack deploy`. It has its own module so that it loads only what it needs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from attrs import evolve
+
+from swarm.classes import frozen
+from swarm.commands.common import output
+from swarm.commands.common.confirmation import is_interactive
+from swarm.commands.common.context import Context, exit_with_error
+from swarm.commands.common.losses import omit_shown
+from swarm.commands.common.progress import WaitOptions
+from swarm.commands.secrets import warn_about_trailing_newline
+from swarm.commands.stacks import releases
+from swarm.commands.stacks.images import ResolveImagePolicy, build_images, pin_images, should_build
+from swarm.commands.stacks.sources import load_compose_files, load_environment, load_stack
+from swarm.model.specs import ServiceSpec
+from swarm.model.stacks import FailurePolicy, StackDeclaration, StackFile
+from swarm.model.states import FileKind
+from swarm.wire.messages.control import ListServices
+from swarm.wire.messages.stacks import DeployResult, DeployStack
+
+
+@frozen
+class DeployOptions:
+    prune: bool = False
+    plan: bool = False
+    resolve: ResolveImagePolicy = ResolveImagePolicy.AUTO
+    with_auth: bool = False
+    build: bool = False
+    env_files: tuple[str, ...] = ()
+    on_failure: FailurePolicy = FailurePolicy.AUTO
+    is_confirmed: bool = False
+
+
+def deploy_stack(context: Context, name: str, files: Sequence[str], options: DeployOptions, wait: WaitOptions) -> None:
+    """Deploy a stack from Compose files: have the leader validate it, show the changes, and follow the release."""
+    environment = load_environment(options.env_files) if options.env_files else None
+    sources = load_compose_files(files, environment)
+    stack = load_stack(name, sources, environment)
+    if options.build and should_build(context, plan=options.plan):
+        build_images(stack, [file.name for file in sources], environment)
+    views = context.ask(ListServices())
+    services = [view.service for view in views]
+    declaration = pin_images(
+        context,
+        stack,
+        services,
+        resolve=options.resolve,
+        with_auth=options.with_auth,
+        build=options.build,
+        plan=options.plan,
+        databases={view.service.spec.name for view in views if view.has_exclusive_data},
+    ).to_declaration()
+    request = DeployStack(
+        declaration,
+        options.prune,
+        options.plan,
+        on_failure=options.on_failure,
+        timeout_s=wait.timeout_s or 0.0,
+        supports_routes=True,
+    )
+    shown: list[str] = []
+    if not (options.plan or options.is_confirmed) and is_interactive():
+        plan = releases.send_deploy(context, evolve(request, plan_only=True))
+        shown = releases.confirm_plan(plan, f"Deploy {name} anyway?")
+    result = releases.send_deploy(context, request)
+    if isinstance(result, releases.ReleasesUnavailable):
+        result = _deploy_stepwise(context, declaration, options, result)
+    else:
+        _show_plan(context, declaration, evolve(result, warnings=omit_shown(result.warnings, shown)))
+    if not options.plan:
+        releases.wait_for_deploy(context, name, result, services, wait)
+
+
+def _show_plan(context: Context, declaration: StackDeclaration, result: DeployResult) -> None:
+    releases.show_plan(context, result)
+    changed = {(step.kind, step.name) for step in result.steps}
+    files = [file for file in declaration.files if (file.kind.value, file.name) in changed]
+    warn_about_final_newlines(declaration.services, files)
+
+
+def warn_about_final_newlines(services: Sequence[ServiceSpec], files: Sequence[StackFile]) -> None:
+    """Warn about each single-line secret that ends with a newline, unless only routes use the secret. Routes read a
+    secret line by line, so the newline is harmless.
+    """
+    logins = {route.auth for spec in services for route in spec.routes}
+    logins -= {use.name for spec in services for use in spec.task.files if use.kind is FileKind.SECRET}
+    for file in files:
+        if file.name not in logins:
+            warn_about_trailing_newline(file.kind, file.name, file.data)
+
+
+def _deploy_stepwise(
+    context: Context, declaration: StackDeclaration, options: DeployOptions, cause: releases.ReleasesUnavailable
+) -> DeployResult:
+    """Deploy without a release. The result lists the changed services as unfinished."""
+    from swarm.commands.stacks.stepwise import StepwiseDeploy  # loads the planners, which a release runs on the leader
+
+    if options.on_failure is FailurePolicy.ROLLBACK:
+        hint = f"{cause.remedy}; or deploy without --on-failure"
+        exit_with_error(f"--on-failure rollback needs releases, but {cause.reason}", hint=hint)
+    if declaration.backups and cause.is_outdated:
+        exit_with_error(f"x-backup is not supported: {cause.reason}", hint=f"{cause.remedy}; nothing was changed")
+    stepwise = StepwiseDeploy(context, declaration)
+    result = stepwise.plan(options.prune)
+    _show_plan(context, declaration, result)
+    if result.steps and not context.quiet and options.plan:
+        output.note(f"note: {cause.reason}, so the leader has not validated this plan, and a deploy may be refused")
+    elif result.steps and not context.quiet:
+        output.note(
+            f"note: {cause.reason}, so the changes are sent one by one: they are not validated "
+            "together, and `swarm stack rollback` cannot undo them"
+        )
+    if options.plan:
+        return result
+    return evolve(result, unfinished=(*stepwise.apply(result.steps), *result.unfinished))

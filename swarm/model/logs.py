@@ -1,0 +1,72 @@
+"""Defines the lines of a task's output as clients receive them, and the options that select them."""
+
+from __future__ import annotations
+
+from enum import IntEnum, StrEnum
+
+from attrs import field
+
+from swarm.classes import frozen
+from swarm.model.ids import Instant, NodeId, TaskId
+
+
+class Stream(StrEnum):
+    """An output stream of a task: stdout or stderr."""
+
+    STDOUT = "stdout"
+    STDERR = "stderr"
+
+
+class LineEnd(IntEnum):
+    """The kind of terminator that follows the data of a `LogLine`."""
+
+    NEWLINE = 0
+    PIECE = 1
+    """The line was split because it is long, and continues in the next item of the same stream."""
+    NOTHING = 2
+    """The output ended without a trailing newline."""
+
+
+@frozen
+class LogOptions:
+    """The options that select which log lines to return.
+
+    The result consists of the last `tail` lines written at or after `since`, or all such lines if `tail` is None. If
+    `follow` is set, new lines are streamed afterward.
+    """
+
+    follow: bool = False
+    tail: int | None = None
+    since: Instant | None = None
+    streams: tuple[Stream, ...] = field(default=(Stream.STDOUT, Stream.STDERR))
+    joined: bool = False
+    """True if the reader accepts several lines in one `LogLine`, which is many times faster. An executor may ignore
+    this option.
+
+    When following logs, the executor may send an empty `LogLine` that ends with `LineEnd.PIECE` to signal that all
+    existing output has been sent.
+    """
+    text: str = ""
+    """A substring that lines must contain. The node filters out other lines, so executors do not have to."""
+
+
+@frozen
+class TaskLogLine:
+    """A line of a task's output. If the reader requested `joined`, an item may hold several lines or a fragment of a
+    long line; see `LogLine`.
+    """
+
+    task_id: TaskId
+    node_id: NodeId
+    stream: Stream
+    at: Instant
+    data: bytes
+    ending: LineEnd = LineEnd.NEWLINE
+    gap: str = ""
+
+    @property
+    def is_backlog_end(self) -> bool:
+        """Whether this item is an end-of-backlog marker instead of output. The backlog is the output that already
+        existed when the reader connected.
+        """
+        return self.ending is LineEnd.PIECE and not self.data

@@ -1,0 +1,1 @@
+"""Defines the reports that planners build and clients receive. They are here so that a command loads no planner."""

@@ -1,0 +1,52 @@
+"""Defines the replies that describe backup targets and backups. No reply contains a password or a credential."""
+
+from __future__ import annotations
+
+from swarm.classes import frozen
+from swarm.model.backups.policy import KEEP_ALL, Retention
+from swarm.model.backups.repositories import Backup, BackupRepository
+from swarm.model.ids import NEVER, Instant
+
+
+@frozen
+class RepositoryView:
+    """A repository with a summary of its catalog."""
+
+    repository: BackupRepository
+    backup_count: int = 0
+    latest: Backup | None = None
+
+
+@frozen
+class BackupTargetView:
+    """A target without its password and credentials. Users other than admins see only the first two fields."""
+
+    name: str
+    is_read_only: bool = False
+    url: str = ""
+    variables: tuple[str, ...] = ()
+    """The names of the target's environment variables."""
+    cluster_schedule: str = ""
+    cluster_keep: Retention = KEEP_ALL
+    check_schedule: str = ""
+    volumes: tuple[str, ...] = ()
+    """The volumes whose policies name the target."""
+    repositories: tuple[RepositoryView, ...] = ()
+    created_at: Instant = NEVER
+
+
+@frozen
+class VolumeBackupView:
+    """A backup, with its location and the volumes that it holds."""
+
+    backup: Backup
+    target: str
+    volumes: tuple[str, ...]
+
+
+def describe_ended_backups(name: str) -> str:
+    """Return the warning for a volume that was separated from the volume whose policy covered it."""
+    return (
+        f"volume {name} will no longer be backed up: it has no backup settings of its own, and is no longer used "
+        f"together with a volume that has them; to continue, run `swarm volume update {name} --backup TARGET`"
+    )
