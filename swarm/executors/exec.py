@@ -7,10 +7,12 @@ regardless of what happens to the exec process.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Protocol, TypeAlias, runtime_checkable
+from typing import Annotated, Protocol, TypeAlias, runtime_checkable
 
 from swarm.classes import frozen
+from swarm.model.restrictions import Restriction, Unrestricted
 from swarm.model.union_tags import union_tag
+from swarm.model.visibility import Shown
 
 
 @union_tag("Program")
@@ -18,18 +20,18 @@ from swarm.model.union_tags import union_tag
 class ExecSpec:
     """The specification of an exec process to run inside a task. Empty fields default to the task's own settings."""
 
-    command: tuple[str, ...]
-    has_terminal: bool = False
+    command: Unrestricted[tuple[str, ...]]
+    has_terminal: Unrestricted[bool] = False
     """Whether to allocate a terminal, in which case stderr is merged into stdout."""
-    has_input: bool = False
+    has_input: Unrestricted[bool] = False
     """Whether the user's input is forwarded to the process's stdin."""
-    user: str = ""
-    dir: str = ""
-    env: tuple[str, ...] = ()
+    user: Unrestricted[str] = ""
+    dir: Unrestricted[str] = ""
+    env: Unrestricted[tuple[str, ...]] = ()
     """Additional environment variables, as `NAME=value`."""
-    privileged: bool = False
-    rows: int = 0
-    columns: int = 0
+    privileged: Annotated[bool, Restriction.NOT_PRIVILEGED] = False
+    rows: Unrestricted[int] = 0
+    columns: Unrestricted[int] = 0
     """The initial width of the terminal (`rows` is the height), or 0 if unknown."""
 
 
@@ -38,13 +40,13 @@ class ExecSpec:
 class FileCopySpec:
     """A request to read files from a task, or write files to it, as a tar archive."""
 
-    path: str
+    path: Unrestricted[str]
     """The path to read, or the directory to write to. A relative path starts at the task's own directory.
 
     A final symbolic link is read as a link, unless the path ends in `/` or `/.`.
     """
-    is_written: bool = False
-    keeps_owners: bool = False
+    is_written: Unrestricted[bool] = False
+    keeps_owners: Unrestricted[bool] = False
     """Whether written files keep the owners that are recorded in the archive."""
 
 
@@ -52,14 +54,14 @@ class FileCopySpec:
 class FileStat:
     """Information about a file or directory in a task."""
 
-    name: str
-    is_directory: bool
+    name: Shown[str]
+    is_directory: Shown[bool]
     """Whether the file is a directory. In a task, this is also true for a symbolic link to a directory."""
-    link: str = ""
+    link: Shown[str] = ""
     """The target of a symbolic link, or an empty string for any other file. A relative target starts at the link's
     directory.
     """
-    tmpfs_below: tuple[str, ...] = ()
+    tmpfs_below: Shown[tuple[str, ...]] = ()
     """The tmpfs mount points below a container's directory, as relative paths. A copy cannot read or write their files."""
 
 

@@ -16,6 +16,7 @@ from swarm.classes import frozen
 from swarm.model.features import Feature, class_since
 from swarm.model.ids import NEVER, Instant, Version
 from swarm.model.union_tags import union_tag
+from swarm.model.visibility import Redacted, Shown
 
 _WEBHOOK_NAME_PATTERN = re.compile(r"[a-z0-9][a-z0-9_-]{0,39}")
 
@@ -45,28 +46,28 @@ class AlertKind(StrEnum):
 class Alert:
     """One episode of a problem with one object. At most one alert per kind and object is firing at a time."""
 
-    id: str
-    kind: str
+    id: Shown[str]
+    kind: Shown[str]
     """An `AlertKind` value. Later releases may add other values."""
-    object_id: str
+    object_id: Shown[str]
     """The store key of the node, service, stack, volume, certificate or backup repository that has the problem."""
-    name: str
+    name: Shown[str]
     """The object's name when the alert fired. It is stored because the alert outlives the object."""
-    text: str
+    text: Redacted[str]
     """A description of the problem. Parts of it come from users and tasks."""
-    fired_at: Instant
-    fired_number: int
+    fired_at: Shown[Instant]
+    fired_number: Shown[int]
     """The sequence number of the transition to firing, starting at 1."""
-    resolved_at: Instant = NEVER
-    resolved_number: int = 0
+    resolved_at: Shown[Instant] = NEVER
+    resolved_number: Shown[int] = 0
     """The sequence number of the transition to resolved, or 0 while the alert is firing."""
-    resolution: str = ""
+    resolution: Shown[str] = ""
     """A description of how the problem ended."""
-    occurrence: int = 0
+    occurrence: Shown[int] = 0
     """The number of the release that failed, or 0 for other kinds. A problem with another number replaces the alert, so
     that each failed release is reported.
     """
-    version: Version = Version(0)
+    version: Shown[Version] = Version(0)
 
     @property
     def is_firing(self) -> bool:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import shlex
+from collections.abc import Iterable
 from enum import StrEnum
 from typing import Final
 
@@ -10,6 +12,7 @@ from attrs import define, evolve
 
 from swarm.classes import frozen
 from swarm.model.ids import Instant, Version
+from swarm.model.text.quote import truncate_text
 from swarm.model.union_tags import union_tag
 from swarm.model.users import USER_PREFIX
 
@@ -20,6 +23,9 @@ LOGIN_ACTION: Final = "user.login"
 NAME_LENGTH_MAX: Final = 160
 """The maximum length of a record's user, source, action or object. Valid names are shorter."""
 DETAIL_LENGTH_MAX: Final = 300
+COMMAND_CHARS_MAX = 200
+"""The maximum number of characters of a command that are kept in its event."""
+_SHELLS = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
 RECORD_OBJECTS_MAX: Final = 100
 """The maximum number of objects in one record."""
 REJECTED_OBJECTS_MAX: Final = 5
@@ -181,9 +187,29 @@ def mask_argument(argument: str) -> str:
     return mask_credentials(argument if key is None else key[0] + "***")
 
 
+def format_command(command: Iterable[str]) -> str:
+    """Format a command as a single shell-quoted line, with credentials masked.
+
+    Masking is done first, because joining loses the argument boundaries and truncation may remove the `@` after a URL's
+    credentials.
+    """
+    text, is_shell, is_script = "", False, False
+    for argument in command:
+        # In `sh -c 'PASSWORD=x psql'`, the rest of the argument is a command and must stay visible.
+        text += " " + shlex.quote(mask_credentials(argument) if is_script else mask_argument(argument))
+        if argument.startswith("-"):  # a shell's -c may be combined with other options, or followed by them
+            has_c = "c" in argument and not argument.startswith("--")
+            is_script = (is_script or has_c) if is_shell else argument == "-c"
+        else:
+            is_shell, is_script = is_shell or argument.rpartition("/")[2] in _SHELLS, False
+        if len(text) > COMMAND_CHARS_MAX + 1:
+            break
+    return truncate_text(text[1:], COMMAND_CHARS_MAX)
+
+
 def _sanitize_text(text: str, length_max: int = NAME_LENGTH_MAX) -> str:
     text = mask_credentials(text).encode(errors="replace").decode()
-    return text if len(text) <= length_max else text[: length_max - 3] + "..."
+    return truncate_text(text, length_max)
 
 
 def format_record(record: AuditRecord) -> str:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from attrs import field
 
 from swarm.classes import frozen
@@ -11,32 +13,33 @@ from swarm.model.limited_tokens import LimitedToken
 from swarm.model.specs import ClusterSettings
 from swarm.model.union_tags import union_tag
 from swarm.model.users import User
+from swarm.model.visibility import Shown, Visibility, Withheld
 
 
 @frozen
 class JoinTokens:
     """The secret tokens with which a node joins the cluster, one for each role."""
 
-    worker: str = field(repr=False)
-    manager: str = field(repr=False)
+    worker: Withheld[str] = field(repr=False)
+    manager: Withheld[str] = field(repr=False)
 
 
 @frozen
 class RootRotation:
     """The state of a root CA rotation in progress."""
 
-    certificate: bytes
+    certificate: Shown[bytes]
     """The new root certificate, in PEM format."""
-    root_key: bytes = field(repr=False)
+    root_key: Withheld[bytes] = field(repr=False)
     """The new root's private key, in PEM format. Once the rotation has started, this key signs all new certificates."""
-    cross_certificate: bytes
+    cross_certificate: Shown[bytes]
     """The new root certificate, cross-signed by the old root. It is sent along with the nodes' certificates."""
-    tokens: JoinTokens
+    tokens: Shown[JoinTokens]
     """The join tokens that apply after the rotation."""
-    started_at: Instant
-    grace_s: float
+    started_at: Shown[Instant]
+    grace_s: Shown[float]
     """Seconds that a node may be absent before the rotation stops waiting for it."""
-    signers: tuple[str, ...] = ()
+    signers: Annotated[tuple[str, ...], Visibility.URL] = ()
     """The URLs of the external CAs that hold the new root's key. If set, `root_key` is empty."""
 
 
@@ -44,9 +47,9 @@ class RootRotation:
 class ManagerLock:
     """The unlock key with which managers encrypt their data on disk. Operators keep a copy elsewhere."""
 
-    generation: int = field(default=0, metadata=since(Feature.LOCKED_MANAGERS))
+    generation: Shown[int] = field(default=0, metadata=since(Feature.LOCKED_MANAGERS))
     """The number of times that the unlock key has changed, or 0 if the cluster has never been locked."""
-    key: bytes = field(default=b"", repr=False)
+    key: Withheld[bytes] = field(default=b"", repr=False)
     """The unlock key, or empty if the managers are not locked. It is sent only to operators who request it."""
 
 
@@ -57,36 +60,36 @@ class Cluster:
     its ID.
     """
 
-    id: ClusterId
-    settings: ClusterSettings = ClusterSettings()
-    root_certificate: bytes = b""
+    id: Shown[ClusterId]
+    settings: Shown[ClusterSettings] = ClusterSettings()
+    root_certificate: Shown[bytes] = b""
     """The root certificate in PEM format. The join tokens contain its digest. Nodes trust `trusted_roots`."""
-    root_key: bytes = field(default=b"", repr=False)
+    root_key: Withheld[bytes] = field(default=b"", repr=False)
     """The root's private key, in PEM format. It never leaves the managers."""
-    tokens: JoinTokens = JoinTokens("", "")
-    removed_nodes: dict[str, float] = field(factory=dict)
+    tokens: Shown[JoinTokens] = JoinTokens("", "")
+    removed_nodes: Shown[dict[str, float]] = field(factory=dict)
     """A map from the ID of each removed node to the expiry of its last certificate, as a Unix timestamp.
 
     The node is rejected until a few days after that time.
     """
-    created_at: Instant = NEVER
-    version: Version = Version(0)
-    rotation: RootRotation | None = field(default=None, metadata=since(Feature.ROOT_ROTATION))
-    lock: ManagerLock = ManagerLock()
-    signers: tuple[str, ...] = field(default=(), metadata=since(Feature.ROOT_ROTATION))
+    created_at: Shown[Instant] = NEVER
+    version: Shown[Version] = Version(0)
+    rotation: Shown[RootRotation | None] = field(default=None, metadata=since(Feature.ROOT_ROTATION))
+    lock: Shown[ManagerLock] = ManagerLock()
+    signers: Annotated[tuple[str, ...], Visibility.URL] = field(default=(), metadata=since(Feature.ROOT_ROTATION))
     """The URLs of the external CAs that sign certificates. If set, `root_key` is empty."""
-    changed_at: Instant = NEVER
+    changed_at: Shown[Instant] = NEVER
     """The time at which an operator last changed the cluster."""
-    changed_by: str = ""
+    changed_by: Shown[str] = ""
     """The name of the node on which the last change was requested."""
-    limited_tokens: tuple[LimitedToken, ...] = field(default=(), metadata=since(Feature.LIMITED_TOKENS))
-    certificates_since: dict[str, float] = field(factory=dict, metadata=since(Feature.RETIRED_CERTIFICATES))
+    limited_tokens: Withheld[tuple[LimitedToken, ...]] = field(default=(), metadata=since(Feature.LIMITED_TOKENS))
+    certificates_since: Shown[dict[str, float]] = field(factory=dict, metadata=since(Feature.RETIRED_CERTIFICATES))
     """A map from a node's ID to the start time of its oldest certificate that is still accepted, as a Unix timestamp.
 
     Earlier certificates are rejected because their private keys were on a manager's disk before the manager was locked
     or before its unlock key was rotated.
     """
-    people: tuple[User, ...] = field(default=(), metadata=since(Feature.USER_ACCOUNTS))
+    people: Withheld[tuple[User, ...]] = field(default=(), metadata=since(Feature.USER_ACCOUNTS))
     """The users who may access the cluster from their own machines."""
 
     @property

@@ -8,6 +8,7 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId, TaskId
+from swarm.model.visibility import Redacted, Shown
 
 
 class Stream(StrEnum):
@@ -56,13 +57,13 @@ class TaskLogLine:
     long line; see `LogLine`.
     """
 
-    task_id: TaskId
-    node_id: NodeId
-    stream: Stream
-    at: Instant
-    data: bytes
-    ending: LineEnd = LineEnd.NEWLINE
-    gap: str = ""
+    task_id: Shown[TaskId]
+    node_id: Shown[NodeId]
+    stream: Shown[Stream]
+    at: Shown[Instant]
+    data: Shown[bytes]
+    ending: Shown[LineEnd] = LineEnd.NEWLINE
+    gap: Redacted[str] = ""
 
     @property
     def is_backlog_end(self) -> bool:

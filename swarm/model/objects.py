@@ -62,6 +62,7 @@ from swarm.model.states import (
     VolumeReportState,
 )
 from swarm.model.union_tags import union_tag
+from swarm.model.visibility import Redacted, Shown, Withheld
 from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.inventory import DataMount
 from swarm.model.volumes.local import Volume as Volume
@@ -74,19 +75,19 @@ from swarm.model.volumes.writers import WriterConflict
 class PortStatus:
     """A port that a running task has published on its node."""
 
-    target: int
-    published: int
-    protocol: str = "tcp"
+    target: Shown[int]
+    published: Shown[int]
+    protocol: Shown[str] = "tcp"
 
 
 @frozen(weakref_slot=False)
 class TaskAddress:
     """The address of a running task, or of a service, on a cluster network."""
 
-    network: str
-    address: str
+    network: Shown[str]
+    address: Shown[str]
     """The IPv4 address."""
-    address_ipv6: str = ""
+    address_ipv6: Shown[str] = ""
     """The IPv6 address, or empty on a network without IPv6."""
 
     @property
@@ -99,37 +100,39 @@ class TaskAddress:
 class TaskStatus:
     """The observed state of a task, with details."""
 
-    state: TaskState = TaskState.NEW
-    at: Instant = NEVER
+    state: Shown[TaskState] = TaskState.NEW
+    at: Shown[Instant] = NEVER
     """The time at which the status was produced, by the clock of the node or planner that produced it."""
-    message: str = ""
+    message: Redacted[str] = ""
     """An informational message about the state."""
-    error: str = ""
+    error: Redacted[str] = ""
     """A message for users that explains why the task failed, was rejected or cannot progress."""
-    exit_code: int | None = None
-    pid: int = 0
-    handle: str = ""
+    exit_code: Shown[int | None] = None
+    pid: Shown[int] = 0
+    handle: Shown[str] = ""
     """The executor's own identifier for the task, such as a container ID."""
-    ports: tuple[PortStatus, ...] = ()
-    applied_at: Instant = NEVER
+    ports: Shown[tuple[PortStatus, ...]] = ()
+    applied_at: Shown[Instant] = NEVER
     """The time at which the status was committed, by the leader's clock."""
-    running_at: Instant = NEVER
+    running_at: Shown[Instant] = NEVER
     """The time at which the first RUNNING status was committed, or `NEVER` if the task never ran.
 
     The store sets it in the statuses that follow the first RUNNING status.
     """
-    addresses: tuple[TaskAddress, ...] = ()
-    published_at: str = ""
+    addresses: Shown[tuple[TaskAddress, ...]] = ()
+    published_at: Shown[str] = ""
     """The address at which the task's node can reach the task's ingress ports. Empty if the task listens directly on
     the node's addresses.
     """
-    hostname: str = ""
+    hostname: Shown[str] = ""
     """The container's hostname, or empty if it is the default, a prefix of the container ID."""
-    image_volumes: tuple[str, ...] = ()
+    image_volumes: Shown[tuple[str, ...]] = ()
     """Mount points of the anonymous volumes that the image declares with `VOLUME`. Reported once the task runs."""
-    prefetch: PrefetchResult | None = None
+    prefetch: Shown[PrefetchResult | None] = None
     """The node's answer to the task's `prefetch` request."""
-    writer_conflict: WriterConflict | None = field(default=None, metadata=ungated("`error` gives the same reason"))
+    writer_conflict: Withheld[WriterConflict | None] = field(
+        default=None, metadata=ungated("`error` gives the same reason")
+    )
     """The other writer that a STARTING task is waiting for."""
 
 
@@ -140,10 +143,10 @@ INITIAL_TASK_STATUS = TaskStatus()
 class ExecRecord:
     """A record of a command that an operator executed in a task."""
 
-    at: Instant
-    by: NodeId
+    at: Shown[Instant]
+    by: Shown[NodeId]
     """The node on which the operator ran `exec`."""
-    text: str
+    text: Redacted[str]
 
 
 @union_tag(5)
@@ -151,46 +154,46 @@ class ExecRecord:
 class Task:
     """A single run of a slot's workload. A task is never restarted or moved; its service, revision and slot never change."""
 
-    id: TaskId
-    service_id: ServiceId
-    revision: RevisionNumber
-    slot: Slot = Slot(0)
+    id: Shown[TaskId]
+    service_id: Shown[ServiceId]
+    revision: Shown[RevisionNumber]
+    slot: Shown[Slot] = Slot(0)
     """The slot number, which starts at 1 for replicated services and at 0 for replicated jobs. Always 0 in global modes."""
-    node_id: NodeId = NO_NODE
+    node_id: Shown[NodeId] = NO_NODE
     """The task's node, set at creation (global services and jobs) or by the scheduler. It never changes once set."""
-    desired: TaskState = TaskState.RUNNING
-    status: TaskStatus = INITIAL_TASK_STATUS
-    created_at: Instant = NEVER
-    job_iteration: int | None = None
-    generic: tuple[GenericResource, ...] = ()
+    desired: Shown[TaskState] = TaskState.RUNNING
+    status: Shown[TaskStatus] = INITIAL_TASK_STATUS
+    created_at: Shown[Instant] = NEVER
+    job_iteration: Shown[int | None] = None
+    generic: Shown[tuple[GenericResource, ...]] = ()
     """The generic resources that the task has claimed."""
-    reason: TaskReason | None = None
+    reason: Shown[TaskReason | None] = None
     """The explanation of the latest scheduling decision: why the task was placed on its node, or why it is waiting."""
-    version: Version = Version(0)
-    origin: TaskOrigin = TaskOrigin.CREATED
-    restarts: int = 0
+    version: Shown[Version] = Version(0)
+    origin: Shown[TaskOrigin] = TaskOrigin.CREATED
+    restarts: Shown[int] = 0
     """The number of restarts in the slot under this revision. Replacements for a move to another node or for a rolling
     update do not count.
 
     If the restart policy has no attempt limit, the count resets once a task has stayed up.
     """
-    start_after: Instant = NEVER
+    start_after: Shown[Instant] = NEVER
     """The end of the restart delay, until which the task stays READY.
 
     It is stored so that a new leader can continue the delay.
     """
-    waits_for: str = ""
+    waits_for: Redacted[str] = ""
     """A description of the unmet start dependencies, such as `db: 0 of 1 healthy`.
 
     The node keeps the task READY until this is empty, whatever its desired state. Once cleared, it is never set again.
     """
-    last_program: ExecRecord | None = None
+    last_program: Shown[ExecRecord | None] = None
     """The most recent command that an operator executed in the task. It is stored so that the change to the task
     produces an exec event.
     """
-    prefetch: PrefetchRequest | None = None
+    prefetch: Shown[PrefetchRequest | None] = None
     """The image that the task's node is asked to pull before the task is replaced."""
-    one_off: OneOff | None = field(default=None, metadata=since(Feature.ONE_OFF_TASKS))
+    one_off: Shown[OneOff | None] = field(default=None, metadata=since(Feature.ONE_OFF_TASKS))
     """Set if `swarm run` started the task. Such a task is not a replica: `slot` only selects its volumes."""
 
     @property
@@ -225,21 +228,21 @@ class Task:
 class UpdateStatus:
     """The progress of a service's rolling update."""
 
-    state: UpdateState = UpdateState.UNKNOWN
-    started_at: Instant = NEVER
-    completed_at: Instant = NEVER
-    message: str = ""
-    total: int = 0
+    state: Shown[UpdateState] = UpdateState.UNKNOWN
+    started_at: Shown[Instant] = NEVER
+    completed_at: Shown[Instant] = NEVER
+    message: Redacted[str] = ""
+    total: Shown[int] = 0
     """The number of slots to replace when the update started, or 0 if they have not been counted yet."""
-    failed: int = 0
+    failed: Shown[int] = 0
     """The number of new tasks that failed during their monitoring period."""
-    waits_for: str = ""
+    waits_for: Redacted[str] = ""
     """A description of the unmet dependencies of the new spec. The update replaces no task until this is empty."""
-    is_image_missing: bool = False
+    is_image_missing: Shown[bool] = False
     """Whether a node has failed to pull the new image in advance."""
-    checked_revision: int = 0
+    checked_revision: Shown[int] = 0
     """The revision whose dependencies `waits_for` describes, or 0 if they have not been checked yet."""
-    dependency_failure: str = ""
+    dependency_failure: Redacted[str] = ""
     """The failure of a job in `waits_for`. An update that is paused for this reason resumes when the job runs again."""
 
 
@@ -248,46 +251,46 @@ class UpdateStatus:
 class Service:
     """A service, as stored. Its current spec is also stored as the revision with the number `revision`."""
 
-    id: ServiceId
-    spec: ServiceSpec = field(metadata=ungated("the same spec has passed the gate in its revision"))
-    revision: RevisionNumber = RevisionNumber(1)
+    id: Shown[ServiceId]
+    spec: Shown[ServiceSpec] = field(metadata=ungated("the same spec has passed the gate in its revision"))
+    revision: Shown[RevisionNumber] = RevisionNumber(1)
     """The revision number of `spec`. Tasks of other revisions may have to be replaced."""
-    previous: RevisionNumber | None = None
+    previous: Shown[RevisionNumber | None] = None
     """The revision that a rollback returns to."""
-    update_status: UpdateStatus | None = None
-    job_iteration: int = 0
-    last_execution: Instant = NEVER
-    created_at: Instant = NEVER
-    updated_at: Instant = NEVER
-    version: Version = Version(0)
-    numbers: dict[str, int] = field(factory=dict, hash=False)
+    update_status: Shown[UpdateStatus | None] = None
+    job_iteration: Shown[int] = 0
+    last_execution: Shown[Instant] = NEVER
+    created_at: Shown[Instant] = NEVER
+    updated_at: Shown[Instant] = NEVER
+    version: Shown[Version] = Version(0)
+    numbers: Shown[dict[str, int]] = field(factory=dict, hash=False)
     """The service's host number on each network where it has a virtual IP, keyed by `make_network_key`.
 
     `get_virtual_address` converts the number to an address. No two services have the same number on a network.
     """
 
-    runs: tuple[JobRun, ...] = ()
+    runs: Shown[tuple[JobRun, ...]] = ()
     """The most recent runs of a job, newest last."""
-    due_after: Instant = NEVER
+    due_after: Shown[Instant] = NEVER
     """The time up to which all scheduled runs have been handled. It is written atomically with the run that is started."""
-    is_dormant: bool = field(default=False, metadata=since(Feature.DORMANT_JOBS))
+    is_dormant: Shown[bool] = field(default=False, metadata=since(Feature.DORMANT_JOBS))
     """Whether a job without a schedule waits for somebody to start its next run. Runs in progress continue.
 
     This is the case if its schedule was removed, if its spec was stored without a run, or if its last run exceeded the
     time limit. The next run clears the flag.
     """
-    waived_iteration: int | None = None
+    waived_iteration: Shown[int | None] = None
     """The job iteration that a stack rollback has waived. While it is the current iteration, the services
     that wait for the job treat it as completed.
     """
-    route_ranks: dict[str, int] = field(factory=dict, hash=False)
+    route_ranks: Shown[dict[str, int]] = field(factory=dict, hash=False)
     """The rank of each route that a stack release is moving to this service from another one, keyed by
     `make_route_key`.
 
     All other routes have rank 0. If two services have the same route, the proxies use the one with the lower rank, so
     the old service receives the requests until it drops the route.
     """
-    guest_hosts: tuple[str, ...] = ()
+    guest_hosts: Shown[tuple[str, ...]] = ()
     """The hosts that already belonged to another stack when an admin let this service route them. Routing such a host
     does not make this service's stack its owner; see `plan/ingress/ownership.py`.
     """
@@ -324,18 +327,18 @@ class Service:
 class Revision:
     """An immutable past or current spec of a service. Its store key is `make_revision_key(service_id, number)`."""
 
-    service_id: ServiceId
-    number: RevisionNumber
-    spec: ServiceSpec
-    created_at: Instant = NEVER
-    author: str = ""
+    service_id: Shown[ServiceId]
+    number: Shown[RevisionNumber]
+    spec: Shown[ServiceSpec]
+    created_at: Shown[Instant] = NEVER
+    author: Shown[str] = ""
     """The ID of the node through which the change was made, or the name of the planner that made it."""
-    note: str = ""
+    note: Redacted[str] = ""
     """A human-readable summary of the changes."""
-    version: Version = Version(0)
-    release: int = 0
+    version: Shown[Version] = Version(0)
+    release: Shown[int] = 0
     """The number of the stack release that made the change, or 0 if it was made outside a release."""
-    has_cluster_image: bool = False
+    has_cluster_image: Shown[bool] = False
     """Whether the spec's image was distributed by the nodes, rather than by a registry, when the revision was created."""
 
     @property
@@ -352,11 +355,11 @@ def make_revision_key(service_id: ServiceId, number: RevisionNumber) -> str:
 class NodeStatus:
     """The status of a node's agent, as the managers see it."""
 
-    state: NodeState = NodeState.UNKNOWN
-    message: str = ""
-    address: str = ""
+    state: Shown[NodeState] = NodeState.UNKNOWN
+    message: Redacted[str] = ""
+    address: Shown[str] = ""
     """The node's IP address as the manager sees it."""
-    since: Instant = NEVER
+    since: Shown[Instant] = NEVER
     """The time at which `state` last changed, by the leader's clock."""
 
 
@@ -364,8 +367,8 @@ class NodeStatus:
 class ManagerStatus:
     """A manager's Raft membership: its member ID and address."""
 
-    raft_id: RaftId
-    address: str
+    raft_id: Shown[RaftId]
+    address: Shown[str]
     """The host:port on which the manager accepts cluster connections."""
 
 
@@ -374,35 +377,35 @@ class ManagerStatus:
 class Node:
     """A node of the cluster, as stored."""
 
-    id: NodeId
-    spec: NodeSpec = NodeSpec()
-    role: Role = Role.WORKER
+    id: Shown[NodeId]
+    spec: Shown[NodeSpec] = NodeSpec()
+    role: Shown[Role] = Role.WORKER
     """The observed role. Constraints and certificates use this role rather than the desired one."""
-    description: NodeDescription = NodeDescription()
-    status: NodeStatus = NodeStatus()
-    manager: ManagerStatus | None = None
-    certificate_serial: str = ""
-    certificate_expires_at: Instant = NEVER
+    description: Shown[NodeDescription] = NodeDescription()
+    status: Shown[NodeStatus] = NodeStatus()
+    manager: Shown[ManagerStatus | None] = None
+    certificate_serial: Shown[str] = ""
+    certificate_expires_at: Shown[Instant] = NEVER
     """The expiration time of the node's latest certificate. If the node is removed from the cluster, its connections
     are rejected until that time.
     """
-    created_at: Instant = NEVER
-    version: Version = Version(0)
-    number: NodeNumber = NodeNumber(0)
+    created_at: Shown[Instant] = NEVER
+    version: Shown[Version] = Version(0)
+    number: Shown[NodeNumber] = NodeNumber(0)
     """The node's number, which determines its network addresses. The `numbers` planner assigns it once the cluster has
     a network.
     """
-    tunnel_generation: int = field(default=0, metadata=since(Feature.TUNNELS))
+    tunnel_generation: Shown[int] = field(default=0, metadata=since(Feature.TUNNELS))
     """The minimum generation of the node's tunnel key. The node rotates its key until it reaches this generation."""
-    changed_at: Instant = NEVER
+    changed_at: Shown[Instant] = NEVER
     """The time at which an operator last changed the node."""
-    changed_by: str = ""
+    changed_by: Shown[str] = ""
     """The name of the node on which the last change was requested."""
-    fenced_at: Instant = field(default=NEVER, metadata=since(Feature.NODE_FENCING))
+    fenced_at: Shown[Instant] = field(default=NEVER, metadata=since(Feature.NODE_FENCING))
     """The time at which an operator last fenced the node, that is, confirmed that it is powered off. See
     `plan/nodes/fencing.py`.
     """
-    volume_report: VolumeReportState = VolumeReportState.NONE
+    volume_report: Shown[VolumeReportState] = VolumeReportState.NONE
 
 
 def _check_subnet(network: object, field: object, subnet: str) -> None:
@@ -424,40 +427,40 @@ def _check_subnet_ipv6(network: object, field: object, subnet: str) -> None:
 class Network:
     """An immutable network that spans the containers on all nodes. Its store key is `make_network_key(name)`."""
 
-    name: str
-    number: int
+    name: Shown[str]
+    number: Shown[int]
     """The network's unique number, starting at 1. It is used in the names of the network's devices, and identifies the
     network's packets between nodes.
     """
-    subnet: str = field(
+    subnet: Shown[str] = field(
         validator=_check_subnet, metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.STORE, when=_is_split_evenly)
     )
     """An IPv4 subnet such as `10.64.0.0/16`, which `model/addresses/subnets.py` divides among the nodes.
 
     It is validated here so that an invalid subnet never enters the Raft log.
     """
-    labels: Labels = field(factory=dict, hash=False)
-    created_at: Instant = NEVER
-    version: Version = Version(0)
-    is_internal: bool = field(default=False, metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
+    labels: Shown[Labels] = field(factory=dict, hash=False)
+    created_at: Shown[Instant] = NEVER
+    version: Shown[Version] = Version(0)
+    is_internal: Shown[bool] = field(default=False, metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
     """Whether containers on the network can reach only each other, and nothing outside."""
-    mtu: int = field(default=0, metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
+    mtu: Shown[int] = field(default=0, metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
     """The containers' MTU in bytes, or 0 for the largest that the nodes' underlying networks allow."""
-    port: int = field(default=0, metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
+    port: Shown[int] = field(default=0, metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
     """The UDP port for traffic between nodes, or 0 for the standard `VXLAN_PORT`."""
-    is_encrypted: bool = field(default=False, metadata=since(Feature.TUNNELS, needs=Reader.NODE))
+    is_encrypted: Shown[bool] = field(default=False, metadata=since(Feature.TUNNELS, needs=Reader.NODE))
     """Whether packets must never leave a node unencrypted. Other networks are encrypted only between nodes that support it.
     """
-    is_attachable: bool = field(default=False, metadata=since(Feature.ATTACHABLE_NETWORKS, needs=Reader.STORE))
+    is_attachable: Shown[bool] = field(default=False, metadata=since(Feature.ATTACHABLE_NETWORKS, needs=Reader.STORE))
     """Whether every node stays connected to the network, so that standalone containers can attach to it."""
-    subnet_ipv6: str = field(
+    subnet_ipv6: Shown[str] = field(
         default="", validator=_check_subnet_ipv6, metadata=since(Feature.IPV6_NETWORKS, needs=Reader.NODE)
     )
     """An IPv6 subnet such as `fd12:3456:789a:1::/64`, or empty for an IPv4-only network.
 
     `model/addresses/networks_ipv6.py` divides it among the nodes.
     """
-    part_prefix: int = field(default=0, metadata=since(Feature.SMALL_NETWORKS, needs=Reader.NODE))
+    part_prefix: Shown[int] = field(default=0, metadata=since(Feature.SMALL_NETWORKS, needs=Reader.NODE))
     """The prefix length of each node's range in the IPv4 subnet, or 0 to derive it from the subnet's size."""
 
     @property

@@ -13,8 +13,10 @@ from attrs import evolve, field
 from swarm.classes import frozen
 from swarm.model.features import Feature, class_since
 from swarm.model.ids import NodeId
+from swarm.model.restrictions import Unrestricted
 from swarm.model.specs import ContainerSpec, HealthCheck, LogDriver, ProcessSpec, Replicated, ServiceSpec
 from swarm.model.union_tags import union_tag
+from swarm.model.visibility import Redacted, Shown
 
 ONE_OFF_NAME_SUFFIX = "run"
 """The text that replaces the slot number in a one-off task's name, as in `web.run`."""
@@ -35,11 +37,11 @@ _DEFAULT_TERM_ENTRY = "TERM=xterm"
 class OneOff:
     """The stored record that marks a task as a one-off task."""
 
-    by: NodeId
+    by: Shown[NodeId]
     """The user who started the task, or the node on which an operator started it."""
-    text: str = ""
+    text: Redacted[str] = ""
     """The command, shortened and with credentials masked. Empty if the task runs the service's own command."""
-    renewals: int = 0
+    renewals: Shown[int] = 0
     """The number of times that the client's manager has renewed the task's lease. See `plan/one_off.py`."""
 
 
@@ -49,19 +51,19 @@ class OneOff:
 class OneOffSpec:
     """The command of a one-off task, and its other overrides. Empty fields default to the service's settings."""
 
-    command: tuple[str, ...] = ()
-    has_terminal: bool = False
-    has_input: bool = False
-    user: str = ""
-    dir: str = ""
-    env: tuple[str, ...] = field(default=(), repr=False)
+    command: Unrestricted[tuple[str, ...]] = ()
+    has_terminal: Unrestricted[bool] = False
+    has_input: Unrestricted[bool] = False
+    user: Unrestricted[str] = ""
+    dir: Unrestricted[str] = ""
+    env: Unrestricted[tuple[str, ...]] = field(default=(), repr=False)
     """Additional environment variables, as `NAME=value`."""
-    entrypoint: tuple[str, ...] = ()
+    entrypoint: Unrestricted[tuple[str, ...]] = ()
     """The replacement for the entrypoint. `NO_ENTRYPOINT` removes it."""
-    rows: int = 0
-    columns: int = 0
+    rows: Unrestricted[int] = 0
+    columns: Unrestricted[int] = 0
     """The initial width of the terminal (`rows` is the height), or 0 if unknown."""
-    slot: str = ""
+    slot: Unrestricted[str] = ""
     """The slot whose volumes and placeholders the task gets, or a node's name for a global service."""
 
 

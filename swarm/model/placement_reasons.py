@@ -5,6 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 
 from swarm.classes import frozen
+from swarm.model.visibility import Redacted, Shown
 
 
 class ReasonCode(StrEnum):
@@ -35,10 +36,10 @@ class FilterRejection:
     and up to five node IDs.
     """
 
-    filter: str
-    nodes: int
-    text: str
-    examples: tuple[str, ...] = ()
+    filter: Shown[str]
+    nodes: Shown[int]
+    text: Redacted[str]
+    examples: Shown[tuple[str, ...]] = ()
 
 
 @frozen
@@ -47,12 +48,12 @@ class TaskReason:
     decision, most frequent first.
     """
 
-    code: ReasonCode
-    text: str
-    blocked: tuple[FilterRejection, ...] = ()
-    previous_task: str = ""
+    code: Shown[ReasonCode]
+    text: Redacted[str]
+    blocked: Shown[tuple[FilterRejection, ...]] = ()
+    previous_task: Shown[str] = ""
     """The task that this one replaces, if any."""
-    made: str = ""
+    made: Redacted[str] = ""
     """The reason why this replacement task was created. It is stored separately while `text` is being used to explain
     why the task has no node yet.
     """

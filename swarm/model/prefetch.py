@@ -7,20 +7,22 @@ assignment and reports, survive a leader change or a daemon restart, and are del
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import Annotated
 
 from attrs import field
 
 from swarm.classes import frozen
+from swarm.model.visibility import Redacted, Shown, Visibility
 
 
 @frozen(weakref_slot=False)
 class PrefetchRequest:
     """A request that a task's node pull an image, from another node or from its registry."""
 
-    id: str
+    id: Shown[str]
     """The identifier that the requester chose. A request with another ID replaces this one and pulls again."""
-    image: str
-    registry_auth: str = field(default="", repr=False)
+    image: Shown[str]
+    registry_auth: Annotated[str, Visibility.REGISTRY_AUTH] = field(default="", repr=False)
 
 
 class PrefetchState(StrEnum):
@@ -36,9 +38,9 @@ class PrefetchState(StrEnum):
 class PrefetchResult:
     """A node's answer to the `PrefetchRequest` with the same ID."""
 
-    id: str
-    state: PrefetchState = PrefetchState.PULLING
-    error: str = ""
+    id: Shown[str]
+    state: Shown[PrefetchState] = PrefetchState.PULLING
+    error: Redacted[str] = ""
     """The reason why the pull failed or is delayed."""
 
 

@@ -8,6 +8,7 @@ a list of steps that the `releases` planner carries out. The specs that a releas
 from __future__ import annotations
 
 from enum import IntEnum, StrEnum
+from typing import Annotated
 
 from attrs import field
 
@@ -20,6 +21,7 @@ from swarm.model.specs import LATEST_FILE_NUMBER, CsiVolumeSpec, FileReference, 
 from swarm.model.specs.networks import NetworkSpec
 from swarm.model.states import FileKind
 from swarm.model.union_tags import union_tag
+from swarm.model.visibility import Redacted, Shown, Visibility, Withheld
 from swarm.model.volumes.replicas import FailoverPolicy
 
 BACKUP_STEP_KIND = "backup-policy"
@@ -194,14 +196,14 @@ class StepStage(IntEnum):
 class ReleaseStep:
     """One change that a release makes. It never contains the content of a secret or config."""
 
-    verb: StepVerb
-    kind: str
+    verb: Shown[StepVerb]
+    kind: Shown[str]
     """The kind of object: `service`, `network`, `secret`, `config`, `volume` or `backup-policy`."""
-    name: str
-    text: str = ""
+    name: Shown[str]
+    text: Redacted[str] = ""
     """A human-readable description of the change."""
-    stage: StepStage = StepStage.SERVICES
-    after: tuple[int, ...] = ()
+    stage: Shown[StepStage] = StepStage.SERVICES
+    after: Shown[tuple[int, ...]] = ()
     """The indexes of the steps in the same stage that must finish first."""
 
     @property
@@ -216,35 +218,35 @@ class ReleaseStep:
 class Release:
     """An entry in a stack's history. Its store key is `make_release_key(stack, number)`."""
 
-    stack: str
-    number: int
+    stack: Shown[str]
+    number: Shown[int]
     """The entry's position in the history, starting at 1."""
-    kind: ReleaseKind = ReleaseKind.DEPLOY
-    author: str = ""
+    kind: Shown[ReleaseKind] = ReleaseKind.DEPLOY
+    author: Shown[str] = ""
     """The author, in the same form as in revisions. The release's steps are authorized as this author."""
-    created_at: Instant = NEVER
-    message: str = ""
-    changes: tuple[ReleaseStep, ...] = ()
-    phase: ReleasePhase = ReleasePhase.PREPARE
-    result: ReleaseResult = ReleaseResult.RUNNING
-    error: str = ""
+    created_at: Shown[Instant] = NEVER
+    message: Shown[str] = ""
+    changes: Annotated[tuple[ReleaseStep, ...], Visibility.STEPS] = ()
+    phase: Shown[ReleasePhase] = ReleasePhase.PREPARE
+    result: Shown[ReleaseResult] = ReleaseResult.RUNNING
+    error: Redacted[str] = ""
     """The reason why the release failed. It is already set while the release is rolling back."""
-    finished_at: Instant = NEVER
-    version: Version = Version(0)
-    failed_service: str = ""
-    failed_task: TaskId = TaskId("")
-    on_failure: FailurePolicy = FailurePolicy.AUTO
-    timeout_s: float = 0.0
+    finished_at: Shown[Instant] = NEVER
+    version: Shown[Version] = Version(0)
+    failed_service: Shown[str] = ""
+    failed_task: Shown[TaskId] = TaskId("")
+    on_failure: Shown[FailurePolicy] = FailurePolicy.AUTO
+    timeout_s: Shown[float] = 0.0
     """Seconds for which a stalled service is given the chance to recover, or 0 for the default."""
-    restores: int = 0
+    restores: Shown[int] = 0
     """The number of the release that a manual or automatic rollback returns to."""
-    rollback_steps: tuple[ReleaseStep, ...] = ()
+    rollback_steps: Annotated[tuple[ReleaseStep, ...], Visibility.STEPS] = ()
     """The steps of the automatic rollback, which replace the remaining `changes` in the ROLLBACK phase."""
-    parts: tuple[str, ...] = ()
+    parts: Withheld[tuple[str, ...]] = ()
     """The IDs of stack parts. While the release is running, they hold the objects that its steps need. Once it has
     succeeded, they are a snapshot of the whole stack, which a rollback can restore. Otherwise there are none.
     """
-    phase_at: Instant = NEVER
+    phase_at: Shown[Instant] = NEVER
     """The time at which the release entered its phase, or `NEVER` for the first one."""
 
     @property

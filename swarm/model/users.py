@@ -16,6 +16,7 @@ from swarm.model import features
 from swarm.model.features import Feature
 from swarm.model.ids import Instant, is_id
 from swarm.model.text.quote import quote_input
+from swarm.model.visibility import Shown
 
 USER_NAME_PATTERN = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}", re.ASCII)
 """The pattern of a valid user name. The name becomes part of a certificate's subject and host names."""
@@ -42,18 +43,18 @@ CPU, MEMORY = "cpu", "memory"
 class Quota:
     """The limits on the total resources of the services in a deployer's stacks. None means no limit."""
 
-    nano_cpus: int | None = None
-    memory_bytes: int | None = None
-    tasks: int | None = None
+    nano_cpus: Shown[int | None] = None
+    memory_bytes: Shown[int | None] = None
+    tasks: Shown[int | None] = None
 
 
 @frozen
 class QuotaUsage:
     """The resources that count against a quota."""
 
-    nano_cpus: int = 0
-    memory_bytes: int = 0
-    tasks: int = 0
+    nano_cpus: Shown[int] = 0
+    memory_bytes: Shown[int] = 0
+    tasks: Shown[int] = 0
 
 
 @frozen

@@ -30,6 +30,7 @@ from swarm.model.states import TaskState, UpdateState
 from swarm.model.store.node_names import format_author_name, format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX
+from swarm.model.visibility import Redacted, Shown
 from swarm.plan.alerts.transitions import AlertTransition, list_transitions
 from swarm.plan.backups.events import describe_target_change, find_operation_event
 from swarm.plan.ingress.certificate_events import describe_certificate_change
@@ -138,31 +139,31 @@ RELEASE_ACTIONS = {
 class ClusterEvent:
     """A cluster event, as shown by `swarm events`, the Docker API and the status page."""
 
-    subject: str
+    subject: Shown[str]
     """An `EventSubject` value. Later releases may add other values."""
-    action: str
+    action: Shown[str]
     """An `EventAction`, `VolumeAction`, `CertificateAction` or `BackupAction` value."""
-    id: str
+    id: Shown[str]
     """The subject's ID in the store."""
-    name: str
+    name: Shown[str]
     """The subject's name as commands accept it, such as `web.3` for a task."""
-    at: Instant
-    by: str = ""
+    at: Shown[Instant]
+    by: Shown[str] = ""
     """The name of the node on which the command was run, or `managers`. Empty if unknown."""
-    text: str = ""
+    text: Redacted[str] = ""
     """A human-readable description of what changed and why. Parts of it come from users and tasks."""
-    attributes: dict[str, str] = field(factory=dict)
+    attributes: Shown[dict[str, str]] = field(factory=dict)
     """Machine-readable details. An update has `NAME.old` and `NAME.new` for each of the subject's main fields that changed.
     """
-    born_at: Instant = NEVER
+    born_at: Shown[Instant] = NEVER
     """The subject's creation time, which distinguishes two objects that had the same name."""
-    index: Version = Version(0)
+    index: Shown[Version] = Version(0)
     """The index of the Raft log entry that made the change, or 0 if unknown."""
-    number: int = 0
+    number: Shown[int] = 0
     """The event's sequence number within its log entry."""
-    output: tuple[str, ...] = ()
+    output: Shown[tuple[str, ...]] = ()
     """The last lines that a failed task wrote. Only `FollowEvents` sets it; the journal does not hold it."""
-    output_note: str = ""
+    output_note: Redacted[str] = ""
     """The reason why `output` is missing or incomplete, if it is."""
 
 

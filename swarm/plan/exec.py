@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Collection, Iterable
 
-from swarm.model.audit import mask_argument, mask_credentials
+from swarm.model.audit import COMMAND_CHARS_MAX as COMMAND_CHARS_MAX
+from swarm.model.audit import format_command as format_command
 from swarm.model.ids import NodeId
 from swarm.model.objects import Task
 from swarm.model.states import TaskState
-from swarm.plan.formatting import truncate_text
 
 ID_PREFIX_LENGTH_MIN = 2
 """The minimum length of a task ID prefix. Anything shorter is treated as a typo."""
-COMMAND_CHARS_MAX = 200
-"""The maximum number of characters of a command that are kept in its event."""
-_SHELLS = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
 
 
 def can_exec(task: Task) -> bool:
@@ -56,23 +52,3 @@ def find_local_tasks(
     return matches or [
         task for _, task in tasks if len(name_or_id) >= ID_PREFIX_LENGTH_MIN and task.id.startswith(name_or_id)
     ]
-
-
-def format_command(command: Iterable[str]) -> str:
-    """Format a command as a single shell-quoted line, with credentials masked.
-
-    Masking is done first, because joining loses the argument boundaries and truncation may remove the `@` after a URL's
-    credentials.
-    """
-    text, is_shell, is_script = "", False, False
-    for argument in command:
-        # In `sh -c 'PASSWORD=x psql'`, the rest of the argument is a command and must stay visible.
-        text += " " + shlex.quote(mask_credentials(argument) if is_script else mask_argument(argument))
-        if argument.startswith("-"):  # a shell's -c may be combined with other options, or followed by them
-            has_c = "c" in argument and not argument.startswith("--")
-            is_script = (is_script or has_c) if is_shell else argument == "-c"
-        else:
-            is_shell, is_script = is_shell or argument.rpartition("/")[2] in _SHELLS, False
-        if len(text) > COMMAND_CHARS_MAX + 1:
-            break
-    return truncate_text(text[1:], COMMAND_CHARS_MAX)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm.model.specs import NANO_CPUS_PER_CORE
+from swarm.model.text.quote import truncate_text as truncate_text
 
 LISTED_NAMES_MAX = 5
 """The default maximum number of names shown in a list."""
@@ -52,8 +53,3 @@ def format_list(names: Sequence[str], limit: int = LISTED_NAMES_MAX) -> str:
     """Join up to `limit` names with commas and summarize the rest, as in `a, b, c and 2 more`."""
     rest = len(names) - limit
     return ", ".join(names[:limit]) + (f" and {rest} more" if rest > 0 else "")
-
-
-def truncate_text(text: str, max_length: int) -> str:
-    """Truncate the text to at most `max_length` characters, ending with an ellipsis if anything was removed."""
-    return text if len(text) <= max_length else text[: max_length - 3] + "..."

@@ -27,6 +27,7 @@ from swarm.model.specs import Replicated
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, Availability, NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.visibility import Redacted, Shown
 from swarm.plan.formatting import format_list
 from swarm.plan.scheduler.capacity import NodeCapacity
 from swarm.plan.scheduler.filters import list_failed_filters
@@ -60,13 +61,13 @@ the node's total task count.
 class TaskMove:
     """A proposed move of a task to a less loaded node."""
 
-    task_id: TaskId
-    service_id: ServiceId
-    task_name: str
-    source: str
+    task_id: Shown[TaskId]
+    service_id: Shown[ServiceId]
+    task_name: Shown[str]
+    source: Shown[str]
     """The name of the task's current node."""
-    target: str
-    why: str
+    target: Shown[str]
+    why: Redacted[str]
 
 
 @define

@@ -178,7 +178,7 @@ ANYONE = frozenset(PeerRole)
 NODES = frozenset({PeerRole.WORKER, PeerRole.MANAGER})
 USERS = frozenset({PeerRole.PERSON})
 """The role of remote users, who connect from outside the cluster. They may also send operator messages, subject to the
-permissions in `actors/control/user_permissions.py`.
+permissions that each message declares with `@allow`.
 """
 MANAGERS = frozenset({PeerRole.MANAGER})
 OPERATORS = frozenset({PeerRole.MANAGER, PeerRole.LOCAL})

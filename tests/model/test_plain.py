@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from swarm.model import changes, specs
 from swarm.model.codec.plain import CodecError, dumps, get_decoder, get_encoder, loads
+from swarm.model.codec.plain_class import get_stored_fields
 from swarm.model.objects import Network, Node, StoreObject, Task, TaskStatus
 from swarm.model.specs import ContainerSpec, Global, ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import TaskState
@@ -31,7 +32,7 @@ def from_plain(value: Any, type: Any) -> Any:
 
 def arbitrary_instances(cls: type) -> st.SearchStrategy[Any]:
     """Return a strategy for instances of an attrs class that draws every field, including fields with defaults."""
-    attrs.resolve_types(cls)
+    get_stored_fields(cls)
     drawn = {field.name: st.deferred(lambda type=field.type: make_strategy(type)) for field in attrs.fields(cls)}
     if cls is Network:
         drawn["subnet"] = st.sampled_from(("10.0.0.0/8", "192.168.0.0/16"))  # `Network` accepts only valid subnets.

@@ -11,7 +11,6 @@ import trio
 from attrs import evolve
 
 from swarm.actors.control.api import CREDENTIALS_DROPPED_WARNING
-from swarm.actors.control.user_permissions import PERMISSION_RULES
 from swarm.ca.certificates import KEY_RANDOM_BYTES, create_csr, generate_key
 from swarm.ca.credentials import Credentials
 from swarm.executors.exec import ExecSpec
@@ -75,6 +74,8 @@ from swarm.wire.messages import (
     what_if,
 )
 from swarm.wire.messages.docker import ConnectDocker
+from swarm.wire.permissions import get_rule
+from swarm.wire.registry import list_declarations
 from swarm.wire.routing.link import Link
 from swarm.wire.routing.links import open_links
 from tests.sim.intruder import DenyAllHandler
@@ -279,7 +280,7 @@ def test_no_reply_contains_a_canary(access: UserRole) -> None:
                     leaks.update((type(message).__name__, name) for name, data in canaries.items() if data in received)
 
     assert_no_violations("canaries", story)
-    assert sent >= {cls for cls, rule in PERMISSION_RULES.items() if rule.access < UserRole.ADMIN}, (
+    assert sent >= {one.cls for one in list_declarations() if get_rule(one.cls).access < UserRole.ADMIN}, (
         "add new messages to this test"
     )
     if access is UserRole.ADMIN:

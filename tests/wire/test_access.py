@@ -7,37 +7,42 @@ from enum import Enum
 from typing import Any, get_args, get_origin, get_type_hints
 
 import attrs
+import pytest
 
 import swarm.wire.messages.all  # noqa: F401  # declares every message
-from swarm.actors.control.user_permissions import CREDENTIAL_REQUESTS, REQUEST_ALLOW_LIST, get_rule
-from swarm.actors.control.user_replies import find_attrs_classes
-from swarm.actors.control.user_reply_fields import REPLY_FIELD_RULES
+from swarm.actors.control.user_permissions import (
+    CHECKS,
+    REQUEST_ALLOW_LIST,
+    RESTRICTION_RULES,
+    authorize_message,
+)
+from swarm.actors.control.user_replies import _compile_filters, find_attrs_classes
+from swarm.actors.control.user_reply_fields import FIELD_FILTERS
+from swarm.classes import frozen
 from swarm.model.access.field_rules import NESTED_FIELDS_RULE, AccessContext
-from swarm.model.codec.plain_class import unwrap_newtype
-from swarm.model.users import UserRole
+from swarm.model.access.table import SPEC_FIELD_RULES
+from swarm.model.codec.plain_class import get_stored_fields, unwrap_newtype
+from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.restrictions import Restriction, Unrestricted
+from swarm.model.users import User, UserRole
+from swarm.model.visibility import Masked, Shown, Visibility, read_marks
+from swarm.wire.audit_rules import AuditScope, describe_request, get_audit_scope
+from swarm.wire.permissions import Check, allow, get_rule
 from swarm.wire.registry import WireMessage, list_declarations
-from swarm.wire.routing.audit_rules import AUDIT_RULES, INTERNAL_MESSAGE_TAGS, describe_request
 from tests.conftest import Golden
+from tests.plan.requests.world import World
 
 MESSAGES = [one for one in list_declarations() if one.cls.__module__.startswith("swarm.")]
-FILTER_NAMES = {
-    **dict.fromkeys(["filter_text", "_filter_texts"], "redacted"),
-    **dict.fromkeys(["_mask_value", "_mask_values"], "masked"),
-    **dict.fromkeys(["_filter_url", "_filter_urls"], "url"),
-    "_filter_secret_names": "secret_name",
-    "_mask_registry_credentials": "registry_auth",
-}
 
 
 def get_visibility_names(cls: type) -> dict[str, str]:
-    names = {name: getattr(rule, "__name__", None) or rule.value for name, rule in REPLY_FIELD_RULES[cls].items()}
-    return {field: FILTER_NAMES.get(name, name.removeprefix("_filter_")) for field, name in names.items()}
+    return {name: mark.name.lower() for name, mark in read_marks(cls, Visibility).items()}
 
 
 def describe_permission(cls: type) -> str:
     rule = get_rule(cls)
-    check = rule.check.__name__.removeprefix("_check_").replace("<lambda>", "")
-    return ", ".join(filter(None, [rule.access.name.lower(), check, "credential" * (cls in CREDENTIAL_REQUESTS)]))
+    check = rule.check and CHECKS[rule.check].__name__.removeprefix("_check_")
+    return ", ".join(filter(None, [rule.access.name.lower(), check, "credential" * rule.gives_credential]))
 
 
 def list_samples(hint: Any, name: str) -> list[Any]:
@@ -77,7 +82,7 @@ def find_classes(roots: Iterable[Any], is_followed: Callable[[type, str], bool])
 
 
 def describe_audit(declared: WireMessage) -> Iterator[str]:
-    if declared.tag not in AUDIT_RULES:
+    if get_audit_scope(declared.tag) is not AuditScope.ALL:
         yield "denials only"
         return
     for message in iter_variants(declared.cls):
@@ -89,7 +94,7 @@ def describe_audit(declared: WireMessage) -> Iterator[str]:
 def test_permissions_and_audit_rules_match_the_golden_file(golden: Golden) -> None:
     lines = []
     for declared in MESSAGES:
-        if declared.tag in INTERNAL_MESSAGE_TAGS:
+        if get_audit_scope(declared.tag) is AuditScope.INTERNAL:
             assert describe_permission(declared.cls) == "admin"
         else:
             lines.append(f"{declared.tag}: {describe_permission(declared.cls)}")
@@ -102,7 +107,7 @@ def test_request_fields_match_the_golden_file(golden: Golden) -> None:
     lines = []
     # A declaration is authorized as the requests that its steps stand for.
     for cls in find_classes(requests, lambda cls, name: name != "declaration"):
-        rules, variants = REQUEST_ALLOW_LIST.verdicts[cls], [*iter_variants(cls)]
+        rules, variants = REQUEST_ALLOW_LIST.get_rules(cls), [*iter_variants(cls)]
         for name in attrs.fields_dict(cls):
             assert name in rules, f"declare what a deployer may put in {cls.__name__}.{name}"
             rule = rules[name]
@@ -122,7 +127,54 @@ def test_reply_fields_match_the_golden_file(golden: Golden) -> None:
     lines = []
     for cls in find_classes(replies, lambda cls, name: get_visibility_names(cls).get(name) != "withheld"):
         marks = get_visibility_names(cls)
+        _compile_filters(cls)
         for name in attrs.fields_dict(cls):
             assert name in marks, f"declare what users may see of {cls.__name__}.{name}"
             lines.append(f"{cls.__name__}.{name}: {marks[name]}")
     golden("access_reply_fields.txt", "\n".join(lines) + "\n")
+
+
+def test_every_mark_and_check_is_implemented() -> None:
+    assert CHECKS.keys() == {*Check}
+    assert RESTRICTION_RULES.keys() == {*Restriction}
+    assert FIELD_FILTERS.keys() == {*Visibility} - {Visibility.SHOWN, Visibility.WITHHELD}
+
+
+def test_restrictions_are_declared_only_where_they_are_enforced() -> None:
+    ignored = [*SPEC_FIELD_RULES, *[one.cls for one in MESSAGES if get_rule(one.cls).access is not UserRole.DEPLOYER]]
+    assert [cls for cls in ignored if read_marks(cls, Restriction)] == []
+
+
+def test_unmarked_message_and_request_field_are_refused() -> None:
+    @allow(UserRole.DEPLOYER)
+    @frozen
+    class Marked:
+        added_later: bool = False
+        force: Unrestricted[bool] = False
+
+    @frozen
+    class Unmarked(Marked):
+        pass
+
+    store, anna = World().store, User("anna", UserRole.DEPLOYER, ("shop",))
+    authorize_message(store, anna, Marked(force=True))
+    for message in (Marked(added_later=True), Unmarked()):
+        with pytest.raises(SwarmError) as caught:
+            authorize_message(store, anna, message)
+        assert caught.value.code is ErrorCode.DENIED
+
+
+def test_codec_ignores_marks_that_another_library_has_resolved() -> None:
+    @frozen
+    class Reply:
+        count: Shown[Unrestricted[int]]
+
+    assert get_stored_fields(attrs.resolve_types(Reply))[0].type is int
+
+
+def test_field_cannot_have_two_visibilities() -> None:
+    class Reply:
+        token: Shown[Masked[str]]
+
+    with pytest.raises(TypeError, match="more than one"):
+        read_marks(Reply, Visibility)

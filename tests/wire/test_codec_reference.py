@@ -22,6 +22,7 @@ from hypothesis import strategies as st
 import swarm.wire.messages.all  # noqa: F401
 from swarm.model.changes import Advance, AppendAudit, Assign, Delete
 from swarm.model.codec.plain import dumps, loads
+from swarm.model.codec.plain_class import get_stored_fields
 from swarm.model.objects import Network, StoreObject
 from swarm.model.union_tags import get_union_tag
 from swarm.plan.networks.names import NetworkChange
@@ -73,7 +74,8 @@ def make_strategy(type_: Any) -> st.SearchStrategy[Any]:
     """Return a strategy for values of a type. Objects often end in a run of default values."""
     arguments, origin = get_args(type_), get_origin(type_)
     if attrs.has(type_):
-        return build_object(attrs.resolve_types(type_))
+        get_stored_fields(type_)  # resolves the types
+        return build_object(type_)
     if hasattr(type_, "__supertype__"):
         return make_strategy(type_.__supertype__)
     if origin in (Union, UnionType):

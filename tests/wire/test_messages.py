@@ -12,6 +12,7 @@ from attrs import evolve
 
 import swarm.wire.messages.all  # noqa: F401
 from swarm.ca.identity import PeerRole
+from swarm.model.codec.plain_class import get_stored_fields
 from swarm.model.features import VERSION, Feature
 from swarm.model.ids import Version
 from swarm.model.specs import ClusterSettings, FileReference, HealthCheck, Port, ProcessSpec, ServiceSpec, TaskSpec
@@ -38,7 +39,7 @@ def test_wire_messages_match_golden_list(golden: Callable[[str, str], None]) -> 
 def _format_message(what: WireMessage) -> str:
     for cls in (what.cls, what.reply):
         if attrs.has(cls):
-            attrs.resolve_types(cls)  # as the codec does, so that the list does not depend on test order
+            get_stored_fields(cls)  # as the codec does, so that the list does not depend on test order
     lines = [
         what.tag,
         f"  to      {what.to} at {what.at.value}, lane {what.lane.value}",

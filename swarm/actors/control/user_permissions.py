@@ -1,23 +1,17 @@
-"""Defines the permission rule for each message that a user may send. Pure.
+"""Enforces the permissions that messages declare with `@allow`, and the restrictions of their fields. Pure.
 
 The router calls `authorize_message` before a user's message reaches an actor, on the manager that answers the message.
-Only admins may send a message that has no rule. The fields of a deployer's request are checked against the same
-allow-list as specs. `plan/requests/authorization.py` checks the resulting revisions, and `user_replies.py` filters the
-reply.
+`plan/requests/authorization.py` checks the resulting revisions, and `user_replies.py` filters the reply.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, TypeAlias
 
-from attrs import fields_dict
-
 from swarm.actors.control.user_replies import filter_reply, restore_hidden_fields
 from swarm.ca.identity import Peer
-from swarm.classes import frozen
-from swarm.executors.exec import ExecSpec, FileCopySpec
 from swarm.model.access.field_rules import (
     NESTED_FIELDS_RULE,
     UNRESTRICTED_RULE,
@@ -25,22 +19,19 @@ from swarm.model.access.field_rules import (
     AllowList,
     FieldRule,
     FieldRuleKind,
-    allow_fields,
     require_own_names,
     require_privilege,
 )
 from swarm.model.access.privileges import Privilege, Requirement
 from swarm.model.access.table import LABELS_RULE, SPEC_FIELD_RULES
-from swarm.model.backups.policy import Retention
-from swarm.model.one_off import OneOffSpec
+from swarm.model.restrictions import Restriction
 from swarm.model.rules.limits import find_length_problems
 from swarm.model.specs import ServiceSpec
-from swarm.model.specs.networks import NetworkSpec
-from swarm.model.stacks import ExternalObject, StackDeclaration, StackFile, VolumeBackup, VolumeCopies
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import truncate_input
 from swarm.model.users import User, UserRole
+from swarm.model.visibility import read_marks
 from swarm.model.volumes.archives import VolumeArchiveSpec
 from swarm.plan.access.backups import require_own_group, require_own_operation
 from swarm.plan.access.requirements import (
@@ -69,51 +60,23 @@ from swarm.plan.volumes.directories import format_directory_id
 from swarm.plan.volumes.replacements import find_data_before_restore
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import (
-    alerts,
     backup_jobs,
     backups,
-    certificates,
     control,
-    cron_runs,
-    csi_volumes,
     data_mounts,
-    doctor,
-    events,
     exec,
     image_uploads,
     images,
-    locks,
-    losses,
-    names,
     networks,
-    node,
     one_off,
-    overview,
-    rebalance,
-    roots,
-    routes,
     secrets,
-    stacks,
-    tokens,
-    traffic,
-    usage,
-    volume_restores,
     volumes,
-    what_if,
 )
-from swarm.wire.messages.docker import ConnectDocker
-from swarm.wire.messages.users import CreateAccessToken, RenewLogin, RevokeAccessTokens, WhoAmI, WriteUser
+from swarm.wire.messages.users import CreateAccessToken, RevokeAccessTokens
+from swarm.wire.permissions import Check, get_rule
 
 PermissionCheck: TypeAlias = Callable[[StoreView, User, Any], None]
 """A function that raises DENIED if a message refers to something that the user does not own."""
-
-
-@frozen
-class PermissionRule:
-    """The role required to send a message, and an additional check for non-admins."""
-
-    access: UserRole
-    check: PermissionCheck = lambda view, user, message: None
 
 
 # --- fields of requests ------------------------------------------------------------------------------------------------
@@ -141,89 +104,28 @@ def _check_engine_connection(
 
 # A secret driver returns content by name and labels, so whoever chooses those can read what belongs to others.
 _SECRET_DRIVER_RULE = require_privilege("--driver", Privilege.STORAGE)
-_VOLUME_OWNERSHIP_RULE = require_own_names("NAME", "volume")
-_FILE_OWNERSHIP_RULE = require_own_names("NAME", "the name")
-# `stacks_api.py` authorizes each step of a release as the single request that it stands for, and reports all refusals.
-_DECLARATION_RULE = FieldRule(FieldRuleKind.NESTED)
-REQUEST_ALLOW_LIST = AllowList({
-    **SPEC_FIELD_RULES,
-    # The rules below resolve `who` and `id`, and compare a service's `spec` with the one that it replaces.
-    control.CreateService: allow_fields("spec plan_only message"),
-    control.UpdateService: allow_fields("id version spec plan_only message supports_routes"),
-    control.RollbackService: allow_fields("who to_revision message"),
-    control.RemoveService: allow_fields("who"),
-    losses.PreviewServiceRollback: allow_fields("who to_revision"),
-    losses.PreviewServiceRemoval: {"names": require_own_names("NAME", "service")},
-    losses.PreviewVolumeRetention: {"name": _VOLUME_OWNERSHIP_RULE, "keep": NESTED_FIELDS_RULE, **allow_fields("target")},
-    stacks.DeployStack: {
-        "declaration": _DECLARATION_RULE,
-        **allow_fields("prune plan_only message on_failure timeout_s upload supports_routes"),
-    },
-    stacks.UploadStackFragment: {"declaration": _DECLARATION_RULE, "upload": UNRESTRICTED_RULE},
-    **{
-        cls: dict.fromkeys(fields_dict(cls), _DECLARATION_RULE)
-        for cls in (StackDeclaration, StackFile, NetworkSpec, VolumeCopies, VolumeBackup, ExternalObject)
-    },
-    stacks.RollbackStack: allow_fields("name to_release plan_only message timeout_s"),
-    stacks.RemoveStack: allow_fields("name keeps_history"),
-    cron_runs.StartJobRun: allow_fields("who"),
-    exec.RunExec: {
-        "wanted": FieldRule(FieldRuleKind.NESTED, _check_engine_connection),
-        **allow_fields("who session inbox"),
-    },
-    ExecSpec: {
-        "privileged": require_privilege("--privileged", Privilege.PRIVILEGED),
-        **allow_fields("command has_terminal has_input user dir env rows columns"),
-    },
-    OneOffSpec: allow_fields("command has_terminal has_input user dir env entrypoint rows columns slot"),
-    one_off.RemoveOneOffTask: allow_fields("who"),
-    FileCopySpec: allow_fields("path is_written keeps_owners"),
-    VolumeArchiveSpec: allow_fields("action path keeps_owners node is_confirmed"),
-    exec.FindFile: allow_fields("path"),
-    exec.PortConnection: allow_fields("port is_check"),
-    exec.EngineConnection: {},
-    # `_check_image_upload` checks `name`, and `_check_image_owner` checks `digest`. The manager accepts an `upload_id`
-    # only from the user who opened the upload.
-    image_uploads.UploadImage: {"platform": NESTED_FIELDS_RULE, **allow_fields("name image_id layers plan_only sends_all")},
-    image_uploads.SendLayerChunk: allow_fields("upload_id layer data is_last"),
-    image_uploads.CompleteUpload: allow_fields("upload_id config"),
-    images.SpreadImage: allow_fields("digest nodes"),
-    networks.CreateNetwork: {
-        "name": require_own_names("NAME", "network"),
-        "labels": LABELS_RULE,
-        "subnet": FieldRule(FieldRuleKind.LISTED_VALUES, _check_subnet),
-        "subnet_ipv6": require_privilege("--subnet", Privilege.NODE_NETWORK),
-        **allow_fields("is_internal mtu is_encrypted is_attachable has_ipv6"),
-    },
-    networks.RemoveNetworks: {"names": require_own_names("NAME", "network")},
-    volumes.SetVolumeReplication: {"name": _VOLUME_OWNERSHIP_RULE, **allow_fields("count every_s on_loss may_create max_age_s")},
-    volumes.PromoteDirectory: {"name": _VOLUME_OWNERSHIP_RULE, **allow_fields("directory is_empty token companions")},
-    data_mounts.PruneAnonymousVolume: {"name": UNRESTRICTED_RULE, "is_dry_run": UNRESTRICTED_RULE},
-    volumes.RemoveVolumes: {"names": _VOLUME_OWNERSHIP_RULE, "force": UNRESTRICTED_RULE},
-    # `plan/requests/authorization.py` checks the policy that results.
-    backups.SetBackupPolicy: {"name": _VOLUME_OWNERSHIP_RULE, "keep": NESTED_FIELDS_RULE,
-                              **allow_fields("target schedule may_create")},
-    Retention: allow_fields("last hourly daily weekly monthly yearly"),
-    backups.BackUpVolume: {"name": _VOLUME_OWNERSHIP_RULE},
-    backups.ListVolumeBackups: {"name": _VOLUME_OWNERSHIP_RULE},
-    backup_jobs.FollowBackupOperation: allow_fields("operation_id"),
-    # `plan/requests/volume_restores.py` checks the selected backup, its destinations, `node` and `operation_id`.
-    volume_restores.RestoreVolume: {"name": _VOLUME_OWNERSHIP_RULE, **allow_fields("at snapshot new_name node is_confirmed")},
-    volume_restores.InspectRestore: allow_fields("operation_id"),
-    volume_restores.ConfirmRestore: {"name": _VOLUME_OWNERSHIP_RULE, "operation_id": UNRESTRICTED_RULE},
-    volume_restores.CancelRestore: {"name": _VOLUME_OWNERSHIP_RULE, "operation_id": UNRESTRICTED_RULE},
-    csi_volumes.CreateCsiVolume: {"spec": NESTED_FIELDS_RULE},
-    csi_volumes.UpdateCsiVolume: {"name": _VOLUME_OWNERSHIP_RULE, "availability": UNRESTRICTED_RULE},
-    secrets.CreateFile: {"name": _FILE_OWNERSHIP_RULE, "labels": LABELS_RULE, "driver": _SECRET_DRIVER_RULE,
-                         **allow_fields("kind data template")},
-    secrets.UpdateFile: {
-        "name": _FILE_OWNERSHIP_RULE,
-        "labels": LABELS_RULE,
-        # `_check_file_update` checks `driver`
-        **allow_fields("kind data labels_removed leave plan_only template driver"),
-    },
-    secrets.RemoveFiles: {"names": _FILE_OWNERSHIP_RULE, "kind": UNRESTRICTED_RULE},
-})  # fmt: skip
+RESTRICTION_RULES: Mapping[Restriction, FieldRule] = {
+    Restriction.NONE: UNRESTRICTED_RULE,
+    Restriction.NESTED: NESTED_FIELDS_RULE,
+    Restriction.OWN_VOLUME: require_own_names("NAME", "volume"),
+    Restriction.OWN_SERVICE: require_own_names("NAME", "service"),
+    Restriction.OWN_NETWORK: require_own_names("NAME", "network"),
+    Restriction.OWN_FILE: require_own_names("NAME", "the name"),
+    Restriction.LABELS: LABELS_RULE,
+    Restriction.POOL_SUBNET: FieldRule(FieldRuleKind.LISTED_VALUES, _check_subnet),
+    Restriction.NO_SUBNET: require_privilege("--subnet", Privilege.NODE_NETWORK),
+    Restriction.NO_SECRET_DRIVER: _SECRET_DRIVER_RULE,
+    Restriction.NOT_PRIVILEGED: require_privilege("--privileged", Privilege.PRIVILEGED),
+    Restriction.EXEC_OPERATION: FieldRule(FieldRuleKind.NESTED, _check_engine_connection),
+    Restriction.STACK_DECLARATION: FieldRule(FieldRuleKind.NESTED),
+}
+
+
+def _read_field_rules(cls: type) -> Mapping[str, FieldRule]:
+    return {name: RESTRICTION_RULES[mark] for name, mark in read_marks(cls, Restriction).items()}
+
+
+REQUEST_ALLOW_LIST = AllowList(SPEC_FIELD_RULES, _read_field_rules)
 """The allow-list for the fields of each request that a deployer may send."""
 
 
@@ -355,111 +257,27 @@ def _check_exec(view: StoreView, user: User, message: exec.RunExec) -> None:
             )
 
 
-# --- the rule table ----------------------------------------------------------------------------------------------------
-_VIEWER_RULE = PermissionRule(UserRole.VIEWER)
-_DEPLOYER_RULE = PermissionRule(UserRole.DEPLOYER)
-PERMISSION_RULES: dict[type, PermissionRule] = {
-    WhoAmI: _VIEWER_RULE,
-    RenewLogin: _VIEWER_RULE,
-    CreateAccessToken: PermissionRule(UserRole.VIEWER, _check_own_user),
-    RevokeAccessTokens: PermissionRule(UserRole.VIEWER, _check_own_user),
-    ConnectDocker: _VIEWER_RULE,
-    node.GetNodeStatus: _VIEWER_RULE,
-    control.ListServices: _VIEWER_RULE,
-    control.GetService: _VIEWER_RULE,
-    control.ExplainService: _VIEWER_RULE,
-    control.ListRevisions: _VIEWER_RULE,
-    control.WatchService: _VIEWER_RULE,
-    control.ListTasks: _VIEWER_RULE,
-    control.GetTask: _VIEWER_RULE,
-    control.ListNodes: _VIEWER_RULE,
-    control.GetNode: _VIEWER_RULE,
-    control.WatchDrain: _VIEWER_RULE,
-    control.GetCluster: _VIEWER_RULE,
-    control.FollowLogs: _VIEWER_RULE,
-    names.GetNames: _VIEWER_RULE,
-    alerts.ListAlerts: _VIEWER_RULE,
-    certificates.ListCertificates: _VIEWER_RULE,
-    events.FollowEvents: _VIEWER_RULE,
-    overview.WatchCluster: _VIEWER_RULE,
-    what_if.RunWhatIf: _VIEWER_RULE,
-    rebalance.PlanRebalance: _VIEWER_RULE,
-    doctor.ExamineCluster: _VIEWER_RULE,
-    networks.ListNetworks: _VIEWER_RULE,
-    networks.InspectNetwork: _VIEWER_RULE,
-    volumes.ListVolumes: _VIEWER_RULE,
-    data_mounts.ListAnonymousVolumes: _VIEWER_RULE,
-    volumes.InspectVolume: _VIEWER_RULE,
-    volumes.ListVolumeDirectories: _VIEWER_RULE,
-    backups.ListBackupTargets: _VIEWER_RULE,
-    roots.GetRoot: _VIEWER_RULE,
-    routes.ListRoutes: _VIEWER_RULE,
-    routes.WatchRoutes: _VIEWER_RULE,
-    secrets.ListFiles: _VIEWER_RULE,
-    secrets.InspectFile: PermissionRule(UserRole.VIEWER, _check_secret_read_access),
-    secrets.ReadConfig: _VIEWER_RULE,
-    stacks.ListReleases: _VIEWER_RULE,
-    stacks.WatchRelease: _VIEWER_RULE,
-    images.ListImages: _VIEWER_RULE,
-    images.LookUpImage: _VIEWER_RULE,
-    usage.GetUsage: _VIEWER_RULE,
-    traffic.GetTraffic: _VIEWER_RULE,
-    traffic.GetAccessLog: _VIEWER_RULE,
-    data_mounts.PruneAnonymousVolume: PermissionRule(UserRole.DEPLOYER, _check_anonymous_volume),
-    control.CreateService: PermissionRule(UserRole.DEPLOYER, _check_new_service),
-    control.UpdateService: PermissionRule(UserRole.DEPLOYER, _check_changed_service),
-    control.RollbackService: PermissionRule(UserRole.DEPLOYER, _check_rollback),
-    control.RemoveService: PermissionRule(UserRole.DEPLOYER, _check_service_owner),
-    losses.PreviewServiceRollback: PermissionRule(UserRole.DEPLOYER, _check_service_owner),
-    losses.PreviewServiceRemoval: _DEPLOYER_RULE,
-    losses.PreviewVolumeRetention: _DEPLOYER_RULE,
-    stacks.DeployStack: PermissionRule(UserRole.DEPLOYER, _check_stack_owner),
-    stacks.UploadStackFragment: PermissionRule(UserRole.DEPLOYER, _check_stack_owner),
-    stacks.RollbackStack: PermissionRule(UserRole.DEPLOYER, _check_stack_owner),
-    stacks.RemoveStack: PermissionRule(UserRole.DEPLOYER, _check_stack_owner),
-    cron_runs.StartJobRun: PermissionRule(UserRole.DEPLOYER, _check_service_owner),
-    exec.RunExec: PermissionRule(UserRole.DEPLOYER, _check_exec),
-    image_uploads.UploadImage: PermissionRule(UserRole.DEPLOYER, _check_image_upload),
-    image_uploads.SendLayerChunk: _DEPLOYER_RULE,
-    image_uploads.CompleteUpload: _DEPLOYER_RULE,
-    images.SpreadImage: PermissionRule(UserRole.DEPLOYER, _check_image_owner),
-    one_off.RemoveOneOffTask: PermissionRule(UserRole.DEPLOYER, _check_task_owner),
-    networks.CreateNetwork: _DEPLOYER_RULE,
-    networks.RemoveNetworks: _DEPLOYER_RULE,
-    volumes.SetVolumeReplication: _DEPLOYER_RULE,
-    csi_volumes.CreateCsiVolume: _DEPLOYER_RULE,
-    csi_volumes.UpdateCsiVolume: _DEPLOYER_RULE,
-    volumes.PromoteDirectory: PermissionRule(UserRole.DEPLOYER, _check_restore_undo),
-    losses.PreviewPromotion: _VIEWER_RULE,
-    volumes.RemoveVolumes: _DEPLOYER_RULE,
-    backups.SetBackupPolicy: _DEPLOYER_RULE,
-    backups.BackUpVolume: PermissionRule(UserRole.DEPLOYER, _check_backup_group),
-    backups.ListVolumeBackups: _DEPLOYER_RULE,
-    backup_jobs.FollowBackupOperation: PermissionRule(UserRole.DEPLOYER, _check_operation_owner),
-    volume_restores.RestoreVolume: _DEPLOYER_RULE,
-    volume_restores.InspectRestore: _DEPLOYER_RULE,
-    volume_restores.ConfirmRestore: _DEPLOYER_RULE,
-    volume_restores.CancelRestore: _DEPLOYER_RULE,
-    secrets.CreateFile: _DEPLOYER_RULE,
-    secrets.UpdateFile: PermissionRule(UserRole.DEPLOYER, _check_file_update),
-    secrets.RemoveFiles: _DEPLOYER_RULE,
+CHECKS: Mapping[Check, PermissionCheck] = {
+    Check.SERVICE_OWNER: _check_service_owner,
+    Check.TASK_OWNER: _check_task_owner,
+    Check.STACK_OWNER: _check_stack_owner,
+    Check.IMAGE_OWNER: _check_image_owner,
+    Check.OPERATION_OWNER: _check_operation_owner,
+    Check.OWN_USER: _check_own_user,
+    Check.NEW_SERVICE: _check_new_service,
+    Check.CHANGED_SERVICE: _check_changed_service,
+    Check.ROLLBACK: _check_rollback,
+    Check.EXEC: _check_exec,
+    Check.FILE_UPDATE: _check_file_update,
+    Check.SECRET_READ_ACCESS: _check_secret_read_access,
+    Check.IMAGE_UPLOAD: _check_image_upload,
+    Check.BACKUP_GROUP: _check_backup_group,
+    Check.RESTORE_UNDO: _check_restore_undo,
+    Check.ANONYMOUS_VOLUME: _check_anonymous_volume,
 }
-_ADMIN_RULE = PermissionRule(UserRole.ADMIN)
-CREDENTIAL_REQUESTS = frozenset({
-    RenewLogin, CreateAccessToken, WriteUser, control.GetToken, tokens.CreateToken, locks.GetUnlockKey,
-    control.TakeBackup, roots.RotateRoot, backups.AddBackupTarget, backups.UpdateBackupTarget,
-})  # fmt: skip
-"""The requests that issue or reveal a credential. An access token may not send them, whatever its user's role, because
-that credential would outlive the token. Adding or changing a backup target is included, because a target receives the
-cluster's keys.
-"""
 
 
-def get_rule(message_type: type) -> PermissionRule:
-    """Return the permission rule for a message class. Unlisted classes are admin-only."""
-    return PERMISSION_RULES.get(message_type, _ADMIN_RULE)
-
-
+# --- authorization ----------------------------------------------------------------------------------------------------
 def authorize_message(view: StoreView, user: User, message: Any) -> None:
     """Raise DENIED unless the user may send this message."""
     rule = get_rule(type(message))
@@ -469,12 +287,13 @@ def authorize_message(view: StoreView, user: User, message: Any) -> None:
     if rule.access is UserRole.DEPLOYER:
         required = REQUEST_ALLOW_LIST.find_requirements(message, build_access_context(view, user))
         refuse_requirements(user, drop_permitted_requirements(user, required))
-    rule.check(view, user, message)
+    if rule.check is not None:
+        CHECKS[rule.check](view, user, message)
 
 
 def refuse_credential_request(peer: Peer, message_type: type) -> None:
     """Raise DENIED if the peer uses an access token, and this kind of message issues or reveals a credential."""
-    if peer.token_id and message_type in CREDENTIAL_REQUESTS:
+    if peer.token_id and get_rule(message_type).gives_credential:
         text = "an access token cannot be used to add or change users or backup targets, or to obtain tokens, keys or backups"
         raise SwarmError(ErrorCode.DENIED, text, {"hint": "run the command from a login, or on a manager"})
 

@@ -1,7 +1,7 @@
 """Filters the replies that non-admin users receive, and restores the hidden parts of their updates. Pure.
 
-`filter_reply` applies the allow-list in `user_reply_fields.py`. It fails closed: a field without a rule is emptied, and a
-reply that contains an unlisted class is refused. It visits only the fields that can contain something to hide, and
+`filter_reply` applies the marks of `model/visibility.py`. It fails closed: a field without a mark is emptied, and a
+reply that contains a class without any is refused. It visits only the fields that can contain something to hide, and
 rebuilds only the objects that do.
 
 Clients change a service by reading its spec and sending it back. `restore_hidden_fields` is therefore the inverse of
@@ -19,9 +19,7 @@ import attrs
 from attrs import evolve
 
 from swarm.actors.control.user_reply_fields import (
-    REPLY_FIELD_RULES,
-    SHOWN,
-    WITHHELD,
+    FIELD_FILTERS,
     FieldFilter,
     ReplyRecipient,
     filter_text,
@@ -39,6 +37,7 @@ from swarm.model.specs import ContainerSpec, CsiVolumeSpec, FileReference, Mount
 from swarm.model.states import FileKind
 from swarm.model.text.quote import truncate_input
 from swarm.model.users import User, UserRole, owns_name
+from swarm.model.visibility import Visibility, read_marks
 from swarm.model.volumes.network_shares import CREDENTIALS_OPTION
 from swarm.plan.requests.anonymous_volumes import owns_anonymous_volume
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -63,7 +62,7 @@ _DOCKER_HUB_HOSTS = ("docker.io", "index.docker.io")
 def filter_reply(user: User, message: Any, reply: Any) -> Any:
     """Return the part of a reply, stream item or `SwarmError` that this user may see.
 
-    Raises DENIED if the reply contains a class that the allow-list does not have.
+    Raises DENIED if the reply contains a class without marks.
     """
     if user.access is UserRole.ADMIN:
         return reply
@@ -155,26 +154,31 @@ def _is_foreign_volume(user: User, mount: Mount) -> bool:
 
 @cache
 def _compile_filters(cls: type) -> tuple[tuple[str, FieldFilter], ...]:
-    """Return the fields of a class that may need filtering, each with its filter. Raises DENIED for an unlisted class."""
-    verdicts = REPLY_FIELD_RULES.get(cls)
-    if verdicts is None:
+    """Return the fields of a class that may need filtering, each with its filter. Raises DENIED for an unmarked class."""
+    if not _is_marked(cls):
         raise SwarmError(ErrorCode.DENIED, f"the reply contains a {cls.__name__}, which only admins may see")
-    hints = get_type_hints(cls)
+    hints, marks = get_type_hints(cls), read_marks(cls, Visibility)
     filters: list[tuple[str, FieldFilter]] = []
     for field in attrs.fields(cls):
-        verdict, hint = verdicts.get(field.name, WITHHELD), hints[field.name]
-        is_nested = verdict is not WITHHELD and any(map(_needs_filtering, find_attrs_classes(hint)))
-        if callable(verdict):
-            filters.append((field.name, partial(_filter_nested, verdict) if is_nested else verdict))
-        elif verdict is not SHOWN:
+        mark, hint = marks.get(field.name, Visibility.WITHHELD), hints[field.name]
+        is_nested = mark is not Visibility.WITHHELD and any(map(_needs_filtering, find_attrs_classes(hint)))
+        if filter_field := FIELD_FILTERS.get(mark):
+            filters.append((field.name, partial(_filter_nested, filter_field) if is_nested else filter_field))
+        elif mark is not Visibility.SHOWN:
             filters.append((field.name, partial(_withhold_field, _make_empty_value(field, hint))))
         elif is_nested:
             filters.append((field.name, _filter_value))
     return tuple(filters)
 
 
+@cache
+def _is_marked(cls: type) -> bool:
+    """Return True if a field of the class has a visibility, or if it has no fields to hide."""
+    return attrs.has(cls) and (not attrs.fields(cls) or bool(read_marks(cls, Visibility)))
+
+
 def _needs_filtering(cls: type) -> bool:
-    return cls not in REPLY_FIELD_RULES or bool(_compile_filters(cls))
+    return not _is_marked(cls) or bool(_compile_filters(cls))
 
 
 def find_attrs_classes(hint: Any) -> Iterator[type]:

@@ -22,7 +22,8 @@ from swarm.http.routes import split_version
 from swarm.http.values import BufferedBody, HandlerResult, Headers, HttpRejection, HttpRequest, Response
 from swarm.model.store.node_names import format_task_name
 from swarm.runtime.errors import SwarmError
-from swarm.wire.routing.audit_rules import AuditOperation, describe_access, describe_exec
+from swarm.wire.audit_rules import AuditOperation, describe_access
+from swarm.wire.messages.exec import describe_exec
 
 _CLUSTER_AND_ENGINE_PATHS: Final = ("/networks", "/volumes")
 _CONTENT_READ_SEGMENTS: Final = ("export", "ws", "get")

@@ -57,9 +57,9 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller, Inlet, Ref
 from swarm.runtime.scope import Scope
 from swarm.runtime.supervise import Restart
+from swarm.wire.audit_rules import AuditOperation
 from swarm.wire.codec import prepare_codecs
 from swarm.wire.messages.raft import JoinRaft, JoinRaftResult, RaftPeer
-from swarm.wire.routing.audit_rules import AuditOperation
 from swarm.wire.routing.forwarding import NoLeader
 from swarm.wire.routing.link import Link
 from swarm.wire.signer import make_external_ca_post

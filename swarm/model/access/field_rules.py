@@ -118,12 +118,21 @@ def require_ownership(option: str, object_kind: str, name: str) -> Requirement:
 
 
 class AllowList:
-    """A table of access rules, indexed by class and field name."""
+    """A table of access rules, indexed by class and field name. `read_rules` provides the rules of other classes."""
 
-    def __init__(self, rules: Mapping[type, Mapping[str, FieldRule]]) -> None:
+    def __init__(
+        self,
+        rules: Mapping[type, Mapping[str, FieldRule]],
+        read_rules: Callable[[type], Mapping[str, FieldRule]] = lambda cls: {},
+    ) -> None:
         self.verdicts = rules
+        self._read_rules = read_rules
         self._checked_fields: dict[type, list[tuple[str, object, FieldRule]]] = {}
         """The name, default and rule of each restricted field, cached by class."""
+
+    def get_rules(self, cls: type) -> Mapping[str, FieldRule]:
+        """Return the rules of a class by field name."""
+        return self.verdicts[cls] if cls in self.verdicts else self._read_rules(cls)
 
     def find_requirements(self, value: object, context: AccessContext) -> Iterator[Requirement]:
         """Yield the requirements of `value` and of all objects nested in it. Each requirement is either a privilege or
@@ -141,7 +150,7 @@ class AllowList:
 
     def _get_checked_fields(self, cls: type) -> list[tuple[str, object, FieldRule]]:
         if cls not in self._checked_fields:
-            verdicts, checked = self.verdicts.get(cls, {}), []
+            verdicts, checked = self.get_rules(cls), []
             for field in attrs.fields(cls):
                 rule = verdicts.get(field.name) or _make_deny_rule(f"{cls.__name__}.{field.name}")
                 default = get_default_factory(field)

@@ -11,6 +11,7 @@ from swarm.classes import frozen
 from swarm.model.features import Feature, class_since
 from swarm.model.ids import NEVER, NO_NODE, Instant, NodeId, Version
 from swarm.model.union_tags import union_tag
+from swarm.model.visibility import Masked, Redacted, Shown
 
 
 class OperationKind(StrEnum):
@@ -50,47 +51,47 @@ class OperationPhase(StrEnum):
 class BackupOperation:
     """One operation on a repository. A finished operation is kept for a while, so that a command can read its result."""
 
-    id: str
-    kind: OperationKind
-    repository: str
+    id: Shown[str]
+    kind: Shown[OperationKind]
+    repository: Shown[str]
     """The ID of the `BackupRepository`."""
-    phase: OperationPhase = OperationPhase.QUEUED
-    node_id: NodeId = NO_NODE
+    phase: Shown[OperationPhase] = OperationPhase.QUEUED
+    node_id: Shown[NodeId] = NO_NODE
     """The node that runs restic. Empty if the leader does, or if the node has not been chosen yet."""
-    snapshot: str = ""
+    snapshot: Shown[str] = ""
     """The `Backup.snapshot` that a restore reads, or that a finished backup has created."""
-    replica: str = ""
+    replica: Masked[str] = ""
     """For a backup of volumes, the ID of the replica snapshot that the node uploads. If it is empty, the node is the
     primary node and takes a snapshot itself.
     """
-    destinations: tuple[str, ...] = ()
+    destinations: Shown[tuple[str, ...]] = ()
     """For a restore of volumes, the volume that receives each of `BackupRepository.volumes`. An empty name skips one."""
-    image: str = ""
+    image: Shown[str] = ""
     """For an operation on an image, its reference as `NAME@DIGEST`."""
-    is_confirmed: bool = False
+    is_confirmed: Shown[bool] = False
     """Whether a restore may replace the volumes' data."""
-    requested_by: str = ""
+    requested_by: Shown[str] = ""
     """The user or node that requested the operation. Empty if the cluster started it."""
-    created_at: Instant = NEVER
-    started_at: Instant = NEVER
-    finished_at: Instant = NEVER
-    error: str = ""
-    version: Version = Version(0)
-    outdated_replica: str = ""
+    created_at: Shown[Instant] = NEVER
+    started_at: Shown[Instant] = NEVER
+    finished_at: Shown[Instant] = NEVER
+    error: Redacted[str] = ""
+    version: Shown[Version] = Version(0)
+    outdated_replica: Masked[str] = ""
     """For a queued backup that has started a replication round, the ID of the replica that `node_id` had before. The
     backup starts as soon as that node has another replica.
     """
-    expired_snapshots: tuple[str, ...] = ()
+    expired_snapshots: Shown[tuple[str, ...]] = ()
     """The snapshots that a FORGET removes. They are chosen when it starts."""
-    size_bytes: int = 0
+    size_bytes: Shown[int] = 0
     """For a restore of volumes, the size of the backup. The node needs this much free disk space."""
-    affected_volumes: tuple[str, ...] = ()
+    affected_volumes: Shown[tuple[str, ...]] = ()
     """For a restore of volumes, the destinations and the volumes used together with them at the time of the request."""
-    replaced_nodes: tuple[NodeId, ...] = ()
+    replaced_nodes: Shown[tuple[NodeId, ...]] = ()
     """For a restore of volumes, the destinations' primary nodes that were up at the time of the request."""
-    generations: tuple[str, ...] = ()
+    generations: Shown[tuple[str, ...]] = ()
     """For a restore of volumes that has reached SWAPPING, the token of each destination's new generation."""
-    downloaded_at: Instant = NEVER
+    downloaded_at: Shown[Instant] = NEVER
     """The time since which a restore has been waiting for its confirmation."""
 
     @property

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from swarm.classes import frozen
 from swarm.model.ids import NEVER, Instant
+from swarm.model.restrictions import Unrestricted
+from swarm.model.visibility import Shown
 
 
 @frozen(weakref_slot=False)
@@ -14,12 +16,12 @@ class Retention:
     backup do not count, so backups do not expire while new ones fail.
     """
 
-    last: int = 0
-    hourly: int = 0
-    daily: int = 0
-    weekly: int = 0
-    monthly: int = 0
-    yearly: int = 0
+    last: Shown[Unrestricted[int]] = 0
+    hourly: Shown[Unrestricted[int]] = 0
+    daily: Shown[Unrestricted[int]] = 0
+    weekly: Shown[Unrestricted[int]] = 0
+    monthly: Shown[Unrestricted[int]] = 0
+    yearly: Shown[Unrestricted[int]] = 0
 
     @property
     def keeps_all(self) -> bool:
@@ -39,14 +41,14 @@ DEFAULT_SCHEDULE = "H 3 * * *"
 class BackupPolicy:
     """The backup settings of a volume."""
 
-    target: str
+    target: Shown[str]
     """The name of the `BackupTarget`."""
-    schedule: str = DEFAULT_SCHEDULE
+    schedule: Shown[str] = DEFAULT_SCHEDULE
     """A cron expression, as for scheduled jobs. If it is empty, backups are made only on request."""
-    keep: Retention = DEFAULT_RETENTION
-    since: Instant = NEVER
+    keep: Shown[Retention] = DEFAULT_RETENTION
+    since: Shown[Instant] = NEVER
     """The time at which the target or the schedule was last changed. No backup was due before this time."""
-    keeps_before: Instant = NEVER
+    keeps_before: Shown[Instant] = NEVER
     """Backups from before this time do not expire, because they may have been made under a rule that kept more. It is
     the time at which the volume got this target, the target was taken over from another cluster, an older state of the
     cluster was restored, or another volume of the group lost its policy. `--keep` without `--backup` clears it.

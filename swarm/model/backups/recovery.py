@@ -8,6 +8,7 @@ from enum import StrEnum
 from swarm.classes import frozen
 from swarm.model.backups.repositories import OperationFailure
 from swarm.model.ids import NEVER, Instant
+from swarm.model.visibility import Redacted, Shown
 
 
 def is_within_time_limit(backup_at: Instant, until: Instant) -> bool:
@@ -38,20 +39,20 @@ class RecoveryState(StrEnum):
 class VolumeRecovery:
     """The recovery of one volume. The record stays after the recovery has finished, and then has no effect."""
 
-    target: str
+    target: Shown[str]
     """The name of the target from which the cluster was recovered."""
-    until: Instant = NEVER
+    until: Shown[Instant] = NEVER
     """The time limit from `swarm recover --at`: later backups are not used. NEVER if there is no limit."""
-    state: RecoveryState = RecoveryState.SEARCHING
-    reason: str = ""
+    state: Shown[RecoveryState] = RecoveryState.SEARCHING
+    reason: Redacted[str] = ""
     """The reason why the recovery makes no progress, or an empty string."""
-    operation: str = ""
+    operation: Shown[str] = ""
     """The ID of the restore in progress."""
-    backup_at: Instant = NEVER
+    backup_at: Shown[Instant] = NEVER
     """The time of the chosen backup."""
-    failure: OperationFailure | None = None
+    failure: Shown[OperationFailure | None] = None
     """The latest failed download, which determines when to retry."""
-    was_unused: bool = False
+    was_unused: Shown[bool] = False
     """Whether the volume had no data and no service in the cluster's backup. If it has no backup either, nothing is known
     to be lost, and it becomes an unused volume again.
     """

@@ -8,16 +8,17 @@ from swarm.model.backups.targets import build_repository_id
 from swarm.model.features import Feature, class_since
 from swarm.model.ids import NEVER, Instant, Version
 from swarm.model.union_tags import union_tag
+from swarm.model.visibility import Redacted, Shown
 
 
 @frozen(weakref_slot=False)
 class OperationFailure:
     """The latest of consecutive failures of one kind of operation."""
 
-    error: str
-    at: Instant
-    count: int = 1
-    kind: OperationKind | None = None
+    error: Redacted[str]
+    at: Shown[Instant]
+    count: Shown[int] = 1
+    kind: Shown[OperationKind | None] = None
     """The kind of the operation that failed last."""
 
 
@@ -64,22 +65,22 @@ class BackupRepository:
 class Backup:
     """A restic snapshot that is known to be complete. Only such snapshots can be restored."""
 
-    repository: str
+    repository: Shown[str]
     """The ID of the `BackupRepository`."""
-    snapshot: str
+    snapshot: Shown[str]
     """restic's ID of the snapshot. restic 0.14 reports only its first eight digits, so only those are stored."""
-    at: Instant
+    at: Shown[Instant]
     """The time at which the data was captured, which precedes the upload."""
-    size_bytes: int = 0
-    added_bytes: int = 0
+    size_bytes: Shown[int] = 0
+    added_bytes: Shown[int] = 0
     """The amount of data that was new to the repository, before compression. 0 if unknown."""
-    paused_s: float = 0.0
+    paused_s: Shown[float] = 0.0
     """The number of seconds for which containers were paused to capture the data."""
-    images: tuple[str, ...] = ()
+    images: Shown[tuple[str, ...]] = ()
     """Image digests. In the `images` repository, this is the image in the backup. In the `cluster` repository, these
     are the images that the backed-up services need.
     """
-    version: Version = Version(0)
+    version: Shown[Version] = Version(0)
 
     @property
     def id(self) -> str:

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum
-from typing import Any, NoReturn, cast
+from typing import Annotated, Any, NoReturn, cast, get_args, get_origin
 
 import attrs
 
@@ -110,7 +110,7 @@ def _generate_field_expression(
 
 
 def get_stored_fields(cls: type[Any]) -> tuple[attrs.Attribute[Any], ...]:
-    """Return the fields of a class in their stored order, with their types resolved.
+    """Return the fields of a class in their stored order, with their types resolved and without access marks.
 
     Raises `TypeError` if a field is keyword-only or has an alias.
     """
@@ -119,6 +119,9 @@ def get_stored_fields(cls: type[Any]) -> tuple[attrs.Attribute[Any], ...]:
     for field in fields:
         if field.alias != field.name or field.kw_only:
             raise TypeError(f"{cls.__name__}.{field.name} must be a positional field without an alias")
+        # attrs resolves a class only once, and cattrs may have done so already, so `include_extras=False` is not enough.
+        if get_origin(field.type) is Annotated:
+            object.__setattr__(field, "type", get_args(field.type)[0])
     return fields
 
 

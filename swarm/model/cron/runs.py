@@ -6,6 +6,7 @@ from enum import StrEnum
 
 from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId
+from swarm.model.visibility import Redacted, Shown
 
 RUN_HISTORY_MAX = 10
 """The maximum number of past runs to keep, not counting those that are still active."""
@@ -39,22 +40,22 @@ ACTIVE_RUN_STATES = (RunState.WAITING, RunState.RUNNING)
 class JobRun:
     """One run of a job, or a scheduled run that was skipped."""
 
-    number: int
+    number: Shown[int]
     """The run's number, which starts at 1 (`job_iteration` starts at 0). It is 0 for a run that has not started."""
-    state: RunState = RunState.RUNNING
-    due_at: Instant = Instant(0.0)
+    state: Shown[RunState] = RunState.RUNNING
+    due_at: Shown[Instant] = Instant(0.0)
     """The time at which the run was due, or 0 if no schedule triggered it."""
-    started_at: Instant = Instant(0.0)
-    ended_at: Instant = Instant(0.0)
-    exit_code: int | None = None
+    started_at: Shown[Instant] = Instant(0.0)
+    ended_at: Shown[Instant] = Instant(0.0)
+    exit_code: Shown[int | None] = None
     """The exit code of the task that failed, or 0."""
-    by: str = ""
+    by: Shown[str] = ""
     """The initiator of the run: `schedule`, or the node on which the command was issued."""
-    note: str = ""
+    note: Redacted[str] = ""
     """The reason why the run was skipped or failed, or the nodes that it has left out."""
-    times: int = 1
+    times: Shown[int] = 1
     """The number of consecutive runs that were skipped for the same reason. `due_at` refers to the last of them."""
-    missed_nodes: tuple[NodeId, ...] = ()
+    missed_nodes: Shown[tuple[NodeId, ...]] = ()
     """The lost or paused nodes that a global job's run is waiting for, or has ended without. In the latter case, the next
     run does not wait for them again.
     """

@@ -6,6 +6,7 @@ from swarm.classes import frozen
 from swarm.model.backups.policy import KEEP_ALL, Retention
 from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.ids import NEVER, Instant
+from swarm.model.visibility import Shown, Withheld
 
 
 @frozen
@@ -21,27 +22,27 @@ class RepositoryView:
 class BackupTargetView:
     """A target without its password and credentials. Users other than admins see only the first two fields."""
 
-    name: str
-    is_read_only: bool = False
-    url: str = ""
-    variables: tuple[str, ...] = ()
+    name: Shown[str]
+    is_read_only: Shown[bool] = False
+    url: Withheld[str] = ""
+    variables: Withheld[tuple[str, ...]] = ()
     """The names of the target's environment variables."""
-    cluster_schedule: str = ""
-    cluster_keep: Retention = KEEP_ALL
-    check_schedule: str = ""
-    volumes: tuple[str, ...] = ()
+    cluster_schedule: Withheld[str] = ""
+    cluster_keep: Withheld[Retention] = KEEP_ALL
+    check_schedule: Withheld[str] = ""
+    volumes: Withheld[tuple[str, ...]] = ()
     """The volumes whose policies name the target."""
-    repositories: tuple[RepositoryView, ...] = ()
-    created_at: Instant = NEVER
+    repositories: Withheld[tuple[RepositoryView, ...]] = ()
+    created_at: Withheld[Instant] = NEVER
 
 
 @frozen
 class VolumeBackupView:
     """A backup, with its location and the volumes that it holds."""
 
-    backup: Backup
-    target: str
-    volumes: tuple[str, ...]
+    backup: Shown[Backup]
+    target: Shown[str]
+    volumes: Shown[tuple[str, ...]]
 
 
 def describe_ended_backups(name: str) -> str:

@@ -8,6 +8,7 @@ from enum import StrEnum
 from attrs import evolve, field
 
 from swarm.classes import frozen
+from swarm.model.visibility import Redacted, Shown
 
 LOSSES_LISTED_MAX = 20
 """The maximum number of losses in one reply, chosen so that they fit on a screen."""
@@ -27,12 +28,12 @@ class LossKind(StrEnum):
 class DataLoss:
     """Data that a change takes away from a service or from the cluster."""
 
-    kind: LossKind
-    name: str
+    kind: Shown[LossKind]
+    name: Shown[str]
     """The name of the service, volume, backup target or node whose change causes the loss."""
-    text: str
+    text: Redacted[str]
     """A description of the data, its fate, and the remedy."""
-    needs_confirmation: bool = True
+    needs_confirmation: Shown[bool] = True
     """False if nothing is deleted and no service starts empty, as when a rollback returns to other data."""
 
 
@@ -40,9 +41,9 @@ class DataLoss:
 class PromotionPreview:
     """The effect of a promotion on the other volumes of the group."""
 
-    promoted: dict[str, str] = field(factory=dict)
+    promoted: Shown[dict[str, str]] = field(factory=dict)
     """The volumes that return to the same moment, each with the ID of its directory."""
-    unchanged: tuple[str, ...] = ()
+    unchanged: Shown[tuple[str, ...]] = ()
     """The volumes that have no directory from that moment, and keep their current data."""
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
 from swarm.model.specs import ServiceSpec, UpdateConfig
+from swarm.model.visibility import Redacted, Shown
 
 STABLE_PERIOD_MIN_S = 1.0
 """The minimum number of seconds that all desired tasks must have been running before a service counts as converged,
@@ -19,36 +20,36 @@ regardless of the service's settings. A program that fails at startup exits with
 class ServiceProgress:
     """A report of how far a service is from its desired state. `blocked` describes what it is waiting for."""
 
-    service_id: ServiceId
-    mode: str
-    desired: int
-    running: int
+    service_id: Shown[ServiceId]
+    mode: Shown[str]
+    desired: Shown[int]
+    running: Shown[int]
     """The number of slots running an up-to-date task, or for a job, the number of completed slots."""
-    converged: bool
-    failed: bool = False
+    converged: Shown[bool]
+    failed: Shown[bool] = False
     """Whether the service has failed permanently: an update was paused or rolled back, or a job cannot complete."""
-    removed: bool = False
+    removed: Shown[bool] = False
     """Whether the service and all its tasks have been deleted."""
-    text: str = ""
-    blocked: tuple[str, ...] = ()
-    last_error: str = ""
-    stopping: int = 0
+    text: Redacted[str] = ""
+    blocked: Redacted[tuple[str, ...]] = ()
+    last_error: Redacted[str] = ""
+    stopping: Shown[int] = 0
     """The number of tasks that are still stopping."""
-    failed_task: TaskId = TaskId("")
+    failed_task: Shown[TaskId] = TaskId("")
     """The ID of the task that `last_error` came from, or of the last task of `failed_job`."""
-    can_return: bool = False
+    can_return: Shown[bool] = False
     """Whether an update is paused or is waiting for a dependency, and can be rolled back."""
-    hopeless: str = ""
+    hopeless: Redacted[str] = ""
     """The reason why the service has stalled. The cluster keeps retrying regardless. The reason is reported to clients
     only after the stall has lasted for some time.
     """
-    notes: tuple[str, ...] = ()
+    notes: Redacted[tuple[str, ...]] = ()
     """Warnings that do not prevent convergence, such as nodes that do not respond on the service's published port."""
-    is_refused: bool = False
+    is_refused: Shown[bool] = False
     """Whether every stalled task failed before it could start. Such failures rarely resolve on their own."""
-    began_at: Instant = Instant(0.0)
+    began_at: Shown[Instant] = Instant(0.0)
     """The time at which the newest running task started, by the leader's clock, or 0 if unknown."""
-    failed_job: str = ""
+    failed_job: Shown[str] = ""
     """The name of a job that the service is waiting for and that has failed."""
 
 
@@ -56,13 +57,13 @@ class ServiceProgress:
 class DrainProgress:
     """A report of the tasks and volumes that a draining node still holds, and why they have not left yet."""
 
-    node_id: NodeId
-    remaining: int
-    converged: bool
-    blocked: tuple[str, ...] = ()
-    migrating: int = 0
+    node_id: Shown[NodeId]
+    remaining: Shown[int]
+    converged: Shown[bool]
+    blocked: Redacted[tuple[str, ...]] = ()
+    migrating: Shown[int] = 0
     """The number of volumes that still have to migrate off the node."""
-    left_behind: tuple[str, ...] = ()
+    left_behind: Shown[tuple[str, ...]] = ()
     """Warnings about data that stays on the node. Set once the drain has converged."""
 
 
@@ -70,8 +71,8 @@ class DrainProgress:
 class ScaleStep:
     """A change of the replica count, with its time and a human-readable description of the metrics that caused it."""
 
-    at: Instant
-    text: str
+    at: Shown[Instant]
+    text: Redacted[str]
 
 
 def compute_stable_period_s(spec: ServiceSpec, timeout_s: float | None) -> float:

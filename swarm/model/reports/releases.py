@@ -5,40 +5,43 @@ These classes are serialized as is, so new fields must be added at the end and h
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from swarm.classes import frozen
 from swarm.model.objects import Service
 from swarm.model.reports.losses import DataLoss
 from swarm.model.reports.progress import ServiceProgress
 from swarm.model.stacks import Release, ReleaseStep
+from swarm.model.visibility import Redacted, Shown, Visibility
 
 
 @frozen
 class StackProblem:
     """A reason why a stack cannot be deployed."""
 
-    code: str
+    code: Shown[str]
     """The `ErrorCode` value with which a single request would have failed."""
-    text: str
-    hint: str = ""
+    text: Redacted[str]
+    hint: Redacted[str] = ""
 
 
 @frozen
 class DeployResult:
     """The outcome of validating a deploy or rollback. If there are problems, nothing has changed."""
 
-    steps: tuple[ReleaseStep, ...] = ()
-    problems: tuple[StackProblem, ...] = ()
-    warnings: tuple[str, ...] = ()
-    notes: tuple[str, ...] = ()
-    release: int = 0
+    steps: Annotated[tuple[ReleaseStep, ...], Visibility.STEPS] = ()
+    problems: Shown[tuple[StackProblem, ...]] = ()
+    warnings: Redacted[tuple[str, ...]] = ()
+    notes: Redacted[tuple[str, ...]] = ()
+    release: Shown[int] = 0
     """The number of the release to follow, or 0 if this was a dry run or there is nothing to do."""
-    restores: int = 0
+    restores: Shown[int] = 0
     """The number of the release that a rollback returns to."""
-    unfinished: tuple[Service, ...] = ()
+    unfinished: Shown[tuple[Service, ...]] = ()
     """Services that the release does not wait for but the operator should: unchanged services that have not converged,
     and services outside the stack that receive a new secret or config.
     """
-    losses: tuple[DataLoss, ...] = ()
+    losses: Shown[tuple[DataLoss, ...]] = ()
     """The data that the change leaves behind, hides or deletes. `warnings` repeats the texts, for older clients."""
 
 
@@ -46,18 +49,18 @@ class DeployResult:
 class StepProgress:
     """The progress of a service whose step has been applied."""
 
-    name: str
-    progress: ServiceProgress
+    name: Shown[str]
+    progress: Shown[ServiceProgress]
 
 
 @frozen
 class ReleaseProgress:
     """A report of a release's state, and of the services that it is waiting for."""
 
-    release: Release
+    release: Shown[Release]
     """The release, without its steps and parts."""
-    services: tuple[StepProgress, ...] = ()
-    text: str = ""
+    services: Shown[tuple[StepProgress, ...]] = ()
+    text: Redacted[str] = ""
     """A description of anything else that the release is waiting for, such as an image."""
-    has_started: bool = False
+    has_started: Shown[bool] = False
     """Whether the leader has applied every step that does not have to wait."""

@@ -10,6 +10,7 @@ from enum import StrEnum
 
 from swarm.classes import frozen
 from swarm.model.ids import NEVER, Instant
+from swarm.model.visibility import Redacted, Shown
 
 
 class RouteState(StrEnum):
@@ -71,13 +72,13 @@ class ProblemKind(StrEnum):
 class RouteProblem:
     """A reason why a route does not work, or does not work yet."""
 
-    kind: str
+    kind: Shown[str]
     """A `ProblemKind` value."""
-    severity: str
+    severity: Shown[str]
     """A `Severity` value."""
-    text: str
+    text: Redacted[str]
     """A sentence that names the host, task or node. Parts of it come from nodes and from the CA."""
-    node: str = ""
+    node: Shown[str] = ""
     """The name of the node whose proxy has the problem, or empty."""
 
 
@@ -85,21 +86,21 @@ class RouteProblem:
 class RouteStatus:
     """One route of one service, and its current state."""
 
-    host: str
-    path: str
-    service: str
-    url: str
+    host: Shown[str]
+    path: Shown[str]
+    service: Shown[str]
+    url: Shown[str]
     """The address at which clients reach the route."""
-    state: str
+    state: Shown[str]
     """A `RouteState` value."""
-    certificate: str
+    certificate: Shown[str]
     """A `CertificateState` value."""
-    certificate_expires_at: Instant = NEVER
-    has_custom_certificate: bool = False
-    port: int = 0
-    redirect: str = ""
-    share: int = 0
-    problems: tuple[RouteProblem, ...] = ()
+    certificate_expires_at: Shown[Instant] = NEVER
+    has_custom_certificate: Shown[bool] = False
+    port: Shown[int] = 0
+    redirect: Shown[str] = ""
+    share: Shown[int] = 0
+    problems: Shown[tuple[RouteProblem, ...]] = ()
     """The problems, most severe first."""
 
 
@@ -107,16 +108,16 @@ class RouteStatus:
 class RouteProgress:
     """A report to a command that waits for routes. Its size does not depend on the number of routes."""
 
-    waits_for: str = ""
+    waits_for: Redacted[str] = ""
     """A description of the condition that the command is waiting for, or empty if the wait is over."""
-    is_serving: bool = False
+    is_serving: Shown[bool] = False
     """Whether the nodes have the routes and the tasks accept connections, so that only certificates may be pending."""
-    failure: str = ""
+    failure: Redacted[str] = ""
     """The reason why the command should give up. It is set only after a grace period."""
-    urls: tuple[str, ...] = ()
-    omitted_urls: int = 0
-    problems: tuple[RouteProblem, ...] = ()
+    urls: Shown[tuple[str, ...]] = ()
+    omitted_urls: Shown[int] = 0
+    problems: Shown[tuple[RouteProblem, ...]] = ()
     """The distinct problems of the routes, most severe first."""
-    omitted_problems: int = 0
-    terms: str = ""
+    omitted_problems: Shown[int] = 0
+    terms: Redacted[str] = ""
     """A sentence that names the CA's terms of service, if these are the cluster's first routes with automatic certificates."""

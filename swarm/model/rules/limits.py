@@ -17,6 +17,7 @@ from typing import Any
 import attrs
 
 from swarm.classes import frozen
+from swarm.model.codec.plain_class import get_stored_fields
 from swarm.model.ingress.validation import ROUTES_PER_SERVICE_MAX
 from swarm.model.rules.network_rules import NETWORKS_PER_TASK_MAX
 from swarm.model.rules.secret_rules import FILES_PER_TASK_MAX
@@ -85,7 +86,7 @@ _FIELD_DISPLAY_NAMES = {
     ("Route", "path"): "route path",
 }
 """The names that error messages use for fields whose own names would be ambiguous."""
-_SCALAR_TYPES = frozenset(("int", "float", "bool", "int | None", "float | None", "bool | None"))
+_SCALAR_TYPES = (int, float, bool, int | None, float | None, bool | None)
 
 
 @frozen
@@ -205,7 +206,7 @@ def _collect_strings(spec: ServiceSpec) -> tuple[dict[str, list[Any]], list[tupl
 @cache
 def _list_string_fields(cls: type) -> list[tuple[str, str]]:
     """Return (attribute name, name in error messages) for each attribute of a spec class that may hold strings."""
-    fields = attrs.fields(cls) if attrs.has(cls) else ()
+    fields = get_stored_fields(cls) if attrs.has(cls) else ()
     names = [field.name for field in fields if field.type not in _SCALAR_TYPES]
     return [(name, _FIELD_DISPLAY_NAMES.get((cls.__name__, name), name)) for name in names]
 

@@ -8,6 +8,7 @@ from enum import StrEnum
 from urllib.parse import urlsplit
 
 from swarm.classes import frozen
+from swarm.model.visibility import Shown
 
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 """The host names that refer to the task itself when they are used in a metric URL."""
@@ -34,10 +35,10 @@ UTILIZATION_METRICS = (MetricKind.CPU, MetricKind.MEMORY)
 class ScaleMetric:
     """An autoscaling metric and its target value per task."""
 
-    measure: MetricKind
-    target: float
+    measure: Shown[MetricKind]
+    target: Shown[float]
     """The target: a percentage for `UTILIZATION_METRICS`, otherwise a value per task."""
-    source: str = ""
+    source: Shown[str] = ""
     """The command or URL."""
 
     @property
@@ -52,6 +53,6 @@ class ScaleMetric:
 class Autoscale:
     """A service's autoscaling bounds and metrics. With several metrics, the one that calls for the most replicas wins."""
 
-    replicas_min: int
-    replicas_max: int
-    metrics: tuple[ScaleMetric, ...] = ()
+    replicas_min: Shown[int]
+    replicas_max: Shown[int]
+    metrics: Shown[tuple[ScaleMetric, ...]] = ()

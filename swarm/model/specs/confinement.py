@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarm.classes import frozen
+from swarm.model.visibility import Shown
 
 
 @frozen(weakref_slot=False)
@@ -11,13 +12,13 @@ class Confinement:
     against these restrictions.
     """
 
-    stack: str
+    stack: Shown[str]
     """The stack that the service belongs to, in lower case."""
-    other_stacks: tuple[str, ...] = ()
+    other_stacks: Shown[tuple[str, ...]] = ()
     """The author's other stacks, in lower case. The service may use their objects as well."""
-    granted: tuple[str, ...] = ()
+    granted: Shown[tuple[str, ...]] = ()
     """The privileges that an admin has granted to this service, as values of `model.access.privileges.Privilege`."""
-    capped: tuple[str, ...] = ()
+    capped: Shown[tuple[str, ...]] = ()
     """The resources (`cpu`, `memory`) that are subject to a quota. If a task sets no limit for such a resource, its
     reservation is used as the limit.
     """

@@ -8,6 +8,7 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.features import Feature, since
+from swarm.model.visibility import Shown
 
 UTC = "UTC"
 
@@ -38,14 +39,14 @@ class OverlapPolicy(StrEnum):
 class CronSchedule:
     """The cron schedule on which a job's runs start."""
 
-    times: str = field(metadata=since(Feature.CRON_INTERVALS, when=has_seconds_or_interval))
+    times: Shown[str] = field(metadata=since(Feature.CRON_INTERVALS, when=has_seconds_or_interval))
     """The schedule as the author wrote it: crontab fields, a nickname such as `@daily`, or `@every` and a duration."""
-    time_zone: str = UTC
+    time_zone: Shown[str] = UTC
     """The name of a time zone in the tz database."""
-    overlap: OverlapPolicy = OverlapPolicy.SKIP
-    deadline_s: float | None = None
+    overlap: Shown[OverlapPolicy] = OverlapPolicy.SKIP
+    deadline_s: Shown[float | None] = None
     """The maximum number of seconds by which a missed run may start late. If None, a missed run may start at any time
     until the next run is due.
     """
-    is_paused: bool = False
+    is_paused: Shown[bool] = False
     """Whether the schedule is paused, so that no run starts automatically."""

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import Annotated
 
 from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.features import Feature, Reader, since
 from swarm.model.ids import FileNumber
+from swarm.model.visibility import Shown, Visibility
 
 LETS_ENCRYPT_URL = "https://acme-v02.api.letsencrypt.org/directory"
 
@@ -25,30 +27,30 @@ class RouteProtocol(StrEnum):
 class Route:
     """A rule that sends the requests for a host and path to a port of the service's tasks, or to another host."""
 
-    host: str
+    host: Shown[str]
     """A lowercase ASCII host name without a trailing dot. A leading `*.` stands for exactly one label."""
-    port: int = field(default=0, metadata=since(Feature.ROUTES, needs=Reader.NODE))
+    port: Shown[int] = field(default=0, metadata=since(Feature.ROUTES, needs=Reader.NODE))
     """The port on which the tasks listen, or 0 for a redirect."""
-    path: str = ""
+    path: Shown[str] = ""
     """A path prefix such as `/api`, without a trailing slash, or empty for all paths. It matches whole segments."""
-    protocol: RouteProtocol = RouteProtocol.HTTP
-    share: int = 0
+    protocol: Shown[RouteProtocol] = RouteProtocol.HTTP
+    share: Shown[int] = 0
     """The percentage of requests that this route receives as a canary, or 0 if it is not a canary. The remaining
     requests go to the primary route: another service's route with the same host and path.
     """
-    auth: str = ""
+    auth: Annotated[str, Visibility.SECRET_NAME] = ""
     """The name of a secret with `user:password` lines for HTTP Basic authentication, or empty. The login is required
     for the whole host, not only for this route's path.
     """
-    auth_number: FileNumber = FileNumber(0)
+    auth_number: Shown[FileNumber] = FileNumber(0)
     """The version of the `auth` secret. The leader replaces 0 with the latest version."""
-    allow: tuple[str, ...] = ()
+    allow: Shown[tuple[str, ...]] = ()
     """The client address ranges, in CIDR notation, that may reach the host. If empty, all clients may."""
-    redirect: str = ""
+    redirect: Shown[str] = ""
     """The host to which requests are redirected, with their path and query."""
-    has_tls: bool = True
+    has_tls: Shown[bool] = True
     """Whether the host is served over HTTPS. If so, plain HTTP requests are redirected."""
-    hidden_port: int = 0
+    hidden_port: Shown[int] = 0
     """The routing mesh port through which the proxies reach `port`, or 0 for a redirect.
 
     The leader sets this field whenever it creates a revision, and ignores the value that a client sends.
@@ -64,15 +66,15 @@ class Route:
 class IngressSettings:
     """The cluster-wide settings of the proxies and of automatic certificates."""
 
-    acme_url: str = LETS_ENCRYPT_URL
+    acme_url: Annotated[str, Visibility.URL] = LETS_ENCRYPT_URL
     """The URL of the ACME directory of the CA that issues certificates."""
-    acme_root: str = ""
+    acme_root: Shown[str] = ""
     """The PEM certificates with which to verify the ACME server, or empty for the host's trust store."""
-    trusted_proxies: tuple[str, ...] = ()
+    trusted_proxies: Shown[tuple[str, ...]] = ()
     """The address ranges, in CIDR notation, whose forwarding headers are trusted."""
-    constraints: tuple[str, ...] = ()
+    constraints: Shown[tuple[str, ...]] = ()
     """The placement constraints that select the ingress nodes. If empty, every node is an ingress node."""
-    http_port: int = 80
-    https_port: int = 443
-    has_access_log: bool = False
+    http_port: Shown[int] = 80
+    https_port: Shown[int] = 443
+    has_access_log: Shown[bool] = False
     """Whether the proxies log every request, and not only the failed ones."""

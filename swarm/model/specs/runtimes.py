@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import Annotated, TypeAlias
 
 from attrs import field
 
@@ -11,6 +11,7 @@ from swarm.model.cdi import is_cdi_name
 from swarm.model.features import Feature, Reader, class_since, since
 from swarm.model.states import MountType, NetworkMode, PidMode, Writers
 from swarm.model.union_tags import union_tag
+from swarm.model.visibility import Shown, Visibility
 
 Labels: TypeAlias = "dict[str, str]"
 """A map of labels. It must not be modified once it is part of a spec."""
@@ -42,24 +43,24 @@ CREDENTIALS_OPTION = "credentials"
 class Mount:
     """A mount in a container. Bind mounts and volumes have a source; a tmpfs does not."""
 
-    target: str
-    source: str = ""
-    type: MountType = field(
+    target: Shown[str]
+    source: Shown[str] = ""
+    type: Shown[MountType] = field(
         default=MountType.VOLUME,
         metadata=since(Feature.CSI_VOLUMES, needs=Reader.NODE, when=lambda it: it is MountType.CLUSTER),
     )
-    read_only: bool = False
-    driver: str = ""
+    read_only: Shown[bool] = False
+    driver: Shown[str] = ""
     """The volume driver, or empty for the built-in `local` driver."""
-    driver_options: Labels = field(
+    driver_options: Annotated[Labels, Visibility.VOLUME_OPTIONS] = field(
         factory=dict,
         hash=False,
         metadata=since(Feature.VOLUME_AFFINITY, needs=Reader.NODE, when=lambda it: CREDENTIALS_OPTION in it),
     )
-    labels: Labels = field(factory=dict, hash=False)
-    tmpfs_size_bytes: int = 0
-    tmpfs_mode: int = 0
-    options: tuple[str, ...] = field(
+    labels: Shown[Labels] = field(factory=dict, hash=False)
+    tmpfs_size_bytes: Shown[int] = 0
+    tmpfs_mode: Shown[int] = 0
+    options: Shown[tuple[str, ...]] = field(
         default=(),
         metadata=since(Feature.VOLUME_AFFINITY, needs=Reader.NODE, when=lambda it: ANYWHERE_VOLUME_OPTION in it)
         | since(
@@ -68,21 +69,21 @@ class Mount:
             when=lambda it: {BIND_NONRECURSIVE, BIND_CREATE_SOURCE} & {*it},
         ),
     )
-    subpath: str = field(default="", metadata=since(Feature.VOLUME_AFFINITY, needs=Reader.NODE))
+    subpath: Shown[str] = field(default="", metadata=since(Feature.VOLUME_AFFINITY, needs=Reader.NODE))
     """The directory or file within the volume to mount, or empty for the whole volume."""
-    writers: Writers = field(default=Writers.AUTO, metadata=since(Feature.DATA_SAFETY, needs=Reader.NODE))
+    writers: Shown[Writers] = field(default=Writers.AUTO, metadata=since(Feature.DATA_SAFETY, needs=Reader.NODE))
 
 
 @frozen(weakref_slot=False)
 class HealthCheck:
     """A task's health check. An empty `test` means the image's own check, and `("NONE",)` disables checking."""
 
-    test: tuple[str, ...] = ()
-    interval_s: float = 0.0
-    timeout_s: float = 0.0
-    retries: int = 0
-    start_period_s: float = 0.0
-    start_interval_s: float = field(default=0.0, metadata=since(Feature.CONTAINER_DETAILS, needs=Reader.NODE))
+    test: Shown[tuple[str, ...]] = ()
+    interval_s: Shown[float] = 0.0
+    timeout_s: Shown[float] = 0.0
+    retries: Shown[int] = 0
+    start_period_s: Shown[float] = 0.0
+    start_interval_s: Shown[float] = field(default=0.0, metadata=since(Feature.CONTAINER_DETAILS, needs=Reader.NODE))
     """Seconds between checks until the first success. Engines before version 25 ignore it."""
 
 
@@ -91,14 +92,14 @@ class HealthCheck:
 class ProcessSpec:
     """A plain process. `command` is the program, looked up in PATH, and its arguments. Placeholders are expanded."""
 
-    command: tuple[str, ...]
-    env: tuple[str, ...] = ()
+    command: Shown[tuple[str, ...]]
+    env: Shown[tuple[str, ...]] = ()
     """The environment as `NAME=value` entries. Later entries override earlier ones."""
-    dir: str = ""
-    user: str = ""
-    stop_signal: str = ""
-    stop_grace_s: float | None = None
-    health: HealthCheck | None = field(default=None, metadata=since(Feature.PROCESS_HEALTH, needs=Reader.NODE))
+    dir: Shown[str] = ""
+    user: Shown[str] = ""
+    stop_signal: Shown[str] = ""
+    stop_grace_s: Shown[float | None] = None
+    health: Shown[HealthCheck | None] = field(default=None, metadata=since(Feature.PROCESS_HEALTH, needs=Reader.NODE))
     """The health check, whose `test` runs in the process's environment. A check without a command does nothing."""
 
 
@@ -109,32 +110,32 @@ NO_ENTRYPOINT = ("",)
 class Isolation:
     """The settings that control how a container is isolated from its node. Empty values use the engine's defaults."""
 
-    privileged: bool = False
+    privileged: Shown[bool] = False
     """Whether the container may do everything that root may do on the node."""
-    ipc: str = ""
+    ipc: Shown[str] = ""
     """The IPC namespace mode: `host`, `private`, `shareable` or `none`."""
-    userns: str = ""
+    userns: Shown[str] = ""
     """The user namespace mode. With `host`, root in the container is root on the node, even if the engine remaps users."""
-    cgroupns: str = ""
+    cgroupns: Shown[str] = ""
     """The cgroup namespace mode: `host` or `private`."""
-    uts: str = ""
+    uts: Shown[str] = ""
     """The UTS namespace mode. With `host`, the container has the node's hostname."""
-    runtime: str = ""
+    runtime: Shown[str] = ""
     """The OCI runtime that starts the container, such as `runsc` or `nvidia`."""
-    gpus: str = ""
+    gpus: Shown[str] = ""
     """The node's GPUs that the container may use: `all`, a number, or `device=ID,...`."""
-    network_of: str = ""
+    network_of: Shown[str] = ""
     """The network namespace that the container uses instead of its own: `none`, `container:NAME` or `service:NAME`.
 
     `container:NAME` is a container on the node's engine. `service:NAME` is the other service's task in the same slot.
     """
-    gpu_driver: str = field(
+    gpu_driver: Shown[str] = field(
         default="",
         metadata=since(Feature.GPU_VENDORS)
         | since(Feature.GPU_VENDORS, needs=Reader.NODE, when=lambda driver: driver != "nvidia"),
     )
     """The vendor of the GPUs (see `gpus.VENDORS`), `cdi` if `gpus` holds CDI names, or empty for the cluster's default."""
-    gpu_capabilities: tuple[str, ...] = field(default=(), metadata=since(Feature.GPU_VENDORS, needs=Reader.NODE))
+    gpu_capabilities: Shown[tuple[str, ...]] = field(default=(), metadata=since(Feature.GPU_VENDORS, needs=Reader.NODE))
     """The features of NVIDIA's driver that the container needs, such as `compute` and `video`."""
 
     @property
@@ -153,42 +154,44 @@ class ContainerSpec:
     `NO_ENTRYPOINT` removes the image's entrypoint, so that only its CMD runs.
     """
 
-    image: str
-    command: tuple[str, ...] = ()
-    args: tuple[str, ...] = ()
-    env: tuple[str, ...] = ()
-    dir: str = ""
-    user: str = ""
-    groups: tuple[str, ...] = ()
-    hostname: str = ""
-    labels: Labels = field(factory=dict, hash=False)
-    mounts: tuple[Mount, ...] = ()
-    network: NetworkMode = NetworkMode.DEFAULT
-    stop_signal: str = ""
-    stop_grace_s: float | None = None
-    tty: bool = False
-    open_stdin: bool = False
-    read_only: bool = False
-    init: bool | None = None
-    hosts: tuple[str, ...] = ()
-    cap_add: tuple[str, ...] = ()
-    cap_drop: tuple[str, ...] = ()
-    sysctls: Labels = field(factory=dict, hash=False)
-    ulimits: tuple[str, ...] = ()
-    health: HealthCheck | None = None
-    registry_auth: str = field(default="", repr=False)
-    security_opt: tuple[str, ...] = field(default=(), metadata=since(Feature.FILES_AND_NETWORKS, needs=Reader.NODE))
+    image: Shown[str]
+    command: Shown[tuple[str, ...]] = ()
+    args: Shown[tuple[str, ...]] = ()
+    env: Shown[tuple[str, ...]] = ()
+    dir: Shown[str] = ""
+    user: Shown[str] = ""
+    groups: Shown[tuple[str, ...]] = ()
+    hostname: Shown[str] = ""
+    labels: Shown[Labels] = field(factory=dict, hash=False)
+    mounts: Shown[tuple[Mount, ...]] = ()
+    network: Shown[NetworkMode] = NetworkMode.DEFAULT
+    stop_signal: Shown[str] = ""
+    stop_grace_s: Shown[float | None] = None
+    tty: Shown[bool] = False
+    open_stdin: Shown[bool] = False
+    read_only: Shown[bool] = False
+    init: Shown[bool | None] = None
+    hosts: Shown[tuple[str, ...]] = ()
+    cap_add: Shown[tuple[str, ...]] = ()
+    cap_drop: Shown[tuple[str, ...]] = ()
+    sysctls: Shown[Labels] = field(factory=dict, hash=False)
+    ulimits: Shown[tuple[str, ...]] = ()
+    health: Shown[HealthCheck | None] = None
+    registry_auth: Annotated[str, Visibility.REGISTRY_AUTH] = field(default="", repr=False)
+    security_opt: Shown[tuple[str, ...]] = field(
+        default=(), metadata=since(Feature.FILES_AND_NETWORKS, needs=Reader.NODE)
+    )
     """`NAME=VALUE` entries in the engine's form. A seccomp profile is given as its JSON."""
-    pid: PidMode = field(default=PidMode.DEFAULT, metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
-    dns: tuple[str, ...] = field(default=(), metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
+    pid: Shown[PidMode] = field(default=PidMode.DEFAULT, metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
+    dns: Shown[tuple[str, ...]] = field(default=(), metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
     """The IP addresses of name servers for names outside the container's networks, or empty to use the node's."""
-    dns_search: tuple[str, ...] = field(default=(), metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
+    dns_search: Shown[tuple[str, ...]] = field(default=(), metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
     """The DNS search domains, or empty to use the node's."""
-    dns_options: tuple[str, ...] = field(default=(), metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
+    dns_options: Shown[tuple[str, ...]] = field(default=(), metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
     """The resolver options as in `resolv.conf`, such as `timeout:2`."""
-    oom_score_adj: int = field(default=0, metadata=since(Feature.CONTAINER_DETAILS, needs=Reader.NODE))
+    oom_score_adj: Shown[int] = field(default=0, metadata=since(Feature.CONTAINER_DETAILS, needs=Reader.NODE))
     """The OOM score adjustment, from -1000 to 1000. The higher it is, the sooner the kernel kills the container."""
-    devices: tuple[str, ...] = field(
+    devices: Shown[tuple[str, ...]] = field(
         default=(),
         metadata=since(Feature.DEVICES, needs=Reader.NODE)
         | since(Feature.GPU_VENDORS, needs=Reader.NODE, when=lambda devices: any(map(is_cdi_name, devices))),
@@ -196,8 +199,8 @@ class ContainerSpec:
     """The node's devices to expose, each as `PATH:PATH_IN_CONTAINER:PERMISSIONS`, such as `/dev/ttyUSB0:/dev/ttyUSB0:rwm`,
     or as a CDI name, such as `nvidia.com/gpu=all`.
     """
-    isolation: Isolation = field(default=Isolation(), metadata=since(Feature.ISOLATION, needs=Reader.NODE))
-    cpuset: str = field(default="", metadata=since(Feature.CPUSET, needs=Reader.NODE))
+    isolation: Shown[Isolation] = field(default=Isolation(), metadata=since(Feature.ISOLATION, needs=Reader.NODE))
+    cpuset: Shown[str] = field(default="", metadata=since(Feature.CPUSET, needs=Reader.NODE))
     """The node's CPUs on which the container may run, as in `0-3,8`, or empty for all. They are not reserved."""
 
 
@@ -206,8 +209,8 @@ class ContainerSpec:
 class GenericSpec:
     """A task for a third-party executor: its kind and an opaque payload."""
 
-    kind: str
-    payload: bytes = b""
+    kind: Shown[str]
+    payload: Shown[bytes] = b""
 
 
 RuntimeSpec: TypeAlias = ProcessSpec | ContainerSpec | GenericSpec

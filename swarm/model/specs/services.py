@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import Annotated, TypeAlias
 
 from attrs import field
 
@@ -25,6 +25,7 @@ from swarm.model.states import (
     UpdateOrder,
 )
 from swarm.model.union_tags import union_tag
+from swarm.model.visibility import Shown, Visibility
 
 NANO_CPUS_PER_CORE = 1_000_000_000
 
@@ -34,18 +35,18 @@ NANO_CPUS_PER_CORE = 1_000_000_000
 class GenericResource:
     """A user-defined resource: either an amount (`items` is empty) or named items (`amount` is their count)."""
 
-    kind: str
-    amount: int = 0
-    items: tuple[str, ...] = ()
+    kind: Shown[str]
+    amount: Shown[int] = 0
+    items: Shown[tuple[str, ...]] = ()
 
 
 @frozen(weakref_slot=False)
 class Resources:
     """An amount of CPU, memory and generic resources, used for reservations, limits and node capacity."""
 
-    nano_cpus: int = 0
-    memory_bytes: int = 0
-    generic: tuple[GenericResource, ...] = ()
+    nano_cpus: Shown[int] = 0
+    memory_bytes: Shown[int] = 0
+    generic: Shown[tuple[GenericResource, ...]] = ()
 
 
 NO_RESOURCES = Resources()
@@ -55,10 +56,10 @@ NO_RESOURCES = Resources()
 class ResourceRequirements:
     """A task's limits (0 means none) and reservations."""
 
-    limits: Resources = NO_RESOURCES
-    reservations: Resources = NO_RESOURCES
-    pids_limit: int = 0
-    swap_bytes: int | None = field(default=None, metadata=since(Feature.SWAP_LIMIT, needs=Reader.NODE))
+    limits: Shown[Resources] = NO_RESOURCES
+    reservations: Shown[Resources] = NO_RESOURCES
+    pids_limit: Shown[int] = 0
+    swap_bytes: Shown[int | None] = field(default=None, metadata=since(Feature.SWAP_LIMIT, needs=Reader.NODE))
     """The swap allowed in addition to the memory limit, in bytes. 0 disables swap, and None allows as much swap as the
     memory limit.
     """
@@ -77,16 +78,16 @@ CONTAINER_SECRETS_DIR = "/run/secrets"
 class FileReference:
     """A reference to a secret or config that each task receives as a read-only file."""
 
-    kind: FileKind
-    name: str
-    number: FileNumber = LATEST_FILE_NUMBER
+    kind: Shown[FileKind]
+    name: Shown[str]
+    number: Shown[FileNumber] = LATEST_FILE_NUMBER
     """The version that the tasks receive. A new version changes the spec, so new content rolls out like any other update."""
-    target: str = ""
+    target: Shown[str] = ""
     """The file's name in the task, or an absolute path for containers. If empty, `name` is used."""
-    uid: int | None = None
+    uid: Shown[int | None] = None
     """The file's owner. None means root in a container, and otherwise the task's user. The same applies to `gid`."""
-    gid: int | None = None
-    mode: int | None = None
+    gid: Shown[int | None] = None
+    mode: Shown[int | None] = None
     """The file's mode. None means 0o444 in a container, which has no other users, and 0o400 otherwise."""
 
     def get_relative_path(self, runtime: RuntimeSpec) -> str:
@@ -111,8 +112,8 @@ class FileReference:
 class NetworkAttachment:
     """A cluster network that a service's containers join, and on which they are reachable by the service's name."""
 
-    name: str
-    aliases: tuple[str, ...] = ()
+    name: Shown[str]
+    aliases: Shown[tuple[str, ...]] = ()
     """The service's additional DNS names on this network."""
 
 
@@ -126,13 +127,13 @@ STOP_GRACE_S = 10.0
 class RestartPolicy:
     """The policy for replacing a task that has exited: on which condition, after what delay and how often."""
 
-    condition: RestartCondition = RestartCondition.ANY
-    delay_s: float = RESTART_DELAY_S
-    max_attempts: int = 0
+    condition: Shown[RestartCondition] = RestartCondition.ANY
+    delay_s: Shown[float] = RESTART_DELAY_S
+    max_attempts: Shown[int] = 0
     """The maximum number of restart attempts, or 0 for no limit."""
-    window_s: float = 0.0
+    window_s: Shown[float] = 0.0
     """The time window in which attempts count toward `max_attempts`, or 0 to count all attempts."""
-    is_delay_chosen: bool = False
+    is_delay_chosen: Shown[bool] = False
     """Whether the user explicitly set the restart delay to its default value. The flag is needed only in that case,
     since a non-default delay is always explicit.
 
@@ -154,29 +155,29 @@ class RestartPolicy:
 class UpdateConfig:
     """The settings for a rolling update or rollback."""
 
-    parallelism: int = 1
+    parallelism: Shown[int] = 1
     """The number of slots to update at a time, or 0 for all at once."""
-    delay_s: float = 0.0
-    failure_action: FailureAction = FailureAction.PAUSE
-    monitor_s: float = 5.0
-    max_failure_ratio: float = 0.0
-    order: UpdateOrder = UpdateOrder.STOP_FIRST
+    delay_s: Shown[float] = 0.0
+    failure_action: Shown[FailureAction] = FailureAction.PAUSE
+    monitor_s: Shown[float] = 5.0
+    max_failure_ratio: Shown[float] = 0.0
+    order: Shown[UpdateOrder] = UpdateOrder.STOP_FIRST
 
 
 @frozen(weakref_slot=False)
 class Platform:
     """An architecture and an operating system. An empty field matches any."""
 
-    architecture: str = ""
-    os: str = ""
+    architecture: Shown[str] = ""
+    os: Shown[str] = ""
 
 
 @frozen(weakref_slot=False)
 class ImagePlatforms:
     """The platforms for which a registry has the image with this digest."""
 
-    digest: str
-    platforms: tuple[Platform, ...] = ()
+    digest: Shown[str]
+    platforms: Shown[tuple[Platform, ...]] = ()
     """Empty if the registry's answer does not name any."""
 
 
@@ -184,36 +185,36 @@ class ImagePlatforms:
 class Placement:
     """The rules for which nodes a service's tasks may run on, and how they are spread."""
 
-    constraints: tuple[str, ...] = ()
-    preferences: tuple[str, ...] = ()
+    constraints: Shown[tuple[str, ...]] = ()
+    preferences: Shown[tuple[str, ...]] = ()
     """The labels to spread over, outermost first, such as `node.labels.zone`."""
-    platforms: tuple[Platform, ...] = ()
-    max_replicas: int = 0
+    platforms: Shown[tuple[Platform, ...]] = ()
+    max_replicas: Shown[int] = 0
     """The maximum number of replicas per node, or 0 for no limit."""
 
 
 @frozen(weakref_slot=False)
 class LogDriver:
-    name: str = ""
-    options: Labels = field(factory=dict, hash=False)
+    name: Shown[str] = ""
+    options: Annotated[Labels, Visibility.OPTIONS] = field(factory=dict, hash=False)
 
 
 @frozen(weakref_slot=False)
 class Port:
     """A published port. If `published` is 0, the node chooses the number."""
 
-    target: int
-    published: int = 0
-    protocol: PortProtocol = PortProtocol.TCP
-    mode: PublishMode = field(default=PublishMode.HOST, metadata=since(Feature.INGRESS_PORTS, needs=Reader.NODE))
-    name: str = ""
-    address: str = field(default="", metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
+    target: Shown[int]
+    published: Shown[int] = 0
+    protocol: Shown[PortProtocol] = PortProtocol.TCP
+    mode: Shown[PublishMode] = field(default=PublishMode.HOST, metadata=since(Feature.INGRESS_PORTS, needs=Reader.NODE))
+    name: Shown[str] = ""
+    address: Shown[str] = field(default="", metadata=since(Feature.NETWORK_OPTIONS, needs=Reader.NODE))
     """The node's IP address on which the port is published, or empty for all addresses."""
-    is_mode_open: bool = False
+    is_mode_open: Shown[bool] = False
     """Whether the user left the publish mode unspecified. If so, the managers choose ingress mode, provided that all
     nodes support it. This flag is never stored.
     """
-    is_assigned: bool = False
+    is_assigned: Shown[bool] = False
     """Whether the managers assigned `published`, because the author did not specify a number."""
 
 
@@ -223,7 +224,7 @@ class Port:
 class Replicated:
     """The service mode that runs a given number of tasks on any suitable nodes."""
 
-    replicas: int = 1
+    replicas: Shown[int] = 1
 
 
 @union_tag(2)
@@ -237,8 +238,8 @@ class Global:
 class ReplicatedJob:
     """The job mode that runs `total_completions` tasks to completion, `max_concurrent` at a time."""
 
-    max_concurrent: int = 1
-    total_completions: int = 1
+    max_concurrent: Shown[int] = 1
+    total_completions: Shown[int] = 1
 
 
 @union_tag(4)
@@ -254,15 +255,17 @@ ServiceMode: TypeAlias = Replicated | Global | ReplicatedJob | GlobalJob
 class TaskSpec:
     """The template for a service's tasks. When it changes, running tasks have to be replaced."""
 
-    runtime: RuntimeSpec
-    resources: ResourceRequirements = ResourceRequirements()
-    restart: RestartPolicy = RestartPolicy()
-    placement: Placement = Placement()
-    log_driver: LogDriver | None = None
-    force_update: int = 0
-    files: tuple[FileReference, ...] = field(default=(), metadata=since(Feature.FILES_AND_NETWORKS, needs=Reader.NODE))
+    runtime: Shown[RuntimeSpec]
+    resources: Shown[ResourceRequirements] = ResourceRequirements()
+    restart: Shown[RestartPolicy] = RestartPolicy()
+    placement: Shown[Placement] = Placement()
+    log_driver: Shown[LogDriver | None] = None
+    force_update: Shown[int] = 0
+    files: Annotated[tuple[FileReference, ...], Visibility.FILE_REFERENCES] = field(
+        default=(), metadata=since(Feature.FILES_AND_NETWORKS, needs=Reader.NODE)
+    )
     """The secrets and configs that the task receives."""
-    networks: tuple[NetworkAttachment, ...] = field(
+    networks: Shown[tuple[NetworkAttachment, ...]] = field(
         default=(), metadata=since(Feature.FILES_AND_NETWORKS, needs=Reader.NODE)
     )
     """The networks to join, for containers only. A container without any uses the engine's default network."""
@@ -283,46 +286,48 @@ class TaskSpec:
 class ServiceSpec:
     """A user's specification of a service. `name` and the kind of `mode` never change after creation."""
 
-    name: str
-    task: TaskSpec
-    mode: ServiceMode = Replicated()
-    labels: Labels = field(factory=dict, hash=False)
-    update: UpdateConfig | None = None
-    rollback: UpdateConfig | None = None
-    ports: tuple[Port, ...] = ()
-    replace_after_s: float | None = None
+    name: Shown[str]
+    task: Shown[TaskSpec]
+    mode: Shown[ServiceMode] = Replicated()
+    labels: Shown[Labels] = field(factory=dict, hash=False)
+    update: Shown[UpdateConfig | None] = None
+    rollback: Shown[UpdateConfig | None] = None
+    ports: Shown[tuple[Port, ...]] = ()
+    replace_after_s: Shown[float | None] = None
     """Seconds that a node may be unreachable before the service's tasks on it are replaced.
 
     If None, the cluster's setting applies.
     """
-    endpoint_mode: EndpointMode = field(
+    endpoint_mode: Shown[EndpointMode] = field(
         default=EndpointMode.DNSRR, metadata=since(Feature.ENDPOINT_MODE, when=lambda mode: mode is EndpointMode.VIP)
     )
     """The endpoint mode. Unlike in Docker, the default is DNSRR, because specs stored by earlier releases lack this
     field and used DNSRR.
     """
-    after: tuple[Dependency, ...] = field(default=(), metadata=since(Feature.START_ORDER))
+    after: Shown[tuple[Dependency, ...]] = field(default=(), metadata=since(Feature.START_ORDER))
     """The dependencies that each task waits for before it starts."""
-    schedule: CronSchedule | None = field(default=None, metadata=since(Feature.SCHEDULES))
+    schedule: Shown[CronSchedule | None] = field(default=None, metadata=since(Feature.SCHEDULES))
     """A job's cron schedule. Without one, the job runs when it is created and when its work is changed."""
-    autoscale: Autoscale | None = field(default=None, metadata=since(Feature.AUTOSCALING))
+    autoscale: Shown[Autoscale | None] = field(default=None, metadata=since(Feature.AUTOSCALING))
     """The settings by which the managers adjust the number of replicas, if any."""
-    at_most_one: bool = field(default=False, metadata=since(Feature.AT_MOST_ONE, needs=Reader.NODE))
+    at_most_one: Shown[bool] = field(default=False, metadata=since(Feature.AT_MOST_ONE, needs=Reader.NODE))
     """Whether a slot must never have two running tasks, even during a network partition.
 
     A node that is cut off stops the task, and the replacement waits until it has done so.
     """
-    confinement: Confinement | None = field(default=None, metadata=since(Feature.ACCESS_CONTROL, needs=Reader.STORE))
+    confinement: Shown[Confinement | None] = field(
+        default=None, metadata=since(Feature.ACCESS_CONTROL, needs=Reader.STORE)
+    )
     """The restrictions on the revision's tasks. None if the revision was granted host privileges, or was stored by a
     release that did not record this.
 
     The leader sets this field whenever it creates a revision, and ignores the value that a client sends.
     """
-    time_limit_s: float | None = field(default=None, metadata=since(Feature.JOB_TIME_LIMIT))
+    time_limit_s: Shown[float | None] = field(default=None, metadata=since(Feature.JOB_TIME_LIMIT))
     """The maximum duration of a job's run in seconds, including waits and retries, or None for no limit."""
-    routes: tuple[Route, ...] = field(default=(), metadata=since(Feature.ROUTES))
+    routes: Shown[tuple[Route, ...]] = field(default=(), metadata=since(Feature.ROUTES))
     """The hosts and paths under which the ingress nodes serve the service."""
-    image_platforms: ImagePlatforms | None = field(
+    image_platforms: Shown[ImagePlatforms | None] = field(
         default=None, metadata=since(Feature.IMAGE_PLATFORMS, needs=Reader.STORE)
     )
     """The platforms that the registry listed when the client resolved the image. They apply only while the tasks' image

@@ -7,6 +7,7 @@ from __future__ import annotations
 from enum import StrEnum
 
 from swarm.classes import frozen
+from swarm.model.visibility import Shown
 
 
 class StartCondition(StrEnum):
@@ -26,14 +27,14 @@ class StartCondition(StrEnum):
 class Dependency:
     """Another service that must be available whenever a task starts. A dependency never affects running tasks."""
 
-    service: str
+    service: Shown[str]
     """The name of the other service."""
-    condition: StartCondition = StartCondition.STARTED
-    healthy: int = 0
+    condition: Shown[StartCondition] = StartCondition.STARTED
+    healthy: Shown[int] = 0
     """The number of healthy tasks that `HEALTHY` requires, or 0 for the other service's desired count."""
-    is_required: bool = True
+    is_required: Shown[bool] = True
     """Whether the other service must exist. If False, a missing service satisfies the dependency."""
-    is_followed: bool = False
+    is_followed: Shown[bool] = False
     """Whether this service's tasks are also replaced when the dependency is updated. The replacement follows this
     service's own update config.
     """

@@ -16,3 +16,8 @@ def quote_input(text: str) -> str:
 def truncate_input(text: str) -> str:
     """Return the text without quotes, truncated to `QUOTED_LENGTH_MAX` characters."""
     return text if len(text) <= QUOTED_LENGTH_MAX else f"{text[:QUOTED_LENGTH_MAX]}..."
+
+
+def truncate_text(text: str, max_length: int) -> str:
+    """Truncate the text to at most `max_length` characters, ending with an ellipsis if anything was removed."""
+    return text if len(text) <= max_length else text[: max_length - 3] + "..."

@@ -6,6 +6,7 @@ from enum import StrEnum
 
 from swarm.classes import frozen
 from swarm.model.features import Feature, class_since
+from swarm.model.restrictions import Unrestricted
 from swarm.model.union_tags import union_tag
 from swarm.model.volumes.markers import Generation
 
@@ -33,14 +34,14 @@ class ArchiveAction(StrEnum):
 class VolumeArchiveSpec:
     """A user's request to read or write the files of a volume."""
 
-    action: ArchiveAction
-    path: str = ""
+    action: Unrestricted[ArchiveAction]
+    path: Unrestricted[str] = ""
     """For a copy, the path to read or the directory to write to. `/` is the volume's root."""
-    keeps_owners: bool = False
+    keeps_owners: Unrestricted[bool] = False
     """Whether copied files keep the archive's owners. An import always keeps them."""
-    node: str = ""
+    node: Unrestricted[str] = ""
     """The name or ID of the node to use. Empty for the volume's primary node."""
-    is_confirmed: bool = False
+    is_confirmed: Unrestricted[bool] = False
     """Whether an import may replace existing data."""
 
 

@@ -10,6 +10,7 @@ from swarm.model.specs import CsiVolumeSpec, Global, GlobalJob, Labels, Mount, S
 from swarm.model.specs.csi_volumes import parse_volume_group
 from swarm.model.states import CsiClaimPhase, CsiVolumePhase
 from swarm.model.union_tags import union_tag
+from swarm.model.visibility import Masked, Redacted, Shown
 
 OWNER_ID_MAX = (1 << 31) - 1
 """The highest user or group ID that the Docker Engine accepts."""
@@ -19,12 +20,12 @@ OWNER_ID_MAX = (1 << 31) - 1
 class CsiCallFailure:
     """A failed call to a CSI plugin, which will be retried."""
 
-    code: str
+    code: Shown[str]
     """The error code, as named in the CSI protocol."""
-    text: str
-    tries: int
-    next_at: Instant
-    node_id: NodeId
+    text: Redacted[str]
+    tries: Shown[int]
+    next_at: Shown[Instant]
+    node_id: Shown[NodeId]
     """The node that made the call."""
 
 
@@ -32,19 +33,19 @@ class CsiCallFailure:
 class CsiClaim:
     """A node's claim on a CSI volume."""
 
-    node_id: NodeId
-    hostname: str
+    node_id: Shown[NodeId]
+    hostname: Shown[str]
     """The node's hostname, kept for display because the node may have left the cluster."""
-    node_name: str
+    node_name: Shown[str]
     """The CSI plugin's ID for the node. It is stored because a detach call without a node ID would detach the volume
     from all nodes.
     """
-    step: CsiClaimPhase = CsiClaimPhase.ATTACHING
-    context: Labels = field(factory=dict, hash=False, repr=False)
+    step: Shown[CsiClaimPhase] = CsiClaimPhase.ATTACHING
+    context: Masked[Labels] = field(factory=dict, hash=False, repr=False)
     """The publish context that the plugin returned for mounting the volume on this node. It may contain credentials."""
-    trouble: CsiCallFailure | None = None
+    trouble: Shown[CsiCallFailure | None] = None
     """The last failed plugin call for this claim, if any."""
-    error: str = ""
+    error: Redacted[str] = ""
     """The error that prevents the node from unmounting the volume, if any."""
 
 
@@ -52,13 +53,13 @@ class CsiClaim:
 class CsiCall:
     """A call to the CSI plugin for a volume, which one node is making or is about to make."""
 
-    ticket: str
+    ticket: Masked[str]
     """A token that uniquely identifies the call. The volume's next call starts only after this call has returned or can
     no longer be made.
     """
-    node_id: NodeId
+    node_id: Shown[NodeId]
     """The node that makes the call."""
-    claim: NodeId = NO_NODE
+    claim: Shown[NodeId] = NO_NODE
     """The node that the volume is being attached to or detached from. Empty for calls that create or delete the volume."""
 
 
@@ -66,12 +67,12 @@ class CsiCall:
 class VolumeOwner:
     """The service slot that owns a volume from a volume group."""
 
-    service: str
+    service: Shown[str]
     """The service's case-folded name. Ownership is by name so that a service that is removed and recreated gets its
     volumes back.
     """
-    slot: Slot
-    node_id: NodeId = NO_NODE
+    slot: Shown[Slot]
+    node_id: Shown[NodeId] = NO_NODE
     """The node's ID if the service is global, since a global service owns one volume per node. Empty for other services."""
 
 
@@ -90,23 +91,23 @@ class CsiVolume:
     The CSI planner decides the next step of its lifecycle.
     """
 
-    number: str
+    number: Shown[str]
     """An identifier that is unique even across clusters. It is part of the volume's name in the plugin."""
-    spec: CsiVolumeSpec
-    step: CsiVolumePhase = CsiVolumePhase.CREATING
-    handle: str = ""
+    spec: Shown[CsiVolumeSpec]
+    step: Shown[CsiVolumePhase] = CsiVolumePhase.CREATING
+    handle: Shown[str] = ""
     """The plugin's ID for the volume. Empty until the volume has been created."""
-    context: Labels = field(factory=dict, hash=False, repr=False)
-    size_bytes: int = 0
-    topologies: tuple[Topology, ...] = ()
+    context: Masked[Labels] = field(factory=dict, hash=False, repr=False)
+    size_bytes: Shown[int] = 0
+    topologies: Shown[tuple[Topology, ...]] = ()
     """The topologies from which the volume is accessible. Empty if it is accessible everywhere."""
-    claims: tuple[CsiClaim, ...] = ()
-    call: CsiCall | None = None
-    trouble: CsiCallFailure | None = None
+    claims: Shown[tuple[CsiClaim, ...]] = ()
+    call: Shown[CsiCall | None] = None
+    trouble: Shown[CsiCallFailure | None] = None
     """The last failed attempt to create or delete the volume, if any."""
-    created_at: Instant = Instant(0.0)
-    version: Version = Version(0)
-    owners: tuple[VolumeOwner, ...] = ()
+    created_at: Shown[Instant] = Instant(0.0)
+    version: Shown[Version] = Version(0)
+    owners: Shown[tuple[VolumeOwner, ...]] = ()
     """The service slots to which this volume has been assigned from its volume group. A slot remains an owner even
     while it has no running task.
 

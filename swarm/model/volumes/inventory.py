@@ -13,6 +13,7 @@ from swarm.classes import frozen
 from swarm.model.features import Feature, class_since
 from swarm.model.ids import NEVER, Instant, NodeId, ServiceId, Slot, Version
 from swarm.model.union_tags import union_tag
+from swarm.model.visibility import Shown
 from swarm.model.volumes.contents import DirectoryContent
 
 RETENTION_DAYS = 30
@@ -127,20 +128,20 @@ class DataMount:
 class AnonymousVolumeView:
     """An anonymous volume as commands show it. See `DataMount`."""
 
-    name: str
-    node_id: NodeId
+    name: Shown[str]
+    node_id: Shown[NodeId]
     """Empty if the host has left the cluster."""
-    node: str
-    stack: str
-    service: str
-    slot: Slot
-    target: str
-    content: DirectoryContent
-    is_in_use: bool
-    last_used_at: Instant
-    is_disposable: bool
-    can_expire: bool
-    expires_at: Instant | None
+    node: Shown[str]
+    stack: Shown[str]
+    service: Shown[str]
+    slot: Shown[Slot]
+    target: Shown[str]
+    content: Shown[DirectoryContent]
+    is_in_use: Shown[bool]
+    last_used_at: Shown[Instant]
+    is_disposable: Shown[bool]
+    can_expire: Shown[bool]
+    expires_at: Shown[Instant | None]
 
     @property
     def short_name(self) -> str:

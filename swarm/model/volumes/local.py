@@ -11,6 +11,7 @@ from swarm.model.features import Feature, class_since, since
 from swarm.model.ids import NEVER, Instant, NodeId, Version
 from swarm.model.states import VolumeMovePhase
 from swarm.model.union_tags import union_tag
+from swarm.model.visibility import Masked, Redacted, Shown
 from swarm.model.volumes.markers import Generation, PromotionSource, VolumeDirectory, VolumePromotion
 from swarm.model.volumes.replicas import NO_REPLICATION, ReplicationState
 
@@ -19,25 +20,25 @@ from swarm.model.volumes.replicas import NO_REPLICATION, ReplicationState
 class VolumePrimary:
     """A node that holds a volume's primary directory, which is the directory that tasks mount."""
 
-    node_id: NodeId
+    node_id: Shown[NodeId]
     """The node's ID. Empty if on-disk markers show that this generation of the data exists, but no node has reported
     holding its primary directory.
     """
-    hostname: str = ""
+    hostname: Shown[str] = ""
     """The node's hostname, kept for display because the node may have left the cluster."""
-    is_given_up: bool = False
+    is_given_up: Shown[bool] = False
     """Whether the node was forcibly removed, or an operator has fenced it."""
-    generation: Generation | None = field(default=None, metadata=since(Feature.VOLUME_GENERATIONS))
+    generation: Shown[Generation | None] = field(default=None, metadata=since(Feature.VOLUME_GENERATIONS))
     """The generation that the directory's marker must record before a task may start. None if the node does not use
     markers, or if the existing directory has not been adopted yet.
     """
-    promotion: VolumePromotion | None = field(
+    promotion: Shown[VolumePromotion | None] = field(
         default=None, metadata=since(Feature.BACKUPS, when=lambda promotion: promotion.source is PromotionSource.STAGED)
     )
     """The pending promotion of a directory to primary. It stays set until the node reports a primary directory with
     `generation`.
     """
-    is_extra: bool = False
+    is_extra: Shown[bool] = False
     """Whether this primary directory was created empty when a service scaled up. A service with one replica never uses
     it as long as the original primary exists.
     """
@@ -47,25 +48,25 @@ class VolumePrimary:
 class VolumeMove:
     """An in-progress move of a volume's data to another node."""
 
-    source: NodeId
-    target: NodeId
-    ticket: str = field(repr=False)
+    source: Shown[NodeId]
+    target: Shown[NodeId]
+    ticket: Masked[str] = field(repr=False)
     """The transfer token that the target presents to the source to get the data. Only these two nodes know it."""
-    step: VolumeMovePhase = VolumeMovePhase.COPYING
-    started_at: Instant = NEVER
-    error: str = ""
+    step: Shown[VolumeMovePhase] = VolumeMovePhase.COPYING
+    started_at: Shown[Instant] = NEVER
+    error: Redacted[str] = ""
     """The error that currently blocks the move, if any."""
-    is_drain: bool = False
+    is_drain: Shown[bool] = False
     """Whether the move was started by draining the source node. If the drain ends before the tasks have stopped, the
     move is canceled.
     """
-    is_whole: bool = False
+    is_whole: Shown[bool] = False
     """Whether the target node has received this volume's final changes. If so, it is waiting for the final changes of
     the other volumes that the same tasks mount.
     """
-    successor: str = ""
+    successor: Shown[str] = ""
     """The token of the generation that starts when the data arrives. Empty for a move that an earlier release started."""
-    deadline: Instant = NEVER
+    deadline: Shown[Instant] = NEVER
     """The deadline after which the move is aborted and the service restarts on the source node. It is set when the
     service's tasks are told to stop.
     """
@@ -75,10 +76,10 @@ class VolumeMove:
 class VolumeMoveFailure:
     """A record of the last aborted move. It is cleared when a move completes."""
 
-    target: NodeId
-    error: str
-    at: Instant
-    count: int = 1
+    target: Shown[NodeId]
+    error: Redacted[str]
+    at: Shown[Instant]
+    count: Shown[int] = 1
     """The number of consecutive aborted moves. A drain backs off after each aborted move, because every attempt stops
     the service.
     """
@@ -90,11 +91,11 @@ class AwaitedNode:
     held the volume's primary directory or a replica.
     """
 
-    node_id: NodeId
-    hostname: str
-    is_former_manager: bool = False
+    node_id: Shown[NodeId]
+    hostname: Shown[str]
+    is_former_manager: Shown[bool] = False
     """Whether the restore removed the node, so that its host can only rejoin under a new ID."""
-    was_primary: bool = False
+    was_primary: Shown[bool] = False
 
 
 @frozen(weakref_slot=False)
@@ -103,19 +104,19 @@ class RestoreVerification:
     newer data than the restored store knows of. No task that uses the volume starts until the check completes.
     """
 
-    awaited: tuple[AwaitedNode, ...] = ()
+    awaited: Shown[tuple[AwaitedNode, ...]] = ()
 
 
 @frozen(weakref_slot=False)
 class DirectoryDeletion:
     """An operator's request to delete one directory of a volume."""
 
-    node_id: NodeId
-    location: str
-    token: str
-    is_forced: bool = False
+    node_id: Shown[NodeId]
+    location: Shown[str]
+    token: Shown[str]
+    is_forced: Shown[bool] = False
     """Whether to delete the directory even if it was written to after it was superseded."""
-    error: str = ""
+    error: Redacted[str] = ""
     """The reason why the node refused the deletion, if it did. The deletion is not retried."""
 
 
@@ -123,12 +124,12 @@ class DirectoryDeletion:
 class DataReplacement:
     """A record that a restore, an import, a failover or a promotion has replaced a volume's primary directory."""
 
-    id: str
+    id: Shown[str]
     """An ID that is the same for all volumes whose data was replaced together."""
-    token: str = ""
+    token: Shown[str] = ""
     """The token of the replaced generation, or empty if it had none."""
-    is_restore: bool = False
-    promoted_with_group: str = ""
+    is_restore: Shown[bool] = False
+    promoted_with_group: Shown[str] = ""
     """The ID of the directory that became the primary because another volume of the group was promoted, if any."""
 
 
@@ -142,39 +143,39 @@ class Volume:
     primary nodes.
     """
 
-    name: str
-    homes: tuple[VolumePrimary, ...] = ()
+    name: Shown[str]
+    homes: Shown[tuple[VolumePrimary, ...]] = ()
     """The volume's primary nodes, oldest first. There are several if a service's tasks use the volume on different nodes."""
-    created_at: Instant = NEVER
-    version: Version = Version(0)
-    move: VolumeMove | None = None
-    copies: ReplicationState = NO_REPLICATION
+    created_at: Shown[Instant] = NEVER
+    version: Shown[Version] = Version(0)
+    move: Shown[VolumeMove | None] = None
+    copies: Shown[ReplicationState] = NO_REPLICATION
     """The volume's replication policy and replicas."""
-    directories: tuple[VolumeDirectory, ...] = field(default=(), metadata=since(Feature.VOLUME_GENERATIONS))
+    directories: Shown[tuple[VolumeDirectory, ...]] = field(default=(), metadata=since(Feature.VOLUME_GENERATIONS))
     """Every directory of the volume that nodes have reported, sorted by node and location."""
-    verification: RestoreVerification | None = None
-    move_failure: VolumeMoveFailure | None = None
-    deletions: tuple[DirectoryDeletion, ...] = ()
-    is_unlisted: bool = False
+    verification: Shown[RestoreVerification | None] = None
+    move_failure: Shown[VolumeMoveFailure | None] = None
+    deletions: Shown[tuple[DirectoryDeletion, ...]] = ()
+    is_unlisted: Shown[bool] = False
     """Whether the object exists only to track leftover `directories`. This happens if the volume was removed, or if
     nodes report a volume that was never in the store.
 
     Commands do not show an unlisted volume. It is listed again when a service uses it, and it is deleted along with its
     last directory.
     """
-    removed_id: str = ""
+    removed_id: Shown[str] = ""
     """The ID that the volume had when it was removed with `swarm volume rm`, or empty if it was not removed. If set,
     tasks may start with a new, empty volume.
     """
-    changed_at: Instant = NEVER
+    changed_at: Shown[Instant] = NEVER
     """The time at which the last update to the volume was proposed, used as the timestamp of its events. The store
     actor sets it only once the volume has on-disk markers.
     """
-    backup: BackupPolicy | None = field(default=None, metadata=since(Feature.BACKUPS))
+    backup: Shown[BackupPolicy | None] = field(default=None, metadata=since(Feature.BACKUPS))
     """The volume's backup settings. They also cover the volumes that are used together with it."""
-    recovery: VolumeRecovery | None = field(default=None, metadata=since(Feature.BACKUPS))
+    recovery: Shown[VolumeRecovery | None] = field(default=None, metadata=since(Feature.BACKUPS))
     """The volume's progress after `swarm recover`. Until the data is back, `homes` has a single entry without a node."""
-    replacements: tuple[DataReplacement, ...] = field(default=(), metadata=since(Feature.DATA_SAFETY))
+    replacements: Shown[tuple[DataReplacement, ...]] = field(default=(), metadata=since(Feature.DATA_SAFETY))
     """The latest replacements of the volume's data, newest first."""
 
     @property

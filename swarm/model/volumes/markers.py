@@ -15,6 +15,7 @@ from enum import StrEnum
 
 from swarm.classes import frozen
 from swarm.model.ids import NEVER, Instant, NodeId
+from swarm.model.visibility import Masked, Redacted, Shown
 
 GENERATION_HISTORY_MAX = 32
 """The maximum number of entries in each of a generation's two histories, `ancestors` and `includes`.
@@ -27,18 +28,18 @@ Data that is older than these histories cannot be proven obsolete, so it is kept
 class Generation:
     """A period during which one directory is the primary of a volume, comparable to a PostgreSQL timeline."""
 
-    volume_id: str
+    volume_id: Shown[str]
     """A random ID that is assigned at first use and shared by all generations of the data.
 
     If a service's tasks started on separate empty volumes with the same name, each has its own ID.
     """
-    number: int
+    number: Shown[int]
     """The generation's number, from 1, for display only. Two diverged generations may have the same number."""
-    token: str
+    token: Shown[str]
     """A random token that identifies the generation."""
-    ancestors: tuple[str, ...] = ()
+    ancestors: Shown[tuple[str, ...]] = ()
     """The tokens of the generations that this one has replaced, newest first."""
-    includes: tuple[str, ...] = ()
+    includes: Shown[tuple[str, ...]] = ()
     """The generation tokens and snapshot IDs whose writes were all carried over into this generation.
 
     After a failover, the lost primary is an ancestor but is not included.
@@ -114,16 +115,16 @@ class DirectoryRole(StrEnum):
 class VolumeMarker:
     """The on-disk record that identifies a directory's data. It is flushed to the node's disk before it is reported."""
 
-    role: DirectoryRole
-    generation: Generation | None = None
+    role: Shown[DirectoryRole]
+    generation: Shown[Generation | None] = None
     """The generation whose primary wrote the data, even for REPLICA and INCOMING. None for data from an earlier release."""
-    successor: str = ""
+    successor: Shown[str] = ""
     """The token of the generation that a move or failover starts. Set for INCOMING, and for the SUPERSEDED source of a
     move.
     """
-    snapshot: str = ""
+    snapshot: Masked[str] = ""
     """The id of the snapshot, if the data came from one."""
-    snapshot_at: Instant = NEVER
+    snapshot_at: Shown[Instant] = NEVER
     """The time at which the snapshot was taken, by the clock of the node that holds it."""
 
 
@@ -131,20 +132,20 @@ class VolumeMarker:
 class VolumeDirectory:
     """One directory of a volume on a node, as the node reports it."""
 
-    volume: str
-    marker: VolumeMarker
-    set_aside_as: str = ""
+    volume: Shown[str]
+    marker: Shown[VolumeMarker]
+    set_aside_as: Shown[str] = ""
     """The Docker volume in which the data is quarantined, such as `pgdata.lost-2026-12-24`. Empty if it is not quarantined.
     """
-    is_empty: bool = False
-    size_bytes: int = 0
-    written_at: Instant = NEVER
+    is_empty: Shown[bool] = False
+    size_bytes: Shown[int] = 0
+    written_at: Shown[Instant] = NEVER
     """The latest modification time of the directory's files.
 
     This field is `NEVER` and `size_bytes` is 0 if they were not measured. Data that tasks mount is measured only on
     request, because it changes constantly.
     """
-    node_id: NodeId = NodeId("")
+    node_id: Shown[NodeId] = NodeId("")
     """The node that holds the directory. The leader sets it from the caller's certificate."""
 
     @property
@@ -192,8 +193,8 @@ class VolumePromotion:
     primary.
     """
 
-    source: PromotionSource
-    location: str = ""
-    token: str = ""
-    error: str = ""
+    source: Shown[PromotionSource]
+    location: Shown[str] = ""
+    token: Shown[str] = ""
+    error: Redacted[str] = ""
     """The error that prevented the node from completing the promotion, if any."""

@@ -9,6 +9,7 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.features import Feature, since
 from swarm.model.ids import Instant, NodeId
+from swarm.model.visibility import Masked, Redacted, Shown
 
 REPLICATION_INTERVAL_MIN_S = 10.0
 """The minimum number of seconds between replication rounds. Each round pauses the service."""
@@ -32,11 +33,11 @@ class FailoverPolicy(StrEnum):
 class ReplicationPolicy:
     """The replication settings that an operator has chosen for a volume."""
 
-    count: int = 0
+    count: Shown[int] = 0
     """The number of other nodes that should hold a replica."""
-    every_s: float = 300.0
-    on_loss: FailoverPolicy = FailoverPolicy.WAIT
-    max_age_s: float | None = field(default=None, metadata=since(Feature.VOLUME_GENERATIONS))
+    every_s: Shown[float] = 300.0
+    on_loss: Shown[FailoverPolicy] = FailoverPolicy.WAIT
+    max_age_s: Shown[float | None] = field(default=None, metadata=since(Feature.VOLUME_GENERATIONS))
     """The maximum age in seconds that a replica may have had when the primary node was lost and still be used for
     automatic failover. None selects the default.
     """
@@ -51,13 +52,13 @@ class ReplicationPolicy:
 class VolumeReplica:
     """A complete replica of one snapshot of a volume, held by another node."""
 
-    node_id: NodeId
-    hostname: str
-    moment: str
+    node_id: Shown[NodeId]
+    hostname: Shown[str]
+    moment: Masked[str]
     """The ID of the snapshot. Volumes that are used together have replicas of the same snapshot."""
-    at: Instant
+    at: Shown[Instant]
     """The time at which the snapshot was taken."""
-    paused_s: float = 0.0
+    paused_s: Shown[float] = 0.0
     """The number of seconds for which the service was paused to take the snapshot."""
 
 
@@ -65,16 +66,16 @@ class VolumeReplica:
 class ReplicationRound:
     """A transfer in progress that creates or refreshes a replica."""
 
-    source: NodeId
-    target: NodeId
-    ticket: str = field(repr=False)
+    source: Shown[NodeId]
+    target: Shown[NodeId]
+    ticket: Masked[str] = field(repr=False)
     """The transfer token that the target node presents to the source node. After the transfer, the token becomes the
     snapshot ID of the new replica.
     """
-    base: str = ""
+    base: Masked[str] = ""
     """The snapshot ID of the target's previous replica. Only the changes since that snapshot are sent."""
-    began_at: Instant = Instant(0)
-    error: str = ""
+    began_at: Shown[Instant] = Instant(0)
+    error: Redacted[str] = ""
     """The error that currently blocks the round, if any."""
 
 
@@ -82,13 +83,13 @@ class ReplicationRound:
 class VolumeFailover:
     """An in-progress failover, which replaces a volume with one of its replicas because the primary node is lost."""
 
-    node_id: NodeId
+    node_id: Shown[NodeId]
     """The node that holds the replica."""
-    moment: str
-    began_at: Instant = Instant(0)
-    error: str = ""
+    moment: Masked[str]
+    began_at: Shown[Instant] = Instant(0)
+    error: Redacted[str] = ""
     """The error that currently blocks the failover, if any."""
-    successor: str = ""
+    successor: Shown[str] = ""
     """The token of the generation that starts with the replica. Empty for a failover that an earlier release started."""
 
 
@@ -96,13 +97,13 @@ class VolumeFailover:
 class LostVolumeData:
     """The volume data that remained on a lost node after a failover to a replica. This data is never merged or overwritten."""
 
-    node_id: NodeId
-    hostname: str
-    name: str
+    node_id: Shown[NodeId]
+    hostname: Shown[str]
+    name: Shown[str]
     """The name of the volume in which the node quarantines the data when it returns, such as `pgdata.lost-2026-12-24`."""
-    is_set_aside: bool = False
-    error: str = ""
-    token: str = ""
+    is_set_aside: Shown[bool] = False
+    error: Redacted[str] = ""
+    token: Shown[str] = ""
     """The token of the data's generation; empty if it has no marker."""
 
 
@@ -112,22 +113,22 @@ class ReplicationFailure:
     pauses the service.
     """
 
-    error: str
-    at: Instant
+    error: Redacted[str]
+    at: Shown[Instant]
 
 
 @frozen(weakref_slot=False)
 class ReplicationState:
     """A volume's replication policy, its replicas, and any replication round or failover in progress."""
 
-    rule: ReplicationPolicy = ReplicationPolicy()
-    kept: tuple[VolumeReplica, ...] = ()
+    rule: Shown[ReplicationPolicy] = ReplicationPolicy()
+    kept: Shown[tuple[VolumeReplica, ...]] = ()
     """The existing replicas, newest first."""
-    round: ReplicationRound | None = None
-    recovery: VolumeFailover | None = None
-    lost: tuple[LostVolumeData, ...] = ()
+    round: Shown[ReplicationRound | None] = None
+    recovery: Shown[VolumeFailover | None] = None
+    lost: Shown[tuple[LostVolumeData, ...]] = ()
     """The data left on lost nodes by past failovers, newest last."""
-    failure: ReplicationFailure | None = None
+    failure: Shown[ReplicationFailure | None] = None
 
 
 NO_REPLICATION = ReplicationState()

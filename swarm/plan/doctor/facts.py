@@ -10,6 +10,7 @@ from swarm.classes import frozen
 from swarm.model.features import ungated
 from swarm.model.ids import Instant, NodeId, NodeNumber
 from swarm.model.objects import NEVER
+from swarm.model.visibility import Redacted, Shown
 
 READY_STATE = "ready"
 """The state that a node reports when it is not waiting for anything."""
@@ -57,18 +58,18 @@ class Check(StrEnum):
 class Finding:
     """A problem found by `swarm doctor`, and its remedy."""
 
-    check: str
+    check: Shown[str]
     """A `Check` value, or the name of a check that was added in a later version."""
-    text: str
-    remedy: str
+    text: Redacted[str]
+    remedy: Redacted[str]
     """One or more shell commands, one per line."""
-    node: str = ""
+    node: Shown[str] = ""
     """The name of the node that has the problem. Empty for a cluster-wide problem."""
-    on: str = ""
+    on: Shown[str] = ""
     """The name of the node on which to run the remedy. Empty if any manager will do."""
-    peers: tuple[str, ...] = ()
+    peers: Shown[tuple[str, ...]] = ()
     """The names of the other nodes involved."""
-    is_suggestion: bool = False
+    is_suggestion: Shown[bool] = False
     """True if everything works but could be faster or safer. Suggestions do not affect the exit code."""
 
 

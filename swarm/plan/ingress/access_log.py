@@ -12,6 +12,7 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.certificates import to_wildcard
+from swarm.model.visibility import Shown
 
 LINES_MAX = 1_000
 """The maximum number of lines in a reply."""
@@ -36,9 +37,9 @@ class LogChunk:
 class AccessLogLine:
     """A line of a proxy's access log. The text is untrusted, because parts of it come from clients on the internet."""
 
-    node: str
+    node: Shown[str]
     """The name of the node whose proxy wrote the line."""
-    text: str
+    text: Shown[str]
 
 
 def select_lines(data: bytes, host: str) -> list[str]:

@@ -13,6 +13,7 @@ from typing import TypeAlias
 
 from swarm.classes import frozen
 from swarm.model.ids import NodeId
+from swarm.model.visibility import Shown
 from swarm.plan.ingress.proxy_state import LATENCY_BOUNDS_MS, RouteCounters
 
 WINDOW_S = 10.0
@@ -26,14 +27,14 @@ RouteKey: TypeAlias = tuple[str, str]
 class RouteTraffic:
     """The recent requests for one route, summed over all nodes."""
 
-    host: str
-    path: str
-    requests_per_s: float
-    client_errors_per_s: float = 0.0
-    server_errors_per_s: float = 0.0
-    median_ms: float = 0.0
+    host: Shown[str]
+    path: Shown[str]
+    requests_per_s: Shown[float]
+    client_errors_per_s: Shown[float] = 0.0
+    server_errors_per_s: Shown[float] = 0.0
+    median_ms: Shown[float] = 0.0
     """The median latency, estimated from the histogram. It is at most the last of `LATENCY_BOUNDS_MS`."""
-    p99_ms: float = 0.0
+    p99_ms: Shown[float] = 0.0
 
 
 def add_counters(first: RouteCounters, second: RouteCounters, factor: int = 1) -> RouteCounters:

@@ -23,6 +23,7 @@ from swarm.model.reports.backups import VolumeBackupView
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
 from swarm.model.users import User, UserRole, owns_name
+from swarm.model.visibility import Shown
 from swarm.plan.access.backups import require_own_group
 from swarm.plan.backups.restores import (
     cancel_restore,
@@ -59,14 +60,14 @@ class RestoreParameters(Protocol):
 class RestoreView:
     """A restore, with the backup that it reads and the effects of its swap."""
 
-    operation: BackupOperation
-    target: str
-    volumes: tuple[str, ...]
+    operation: Shown[BackupOperation]
+    target: Shown[str]
+    volumes: Shown[tuple[str, ...]]
     """The names of the volumes in the backup, in the order of `BackupOperation.destinations`."""
-    backup_at: Instant
-    preview: SwapPreview
+    backup_at: Shown[Instant]
+    preview: Shown[SwapPreview]
     """The effects that a swap would have now."""
-    set_aside: tuple[str, ...] = ()
+    set_aside: Shown[tuple[str, ...]] = ()
     """For a finished restore, the Docker volumes in which its node keeps the replaced data."""
 
 

@@ -24,6 +24,7 @@ from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.visibility import Shown
 from swarm.model.volumes.local import DataReplacement
 from swarm.model.volumes.markers import DirectoryRole, PromotionSource, VolumePromotion, start_generation
 from swarm.plan.nodes.fencing import is_fenced
@@ -41,11 +42,11 @@ from swarm.plan.volumes.targets import MoveTargets, supports_volume_transfer
 class ReplacedVolume:
     """The data that a swap replaces in one volume."""
 
-    name: str
-    node: str = ""
+    name: Shown[str]
+    node: Shown[str] = ""
     """The hostname of the node that has the data. Empty if the volume has no data, or if no node is known to have it."""
-    is_node_lost: bool = False
-    is_node_unfenced: bool = False
+    is_node_lost: Shown[bool] = False
+    is_node_unfenced: Shown[bool] = False
     """Whether that node is down but may only be partitioned, so that its tasks may still write to the old data."""
 
 
@@ -53,12 +54,12 @@ class ReplacedVolume:
 class SwapPreview:
     """The effects of a swap, for the confirmation prompt."""
 
-    node: str
+    node: Shown[str]
     """The hostname of the node that will have the volumes."""
-    volumes: tuple[ReplacedVolume, ...] = ()
-    services: tuple[str, ...] = ()
+    volumes: Shown[tuple[ReplacedVolume, ...]] = ()
+    services: Shown[tuple[str, ...]] = ()
     """The names of the services whose tasks restart, or start if they are waiting for the volumes."""
-    unchanged: tuple[str, ...] = ()
+    unchanged: Shown[tuple[str, ...]] = ()
     """The volumes that are used together with these, but keep their data."""
 
 

@@ -6,23 +6,24 @@ They are separate from `predict.py` because every node needs the message types, 
 from __future__ import annotations
 
 from swarm.classes import frozen
+from swarm.model.visibility import Redacted, Shown
 
 
 @frozen
 class PredictedTask:
     """The predicted outcome for one task."""
 
-    name: str
+    name: Shown[str]
     """The task's display name, such as `web.2`, or `agent.w3` for a task of a global service."""
-    origin: str
+    origin: Shown[str]
     """The name of the task's current node. Empty for a task that is new or unassigned."""
-    to: str
+    to: Shown[str]
     """The name of the node on which the task's replacement runs. Empty if there is none."""
-    after_s: float = 0.0
+    after_s: Shown[float] = 0.0
     """Seconds until the replacement starts."""
-    text: str = ""
+    text: Redacted[str] = ""
     """The reason why that node was chosen, or why no node is suitable."""
-    left_behind: tuple[str, ...] = ()
+    left_behind: Shown[tuple[str, ...]] = ()
     """The node-local state that the replacement starts without, such as `anonymous volume at /data`."""
 
 
@@ -32,12 +33,12 @@ class PredictedFailover:
     lost.
     """
 
-    volume: str
-    origin: str
+    volume: Shown[str]
+    origin: Shown[str]
     """The name of the lost node."""
-    to: str
+    to: Shown[str]
     """The name of the node with the replica."""
-    age_s: float
+    age_s: Shown[float]
     """The age in seconds of the replica's snapshot at the time of the request."""
 
 
@@ -45,9 +46,9 @@ class PredictedFailover:
 class PredictedVolumeMove:
     """The predicted outcome for a volume on a drained node."""
 
-    volume: str
-    origin: str
-    to: str
+    volume: Shown[str]
+    origin: Shown[str]
+    to: Shown[str]
     """The name of the node that the volume migrates to. Empty if it stays behind."""
 
 
@@ -55,8 +56,8 @@ class PredictedVolumeMove:
 class PredictedOutage:
     """A predicted period during which a service has no running task."""
 
-    service: str
-    seconds: float | None
+    service: Shown[str]
+    seconds: Shown[float | None]
     """The estimated duration, including the tasks' usual startup time. None if the outage lasts until an operator
     intervenes.
     """
@@ -66,27 +67,27 @@ class PredictedOutage:
 class WhatIfResult:
     """The predicted effects of a what-if scenario on tasks, volumes and the manager quorum."""
 
-    tasks: tuple[PredictedTask, ...] = ()
+    tasks: Shown[tuple[PredictedTask, ...]] = ()
     """The tasks that move, start or wait for a node, sorted by name."""
-    ending: int = 0
+    ending: Shown[int] = 0
     """The number of tasks that stop without a replacement, such as those of global services on a drained node."""
-    staying: int = 0
+    staying: Shown[int] = 0
     """The number of tasks that wait for their node to return, such as those of global services on a lost node."""
-    outages: tuple[PredictedOutage, ...] = ()
-    managers: int = 0
-    managers_left: int = 0
-    left_out: int = 0
+    outages: Shown[tuple[PredictedOutage, ...]] = ()
+    managers: Shown[int] = 0
+    managers_left: Shown[int] = 0
+    left_out: Shown[int] = 0
     """The number of tasks omitted from `tasks` to keep the reply short."""
-    failovers: tuple[PredictedFailover, ...] = ()
-    moves: tuple[PredictedVolumeMove, ...] = ()
+    failovers: Shown[tuple[PredictedFailover, ...]] = ()
+    moves: Shown[tuple[PredictedVolumeMove, ...]] = ()
     """The volumes on drained nodes, sorted by name."""
-    finishing: int = 0
+    finishing: Shown[int] = 0
     """The number of job tasks that run to completion on a drained node."""
-    lost_proxies: tuple[str, ...] = ()
+    lost_proxies: Shown[tuple[str, ...]] = ()
     """The names of the ingress nodes that serve routes now and are lost in the scenario. Drained nodes are not listed,
     because they keep serving routes.
     """
-    proxies_left: int = 0
+    proxies_left: Shown[int] = 0
     """The number of nodes that still serve routes, or 0 if the cluster has no routes."""
 
     @property

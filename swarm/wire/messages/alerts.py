@@ -5,9 +5,13 @@ from __future__ import annotations
 from attrs import field
 
 from swarm.classes import frozen
-from swarm.model.alerts import Alert
+from swarm.model.alerts import Alert, is_webhook_name
 from swarm.model.ids import Instant
+from swarm.model.users import UserRole
+from swarm.model.visibility import Shown
 from swarm.runtime.message import Request
+from swarm.wire.audit_rules import AuditScope, audited, describe_change, describe_host_change
+from swarm.wire.permissions import allow
 from swarm.wire.registry import OPERATORS, At, wire_message
 
 
@@ -39,14 +43,16 @@ class WebhookTestResult:
 class AlertList:
     """The alerts that were requested, oldest first."""
 
-    alerts: tuple[Alert, ...]
-    older_managers: tuple[str, ...] = ()
+    alerts: Shown[tuple[Alert, ...]]
+    older_managers: Shown[tuple[str, ...]] = ()
     """The names of the managers that are too old to store alerts. No alert fires while there are any."""
-    failing_webhooks: int = 0
+    failing_webhooks: Shown[int] = 0
     """The number of webhooks whose last delivery failed."""
 
 
 @wire_message("alerts.add_webhook", to="alerts", at=At.LEADER, roles=OPERATORS)
+# An invalid name may be a URL, which is a secret.
+@audited(lambda m: describe_change("webhook.create", *filter(is_webhook_name, [m.name])))
 @frozen
 class AddWebhook(Request[WebhookView]):
     """Add a webhook. If `name` is empty, the leader chooses one."""
@@ -56,12 +62,14 @@ class AddWebhook(Request[WebhookView]):
 
 
 @wire_message("alerts.list_webhooks", to="alerts", at=At.LEADER, roles=OPERATORS)
+@audited(AuditScope.DENIALS)
 @frozen
 class ListWebhooks(Request[tuple[WebhookView, ...]]):
     """List the webhooks."""
 
 
 @wire_message("alerts.remove_webhooks", to="alerts", at=At.LEADER, roles=OPERATORS)
+@audited(lambda m: describe_change("webhook.remove", *filter(is_webhook_name, m.names)))
 @frozen
 class RemoveWebhooks(Request[tuple[WebhookView, ...]]):
     """Remove webhooks by name, all or nothing, and return them."""
@@ -70,6 +78,7 @@ class RemoveWebhooks(Request[tuple[WebhookView, ...]]):
 
 
 @wire_message("alerts.test_webhooks", to="alerts", at=At.LEADER, roles=OPERATORS)
+@audited(lambda m: describe_host_change("webhook.test", *filter(is_webhook_name, m.names)))
 @frozen
 class SendTestAlert(Request[tuple[WebhookTestResult, ...]]):
     """Post a test message to the named webhooks, or to all of them if `names` is empty. It is not retried."""
@@ -78,6 +87,8 @@ class SendTestAlert(Request[tuple[WebhookTestResult, ...]]):
 
 
 @wire_message("alerts.list", to="alerts", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class ListAlerts(Request[AlertList]):
     """List the firing alerts, and optionally the recently resolved ones."""

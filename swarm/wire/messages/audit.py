@@ -6,6 +6,7 @@ from swarm.classes import frozen
 from swarm.model.audit import AuditRecord
 from swarm.plan.audit.query import AuditQuery
 from swarm.runtime.message import Request, Subscribe
+from swarm.wire.audit_rules import AuditScope, audited
 from swarm.wire.registry import NODES, OPERATORS, At, Lane, wire_message
 
 
@@ -35,6 +36,7 @@ class AuditBatch:
 
 
 @wire_message("audit.read", to="audit", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
+@audited(AuditScope.DENIALS)
 @frozen
 class ReadAudit(Subscribe[AuditBatch]):
     """Stream the audit records that match the query. At least one batch is sent."""

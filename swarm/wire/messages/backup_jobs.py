@@ -5,9 +5,14 @@ from __future__ import annotations
 from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.targets import RepositoryAccess
+from swarm.model.restrictions import Unrestricted
 from swarm.model.specs import SharedName
+from swarm.model.users import UserRole
+from swarm.model.visibility import Redacted, Shown
 from swarm.model.volumes.markers import Generation
 from swarm.runtime.message import Request, Subscribe
+from swarm.wire.audit_rules import AuditScope, audited
+from swarm.wire.permissions import Check, allow
 from swarm.wire.registry import NODES, OPERATORS, At, wire_message
 
 BACKUP_JOBS_ACTOR_NAME = "backup-jobs"
@@ -70,20 +75,20 @@ class BackupJobResult:
 class JobProgress:
     """The current step of a running job. It is kept in the leader's memory and never stored."""
 
-    step: str = ""
+    step: Redacted[str] = ""
     """The activity, such as `uploading`."""
-    done_bytes: int = 0
-    total_bytes: int = 0
+    done_bytes: Shown[int] = 0
+    total_bytes: Shown[int] = 0
 
 
 @frozen
 class OperationStatus:
     """An operation with its node and its progress, for a waiting command."""
 
-    operation: BackupOperation
-    node: str = ""
+    operation: Shown[BackupOperation]
+    node: Shown[str] = ""
     """The hostname of the node that runs it."""
-    progress: JobProgress = JobProgress()
+    progress: Shown[JobProgress] = JobProgress()
 
 
 @wire_message("backups.follow_jobs", to=BACKUP_JOBS_ACTOR_NAME, at=At.LEADER, roles=NODES)
@@ -111,8 +116,10 @@ class ReportJobResult(Request[None]):
 
 
 @wire_message("backups.follow_operation", to=BACKUP_JOBS_ACTOR_NAME, at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.DEPLOYER, Check.OPERATION_OWNER)
+@audited(AuditScope.DENIALS)
 @frozen
 class FollowBackupOperation(Subscribe[OperationStatus]):
     """Stream an operation's status: once at the start, then after every change, until the operation has finished."""
 
-    operation_id: str
+    operation_id: Unrestricted[str]

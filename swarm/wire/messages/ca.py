@@ -8,6 +8,7 @@ from swarm.classes import frozen
 from swarm.model.ids import NodeId
 from swarm.model.states import Availability
 from swarm.runtime.message import Request
+from swarm.wire.audit_rules import AuditScope, audited, describe_change
 from swarm.wire.registry import ANYONE, MANAGERS, NODES, At, wire_message
 
 
@@ -20,6 +21,7 @@ class RootCertificate:
 
 
 @wire_message("ca.root", to="ca", at=At.MANAGER, roles=ANYONE)
+@audited(AuditScope.DENIALS)
 @frozen
 class GetRootCertificate(Request[RootCertificate]):
     """Get the cluster's trust roots."""
@@ -39,6 +41,7 @@ class IssuedCertificate:
 
 
 @wire_message("ca.join", to="ca", at=At.LEADER, roles=ANYONE)
+@audited(lambda m: describe_change("node.join"))
 @frozen
 class JoinWithToken(Request[IssuedCertificate]):
     """Join the cluster with the role that the token grants. Fails with DENIED unless it is a current token of this cluster.
@@ -75,6 +78,7 @@ class RetireCertificates(Request[None]):
 
 
 @wire_message("ca.renew_expired", to="ca", at=At.LEADER, roles=ANYONE)
+@audited(AuditScope.DENIALS)  # daemons send it
 @frozen
 class RenewExpiredCertificate(Request[IssuedCertificate]):
     """Get a new certificate for a node whose certificate has expired. TLS treats such a node as anonymous.

@@ -17,10 +17,22 @@ from swarm.model.objects import Cluster, Node, Revision, Service, Task, TaskAddr
 from swarm.model.reports.losses import DataLoss
 from swarm.model.reports.progress import DrainProgress, ScaleStep, ServiceProgress
 from swarm.model.reports.routes import RouteStatus
+from swarm.model.restrictions import Unrestricted
 from swarm.model.specs import ClusterSettings, NodeSpec, ServiceSpec
 from swarm.model.states import Role
 from swarm.model.usage import TaskUsage
+from swarm.model.users import UserRole
+from swarm.model.visibility import Redacted, Shown
 from swarm.runtime.message import Request, Subscribe
+from swarm.wire.audit_rules import (
+    AuditOperation,
+    AuditScope,
+    audited,
+    describe_access,
+    describe_change,
+    describe_credential_request,
+)
+from swarm.wire.permissions import Check, allow
 from swarm.wire.registry import OPERATORS, At, Lane, wire_message
 
 
@@ -29,22 +41,22 @@ from swarm.wire.registry import OPERATORS, At, Lane, wire_message
 class ServiceView:
     """A service with its task counts, as shown by `svc ls`."""
 
-    service: Service
-    running: int
-    desired: int
-    completed: int = 0
+    service: Shown[Service]
+    running: Shown[int]
+    desired: Shown[int]
+    completed: Shown[int] = 0
     """The number of tasks that completed successfully and will not be restarted."""
-    addresses: tuple[TaskAddress, ...] = ()
+    addresses: Shown[tuple[TaskAddress, ...]] = ()
     """The service's virtual IP addresses."""
-    set_aside: str = ""
+    set_aside: Redacted[str] = ""
     """The reason why the service is quarantined, or empty if it is not. A service is quarantined when handling it
     triggers a bug; the managers then stop making decisions about it. Only the leader knows the reason.
     """
-    keeps_failing: bool = False
+    keeps_failing: Shown[bool] = False
     """Whether the tasks of a slot are failing repeatedly. Such tasks run briefly between failures, so the `running`
     count can make the service look healthy.
     """
-    has_exclusive_data: bool = field(default=False, metadata=ungated("an older command resolves every image"))
+    has_exclusive_data: Shown[bool] = field(default=False, metadata=ungated("an older command resolves every image"))
     """Whether the service writes to a database's directory, or to one with `writers=one`."""
 
 
@@ -52,20 +64,20 @@ class ServiceView:
 class TaskView:
     """A task, with the names to display for it."""
 
-    task: Task
-    service_name: str
-    node_name: str
-    image: str = ""
+    task: Shown[Task]
+    service_name: Shown[str]
+    node_name: Shown[str]
+    image: Shown[str] = ""
     """The container image, or the command of a process task."""
-    name: str = ""
+    name: Shown[str] = ""
     """The display name, such as `web.3`, or `web.NODE` for a task of a global service."""
-    set_aside: bool = False
+    set_aside: Shown[bool] = False
     """Whether the task's service is quarantined. A service is quarantined when handling it triggers a bug; the managers
     then stop making decisions about it.
     """
-    usage: TaskUsage | None = None
+    usage: Shown[TaskUsage | None] = None
     """The task's resource usage, filled in by the command that displays it."""
-    is_node_down: bool = False
+    is_node_down: Shown[bool] = False
     """Whether the task has not finished and its node is down, so that its last reported state may be stale."""
 
 
@@ -73,12 +85,12 @@ class TaskView:
 class SlotExplanation:
     """An explanation of why a task was placed on its node, or why it is not running."""
 
-    task: TaskView
-    placed: bool
-    text: str
-    advice: str = ""
+    task: Shown[TaskView]
+    placed: Shown[bool]
+    text: Redacted[str]
+    advice: Redacted[str] = ""
     """The smallest change that would let the task be placed. Empty if it is already placed."""
-    nodes: tuple[str, ...] = ()
+    nodes: Redacted[tuple[str, ...]] = ()
     """The nodes that cannot run a pending task, each with the reason. The nodes that come closest to meeting the task's
     requirements are listed first.
     """
@@ -88,23 +100,23 @@ class SlotExplanation:
 class ServiceExplanation:
     """The result of `svc why`: the service, and an explanation for each of its tasks."""
 
-    view: ServiceView
-    slots: tuple[SlotExplanation, ...]
-    notes: tuple[str, ...] = ()
+    view: Shown[ServiceView]
+    slots: Shown[tuple[SlotExplanation, ...]]
+    notes: Redacted[tuple[str, ...]] = ()
     """Notes on the whole service, and on nodes where a global service has no task."""
-    scaled: tuple[ScaleStep, ...] = ()
+    scaled: Shown[tuple[ScaleStep, ...]] = ()
     """The most recent autoscaling steps of the service, newest first."""
-    routes: tuple[RouteStatus, ...] = ()
+    routes: Shown[tuple[RouteStatus, ...]] = ()
 
 
 @frozen
 class PlanLine:
     """One effect of a planned change: `start`, `stop`, `move` or `keep`."""
 
-    verb: str
-    slot: int
-    node_name: str
-    text: str
+    verb: Shown[str]
+    slot: Shown[int]
+    node_name: Shown[str]
+    text: Redacted[str]
 
 
 @frozen
@@ -113,64 +125,74 @@ class ServiceWriteResult:
     For a dry run (`plan_only`), it describes what the change would do.
     """
 
-    service: Service
-    warnings: tuple[str, ...] = ()
-    plan: tuple[PlanLine, ...] = ()
+    service: Shown[Service]
+    warnings: Redacted[tuple[str, ...]] = ()
+    plan: Shown[tuple[PlanLine, ...]] = ()
     """The planned effects, ordered by slot."""
-    left_out: dict[str, int] = field(factory=dict)
+    left_out: Shown[dict[str, int]] = field(factory=dict)
     """The number of lines that were omitted from a long plan, by action (`start`, `stop`, `move` or `keep`)."""
-    losses: tuple[DataLoss, ...] = ()
+    losses: Shown[tuple[DataLoss, ...]] = ()
     """The data that the change leaves behind, hides or deletes. `warnings` repeats the texts, for older clients."""
 
 
 @wire_message("control.service.create", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.DEPLOYER, Check.NEW_SERVICE)
+@audited(lambda m: describe_change("service.create", m.spec.name, is_dry_run=m.plan_only))
 @frozen
 class CreateService(Request[ServiceWriteResult]):
     """Create a service. Fails with EXISTS if the name is taken, or with INVALID, which lists the problems by field."""
 
-    spec: ServiceSpec
-    plan_only: bool = False
-    message: str = ""
+    spec: Unrestricted[ServiceSpec]
+    plan_only: Unrestricted[bool] = False
+    message: Unrestricted[str] = ""
     """The author's reason for the change, such as `ticket 12`."""
 
 
 @wire_message("control.service.update", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.DEPLOYER, Check.CHANGED_SERVICE)
+@audited(lambda m: describe_change("service.update", m.id, is_dry_run=m.plan_only))
 @frozen
 class UpdateService(Request[ServiceWriteResult]):
     """Replace a service's spec with a new revision."""
 
-    id: ServiceId
-    version: Version
-    spec: ServiceSpec
-    plan_only: bool = False
-    message: str = ""
-    supports_routes: bool = False
+    id: Unrestricted[ServiceId]
+    version: Unrestricted[Version]
+    spec: Unrestricted[ServiceSpec]
+    plan_only: Unrestricted[bool] = False
+    message: Unrestricted[str] = ""
+    supports_routes: Unrestricted[bool] = False
     """Whether the client knows about routes. An older client drops the routes when it reads a spec, so if this is
     False, a spec without routes leaves the service's routes unchanged.
     """
 
 
 @wire_message("control.service.rollback", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.DEPLOYER, Check.ROLLBACK)
+@audited(lambda m: describe_change("service.rollback", m.who))
 @frozen
 class RollbackService(Request[ServiceWriteResult]):
     """Roll a service back to its previous revision, or to `to_revision`. Fails with PRECONDITION if that revision does
     not exist.
     """
 
-    who: str
-    to_revision: RevisionNumber | None = None
-    message: str = ""
+    who: Unrestricted[str]
+    to_revision: Unrestricted[RevisionNumber | None] = None
+    message: Unrestricted[str] = ""
 
 
 @wire_message("control.service.remove", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.DEPLOYER, Check.SERVICE_OWNER)
+@audited(lambda m: describe_change("service.remove", m.who))
 @frozen
 class RemoveService(Request[Service]):
     """Remove a service. Its tasks are stopped, then their records are deleted."""
 
-    who: str
+    who: Unrestricted[str]
 
 
 @wire_message("control.service.list", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class ListServices(Request[tuple[ServiceView, ...]]):
     """List all services, in order of creation."""
@@ -179,6 +201,8 @@ class ListServices(Request[tuple[ServiceView, ...]]):
 
 
 @wire_message("control.service.get", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class GetService(Request[ServiceView]):
     """Get one service."""
@@ -188,6 +212,8 @@ class GetService(Request[ServiceView]):
 
 
 @wire_message("control.service.why", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class ExplainService(Request[ServiceExplanation]):
     """Explain the placement of each of the service's tasks."""
@@ -196,6 +222,8 @@ class ExplainService(Request[ServiceExplanation]):
 
 
 @wire_message("control.service.history", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class ListRevisions(Request[tuple[Revision, ...]]):
     """List the retained revisions of a service, newest first."""
@@ -204,6 +232,8 @@ class ListRevisions(Request[tuple[Revision, ...]]):
 
 
 @wire_message("control.service.progress", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class WatchService(Subscribe[ServiceProgress]):
     """Stream a service's progress: once at the start, then on every change, until the caller cancels.
@@ -220,6 +250,8 @@ class WatchService(Subscribe[ServiceProgress]):
 
 # --- tasks ---------------------------------------------------------------------------------------------------------
 @wire_message("control.task.list", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class ListTasks(Request[tuple[TaskView, ...]]):
     """List tasks, optionally filtered by service and node, sorted by service and slot, newest first.
@@ -234,6 +266,8 @@ class ListTasks(Request[tuple[TaskView, ...]]):
 
 
 @wire_message("control.task.get", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class GetTask(Request[TaskView]):
     """Get one task."""
@@ -246,16 +280,18 @@ class GetTask(Request[TaskView]):
 class NodeView:
     """A node, with the Raft status that only the leader knows."""
 
-    node: Node
-    leader: bool = False
-    reachable: bool | None = None
+    node: Shown[Node]
+    leader: Shown[bool] = False
+    reachable: Shown[bool | None] = None
     """Whether the leader can reach the node. Set only for managers."""
-    applied_index: int = 0
-    lag: int = 0
-    tasks: int = 0
+    applied_index: Shown[int] = 0
+    lag: Shown[int] = 0
+    tasks: Shown[int] = 0
 
 
 @wire_message("control.node.list", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class ListNodes(Request[tuple[NodeView, ...]]):
     """List all nodes, in the order they joined."""
@@ -264,6 +300,8 @@ class ListNodes(Request[tuple[NodeView, ...]]):
 
 
 @wire_message("control.node.get", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class GetNode(Request[NodeView]):
     """Get one node."""
@@ -272,7 +310,15 @@ class GetNode(Request[NodeView]):
     stale: bool = False
 
 
+def _describe_node_change(request: UpdateNode) -> AuditOperation:
+    spec = request.spec
+    return describe_change(
+        "node.update", request.id, detail=f"{spec.desired_role.name}, {spec.availability.name}".lower()
+    )
+
+
 @wire_message("control.node.update", to="control", at=At.LEADER, roles=OPERATORS)
+@audited(_describe_node_change)
 @frozen
 class UpdateNode(Request[NodeView]):
     """Replace a node's spec. Fails with PRECONDITION if demoting the node would break the quorum; the error includes
@@ -285,6 +331,7 @@ class UpdateNode(Request[NodeView]):
 
 
 @wire_message("control.node.remove", to="control", at=At.LEADER, roles=OPERATORS)
+@audited(lambda m: describe_change("node.remove", m.who, detail="forced" * m.force))
 @frozen
 class RemoveNode(Request[Node]):
     """Remove a node and reject its certificate from now on. Fails with PRECONDITION if the node is a manager, or if it
@@ -296,6 +343,7 @@ class RemoveNode(Request[Node]):
 
 
 @wire_message("control.node.fence", to="control", at=At.LEADER, roles=OPERATORS)
+@audited(lambda m: describe_change("node.fence", m.who))
 @frozen
 class FenceNode(Request[Node]):
     """Record an operator's confirmation that a lost node is powered off, and orphan its tasks. Fails with PRECONDITION
@@ -306,6 +354,7 @@ class FenceNode(Request[Node]):
 
 
 @wire_message("control.node.rotate_keys", to="control", at=At.LEADER, roles=OPERATORS)
+@audited(lambda m: describe_change("node.rotate-keys", *m.names))
 @frozen
 class RotateTunnelKeys(Request[tuple[Node, ...]]):
     """Make nodes rotate the keys of their encrypted tunnels, which takes a few seconds.
@@ -318,6 +367,8 @@ class RotateTunnelKeys(Request[tuple[Node, ...]]):
 
 
 @wire_message("control.node.progress", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class WatchDrain(Subscribe[DrainProgress]):
     """Stream the progress of a node drain: once at the start, then on every change."""
@@ -335,6 +386,8 @@ class TokenView:
 
 
 @wire_message("control.token", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.ADMIN, gives_credential=True)
+@audited(lambda m: describe_credential_request("token", m.rotate, m.role.name.lower()))
 @frozen
 class GetToken(Request[TokenView]):
     """Get the join token for a role. `rotate` replaces the token, after which the old one is rejected."""
@@ -344,6 +397,8 @@ class GetToken(Request[TokenView]):
 
 
 @wire_message("control.cluster.get", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class GetCluster(Request[Cluster]):
     """Get the cluster object, without its key and tokens."""
@@ -352,6 +407,7 @@ class GetCluster(Request[Cluster]):
 
 
 @wire_message("control.cluster.update", to="control", at=At.LEADER, roles=OPERATORS)
+@audited(lambda m: describe_change("cluster.update"))
 @frozen
 class UpdateClusterSettings(Request[Cluster]):
     """Replace the cluster-wide settings.
@@ -379,6 +435,8 @@ class BackupPart:
 
 
 @wire_message("control.backup", to="control", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
+@allow(UserRole.ADMIN, gives_credential=True)
+@audited(lambda m: describe_access("cluster.backup"))
 @frozen
 class TakeBackup(Subscribe[BackupPart]):
     """Stream a consistent snapshot of the whole cluster state, including keys and tokens, taken no earlier than the
@@ -398,13 +456,15 @@ class LogNote:
 class LogItem:
     """A line of a task's output, or a note."""
 
-    line: TaskLogLine | None = None
-    task_name: str = ""
-    node_name: str = ""
-    note: str = ""
+    line: Shown[TaskLogLine | None] = None
+    task_name: Shown[str] = ""
+    node_name: Shown[str] = ""
+    note: Redacted[str] = ""
 
 
 @wire_message("control.logs", to="logs", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class FollowLogs(Subscribe[LogItem]):
     """Stream the logs of a task, service or stack: existing output in time order, then live output. Gaps are marked by

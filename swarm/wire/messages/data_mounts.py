@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from swarm.classes import frozen
 from swarm.model.ids import NodeId
+from swarm.model.restrictions import Unrestricted
+from swarm.model.users import UserRole
 from swarm.model.volumes.inventory import AnonymousVolumeView, DataMount
 from swarm.runtime.message import Request
+from swarm.wire.audit_rules import AuditScope, audited, describe_host_change
+from swarm.wire.permissions import Check, allow
 from swarm.wire.registry import MANAGERS, NODES, OPERATORS, At, wire_message
 
 
@@ -26,6 +30,8 @@ class ListOrphanedMounts(Request[tuple[str, ...]]):
 
 
 @wire_message("volumes.list_anonymous", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class ListAnonymousVolumes(Request[tuple[AnonymousVolumeView, ...]]):
     """List the anonymous volumes that may hold data, by service and slot. Users see only those of their stacks."""
@@ -34,12 +40,14 @@ class ListAnonymousVolumes(Request[tuple[AnonymousVolumeView, ...]]):
 
 
 @wire_message("volumes.prune_anonymous", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.DEPLOYER, Check.ANONYMOUS_VOLUME)
+@audited(lambda m: describe_host_change("volume.prune", m.name, is_dry_run=m.is_dry_run))
 @frozen
 class PruneAnonymousVolume(Request[AnonymousVolumeView]):
     """Delete an unused anonymous volume. The request fails if its node cannot be reached, and is never carried out later."""
 
-    name: str
-    is_dry_run: bool = False
+    name: Unrestricted[str]
+    is_dry_run: Unrestricted[bool] = False
 
 
 @wire_message("volumes.delete_anonymous", to="carrier", at=At.NODE, roles=MANAGERS)

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from swarm.classes import frozen
+from swarm.model.users import UserRole
 from swarm.runtime.message import Subscribe
+from swarm.wire.audit_rules import AuditScope, audited
 from swarm.wire.messages.exec import ExecOutput
+from swarm.wire.permissions import allow
 from swarm.wire.registry import USERS, At, Lane, wire_message
 
 
 @wire_message("docker.connect", to="docker", at=At.NODE, roles=USERS, lane=Lane.BULK)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)  # the tunneled requests are recorded individually
 @frozen
 class ConnectDocker(Subscribe[ExecOutput]):
     """Serve the Docker API on a tunneled connection, with the caller's permissions.

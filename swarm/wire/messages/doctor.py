@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from swarm.classes import frozen
 from swarm.model.ids import NodeId, NodeNumber
+from swarm.model.users import UserRole
+from swarm.model.visibility import Shown
 from swarm.plan.doctor.facts import (
     ConnectivityFacts,
     Finding,
@@ -14,10 +16,13 @@ from swarm.plan.doctor.facts import (
     ServiceFacts,
 )
 from swarm.runtime.message import Message, Request, Subscribe
+from swarm.wire.audit_rules import AuditScope, audited
+from swarm.wire.permissions import allow
 from swarm.wire.registry import ANYONE, MANAGERS, OPERATORS, At, Lane, wire_message
 
 
 @wire_message("examiner.examine", to="examiner", at=At.NODE, roles=OPERATORS, lane=Lane.BULK)
+@audited(AuditScope.DENIALS)
 @frozen
 class ExamineNode(Request[NodeFacts]):
     """Run the `swarm doctor` checks on the receiving node. The leader sends this request; if there is no leader, the
@@ -80,6 +85,7 @@ class RelayServiceProbe(Request[ServiceFacts]):
 
 
 @wire_message("examiner.waits_for_key", to="examiner", at=At.MANAGER, roles=ANYONE)
+@audited(AuditScope.INTERNAL)
 @frozen
 class ReportManagerLocked(Message):
     """Report that the sender is a locked manager with the given node ID.
@@ -95,26 +101,28 @@ class ReportManagerLocked(Message):
 class ExaminationProgress:
     """The progress of a `swarm doctor` run. The last item contains the findings."""
 
-    answered: int
+    answered: Shown[int]
     """The number of nodes whose examination has finished or failed."""
-    nodes: int
+    nodes: Shown[int]
     """The total number of nodes, or 0 while another operator's examination is in progress."""
-    findings: tuple[Finding, ...] = ()
+    findings: Shown[tuple[Finding, ...]] = ()
     """The findings: cluster-wide ones first, then by node."""
-    is_done: bool = False
-    pairs_tried: int = 0
+    is_done: Shown[bool] = False
+    pairs_tried: Shown[int] = 0
     """The number of node pairs whose connectivity was probed."""
-    pairs: int = 0
+    pairs: Shown[int] = 0
     """The total number of node pairs that are connected by an overlay network or by the routing mesh."""
-    ports_tried: int = 0
+    ports_tried: Shown[int] = 0
     """The number of published ports that were probed, each through all nodes."""
-    names_tried: int = 0
+    names_tried: Shown[int] = 0
     """The number of service names that were resolved as a container would resolve them."""
-    write_s: float = 0.0
+    write_s: Shown[float] = 0.0
     """Seconds that a write to the Raft log took, or 0 if no write was made."""
 
 
 @wire_message("doctor.examine", to="doctor", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class ExamineCluster(Subscribe[ExaminationProgress]):
     """Examine all nodes and the cluster, or only one node."""

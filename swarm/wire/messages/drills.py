@@ -6,10 +6,12 @@ from swarm.classes import frozen
 from swarm.model.ids import NodeId
 from swarm.plan.drills import DrillReport
 from swarm.runtime.message import Request
+from swarm.wire.audit_rules import AuditScope, audited, describe_host_change
 from swarm.wire.registry import MANAGERS, OPERATORS, At, wire_message
 
 
 @wire_message("drills.start", to="drills", at=At.MANAGER, roles=OPERATORS)
+@audited(lambda m: describe_host_change("node.drill", m.node_id, detail=f"{m.seconds:g} s", is_dry_run=m.is_tried))
 @frozen
 class StartDrill(Request[str]):
     """Start a drill that freezes a node, and return the drill's ID.
@@ -27,6 +29,7 @@ class StartDrill(Request[str]):
 
 
 @wire_message("drills.report", to="drills", at=At.MANAGER, roles=OPERATORS)
+@audited(AuditScope.DENIALS)
 @frozen
 class GetDrill(Request[DrillReport]):
     """Get a drill's measurements so far. Fails with NOT_FOUND if no reachable manager knows the drill."""

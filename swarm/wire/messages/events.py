@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from swarm.classes import frozen
 from swarm.model.ids import Instant
+from swarm.model.users import UserRole
+from swarm.model.visibility import Shown, Visibility
 from swarm.plan.cluster_events import ClusterEvent
 from swarm.runtime.message import Subscribe
+from swarm.wire.audit_rules import AuditScope, audited
+from swarm.wire.permissions import allow
 from swarm.wire.registry import OPERATORS, At, Lane, wire_message
 
 
@@ -13,18 +19,20 @@ from swarm.wire.registry import OPERATORS, At, Lane, wire_message
 class EventBatch:
     """A batch of cluster events, in order."""
 
-    events: tuple[ClusterEvent, ...]
-    missed: bool = False
+    events: Annotated[tuple[ClusterEvent, ...], Visibility.EVENTS]
+    missed: Shown[bool] = False
     """Whether events between the reader's position and this batch are no longer retained."""
-    index: int = 0
+    index: Shown[int] = 0
     """The Raft log index up to which the reader has now received all events. The index advances even if there were no
     events. It is 0 if more batches follow.
     """
-    number: int = 0
+    number: Shown[int] = 0
     """The number of the last event within the log entry at `index`."""
 
 
 @wire_message("control.events", to="control", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
+@allow(UserRole.VIEWER)  # events include the output of tasks, so this must match `FollowLogs`
+@audited(AuditScope.DENIALS)
 @frozen
 class FollowEvents(Subscribe[EventBatch]):
     """Stream cluster events until the caller cancels. The stream starts after a given log position, at a given time, or

@@ -7,18 +7,32 @@ disconnects.
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import Annotated, TypeAlias
 
-from attrs import field
+from attrs import evolve, field
 
 from swarm.classes import frozen
 from swarm.executors.exec import ExecSpec, FileCopySpec, FileStat
+from swarm.model.audit import format_command
 from swarm.model.features import Feature, class_since
 from swarm.model.ids import NodeId, TaskId
 from swarm.model.one_off import OneOffSpec
+from swarm.model.restrictions import Restriction, Unrestricted
 from swarm.model.union_tags import union_tag
-from swarm.model.volumes.archives import ArchiveGrant, VolumeArchiveSpec
+from swarm.model.users import UserRole
+from swarm.model.visibility import Redacted, Shown
+from swarm.model.volumes.archives import ArchiveAction, ArchiveGrant, VolumeArchiveSpec
 from swarm.runtime.message import Request, Subscribe
+from swarm.wire.audit_rules import (
+    COMMAND_ARGS_MAX,
+    AuditOperation,
+    AuditTiming,
+    audited,
+    describe_access,
+    describe_host_change,
+    format_object_names,
+)
+from swarm.wire.permissions import Check, allow
 from swarm.wire.registry import MANAGERS, NODES, OPERATORS, USERS, At, Lane, wire_message
 
 PORT_CHUNK_BYTES = 32 * 1024
@@ -30,7 +44,7 @@ PORT_CHUNK_BYTES = 32 * 1024
 class FindFile:
     """Look up a path inside a task. The result is returned in the output's `found` field."""
 
-    path: str
+    path: Unrestricted[str]
 
 
 @union_tag("EngineConnection")
@@ -51,8 +65,8 @@ class PortConnection:
     ends without that exit code means that the connection was reset.
     """
 
-    port: int
-    is_check: bool = False
+    port: Unrestricted[int]
+    is_check: Unrestricted[bool] = False
     """Whether to check only that the port could be forwarded, without connecting to it."""
 
 
@@ -80,14 +94,14 @@ class ExecOutput:
     started.
     """
 
-    data: bytes = field(default=b"", repr=False)
-    is_error: bool = False
-    exit_code: int | None = None
+    data: Shown[bytes] = field(default=b"", repr=False)
+    is_error: Shown[bool] = False
+    exit_code: Shown[int | None] = None
     """The exit code of the process. Set only in the last item."""
-    found: FileStat | None = None
-    is_direct: bool = False
+    found: Shown[FileStat | None] = None
+    is_direct: Shown[bool] = False
     """Whether the process's terminal was passed directly to the client, over the socket that the client named in `inbox`."""
-    notice: str = ""
+    notice: Redacted[str] = ""
     """A progress message, such as why a one-off task has not started yet. Such an item does not signal the start."""
 
 
@@ -99,7 +113,37 @@ class ReadExecInput(Subscribe[ExecInput]):
     session: str
 
 
+def describe_exec(kind: str, name: str, operation: object) -> AuditOperation:
+    """Return the audit operation for a `RunExec` request in a `task` or a `container`. The environment is omitted
+    because it often holds secrets.
+    """
+    match operation:
+        case ExecSpec(command=command, user=user, privileged=is_privileged):
+            options = "privileged: " * is_privileged + (f"as {user}: " if user else "")
+            return describe_access(f"{kind}.exec", name, detail=options + format_command(command[:COMMAND_ARGS_MAX]))
+        case OneOffSpec(command=command, entrypoint=entrypoint, user=user):
+            text = format_command((*filter(None, entrypoint[:COMMAND_ARGS_MAX]), *command[:COMMAND_ARGS_MAX]))
+            options = f"as {user}: " if user else ""
+            return describe_access("service.one-off", name, detail=options + (text or "the service's command"))
+        case FileCopySpec(path=path, is_written=is_written):
+            return describe_access(f"{kind}.copy-{'in' if is_written else 'out'}", name, detail=path)
+        case PortConnection(port=port, is_check=is_check):  # each command begins with a check, which is always recorded
+            access = describe_access(f"{kind}.port-forward", name, detail=f"port {port}")
+            return evolve(access, is_repetitive=not is_check)
+        case FindFile(path=path):  # one step of a file copy
+            return AuditOperation(f"{kind}.stat", format_object_names(kind, [name]), path, AuditTiming.NEVER)
+        case VolumeArchiveSpec(action=ArchiveAction.STAT, path=path):
+            return AuditOperation("volume.stat", format_object_names("volume", [name]), path, AuditTiming.NEVER)
+        case VolumeArchiveSpec(action=ArchiveAction.IMPORT, is_confirmed=is_confirmed):
+            return describe_host_change("volume.import", name, detail="may replace data" * is_confirmed)
+        case VolumeArchiveSpec(action=action, path=path):
+            return describe_access(f"volume.{action}", name, detail=path)
+    return describe_access(f"{kind}.connect-engine", name)
+
+
 @wire_message("exec.run", to="exec", at=At.NODE, roles=OPERATORS | USERS, lane=Lane.BULK)
+@allow(UserRole.DEPLOYER, Check.EXEC)
+@audited(lambda m: describe_exec("task", m.who, m.wanted))
 @frozen
 class RunExec(Subscribe[ExecOutput]):
     """Run an exec process in a task, identified by service, slot or task ID.
@@ -110,10 +154,10 @@ class RunExec(Subscribe[ExecOutput]):
     Fails with NOT_FOUND if nothing matches, and with PRECONDITION if no matching task is running.
     """
 
-    who: str
-    wanted: ExecOperation
-    session: str
-    inbox: str = ""
+    who: Unrestricted[str]
+    wanted: Annotated[ExecOperation, Restriction.EXEC_OPERATION]
+    session: Unrestricted[str]
+    inbox: Unrestricted[str] = ""
     """The socket on which the caller accepts the process's terminal, if the task is on the caller's host. See
     `ports/network/descriptors.py`.
 

@@ -10,8 +10,13 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.ids import NodeId
+from swarm.model.restrictions import Nested, Unrestricted
 from swarm.model.specs import Platform
+from swarm.model.users import UserRole
+from swarm.model.visibility import Shown
 from swarm.runtime.message import Request, Subscribe
+from swarm.wire.audit_rules import AuditScope, audited, describe_host_change
+from swarm.wire.permissions import Check, allow
 from swarm.wire.registry import MANAGERS, OPERATORS, USERS, At, Lane, wire_message
 
 ENGINE_REFUSED_DETAIL = "engine_refused"
@@ -25,14 +30,16 @@ the upload reused, so an upload with `sends_all` may succeed.
 class UploadTicket:
     """The manager's answer to `UploadImage`."""
 
-    upload_id: str
-    missing: tuple[str, ...] = ()
+    upload_id: Shown[str]
+    missing: Shown[tuple[str, ...]] = ()
     """The digests of the layers that the client must send."""
-    digest: str = ""
+    digest: Shown[str] = ""
     """The image's digest if the cluster already has the image. The client then sends no layers and no configuration."""
 
 
 @wire_message("uploads.open", to="uploads", at=At.NODE, roles=OPERATORS | USERS, lane=Lane.BULK)
+@allow(UserRole.DEPLOYER, Check.IMAGE_UPLOAD)
+@audited(lambda m: describe_host_change("image.upload", m.name, detail=m.image_id, is_dry_run=m.plan_only))
 @frozen
 class UploadImage(Subscribe[UploadTicket]):
     """Start an upload. The stream has one item, and stays open for as long as the upload is in progress.
@@ -41,36 +48,40 @@ class UploadImage(Subscribe[UploadTicket]):
     and with PRECONDITION if no node can run the image or a limit is reached.
     """
 
-    name: str
-    image_id: str = ""
+    name: Unrestricted[str]
+    image_id: Unrestricted[str] = ""
     """The digest of the image's configuration, which is its ID in an engine with the legacy image store."""
-    layers: tuple[str, ...] = ()
+    layers: Unrestricted[tuple[str, ...]] = ()
     """The digests of the uncompressed layers, lowest first."""
-    platform: Platform = Platform()
-    plan_only: bool = False
+    platform: Nested[Platform] = Platform()
+    plan_only: Unrestricted[bool] = False
     """Whether to only check the upload and report what it would send."""
-    sends_all: bool = False
+    sends_all: Unrestricted[bool] = False
     """Whether to send all layers, even those that the receiving node has."""
 
 
 @wire_message("uploads.chunk", to="uploads", at=At.NODE, roles=OPERATORS | USERS, lane=Lane.BULK)
+@allow(UserRole.DEPLOYER)  # the manager accepts an `upload_id` only from the user who opened the upload
+@audited(AuditScope.DENIALS)  # an upload is recorded when it is opened
 @frozen
 class SendLayerChunk(Request[None]):
     """Append up to `UPLOAD_CHUNK_BYTES_MAX` bytes to a layer. Each chunk is a complete zlib stream."""
 
-    upload_id: str
-    layer: str
-    data: bytes = field(repr=False)
-    is_last: bool = False
+    upload_id: Unrestricted[str]
+    layer: Unrestricted[str]
+    data: Unrestricted[bytes] = field(repr=False)
+    is_last: Unrestricted[bool] = False
 
 
 @wire_message("uploads.complete", to="uploads", at=At.NODE, roles=OPERATORS | USERS, lane=Lane.BULK)
+@allow(UserRole.DEPLOYER)  # the manager accepts an `upload_id` only from the user who opened the upload
+@audited(AuditScope.DENIALS)  # an upload is recorded when it is opened
 @frozen
 class CompleteUpload(Request[str]):
     """Import the uploaded image. The reply is the image's digest, and is sent once services can use the image."""
 
-    upload_id: str
-    config: bytes = field(default=b"", repr=False)
+    upload_id: Unrestricted[str]
+    config: Unrestricted[bytes] = field(default=b"", repr=False)
     """The image configuration, as JSON."""
 
 

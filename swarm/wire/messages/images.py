@@ -6,8 +6,13 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.ids import Instant
+from swarm.model.restrictions import Unrestricted
 from swarm.model.specs import ImagePlatforms, SharedName
+from swarm.model.users import UserRole
+from swarm.model.visibility import Redacted, Shown
 from swarm.runtime.message import Request, Subscribe
+from swarm.wire.audit_rules import AuditScope, audited, describe_change, describe_host_change
+from swarm.wire.permissions import Check, allow
 from swarm.wire.registry import LOCAL_ONLY, NODES, OPERATORS, At, wire_message
 
 
@@ -139,26 +144,30 @@ class GetRegistryLogin(Request[RegistryLoginReply]):
 class ImageView:
     """An image that nodes can fetch from each other."""
 
-    name: str
-    digest: str
-    size_bytes: int
-    nodes: tuple[str, ...]
+    name: Shown[str]
+    digest: Shown[str]
+    size_bytes: Shown[int]
+    nodes: Shown[tuple[str, ...]]
     """The names of the nodes that have the image."""
-    services: tuple[str, ...] = ()
+    services: Shown[tuple[str, ...]] = ()
     """The services and stored revisions that need the image, newest revision first, as in `web 3, 2`."""
-    trouble: tuple[str, ...] = ()
+    trouble: Redacted[tuple[str, ...]] = ()
     """The services and stored revisions that need the image. Each entry is a service name followed by its revision
     numbers, newest first, such as `web 3, 2`.
     """
 
 
 @wire_message("images.list", to="images", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class ListImages(Request[tuple[ImageView, ...]]):
     """List all images that a node can serve to other nodes, sorted by name."""
 
 
 @wire_message("images.lookup", to="images", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class LookUpImage(Request[str]):
     """Return the digest of the cluster's newest image of this name that the service may use by name, or an empty string."""
@@ -170,17 +179,20 @@ class LookUpImage(Request[str]):
 
 
 @wire_message("images.spread", to="images", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.DEPLOYER, Check.IMAGE_OWNER)
+@audited(lambda m: describe_host_change("image.distribute", m.digest))
 @frozen
 class SpreadImage(Request[tuple[str, ...]]):
     """Distribute an image to the named nodes, or to all nodes that can run it. The reply is sent immediately and lists
     the names of the target nodes.
     """
 
-    digest: str
-    nodes: tuple[str, ...] = ()
+    digest: Unrestricted[str]
+    nodes: Unrestricted[tuple[str, ...]] = ()
 
 
 @wire_message("images.remove", to="images", at=At.LEADER, roles=OPERATORS)
+@audited(lambda m: describe_host_change("image.remove", *m.images))
 @frozen
 class RemoveImages(Request[tuple[ImageView, ...]]):
     """Atomically delete images from all nodes that fetched them: either all of the images are deleted, or none.
@@ -203,6 +215,7 @@ class PrunableImage:
 
 
 @wire_message("images.prune", to="images", at=At.LEADER, roles=OPERATORS)
+@audited(lambda m: describe_host_change("image.prune", is_dry_run=m.plan_only))
 @frozen
 class PruneImages(Request[tuple[PrunableImage, ...]]):
     """Make nodes delete the images that nothing needs. Replies immediately with the list of images."""
@@ -228,6 +241,7 @@ class UnusedImages:
 
 
 @wire_message("images.prune_all", to="images", at=At.LEADER, roles=OPERATORS)
+@audited(lambda m: describe_host_change("image.prune", detail="all", is_dry_run=m.plan_only))
 @frozen
 class PruneAllImages(Request[UnusedImages]):
     """Make nodes delete every image in their engines that no container uses and no revision needs.
@@ -239,6 +253,7 @@ class PruneAllImages(Request[UnusedImages]):
 
 
 @wire_message("images.renew_login", to="images", at=At.LEADER, roles=OPERATORS)
+@audited(lambda m: describe_change("registry.renew-login", m.host))
 @frozen
 class RenewRegistryLogin(Request[None]):
     """Run a registry's login command on the leader now. If the command fails, the request fails with PRECONDITION and
@@ -249,6 +264,7 @@ class RenewRegistryLogin(Request[None]):
 
 
 @wire_message("images.create_login", to="images", at=At.LEADER, roles=OPERATORS)
+@audited(lambda m: describe_change("registry.login", m.host))
 @frozen
 class CreateRegistryLogin(Request[None]):
     """Run a command that prints a registry's password on the leader, and store the login only if the command succeeds."""
@@ -270,6 +286,7 @@ class OfferProgress:
 
 
 @wire_message("images.offer", to="carrier", at=At.NODE, roles=LOCAL_ONLY)
+@audited(lambda m: describe_host_change("image.offer", m.image))
 @frozen
 class OfferImage(Subscribe[OfferProgress]):
     """Make an image in the local engine available to other nodes. The stream ends once the leader knows about it.
@@ -294,6 +311,7 @@ class ImageOrigin:
 
 
 @wire_message("images.resolve", to="carrier", at=At.NODE, roles=LOCAL_ONLY)
+@audited(AuditScope.DENIALS)
 @frozen
 class ResolveImage(Request[str]):
     """Resolve an image to its registry digest with the cluster's credentials. Fails if there are no credentials or no
@@ -304,6 +322,7 @@ class ResolveImage(Request[str]):
 
 
 @wire_message("images.inspect_registry", to="carrier", at=At.NODE, roles=LOCAL_ONLY)
+@audited(AuditScope.DENIALS)
 @frozen
 class InspectRegistryImage(Request[ImagePlatforms]):
     """Like `ResolveImage`, but also return the image's platforms."""
@@ -312,6 +331,7 @@ class InspectRegistryImage(Request[ImagePlatforms]):
 
 
 @wire_message("images.origin", to="carrier", at=At.NODE, roles=LOCAL_ONLY)
+@audited(AuditScope.DENIALS)
 @frozen
 class GetImageOrigin(Request[ImageOrigin]):
     """Find out whether an image was built on this host. Fails in the same cases as `OfferImage`."""

@@ -6,11 +6,16 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.reports.views import UnlockKeyView as UnlockKeyView
+from swarm.model.users import UserRole
 from swarm.runtime.message import Request
+from swarm.wire.audit_rules import AuditScope, audited, describe_credential_request
+from swarm.wire.permissions import allow
 from swarm.wire.registry import LOCAL_ONLY, OPERATORS, At, wire_message
 
 
 @wire_message("control.unlock_key", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.ADMIN, gives_credential=True)
+@audited(lambda m: describe_credential_request("unlock-key", m.rotate))
 @frozen
 class GetUnlockKey(Request[UnlockKeyView]):
     """Get the key that a locked manager will require after its next restart.
@@ -26,6 +31,7 @@ class GetUnlockKey(Request[UnlockKeyView]):
 
 
 @wire_message("node.unlock", to="node", at=At.NODE, roles=LOCAL_ONLY)
+@audited(AuditScope.DENIALS)  # a locked manager can reach neither its own log nor the leader
 @frozen
 class UnlockNode(Request[None]):
     """Unlock this manager. Fails with DENIED if the key is wrong, and with PRECONDITION if the manager is not locked."""

@@ -8,7 +8,11 @@ from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.model.logs import LogOptions
 from swarm.model.logs import TaskLogLine as TaskLogLine
+from swarm.model.users import UserRole
+from swarm.model.visibility import Redacted, Shown
 from swarm.runtime.message import Request, Subscribe
+from swarm.wire.audit_rules import AuditScope, audited, describe_host_change
+from swarm.wire.permissions import allow
 from swarm.wire.registry import ANYONE, LOCAL_ONLY, MANAGERS, At, Lane, wire_message
 
 
@@ -16,14 +20,14 @@ from swarm.wire.registry import ANYONE, LOCAL_ONLY, MANAGERS, At, Lane, wire_mes
 class MemberView:
     """One Raft member in `swarm status`."""
 
-    raft_id: int
-    node_id: NodeId
-    address: str
-    leader: bool
-    reachable: bool
-    match_index: int = 0
-    learner: bool = False
-    problem: str = ""
+    raft_id: Shown[int]
+    node_id: Shown[NodeId]
+    address: Shown[str]
+    leader: Shown[bool]
+    reachable: Shown[bool]
+    match_index: Shown[int] = 0
+    learner: Shown[bool] = False
+    problem: Redacted[str] = ""
     """The reason the replying manager cannot reach the member. Empty if the member is reachable."""
 
 
@@ -31,54 +35,57 @@ class MemberView:
 class NodeStatusView:
     """The content of `swarm status`."""
 
-    version: str
-    node_id: NodeId
-    cluster_id: str
-    hostname: str
-    role: str
-    state: str
+    version: Shown[str]
+    node_id: Shown[NodeId]
+    cluster_id: Shown[str]
+    hostname: Shown[str]
+    role: Shown[str]
+    state: Shown[str]
     """The node's state: `ready`, or a description of what the node is waiting for."""
-    pid: int
-    state_dir: str
-    listen_address: str
-    advertise_address: str
-    managers: tuple[str, ...]
-    executors: tuple[str, ...]
-    certificate_expires_at: Instant
-    tasks_running: int
-    leader: NodeId = NodeId("")
+    pid: Shown[int]
+    state_dir: Shown[str]
+    listen_address: Shown[str]
+    advertise_address: Shown[str]
+    managers: Shown[tuple[str, ...]]
+    executors: Shown[tuple[str, ...]]
+    certificate_expires_at: Shown[Instant]
+    tasks_running: Shown[int]
+    leader: Shown[NodeId] = NodeId("")
     """The ID of the leader. Only managers know it."""
-    term: int = 0
-    commit_index: int = 0
-    applied_index: int = 0
-    members: tuple[MemberView, ...] = ()
-    notes: tuple[str, ...] = ()
+    term: Shown[int] = 0
+    commit_index: Shown[int] = 0
+    applied_index: Shown[int] = 0
+    members: Shown[tuple[MemberView, ...]] = ()
+    notes: Redacted[tuple[str, ...]] = ()
     """Warnings for operators, for example that the disk rejects writes or that the logs of other Raft members were
     discarded.
     """
-    last_index: int = 0
+    last_index: Shown[int] = 0
     """The index of a manager's last log entry, whether committed or not.
 
     Of two surviving managers, the one with the higher (term, index) has the more complete log.
     """
-    last_term: int = 0
-    registered_through: NodeId = NodeId("")
+    last_term: Shown[int] = 0
+    registered_through: Shown[NodeId] = NodeId("")
     """The manager that this node is connected to, which need not be the leader. Empty while there is none."""
-    has_lost: bool = False
+    has_lost: Shown[bool] = False
     """Whether this manager's log is missing writes that it acknowledged. It does not vote until it has recovered them."""
-    http_address: str = ""
+    http_address: Shown[str] = ""
     """The host:port on which this node serves metrics and web pages. Empty if it has no HTTP port."""
-    is_locked: bool = False
+    is_locked: Shown[bool] = False
     """Whether this is a locked manager, which does nothing until it gets its unlock key."""
 
 
 @wire_message("node.status", to="node", at=At.NODE, roles=ANYONE)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class GetNodeStatus(Request[NodeStatusView]):
     """Get this node's own state. For anonymous callers, names and addresses are omitted from the reply."""
 
 
 @wire_message("node.stop", to="node", at=At.NODE, roles=LOCAL_ONLY)
+@audited(lambda m: describe_host_change("node.stop"))
 @frozen
 class StopNode(Request[None]):
     """Shut the daemon down cleanly; tasks keep running. The reply is sent before the daemon stops."""
@@ -93,6 +100,7 @@ class LeaveProgress:
 
 
 @wire_message("agent.check_leave", to="agent", at=At.NODE, roles=LOCAL_ONLY)
+@audited(AuditScope.DENIALS)
 @frozen
 class CheckLeave(Request[tuple[str, ...]]):
     """Check which data the cluster would lose if this node left. Fails with UNAVAILABLE if no manager is reachable.
@@ -103,6 +111,7 @@ class CheckLeave(Request[tuple[str, ...]]):
 
 
 @wire_message("node.leave", to="node", at=At.NODE, roles=LOCAL_ONLY)
+@audited(lambda m: describe_host_change("node.leave", detail="forced" * m.force))
 @frozen
 class LeaveCluster(Subscribe[LeaveProgress]):
     """Stop this node's tasks, remove it from the cluster and erase its state.

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from swarm.classes import frozen
 from swarm.model.ids import TaskId
+from swarm.model.restrictions import Unrestricted
+from swarm.model.users import UserRole
 from swarm.runtime.message import Request
+from swarm.wire.audit_rules import audited, describe_change
+from swarm.wire.permissions import Check, allow
 from swarm.wire.registry import MANAGERS, OPERATORS, At, wire_message
 
 
@@ -32,8 +36,10 @@ class UpdateOneOffLease(Request[None]):
 
 
 @wire_message("one-off.remove", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.DEPLOYER, Check.TASK_OWNER)
+@audited(lambda m: describe_change("task.remove", m.who))
 @frozen
 class RemoveOneOffTask(Request[TaskId]):
     """Stop and remove a one-off task, whoever started it, and reply with its ID. Fails with PRECONDITION for a replica."""
 
-    who: str
+    who: Unrestricted[str]

@@ -8,7 +8,10 @@ from swarm.classes import frozen
 from swarm.model.reports.views import RootView as RootView
 from swarm.model.reports.views import RotationView as RotationView
 from swarm.model.reports.views import UnrotatedNode as UnrotatedNode
+from swarm.model.users import UserRole
 from swarm.runtime.message import Request, Subscribe
+from swarm.wire.audit_rules import AuditScope, audited, describe_change
+from swarm.wire.permissions import allow
 from swarm.wire.registry import OPERATORS, At, wire_message
 
 DEFAULT_ROTATION_GRACE_S = 86400.0
@@ -16,12 +19,16 @@ DEFAULT_ROTATION_GRACE_S = 86400.0
 
 
 @wire_message("root.get", to="roots", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class GetRoot(Request[RootView]):
     """Get the root certificate and the progress of any rotation."""
 
 
 @wire_message("root.rotate", to="roots", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.ADMIN, gives_credential=True)
+@audited(lambda m: describe_change("ca.rotate"))
 @frozen
 class RotateRoot(Request[RootView]):
     """Start a root rotation, superseding any rotation in progress.
@@ -44,6 +51,7 @@ class RotateRoot(Request[RootView]):
 
 
 @wire_message("root.progress", to="roots", at=At.LEADER, roles=OPERATORS)
+@audited(AuditScope.DENIALS)
 @frozen
 class WatchRoot(Subscribe[RootView]):
     """Stream the root CA and the progress of its rotation: once at the start, then on every change, until the rotation

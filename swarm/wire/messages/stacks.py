@@ -5,7 +5,7 @@ A declaration may contain the content of secrets. No reply does.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
 from attrs import asdict
 
@@ -15,18 +15,25 @@ from swarm.model.reports.releases import DeployResult as DeployResult
 from swarm.model.reports.releases import ReleaseProgress as ReleaseProgress
 from swarm.model.reports.releases import StackProblem as StackProblem
 from swarm.model.reports.releases import StepProgress as StepProgress
+from swarm.model.restrictions import Restriction, Unrestricted
 from swarm.model.stacks import BACKUP_STEP_KIND, FailurePolicy, Release, ReleaseStep, StackDeclaration, StepVerb
+from swarm.model.users import UserRole
+from swarm.model.visibility import Shown
 from swarm.runtime.message import Request, Subscribe
+from swarm.wire.audit_rules import AuditScope, audited, describe_change
 from swarm.wire.messages.backups import SetBackupPolicy
 from swarm.wire.messages.control import CreateService, RemoveService, UpdateService
 from swarm.wire.messages.csi_volumes import CreateCsiVolume
 from swarm.wire.messages.networks import CreateNetwork
 from swarm.wire.messages.secrets import CreateFile, UpdateFile
 from swarm.wire.messages.volumes import SetVolumeReplication
+from swarm.wire.permissions import Check, allow
 from swarm.wire.registry import OPERATORS, At, Lane, wire_message
 
 
 @wire_message("stacks.deploy", to="stacks", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
+@allow(UserRole.DEPLOYER, Check.STACK_OWNER)
+@audited(lambda m: describe_change("stack.deploy", m.declaration.name, is_dry_run=m.plan_only))
 @frozen
 class DeployStack(Request[DeployResult]):
     """Validate a whole stack and create a release, which the leader then carries out. It supersedes a running release.
@@ -34,16 +41,16 @@ class DeployStack(Request[DeployResult]):
     Fails with PRECONDITION if a manager is too old to store releases.
     """
 
-    declaration: StackDeclaration
-    prune: bool = False
-    plan_only: bool = False
-    message: str = ""
-    on_failure: FailurePolicy = FailurePolicy.AUTO
-    timeout_s: float = 0.0
+    declaration: Annotated[StackDeclaration, Restriction.STACK_DECLARATION]
+    prune: Unrestricted[bool] = False
+    plan_only: Unrestricted[bool] = False
+    message: Unrestricted[str] = ""
+    on_failure: Unrestricted[FailurePolicy] = FailurePolicy.AUTO
+    timeout_s: Unrestricted[float] = 0.0
     """Seconds for which a stalled service is given the chance to recover, or 0 for the default."""
-    upload: str = ""
+    upload: Unrestricted[str] = ""
     """The ID under which `UploadStackFragment` sent the rest of a large declaration."""
-    supports_routes: bool = False
+    supports_routes: Unrestricted[bool] = False
     """Whether the client knows about routes. An older client ignores `x-routes`, so if this is False, a declaration
     without any routes is rejected if one of its services currently has routes.
     """
@@ -53,10 +60,12 @@ class DeployStack(Request[DeployResult]):
 class StackUpload:
     """A large declaration that is being sent in fragments."""
 
-    id: str
+    id: Shown[str]
 
 
 @wire_message("stacks.upload", to="stacks", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
+@allow(UserRole.DEPLOYER, Check.STACK_OWNER)
+@audited(AuditScope.DENIALS)
 @frozen
 class UploadStackFragment(Request[StackUpload]):
     """Send a fragment of a declaration that is too large for one request.
@@ -64,32 +73,36 @@ class UploadStackFragment(Request[StackUpload]):
     The leader keeps the fragments in memory for a short time. Fails with NOT_FOUND if it no longer has the upload.
     """
 
-    declaration: StackDeclaration
-    upload: str = ""
+    declaration: Annotated[StackDeclaration, Restriction.STACK_DECLARATION]
+    upload: Unrestricted[str] = ""
     """The ID of the upload to extend, or empty to start one."""
 
 
 @wire_message("stacks.rollback", to="stacks", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.DEPLOYER, Check.STACK_OWNER)
+@audited(lambda m: describe_change("stack.rollback", m.name, is_dry_run=m.plan_only))
 @frozen
 class RollbackStack(Request[DeployResult]):
     """Create a release that restores an earlier one without running any job."""
 
-    name: str
-    to_release: int | None = None
+    name: Unrestricted[str]
+    to_release: Unrestricted[int | None] = None
     """The release to restore, or None for the last successful release before the current one."""
-    plan_only: bool = False
-    message: str = ""
-    timeout_s: float = 0.0
+    plan_only: Unrestricted[bool] = False
+    message: Unrestricted[str] = ""
+    timeout_s: Unrestricted[float] = 0.0
 
 
 @frozen
 class RemoveStackResult:
     """The result of removing a stack's history."""
 
-    had_releases: bool
+    had_releases: Shown[bool]
 
 
 @wire_message("stacks.remove", to="stacks", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.DEPLOYER, Check.STACK_OWNER)
+@audited(lambda m: describe_change("stack.cancel" if m.keeps_history else "stack.remove", m.name))
 @frozen
 class RemoveStack(Request[RemoveStackResult]):
     """Cancel the stack's running release and delete its history. A stack without releases is no error.
@@ -97,8 +110,8 @@ class RemoveStack(Request[RemoveStackResult]):
     The stack's services and other objects are removed by their own requests.
     """
 
-    name: str
-    keeps_history: bool = False
+    name: Unrestricted[str]
+    keeps_history: Unrestricted[bool] = False
     """Whether only to cancel the running release, so that it does not recreate objects while they are being removed."""
 
 
@@ -106,11 +119,13 @@ class RemoveStack(Request[RemoveStackResult]):
 class ReleaseView:
     """A release, with its author's display name."""
 
-    release: Release
-    by: str = ""
+    release: Shown[Release]
+    by: Shown[str] = ""
 
 
 @wire_message("stacks.history", to="stacks", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class ListReleases(Request[tuple[ReleaseView, ...]]):
     """List the history of a stack, newest first. Fails with NOT_FOUND if there is no such stack."""
@@ -119,6 +134,8 @@ class ListReleases(Request[tuple[ReleaseView, ...]]):
 
 
 @wire_message("stacks.progress", to="stacks", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class WatchRelease(Subscribe[ReleaseProgress]):
     """Stream a release's progress until it has finished. Fails with NOT_FOUND if the release does not exist."""

@@ -7,7 +7,10 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.ids import Instant
 from swarm.model.states import Role
+from swarm.model.users import UserRole
 from swarm.runtime.message import Request
+from swarm.wire.audit_rules import AuditScope, audited, describe_change
+from swarm.wire.permissions import allow
 from swarm.wire.registry import OPERATORS, At, wire_message
 
 
@@ -33,6 +36,8 @@ class CreatedToken:
 
 
 @wire_message("token.create", to="tokens", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.ADMIN, gives_credential=True)
+@audited(lambda m: describe_change("token.create", detail=f"for a {m.role.name.lower()}"))
 @frozen
 class CreateToken(Request[CreatedToken]):
     """Create a join token that expires after `expires_s` seconds or after `uses` joins, whichever comes first. If
@@ -45,12 +50,14 @@ class CreateToken(Request[CreatedToken]):
 
 
 @wire_message("token.list", to="tokens", at=At.LEADER, roles=OPERATORS)
+@audited(AuditScope.DENIALS)
 @frozen
 class ListTokens(Request[tuple[LimitedTokenView, ...]]):
     """List the limited join tokens that are still valid."""
 
 
 @wire_message("token.remove", to="tokens", at=At.LEADER, roles=OPERATORS)
+@audited(lambda m: describe_change("token.remove", *m.ids))
 @frozen
 class RemoveTokens(Request[tuple[LimitedTokenView, ...]]):
     """Remove join tokens by ID or ID prefix, all or nothing, and return them."""

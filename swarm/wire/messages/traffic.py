@@ -6,10 +6,14 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.ids import NodeId
+from swarm.model.users import UserRole
+from swarm.model.visibility import Shown
 from swarm.plan.ingress.access_log import AccessLogLine
 from swarm.plan.ingress.proxy_state import RouteCounters
 from swarm.plan.ingress.traffic import RouteTraffic
 from swarm.runtime.message import Request
+from swarm.wire.audit_rules import AuditScope, audited
+from swarm.wire.permissions import allow
 from swarm.wire.registry import MANAGERS, OPERATORS, At, Lane, wire_message
 
 
@@ -17,12 +21,14 @@ from swarm.wire.registry import MANAGERS, OPERATORS, At, Lane, wire_message
 class TrafficReport:
     """The recent traffic of the routes that have had requests."""
 
-    routes: tuple[RouteTraffic, ...] = ()
-    silent_nodes: tuple[str, ...] = ()
+    routes: Shown[tuple[RouteTraffic, ...]] = ()
+    silent_nodes: Shown[tuple[str, ...]] = ()
     """The names of the ingress nodes that did not respond, and whose requests are therefore missing."""
 
 
 @wire_message("traffic.get", to="traffic", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class GetTraffic(Request[TrafficReport]):
     """Get each route's request rate, error rates and latency over the last few seconds. Rates need two samples of the
@@ -34,17 +40,19 @@ class GetTraffic(Request[TrafficReport]):
 class AccessLogPage:
     """Lines of the proxies' logs, oldest first."""
 
-    lines: tuple[AccessLogLine, ...] = ()
-    offsets: dict[NodeId, int] = field(factory=dict)
+    lines: Shown[tuple[AccessLogLine, ...]] = ()
+    offsets: Shown[dict[NodeId, int]] = field(factory=dict)
     """The position in each node's log at which the next request continues."""
-    is_incomplete: bool = False
+    is_incomplete: Shown[bool] = False
     """Whether lines after the requested offsets were skipped, because there were too many."""
-    silent_nodes: tuple[str, ...] = ()
-    has_all_requests: bool = False
+    silent_nodes: Shown[tuple[str, ...]] = ()
+    has_all_requests: Shown[bool] = False
     """Whether the proxies log every request, and not only the failed ones."""
 
 
 @wire_message("traffic.logs", to="traffic", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
+@allow(UserRole.VIEWER)  # like the logs of services; it has no query strings, headers or logins
+@audited(AuditScope.DENIALS)
 @frozen
 class GetAccessLog(Request[AccessLogPage]):
     """Get the newest lines of the access logs of all ingress nodes."""

@@ -10,7 +10,10 @@ from swarm.classes import frozen
 from swarm.model.ids import ServiceId
 from swarm.model.specs import ScaleMetric
 from swarm.model.usage import MetricFailure, TaskUsage
+from swarm.model.users import UserRole
 from swarm.runtime.message import Request
+from swarm.wire.audit_rules import AuditScope, audited
+from swarm.wire.permissions import allow
 from swarm.wire.registry import NODES, OPERATORS, At, Lane, wire_message
 
 
@@ -49,6 +52,8 @@ class RenewLease(Request[None]):
 
 
 @wire_message("scaling.usage", to="scaling", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class GetUsage(Request[tuple[TaskUsage, ...]]):
     """Get resource usage samples for the tasks of the given services. The reply holds the samples that are available

@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
-from attrs import field
+from attrs import evolve, field
 
 from swarm.classes import frozen
+from swarm.model.audit import LOGIN_ACTION, Retention
 from swarm.model.features import Feature, since
 from swarm.model.ids import Instant
 from swarm.model.users import CredentialUse, Quota, QuotaUsage, UserRole
+from swarm.model.visibility import Shown
 from swarm.runtime.message import Request
+from swarm.wire.audit_rules import (
+    COMMAND_ARGS_MAX,
+    AuditOperation,
+    AuditScope,
+    audited,
+    describe_access,
+    describe_change,
+)
+from swarm.wire.permissions import Check, allow
 from swarm.wire.registry import ANYONE, MANAGERS, OPERATORS, USERS, At, wire_message
 
 
@@ -16,35 +27,35 @@ from swarm.wire.registry import ANYONE, MANAGERS, OPERATORS, USERS, At, wire_mes
 class CredentialView:
     """An access token or a login of a user, without its secret."""
 
-    kind: str
+    kind: Shown[str]
     """The kind of credential: `token` or `login`."""
-    id: str
-    expires_at: Instant
-    last_used_at: Instant = Instant(0.0)
+    id: Shown[str]
+    expires_at: Shown[Instant]
+    last_used_at: Shown[Instant] = Instant(0.0)
     """The time of the last request, or 0 if the credential has never been used."""
-    description: str = ""
-    created_at: Instant = Instant(0.0)
-    created_by: str = ""
+    description: Shown[str] = ""
+    created_at: Shown[Instant] = Instant(0.0)
+    created_by: Shown[str] = ""
 
 
 @frozen
 class UserView:
     """A user, without any secrets."""
 
-    name: str
-    access: UserRole
-    stacks: tuple[str, ...] = ()
-    has_power: bool = False
-    is_invited: bool = False
+    name: Shown[str]
+    access: Shown[UserRole]
+    stacks: Shown[tuple[str, ...]] = ()
+    has_power: Shown[bool] = False
+    is_invited: Shown[bool] = False
     """Whether the user has an invitation that is unused and still valid."""
-    created_at: Instant = Instant(0.0)
-    created_by: str = ""
-    quota: Quota | None = None
-    usage: QuotaUsage | None = None
+    created_at: Shown[Instant] = Instant(0.0)
+    created_by: Shown[str] = ""
+    quota: Shown[Quota | None] = None
+    usage: Shown[QuotaUsage | None] = None
     """The resources that the user's stacks use. None if the user has no quota."""
-    needs_invitation: bool = False
+    needs_invitation: Shown[bool] = False
     """Whether the user needs a new invitation because a restore or a root rotation invalidated the user's logins."""
-    credentials: tuple[CredentialView, ...] = ()
+    credentials: Shown[tuple[CredentialView, ...]] = ()
 
 
 @frozen
@@ -61,9 +72,9 @@ class Invitation:
 class CreatedAccessToken:
     """A new access token. Its text is shown only once."""
 
-    token: str = field(repr=False)
-    credential: CredentialView
-    managers: tuple[str, ...] = ()
+    token: Shown[str] = field(repr=False)
+    credential: Shown[CredentialView]
+    managers: Shown[tuple[str, ...]] = ()
     """Addresses (host:port) of the managers."""
 
 
@@ -71,15 +82,32 @@ class CreatedAccessToken:
 class UserCertificate:
     """A user certificate for the caller's key, with its chain."""
 
-    name: str
-    pem: bytes
-    root_pem: bytes
-    cluster_id: str
-    managers: tuple[str, ...] = ()
+    name: Shown[str]
+    pem: Shown[bytes]
+    root_pem: Shown[bytes]
+    cluster_id: Shown[str]
+    managers: Shown[tuple[str, ...]] = ()
     """Addresses (host:port) of the managers."""
 
 
+def _describe_user_change(request: WriteUser) -> AuditOperation:
+    parts = [
+        request.access is not None and f"role {request.access.name.lower()}",
+        request.stacks and f"stacks {','.join(request.stacks[:COMMAND_ARGS_MAX])}",
+        request.stacks == () and not request.is_new and "no stacks",
+        request.has_power and "host privileges granted",
+        request.has_power is False and not request.is_new and "host privileges withdrawn",
+        request.quota is not None and "quota changed",
+        request.revokes and "logins revoked",
+        request.invites and "invited",
+    ]
+    action = "user.create" if request.is_new else "user.update"
+    return describe_change(action, request.name, detail="; ".join(part for part in parts if isinstance(part, str)))
+
+
 @wire_message("people.write", to="people", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.ADMIN, gives_credential=True)
+@audited(_describe_user_change)
 @frozen
 class WriteUser(Request[Invitation]):
     """Create a user if `is_new` is set, or else change a user's permissions.
@@ -105,12 +133,14 @@ class WriteUser(Request[Invitation]):
 
 
 @wire_message("people.list", to="people", at=At.LEADER, roles=OPERATORS)
+@audited(AuditScope.DENIALS)
 @frozen
 class ListUsers(Request[tuple[UserView, ...]]):
     """List all users, sorted by name."""
 
 
 @wire_message("people.remove", to="people", at=At.LEADER, roles=OPERATORS)
+@audited(lambda m: describe_change("user.remove", *m.names))
 @frozen
 class RemoveUsers(Request[tuple[UserView, ...]]):
     """Remove the named users, all or nothing. Their certificates are rejected from then on."""
@@ -119,6 +149,7 @@ class RemoveUsers(Request[tuple[UserView, ...]]):
 
 
 @wire_message("people.login", to="people", at=At.LEADER, roles=ANYONE)
+@audited(lambda m: describe_change(LOGIN_ACTION))
 @frozen
 class LogIn(Request[UserCertificate]):
     """Get the first certificate for a user's machine. Fails with DENIED unless the token is a valid login token of this
@@ -130,6 +161,9 @@ class LogIn(Request[UserCertificate]):
 
 
 @wire_message("people.renew", to="people", at=At.LEADER, roles=USERS)
+@allow(UserRole.VIEWER, gives_credential=True)
+# Even a viewer can renew at will, so renewals must not use the space reserved for exec and file copy records.
+@audited(lambda m: evolve(describe_access("user.renew-login"), retention=Retention.REJECTIONS))
 @frozen
 class RenewLogin(Request[UserCertificate]):
     """Get a new certificate for the caller."""
@@ -138,12 +172,16 @@ class RenewLogin(Request[UserCertificate]):
 
 
 @wire_message("people.whoami", to="people", at=At.LEADER, roles=USERS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class WhoAmI(Request[UserView]):
     """Get the calling user's record and permissions."""
 
 
 @wire_message("people.token.create", to="people", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER, Check.OWN_USER, gives_credential=True)
+@audited(lambda m: describe_change("user.create-token", m.name, detail=m.description))
 @frozen
 class CreateAccessToken(Request[CreatedAccessToken]):
     """Create an access token for a user. Users other than admins may name only themselves."""
@@ -154,6 +192,8 @@ class CreateAccessToken(Request[CreatedAccessToken]):
 
 
 @wire_message("people.token.revoke", to="people", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER, Check.OWN_USER)
+@audited(lambda m: describe_change("user.revoke-token", m.name, detail=" ".join(m.ids[:COMMAND_ARGS_MAX])))
 @frozen
 class RevokeAccessTokens(Request[tuple[str, ...]]):
     """Revoke access tokens of a user, all or nothing, and return their IDs."""
@@ -163,6 +203,7 @@ class RevokeAccessTokens(Request[tuple[str, ...]]):
 
 
 @wire_message("people.token.exchange", to="people", at=At.MANAGER, roles=ANYONE)
+@audited(AuditScope.DENIALS)  # it precedes every command that uses an access token, and changes nothing
 @frozen
 class ExchangeAccessToken(Request[UserCertificate]):
     """Get a certificate that is accepted for as long as the access token is valid. Any manager answers, without a write."""

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from swarm.classes import frozen
+from swarm.model.users import UserRole
 from swarm.plan.what_if.results import WhatIfResult
 from swarm.runtime.message import Request
+from swarm.wire.audit_rules import AuditScope, audited
+from swarm.wire.permissions import allow
 from swarm.wire.registry import OPERATORS, At, wire_message
 
 
 @wire_message("control.foresee", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
 @frozen
 class RunWhatIf(Request[WhatIfResult]):
     """Simulate losing, draining and adding these nodes, all at once. Nodes are identified as on the command line.

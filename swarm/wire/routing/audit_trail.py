@@ -37,15 +37,9 @@ from swarm.plan.audit.backlog import (
 )
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller, Ref
+from swarm.wire.audit_rules import AuditOperation, AuditScope, AuditTiming, describe_request, get_audit_scope
 from swarm.wire.local import LOCAL_SOCKET_USER_PREFIX
 from swarm.wire.messages.audit import SubmitRecords
-from swarm.wire.routing.audit_rules import (
-    AUDIT_RULES,
-    INTERNAL_MESSAGE_TAGS,
-    AuditOperation,
-    AuditTiming,
-    describe_request,
-)
 
 log = logging.getLogger(__name__)
 
@@ -122,7 +116,7 @@ class AuditTrail:
         Return the `Caller` to pass to the receiving actor, and the operation that must be recorded before delivery, if
         any. Raises DENIED if the audit log has no space to record the caller's change.
         """
-        if tag not in AUDIT_RULES or self._find_leader is None:
+        if get_audit_scope(tag) is not AuditScope.ALL or self._find_leader is None:
             return caller, None
         operation = describe_request(tag, message)
         if operation.timing is AuditTiming.TRANSACTION:
@@ -145,7 +139,7 @@ class AuditTrail:
                 )
             return
         if (
-            tag in INTERNAL_MESSAGE_TAGS or error.code is ErrorCode.NOT_LEADER
+            get_audit_scope(tag) is AuditScope.INTERNAL or error.code is ErrorCode.NOT_LEADER
         ):  # a NOT_LEADER request is retried on the leader
             return
         if audited is not None and audited.is_proposed and error.code in _OUTCOME_UNKNOWN_CODES:

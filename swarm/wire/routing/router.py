@@ -30,18 +30,12 @@ from swarm.ports.network.net import DialError
 from swarm.runtime.context import localize_chain
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.local import LocalRef
+from swarm.wire.audit_rules import AuditOperation, AuditScope, describe_request, get_audit_scope
 from swarm.wire.authorize import LOCAL_ONLY_MESSAGE, authorize_sender
 from swarm.wire.calls import AnyLink, IncomingCall
 from swarm.wire.codec import decode_message
 from swarm.wire.mux.frames import CALL_KIND_NAMES, TELL, FrameError, decode_caller
 from swarm.wire.registry import NODES, At, WireMessage, find_declaration_by_tag
-from swarm.wire.routing.audit_rules import (
-    AUDIT_RULES,
-    DENIALS_ONLY_TAGS,
-    INTERNAL_MESSAGE_TAGS,
-    AuditOperation,
-    describe_request,
-)
 from swarm.wire.routing.audit_trail import AuditTrail
 from swarm.wire.routing.delivery import AuthorizedCall, LocalDelivery
 from swarm.wire.routing.forwarding import LeaderForwarding, make_error_details
@@ -248,7 +242,7 @@ class Router:
             if authorized_call.peer.role is PeerRole.PERSON and PeerRole.ANONYMOUS not in declared.roles:
                 authorized_call.veil = self.people.admit(authorized_call.peer, authorized_call.message)
             first = None
-            if declared.tag in AUDIT_RULES:
+            if get_audit_scope(declared.tag) is AuditScope.ALL:
                 authorized_call.audited_caller = (
                     None  # left over from an earlier delivery, if leadership was lost and regained
                 )
@@ -285,12 +279,12 @@ class Router:
         Routine traffic from a removed or demoted daemon is not recorded, because the daemon keeps retrying until it
         learns of the change.
         """
-        if error.text == LOCAL_ONLY_MESSAGE and declaration.tag in DENIALS_ONLY_TAGS:
+        if error.text == LOCAL_ONLY_MESSAGE and get_audit_scope(declaration.tag) is AuditScope.DENIALS:
             return  # a command tries some reads on the node first, and then falls back to the user's machine
         is_routine = (
             link.peer.role is PeerRole.MANAGER or link.peer.node_id in self.removed or TELL in declaration.kinds
         )
-        if not (declaration.tag in INTERNAL_MESSAGE_TAGS and link.peer.role in NODES and is_routine):
+        if not (get_audit_scope(declaration.tag) is AuditScope.INTERNAL and link.peer.role in NODES and is_routine):
             self.audit.record_refusal(link.caller, describe_request(declaration.tag, None), error)
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from swarm.actors.control.user_permissions import PermissionGate, authorize_message, get_rule
+from swarm.actors.control.user_permissions import PermissionGate, authorize_message
 from swarm.ca.identity import Peer, PeerRole
 from swarm.executors.exec import ExecSpec
 from swarm.model.changes import Create, Update
@@ -40,6 +40,7 @@ from swarm.wire.messages.control import (
 from swarm.wire.messages.csi_volumes import CreateCsiVolume
 from swarm.wire.messages.exec import RunExec
 from swarm.wire.messages.secrets import CreateFile, InspectFile, UpdateFile
+from swarm.wire.permissions import get_rule
 from swarm.wire.registry import OPERATORS, USERS, At, list_declarations
 from tests.conftest import Golden
 from tests.plan.requests.world import World

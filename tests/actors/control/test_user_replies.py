@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any, get_type_hints
+from typing import Any
 
-import attrs
 import pytest
 from attrs import evolve, frozen
 
-from swarm.actors.control import user_replies
-from swarm.actors.control.user_permissions import PERMISSION_RULES
-from swarm.actors.control.user_replies import filter_reply, find_attrs_classes, restore_hidden_fields
-from swarm.actors.control.user_reply_fields import REPLY_FIELD_RULES, SHOWN, WITHHELD
+from swarm.actors.control.user_replies import filter_reply, restore_hidden_fields
 from swarm.actors.control.views import build_task_views
 from swarm.model.changes import Create
 from swarm.model.hidden import (
@@ -26,10 +22,10 @@ from swarm.model.objects import ClusterFile, Revision, Service
 from swarm.model.specs import ContainerSpec, FileReference, LogDriver, Mount, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind
 from swarm.model.users import User, UserRole
+from swarm.model.visibility import Shown
 from swarm.model.volumes.local import VolumeMove
 from swarm.plan.cluster_events import ClusterEvent
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages import all as _declared  # noqa: F401  (declares every message)
 from swarm.wire.messages.control import (
     CreateService,
     FollowLogs,
@@ -44,7 +40,7 @@ from swarm.wire.messages.control import (
 )
 from swarm.wire.messages.events import EventBatch, FollowEvents
 from swarm.wire.messages.secrets import FileView, ListFiles
-from swarm.wire.registry import list_declarations
+from swarm.wire.permissions import get_rule
 from tests.plan.requests.world import World
 
 VIC = User("vic")
@@ -70,36 +66,6 @@ def change_container(service: ServiceSpec, **fields: Any) -> ServiceSpec:
     return evolve(service, task=evolve(service.task, runtime=evolve(service.task.runtime, **fields)))
 
 
-def find_reply_classes() -> set[type]:
-    """Return every class that can reach a viewer or deployer."""
-    allowed = [
-        each
-        for each in list_declarations()
-        if each.cls in PERMISSION_RULES and PERMISSION_RULES[each.cls].access < UserRole.ADMIN
-    ]
-    pending = [cls for message in allowed for cls in find_attrs_classes(message.reply)]
-    found: set[type] = set()
-    while pending:
-        cls = pending.pop()
-        if cls not in found:
-            found.add(cls)
-            hints, verdicts = get_type_hints(cls), REPLY_FIELD_RULES.get(cls, {})
-            sent = [field.name for field in attrs.fields(cls) if verdicts.get(field.name) is not WITHHELD]
-            pending += [inner for name in sent for inner in find_attrs_classes(hints[name])]
-    return found
-
-
-def test_every_reply_field_has_a_visibility_rule() -> None:
-    """If this fails, decide in `swarm/actors/control/user_reply_fields.py` what users may see of the new field."""
-    fields = {f"{cls.__name__}.{field.name}" for cls in find_reply_classes() for field in attrs.fields(cls)}
-    judged = {f"{cls.__name__}.{name}" for cls, verdicts in REPLY_FIELD_RULES.items() for name in verdicts}
-    assert sorted(fields - judged) == [], "fields without a verdict"
-    assert sorted(judged - fields) == [], "verdicts for fields that no reply has"
-    assert find_reply_classes() == set(REPLY_FIELD_RULES)
-    for cls in REPLY_FIELD_RULES:
-        user_replies._compile_filters(cls)
-
-
 def test_unlisted_class_is_withheld() -> None:
     for answer in (TokenView("token", "m1"), (TokenView("token", "m1"),), "text"):
         with pytest.raises(SwarmError) as caught:
@@ -108,13 +74,12 @@ def test_unlisted_class_is_withheld() -> None:
         assert read_as(ROOT, answer) is answer
 
 
-def test_field_without_a_visibility_rule_is_withheld(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_field_without_a_visibility_rule_is_withheld() -> None:
     @frozen
     class Reply:
-        name: str
+        name: Shown[str]
         added_later: str = ""
 
-    monkeypatch.setitem(REPLY_FIELD_RULES, Reply, {"name": SHOWN})
     assert read_as(ANNA, Reply("web", "key")) == Reply("web")
 
 
@@ -282,6 +247,6 @@ def test_dry_run_reports_whether_the_registry_login_is_the_stored_one(login: str
 
 
 def test_task_output_in_events_needs_the_same_permission_as_logs() -> None:
-    assert PERMISSION_RULES[FollowEvents] == PERMISSION_RULES[FollowLogs]
+    assert get_rule(FollowEvents) == get_rule(FollowLogs)
     events = EventBatch((ClusterEvent("task", "fail", "t", "bank_db.1", Instant(0.0), output=("disk full",)),))
     assert filter_reply(ANNA, FollowEvents(), events) == events

@@ -8,7 +8,7 @@ import attrs
 import pytest
 from attrs import evolve, frozen
 
-from swarm.actors.control.user_permissions import PERMISSION_RULES, REQUEST_ALLOW_LIST
+from swarm.actors.control.user_permissions import REQUEST_ALLOW_LIST
 from swarm.model.access.field_rules import AccessContext, FieldRuleKind
 from swarm.model.access.privileges import Privilege
 from swarm.model.access.table import SPEC_ALLOW_LIST, find_privileges
@@ -33,6 +33,8 @@ from swarm.model.specs import (
 from swarm.model.states import MountType, NetworkMode, PidMode
 from swarm.model.users import UserRole
 from swarm.model.volumes.network_shares import add_share_credentials
+from swarm.wire.permissions import get_rule
+from tests.wire.test_access import MESSAGES
 
 PLAIN = ContainerSpec("nginx")
 NFS = {"type": "nfs", "o": "addr=10.0.0.1", "device": ":/data"}
@@ -47,7 +49,7 @@ def list_classes(annotation):
 
 
 def test_every_field_of_a_deployer_request_is_classified():
-    pending = [cls for cls, rule in PERMISSION_RULES.items() if rule.access is UserRole.DEPLOYER]
+    pending = [one.cls for one in MESSAGES if get_rule(one.cls).access is UserRole.DEPLOYER]
     seen = set()
     while pending:
         cls = pending.pop()
@@ -55,17 +57,16 @@ def test_every_field_of_a_deployer_request_is_classified():
             continue
         seen.add(cls)
         fields = attrs.fields(attrs.resolve_types(cls))
-        assert REQUEST_ALLOW_LIST.verdicts.get(cls, {"missing class": None}).keys() == {
-            field.name for field in fields
-        }, cls
+        assert REQUEST_ALLOW_LIST.get_rules(cls).keys() == {field.name for field in fields}, cls
         for field in fields:
             inner = list_classes(field.type)
-            pending += inner
+            if field.name != "declaration":  # authorized as the requests that its steps stand for
+                pending += inner
             # Classifying this field as FREE would hide the rules for the objects inside it. The excluded cases are
             # checked elsewhere.
             if inner and field.name not in ("spec", "confinement") and cls is not ProcessSpec:
-                assert REQUEST_ALLOW_LIST.verdicts[cls][field.name].kind is not FieldRuleKind.FREE, (cls, field.name)
-    assert seen == REQUEST_ALLOW_LIST.verdicts.keys()
+                assert REQUEST_ALLOW_LIST.get_rules(cls)[field.name].kind is not FieldRuleKind.FREE, (cls, field.name)
+    assert seen >= REQUEST_ALLOW_LIST.verdicts.keys()
 
 
 def test_unclassified_field_needs_host_privileges():

@@ -11,41 +11,37 @@ from swarm.model.audit import AuditRecord, sanitize_record
 from swarm.model.ids import Instant
 from swarm.model.one_off import OneOffSpec
 from swarm.model.states import FileKind, Role
+from swarm.wire.audit_rules import AuditScope, AuditTiming, describe_request, find_audit_rule, get_audit_scope
 from swarm.wire.codec import get_declaration
 from swarm.wire.messages.control import GetToken, TakeBackup
-from swarm.wire.messages.exec import EngineConnection, FindFile, PortConnection, RunExec
+from swarm.wire.messages.exec import EngineConnection, FindFile, PortConnection, RunExec, describe_exec
 from swarm.wire.messages.locks import GetUnlockKey
 from swarm.wire.messages.secrets import UpdateFile
 from swarm.wire.messages.users import WriteUser
 from swarm.wire.registry import list_declarations
-from swarm.wire.routing.audit_rules import (
-    AUDIT_RULES,
-    DENIALS_ONLY_TAGS,
-    INTERNAL_MESSAGE_TAGS,
-    AuditTiming,
-    describe_exec,
-    describe_request,
-)
 from tests.sim.test_features import WRITES
 
 MESSAGES = [one for one in list_declarations() if one.cls.__module__.startswith("swarm.")]
 
 
-def test_every_message_is_classified_once() -> None:
-    """Add a new message to one of the tables in `swarm/wire/routing/audit_rules.py`."""
-    assert sorted([*AUDIT_RULES, *DENIALS_ONLY_TAGS, *INTERNAL_MESSAGE_TAGS]) == [one.tag for one in MESSAGES]
+def list_tags(scope: AuditScope) -> set[str]:
+    return {one.tag for one in MESSAGES if get_audit_scope(one.tag) is scope}
+
+
+def test_every_message_is_classified() -> None:
+    assert [one.tag for one in MESSAGES if find_audit_rule(one.tag) is None] == [], "add @audited to these messages"
 
 
 def test_operator_and_user_requests_are_not_classified_as_internal() -> None:
     open_to_people = {one.tag for one in MESSAGES if one.roles & {PeerRole.LOCAL, PeerRole.PERSON}}
-    assert open_to_people & INTERNAL_MESSAGE_TAGS == {
+    assert open_to_people & list_tags(AuditScope.INTERNAL) == {
         "examiner.waits_for_key"
     }  # the notification that a locked daemon sends
 
 
 def test_every_write_is_audited() -> None:
-    assert WRITES - AUDIT_RULES.keys() == {"node.unlock", "uploads.chunk", "uploads.complete"}
-    assert "uploads.open" in AUDIT_RULES, "the later steps of an upload are accepted only after this one"
+    assert WRITES - list_tags(AuditScope.ALL) == {"node.unlock", "uploads.chunk", "uploads.complete"}
+    assert "uploads.open" in list_tags(AuditScope.ALL), "the later steps of an upload are accepted only after this one"
 
 
 @pytest.mark.parametrize(

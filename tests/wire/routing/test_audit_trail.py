@@ -13,8 +13,8 @@ from swarm.plan.audit.backlog import BACKLOG_RECORDS_MAX
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller
+from swarm.wire.audit_rules import AuditOperation, describe_access
 from swarm.wire.messages.audit import SubmitRecords
-from swarm.wire.routing.audit_rules import AuditOperation, describe_access
 from swarm.wire.routing.audit_trail import AuditTrail
 from swarm.wire.routing.router import open_router
 

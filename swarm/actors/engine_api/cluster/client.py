@@ -17,9 +17,9 @@ from swarm.model.store.view import StoreView
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request, Subscribe
 from swarm.runtime.ref import Inlet
+from swarm.wire.audit_rules import AuditOperation
 from swarm.wire.codec import get_declaration
 from swarm.wire.local import LOCAL_SOCKET_DESCRIPTION, LOCAL_SOCKET_USER_PREFIX
-from swarm.wire.routing.audit_rules import AuditOperation
 from swarm.wire.routing.forwarding import LEADER_WAIT_TIMEOUT_S, NoLeader
 from swarm.wire.routing.impersonation import ImpersonatingClient
 

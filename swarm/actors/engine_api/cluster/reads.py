@@ -45,8 +45,8 @@ from swarm.model.states import FileKind, Membership, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.requests.lookup import require_cluster
 from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.wire.audit_rules import describe_access
 from swarm.wire.messages.control import GetNode, ListNodes, NodeView
-from swarm.wire.routing.audit_rules import describe_access
 
 SUPPORTED_RUNTIMES = {"container": True, "plugin": False, "attachment": False}
 """The valid values of Docker's `runtime` filter, each mapped to whether any service can match it. All services are

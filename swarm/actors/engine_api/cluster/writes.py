@@ -37,13 +37,13 @@ from swarm.model.states import FileKind, Role
 from swarm.model.text.quote import truncate_input
 from swarm.plan.requests.lookup import require_cluster
 from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.wire.audit_rules import AuditOperation, describe_request
 from swarm.wire.messages.control import GetToken, RemoveNode, UpdateClusterSettings, UpdateNode
 from swarm.wire.messages.locks import GetUnlockKey
 from swarm.wire.messages.networks import CreateNetwork, RemoveNetworks
 from swarm.wire.messages.node import LeaveCluster
 from swarm.wire.messages.roots import RotateRoot
 from swarm.wire.messages.secrets import CreateFile, RemoveFiles, UpdateFile
-from swarm.wire.routing.audit_rules import AuditOperation, describe_request
 
 NO_CONTENT_RESPONSE = Response(204)
 NETWORK_RELEASE_TIMEOUT_S = 50.0

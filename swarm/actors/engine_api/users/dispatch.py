@@ -49,8 +49,8 @@ from swarm.model.text.quote import truncate_input
 from swarm.model.users import User
 from swarm.plan.exec import format_command
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.exec import RunExec
-from swarm.wire.routing.audit_rules import AuditOperation, describe_exec
+from swarm.wire.audit_rules import AuditOperation
+from swarm.wire.messages.exec import RunExec, describe_exec
 
 
 @frozen

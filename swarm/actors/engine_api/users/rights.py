@@ -1,7 +1,7 @@
 """Defines the Docker API routes that non-admin users may use. Pure.
 
 Each entry names the message that the equivalent `swarm` command sends, and requires the same role.
-`control/user_permissions.py` is therefore the only permission table. It also decides what a deployer may change, once the
+The message's declaration is therefore the only source of permissions. It also decides what a deployer may change, once the
 request has been converted to that message.
 """
 
@@ -10,13 +10,14 @@ from __future__ import annotations
 import re
 from enum import Enum, auto
 
-from swarm.actors.control.user_permissions import get_rule, require_role
+from swarm.actors.control.user_permissions import require_role
 from swarm.classes import frozen
 from swarm.model.users import User, UserRole
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.authorize import LOCAL_ONLY_MESSAGE
 from swarm.wire.messages import control, events, exec, images, locks, networks, secrets, usage
 from swarm.wire.messages.users import WhoAmI
+from swarm.wire.permissions import get_rule
 
 
 class RouteBackend(Enum):

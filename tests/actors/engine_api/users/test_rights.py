@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.actors.control.user_permissions import get_rule
 from swarm.actors.engine_api.users.rights import (
     LOCAL_ONLY_PATHS,
     ROUTE_RULES,
@@ -15,6 +14,7 @@ from swarm.actors.engine_api.users.rights import (
 )
 from swarm.model.users import User, UserRole
 from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.wire.permissions import get_rule
 from tests.actors.engine_api.users.routes import ROUTES
 from tests.conftest import Golden
 
