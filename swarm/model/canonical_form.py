@@ -23,6 +23,7 @@ from attrs import evolve, fields
 from swarm.model.image import to_familiar_name
 from swarm.model.objects import make_network_key
 from swarm.model.placement.constraints import ENGINE_LABEL_PREFIX, NODE_LABEL_PREFIX, ConstraintError, parse
+from swarm.model.plain_fields import PLAIN_FIELDS
 from swarm.model.published_ports import list_hidden_ports
 from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,
@@ -256,6 +257,9 @@ def normalize_architecture(architecture: str) -> str:
 
 
 # --- runtimes ------------------------------------------------------------------------------------------------------
+_UNORDERED_LISTS = [field.path for field in PLAIN_FIELDS if field.is_unordered]
+
+
 def _canonicalize_runtime(runtime: RuntimeSpec) -> RuntimeSpec:
     if isinstance(runtime, GenericSpec):
         return evolve(runtime, kind=runtime.kind.lower())
@@ -268,11 +272,12 @@ def _canonicalize_runtime(runtime: RuntimeSpec) -> RuntimeSpec:
     }
     if isinstance(runtime, ProcessSpec):
         return evolve(runtime, **common)
+    unordered: dict[str, Any] = {name: _sort_unique_strings(getattr(runtime, name)) for name in _UNORDERED_LISTS}
     return evolve(
         runtime,
         **common,
+        **unordered,
         image=to_familiar_name(runtime.image),
-        groups=_sort_unique_strings(runtime.groups),
         mounts=_sort_unique(map(_canonicalize_mount, runtime.mounts), lambda mount: (mount.target, mount.source)),
         hosts=_canonicalize_hosts(runtime.hosts),
         cap_add=_sort_unique_strings(map(normalize_capability, runtime.cap_add)),
@@ -282,7 +287,6 @@ def _canonicalize_runtime(runtime: RuntimeSpec) -> RuntimeSpec:
             option for option in runtime.security_opt if option != "no-new-privileges=false"
         ),
         dns=tuple(map(_canonicalize_address, runtime.dns)),
-        dns_options=_sort_unique_strings(runtime.dns_options),
         devices=_sort_unique_strings(map(_canonicalize_device, runtime.devices)),
     )
 

@@ -7,6 +7,7 @@ are external too.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from operator import itemgetter
 from typing import Any
 
 import yaml
@@ -24,6 +25,7 @@ from swarm.model.ids import ServiceId, Slot
 from swarm.model.labels import STACK_IMAGE_LABEL as STACK_IMAGE_LABEL
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network, make_network_key
+from swarm.model.plain_fields import PLAIN_FIELDS, insert_entries
 from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,
     BIND_CREATE_SOURCE,
@@ -231,63 +233,49 @@ def _export_service(stack: str, spec: ServiceSpec) -> YamlMapping:
         for use in task.networks
     }
     driver = task.log_driver
-    return _drop_empty(
-        {
-            "image": container.image,
-            "entrypoint": [""] if container.command == NO_ENTRYPOINT else container.command,
-            "command": container.args,
-            "environment": container.env,
-            "working_dir": container.dir,
-            "user": container.user,
-            "group_add": container.groups,
-            "hostname": container.hostname,
-            "labels": _strip_stack_label(container.labels),
-            "volumes": [_export_mount(mount) for mount in container.mounts],
-            "stop_signal": container.stop_signal,
-            "stop_grace_period": _format_duration(container.stop_grace_s),
-            "tty": container.tty or None,
-            "stdin_open": container.open_stdin or None,
-            "read_only": container.read_only or None,
-            "init": container.init,
-            "extra_hosts": [entry for host in container.hosts for entry in parse_host_entries(host)],
-            "cap_add": container.cap_add,
-            "cap_drop": container.cap_drop,
-            "security_opt": container.security_opt,
-            "devices": container.devices,
-            "sysctls": container.sysctls,
-            "ulimits": {name: {"soft": soft, "hard": hard} for name, soft, hard in parse_ulimits(container.ulimits)},
-            "healthcheck": _export_healthcheck(container.health),
-            "dns": container.dns,
-            "dns_search": container.dns_search,
-            "dns_opt": container.dns_options,
-            "pid": "host" if container.pid is PidMode.HOST else None,
-            "oom_score_adj": container.oom_score_adj or None,
-            "cpuset": container.cpuset,
-            "memswap_limit": _export_swap_limit(task.resources),
-            "privileged": container.isolation.privileged or None,
-            "ipc": container.isolation.ipc,
-            "userns_mode": container.isolation.userns,
-            "cgroup": container.isolation.cgroupns,
-            "uts": container.isolation.uts,
-            "runtime": container.isolation.runtime,
-            "logging": None if driver is None else _drop_empty({"driver": driver.name, "options": driver.options}),
-            "secrets": [_export_file_reference(use) for use in task.files if use.kind is FileKind.SECRET],
-            "configs": [_export_file_reference(use) for use in task.files if use.kind is FileKind.CONFIG],
-            "network_mode": _export_network_mode(stack, container) if not networks else None,
-            "networks": networks,
-            "ports": [_export_port(port) for port in spec.ports],
-            ROUTES_KEY: [export_route(route) for route in spec.routes],
-            "depends_on": {
-                _strip_stack_prefix(stack, needed.service): _export_dependency(needed)
-                for needed in spec.after
-                if needed.service.startswith(f"{stack}_")
-            },
-            "x-schedule": _export_schedule(spec.schedule),
-            "x-time-limit": _format_duration(spec.time_limit_s),
-            "deploy": _export_deploy(spec),
-            **export_scaling_keys(spec),
-        }
-    )
+    service: YamlMapping = {
+        "image": container.image,
+        "entrypoint": [""] if container.command == NO_ENTRYPOINT else container.command,
+        "command": container.args,
+        "environment": container.env,
+        "labels": _strip_stack_label(container.labels),
+        "volumes": [_export_mount(mount) for mount in container.mounts],
+        "stop_grace_period": _format_duration(container.stop_grace_s),
+        "extra_hosts": [entry for host in container.hosts for entry in parse_host_entries(host)],
+        "security_opt": container.security_opt,
+        "devices": container.devices,
+        "sysctls": container.sysctls,
+        "ulimits": {name: {"soft": soft, "hard": hard} for name, soft, hard in parse_ulimits(container.ulimits)},
+        "healthcheck": _export_healthcheck(container.health),
+        "pid": "host" if container.pid is PidMode.HOST else None,
+        "memswap_limit": _export_swap_limit(task.resources),
+        "logging": None if driver is None else _drop_empty({"driver": driver.name, "options": driver.options}),
+        "secrets": [_export_file_reference(use) for use in task.files if use.kind is FileKind.SECRET],
+        "configs": [_export_file_reference(use) for use in task.files if use.kind is FileKind.CONFIG],
+        "network_mode": _export_network_mode(stack, container) if not networks else None,
+        "networks": networks,
+        "ports": [_export_port(port) for port in spec.ports],
+        ROUTES_KEY: [export_route(route) for route in spec.routes],
+        "depends_on": {
+            _strip_stack_prefix(stack, needed.service): _export_dependency(needed)
+            for needed in spec.after
+            if needed.service.startswith(f"{stack}_")
+        },
+        "x-schedule": _export_schedule(spec.schedule),
+        "x-time-limit": _format_duration(spec.time_limit_s),
+        "deploy": _export_deploy(spec),
+        **export_scaling_keys(spec),
+    }
+    return _drop_empty(_add_plain_keys(service, container))
+
+
+def _add_plain_keys(service: YamlMapping, container: ContainerSpec) -> YamlMapping:
+    additions = [
+        (field.compose.after, (field.compose.name, field.get_value(container) if field.is_set(container) else None))
+        for field in PLAIN_FIELDS
+        if field.compose
+    ]
+    return dict(insert_entries(service.items(), additions, itemgetter(0)))
 
 
 def _export_network_mode(stack: str, container: ContainerSpec) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from enum import StrEnum
 
 from swarm.classes import frozen
+from swarm.model.plain_fields import PLAIN_FIELDS
 
 
 class SupportLevel(StrEnum):
@@ -96,9 +97,8 @@ SECTIONS: dict[str, ComposeKeyTable] = {
     },
     "services.NAME": {
         **_mark_supported(
-            "image command entrypoint environment working_dir user group_add hostname labels read_only init tty stdin_open"
-            " cap_add cap_drop sysctls ulimits stop_signal stop_grace_period healthcheck logging deploy volumes tmpfs secrets"
-            " configs networks ports",
+            "image command entrypoint environment labels sysctls ulimits stop_grace_period healthcheck logging deploy"
+            " volumes tmpfs secrets configs networks ports",
             security_opt="`no-new-privileges`, `apparmor`, `seccomp` (a file is read on the machine where you run the "
             "command), `label`",
             env_file="the file is read on the machine where you run the command",
@@ -111,25 +111,14 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             mem_reservation="as `deploy.resources.reservations.memory`",
             memswap_limit="memory and swap together; with only a memory limit, the same amount of swap is allowed; "
             "`-1` for unlimited swap",
-            cpuset="the CPUs that tasks may use, as in `0-3,8`; they are not reserved, and a task fails on a node that "
-            "lacks one of them, so add a placement constraint if nodes differ",
             pids_limit="as `deploy.resources.limits.pids`",
             scale="as `deploy.replicas`",
             restart="applies unless there is a `deploy.restart_policy`",
             extends="a service in the same file, or in another local file with `service` and `file`",
             shm_size="a tmpfs at `/dev/shm`",
-            dns="these servers resolve names that are not found on the service's networks",
-            dns_search="the search domains apply to names without a dot",
-            dns_opt="",
             pid="`host`",
             devices="paths or CDI names; see [devices](gpus.md#cdi-devices) for where tasks run",
-            oom_score_adj="",
-            privileged="",
-            ipc="`host`, `private`, `shareable` or `none`",
-            uts="`host`",
-            userns_mode="`host`",
-            cgroup="`host` or `private`",
-            runtime="the runtime must exist on each engine that may run a task",
+            **{field.compose.name: field.compose.note for field in PLAIN_FIELDS if field.compose},
             gpus="`all`, the number of [GPUs](gpus.md) that each task reserves, or a list of device requests",
             depends_on="the cluster [starts services in order](#start-order), also after a failure",
             **{

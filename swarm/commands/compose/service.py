@@ -22,6 +22,7 @@ from swarm.commands.compose.values import ComposeDiagnostics, ComposeSection, Co
 from swarm.model.cron.swarm_cronjob import JOB_RUN_RESTART_POLICY, compute_scheduled_mode, to_job_mode
 from swarm.model.gpus import is_cdi_name
 from swarm.model.labels import ROUTES_LABEL, STACK_LABEL
+from swarm.model.plain_fields import PLAIN_FIELDS, Compose, FieldKind, replace_values
 from swarm.model.rules.validate import find_spec_problems
 from swarm.model.specs import (
     NO_ENTRYPOINT,
@@ -124,20 +125,13 @@ def _parse_spec(element: ComposeValue, key: str, scope: ComposeScope) -> Service
 # --- the container -------------------------------------------------------------------------------------------------
 def _parse_container(fields: ComposeSection, key: str, scope: ComposeScope) -> ContainerSpec:
     requests = parse_device_requests(fields)
-    return ContainerSpec(
+    container = ContainerSpec(
         image=_parse_image(fields, key, scope),
         command=_parse_command(fields["entrypoint"])
         or (NO_ENTRYPOINT if fields["entrypoint"].value is not None else ()),
         args=_parse_command(fields["command"]),
         env=_parse_environment(fields, scope),
-        dir=fields["working_dir"].text(),
-        user=fields["user"].text(),
-        groups=fields["group_add"].read_texts(),
-        dns=tuple(filter(None, fields["dns"].read_texts())),
-        dns_search=fields["dns_search"].read_texts(),
-        dns_options=fields["dns_opt"].read_texts(),
         pid=PidMode(fields["pid"].read_keyword("host", default="default")),
-        hostname=fields["hostname"].text(),
         labels={
             **_read_label_files(fields["label_file"], scope),
             **fields["labels"].read_mapping(),
@@ -148,35 +142,33 @@ def _parse_container(fields: ComposeSection, key: str, scope: ComposeScope) -> C
             *attachments.parse_tmpfs_mounts(fields["tmpfs"]),
             *_parse_shm_size(fields["shm_size"]),
         ),
-        stop_signal=fields["stop_signal"].text(),
         stop_grace_s=fields["stop_grace_period"].read(parse.parse_duration_s, None),
-        tty=fields["tty"].read_bool(),
-        open_stdin=fields["stdin_open"].read_bool(),
-        read_only=fields["read_only"].read_bool(),
-        init=fields["init"].read_bool() if "init" in fields else None,
         hosts=_parse_extra_hosts(fields["extra_hosts"]),
-        cap_add=fields["cap_add"].read_texts(),
         devices=(*map(_parse_device, fields["devices"].items()), *requests.cdi_names),
-        cap_drop=fields["cap_drop"].read_texts(),
         security_opt=_parse_security_options(fields["security_opt"], scope),
         sysctls=fields["sysctls"].read_mapping(),
         ulimits=_parse_ulimits(fields["ulimits"]),
         health=_parse_healthcheck(fields["healthcheck"]),
-        cpuset=fields["cpuset"].text(),
-        oom_score_adj=fields["oom_score_adj"].number(),
-        isolation=replace_gpu_request(_parse_isolation(fields), requests.gpus),
+        isolation=replace_gpu_request(Isolation(), requests.gpus),
     )
+    values = {
+        field.path: _parse_plain_value(fields[field.compose.name], field.kind, field.compose)
+        for field in PLAIN_FIELDS
+        if field.compose and field.compose.name in fields
+    }
+    return replace_values(container, values)
 
 
-def _parse_isolation(fields: ComposeSection) -> Isolation:
-    return Isolation(
-        privileged=fields["privileged"].read_bool(),
-        ipc=fields["ipc"].text(),
-        userns=fields["userns_mode"].text(),
-        cgroupns=fields["cgroup"].text(),
-        uts=fields["uts"].text(),
-        runtime=fields["runtime"].text(),
-    )
+def _parse_plain_value(element: ComposeValue, kind: FieldKind, key: Compose) -> str | int | tuple[str, ...]:
+    match kind:
+        case FieldKind.TEXT:
+            return element.text()
+        case FieldKind.INT:
+            return element.number()
+        case FieldKind.BOOL | FieldKind.OPTIONAL_BOOL:
+            return element.read_bool()
+        case FieldKind.TEXT_LIST:
+            return tuple([text for text in element.read_texts() if text or not key.drops_empty_items])
 
 
 def _parse_image(fields: ComposeSection, key: str, scope: ComposeScope) -> str:

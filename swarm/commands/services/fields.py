@@ -6,8 +6,7 @@ Fields that are not set are omitted.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-
-from attrs import asdict
+from operator import itemgetter
 
 from swarm.commands.common import output
 from swarm.commands.common.listing import format_labels
@@ -19,6 +18,7 @@ from swarm.commands.services.secret_uses import format_file_references
 from swarm.commands.tables import format_ports
 from swarm.model.gpus import format_gpu_request
 from swarm.model.ingress.syntax import format_route
+from swarm.model.plain_fields import PLAIN_FIELDS, PROCESS_FIELDS, PlainField, insert_entries
 from swarm.model.specs import (
     STOP_GRACE_S,
     ContainerSpec,
@@ -27,6 +27,7 @@ from swarm.model.specs import (
     ProcessSpec,
     RestartPolicy,
     ServiceSpec,
+    TaskSpec,
     UpdateConfig,
 )
 from swarm.model.states import FileKind, PidMode, RestartCondition
@@ -42,21 +43,7 @@ def build_spec_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:
     """Yield the fields of a spec as (name, text) pairs. The text is empty for a field that is not set."""
     task = spec.task
     limits, reserved = task.resources.limits, task.resources.reservations
-    runtime = task.runtime
-    if isinstance(runtime, ContainerSpec):
-        yield from _build_container_fields(runtime, format_networks(task))
-    if isinstance(runtime, ProcessSpec):
-        yield "Command", " ".join(runtime.command)
-    if isinstance(runtime, GenericSpec):
-        yield "Executor", runtime.kind
-        yield "Payload", f"{len(runtime.payload)} bytes"
-    if isinstance(runtime, ProcessSpec | ContainerSpec):
-        yield "Environment", ", ".join(runtime.env)
-        yield "Directory", runtime.dir
-        yield "User", runtime.user
-        yield "Health check", "" if runtime.health is None else _format_health_check(runtime.health)
-        grace_s = STOP_GRACE_S if runtime.stop_grace_s is None else runtime.stop_grace_s
-        yield "Stop", f"{runtime.stop_signal or 'SIGTERM'}, grace {grace_s:g} s"
+    yield from _build_runtime_fields(task)
     if task.log_driver is not None:
         yield "Logging", " ".join([task.log_driver.name, *format_labels(task.log_driver.options)])
     yield "After", format_dependencies(spec.after)
@@ -94,40 +81,61 @@ def build_spec_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:
             yield name, _format_update_config(config)
 
 
+def _build_runtime_fields(task: TaskSpec) -> Iterable[tuple[str, str]]:
+    runtime = task.runtime
+    if isinstance(runtime, GenericSpec):
+        return [("Executor", runtime.kind), ("Payload", f"{len(runtime.payload)} bytes")]
+    if isinstance(runtime, ProcessSpec):
+        lines, plain_fields = [("Command", " ".join(runtime.command))], PROCESS_FIELDS
+    else:
+        lines, plain_fields = list(_build_container_fields(runtime, format_networks(task))), PLAIN_FIELDS
+    grace_s = STOP_GRACE_S if runtime.stop_grace_s is None else runtime.stop_grace_s
+    lines += [
+        ("Environment", ", ".join(runtime.env)),
+        ("Health check", "" if runtime.health is None else _format_health_check(runtime.health)),
+        ("Stop", f"{runtime.stop_signal or 'SIGTERM'}, grace {grace_s:g} s"),
+    ]
+    additions = [
+        (field.label.after, (field.label.text, _format_plain_value(field, runtime)))
+        for field in plain_fields
+        if field.label
+    ]
+    return insert_entries(lines, additions, itemgetter(0))
+
+
+def _format_plain_value(field: PlainField, runtime: ProcessSpec | ContainerSpec) -> str:
+    if not field.is_set(runtime):
+        return ""
+    value = field.get_value(runtime)
+    return ", ".join(value) if isinstance(value, tuple) else str(value)
+
+
 def _build_container_fields(runtime: ContainerSpec, networks: str) -> Iterable[tuple[str, str]]:
     yield "Image", runtime.image
     yield "Entrypoint", " ".join(runtime.command)
     yield "Arguments", " ".join(runtime.args)
     yield "Networks", networks
     yield "Mounts", ", ".join(f"{m.type.value} {m.source}:{m.target}" for m in runtime.mounts)
-    yield "Hostname", runtime.hostname
     yield "Hosts", ", ".join(runtime.hosts)
-    yield "Name servers", ", ".join(runtime.dns)
-    yield "Search domains", ", ".join(runtime.dns_search)
-    yield "Resolver options", ", ".join(runtime.dns_options)
-    yield "Groups", ", ".join(runtime.groups)
     yield "Capabilities", ", ".join([*(f"+{cap}" for cap in runtime.cap_add), *(f"-{cap}" for cap in runtime.cap_drop)])
     yield "Security", ", ".join(option[:SECURITY_OPTION_CHARS_MAX] for option in runtime.security_opt)
-    yield "CPU set", runtime.cpuset
     yield "Devices", ", ".join(runtime.devices)
     yield "Sysctls", ", ".join(format_labels(runtime.sysctls))
     yield "Ulimits", ", ".join(runtime.ulimits)
-    switches = {
-        "init process": runtime.init,
-        "terminal": runtime.tty,
-        "read-only": runtime.read_only,
-        "sees the node's processes": runtime.pid is PidMode.HOST,
-        f"OOM score {runtime.oom_score_adj:+}": runtime.oom_score_adj != 0,
-        "privileged": runtime.isolation.privileged,
-        f"gpus={format_gpu_request(runtime.isolation)}": bool(runtime.isolation.gpus),
-        **{
-            f"{name}={value}": True
-            for name, value in asdict(runtime.isolation).items()
-            # `network_of` is shown with the networks.
-            if value and name not in ("privileged", "network_of", "gpus", "gpu_driver", "gpu_capabilities")
-        },
-    }
-    yield "Container", ", ".join(name for name, is_on in switches.items() if is_on)
+    yield "Container", _format_container_summary(runtime)
+
+
+def _format_container_summary(container: ContainerSpec) -> str:
+    items = [
+        ("pid", "sees the node's processes" if container.pid is PidMode.HOST else ""),
+        ("isolation.gpus", f"gpus={format_gpu_request(container.isolation)}" if container.isolation.gpus else ""),
+    ]
+    additions = []
+    for field in PLAIN_FIELDS:
+        if field.summary:
+            value = field.get_value(container)
+            additions.append((field.summary.after, (field.path, field.summary.text.format(value) if value else "")))
+    return ", ".join(text for _, text in insert_entries(items, additions, itemgetter(0)) if text)
 
 
 def _format_health_check(health: HealthCheck) -> str:

@@ -6,12 +6,13 @@ For a list, `--KEY` and `--KEY-add` add entries, and `--KEY-rm` removes them by 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import StrEnum
 from functools import partial
 from typing import Any, TypeVar
 
 from swarm.commands.common import parse
+from swarm.model.plain_fields import FieldKind, ListFlags, PlainField, replace_values
 from swarm.model.specs import Labels
 
 T = TypeVar("T")
@@ -96,3 +97,21 @@ def apply_named_text_flags(flags: Flags, key: str, current_entries: Sequence[str
 
 def apply_text_list_flags(flags: Flags, key: str, current_entries: Sequence[str]) -> tuple[str, ...]:
     return apply_list_flags(flags, key, current_entries, str, str)
+
+
+def index_by_flag_key(fields: Iterable[PlainField]) -> dict[str, PlainField]:
+    """Return the plain fields that have a flag, by the flag's key."""
+    return {field.flag.name.removeprefix("--").replace("-", "_"): field for field in fields if field.flag}
+
+
+def apply_plain_flags(flags: Flags, fields: Iterable[PlainField], runtime: T) -> T:
+    """Return `runtime` with the flags of these plain fields applied."""
+    values: dict[str, Any] = {}
+    for key, field in index_by_flag_key(fields).items():
+        if isinstance(field.flag, ListFlags) and field.flag.separator:
+            values[field.path] = apply_named_text_flags(flags, key, field.get_value(runtime), field.flag.separator)
+        elif field.kind is FieldKind.TEXT_LIST:
+            values[field.path] = apply_text_list_flags(flags, key, field.get_value(runtime))
+        elif key in flags:
+            values[field.path] = flags[key]
+    return replace_values(runtime, values)

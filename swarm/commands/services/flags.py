@@ -2,12 +2,13 @@
 
 Typer reads a command's parameters from its signature. `commands/tree/decorators.py` adds the table's flags to that
 signature, so each flag is defined once, with its type and help. `commands/services/spec.py` applies the flags to a
-spec.
+spec. The flags of plain fields come from `model/plain_fields.py`.
 """
 
 from __future__ import annotations
 
 import inspect
+from collections.abc import Iterator
 from enum import Enum, Flag, auto
 from typing import Annotated, Any
 
@@ -16,6 +17,7 @@ from attrs import evolve
 
 from swarm.classes import frozen
 from swarm.commands.common import completion
+from swarm.model.plain_fields import PLAIN_FIELDS, FieldKind, ListFlags, insert_entries
 
 
 class FlagScope(Flag):
@@ -106,7 +108,38 @@ def _group_in_panel(title: str, *flags: ServiceFlag) -> tuple[ServiceFlag, ...]:
     return tuple(evolve(flag, panel=title) for flag in flags)
 
 
-SERVICE_FLAGS: tuple[ServiceFlag, ...] = (
+_VALUE_KINDS_BY_FIELD_KIND = {
+    FieldKind.TEXT: FlagValueKind.TEXT,
+    FieldKind.INT: FlagValueKind.NUMBER,
+    FieldKind.BOOL: FlagValueKind.SWITCH,
+    FieldKind.OPTIONAL_BOOL: FlagValueKind.SWITCH,
+    FieldKind.TEXT_LIST: FlagValueKind.MANY,
+}
+
+
+def _make_plain_flags() -> Iterator[tuple[str, ServiceFlag]]:
+    """Yield the flags of the plain fields, as additions for `insert_entries`."""
+    for field in PLAIN_FIELDS:
+        flag = field.flag
+        if isinstance(flag, ListFlags):
+            create, add, remove = _make_list_flags(flag.name, flag.noun, flag.syntax, flag.removal_key)
+            yield from ((flag.after, create), ("", add), ("", remove))
+        elif flag is not None:
+            yield (
+                flag.after,
+                ServiceFlag(flag.name, _VALUE_KINDS_BY_FIELD_KIND[field.kind], flag.help, short=flag.short),
+            )
+
+
+def _add_plain_flags(*flags: ServiceFlag) -> tuple[ServiceFlag, ...]:
+    """Return `flags` with those of the plain fields, each in the help panel of the flag that it follows."""
+    merged: list[ServiceFlag] = []
+    for flag in insert_entries(flags, _make_plain_flags(), lambda flag: flag.name):
+        merged.append(flag if flag.panel else evolve(flag, panel=merged[-1].panel))
+    return tuple(merged)
+
+
+SERVICE_FLAGS = _add_plain_flags(
     *_group_in_panel(
         "Service",
         ServiceFlag("--name", FlagValueKind.TEXT, "Service name (required)", FlagScope.CREATE),
@@ -187,8 +220,6 @@ SERVICE_FLAGS: tuple[ServiceFlag, ...] = (
         ServiceFlag(
             "--env-file", FlagValueKind.MANY, "Read environment variables from a file (repeatable)", FlagScope.CREATE
         ),
-        ServiceFlag("--workdir", FlagValueKind.TEXT, "Working directory", short="-w"),
-        ServiceFlag("--user", FlagValueKind.TEXT, "User (and group) to run as: NAME, UID or UID:GID", short="-u"),
         *_make_list_flags("--secret", "a secret", "exposed as a file, NAME[:TARGET]", "name"),
         *_make_list_flags("--config", "a config", "exposed as a file, NAME[:TARGET]", "name"),
         *_make_list_flags(
@@ -204,7 +235,6 @@ SERVICE_FLAGS: tuple[ServiceFlag, ...] = (
             "HOST[/PATH]:PORT[,KEY=VALUE...]; keys: protocol, share, auth, allow, redirect, tls",
             "HOST[/PATH]",
         ),
-        ServiceFlag("--stop-signal", FlagValueKind.TEXT, "Signal to stop a task (default SIGTERM)"),
         ServiceFlag(
             "--stop-delay",
             FlagValueKind.TEXT,
@@ -282,8 +312,6 @@ SERVICE_FLAGS: tuple[ServiceFlag, ...] = (
             FlagValueKind.TEXT,
             "Override the image's default entrypoint (one string, split as in a shell)",
         ),
-        ServiceFlag("--hostname", FlagValueKind.TEXT, "Container hostname"),
-        *_make_list_flags("--group", "a supplementary user group", "NAME or GID", "name or GID"),
         *_make_list_flags("--container-label", "a container label", "NAME=VALUE", "name"),
         *_make_list_flags(
             "--mount",
@@ -314,27 +342,13 @@ SERVICE_FLAGS: tuple[ServiceFlag, ...] = (
             "Endpoint mode: vip (default) for one virtual IP, or dnsrr for the addresses of all tasks",
         ),
         *_make_list_flags("--host", "a host-to-IP mapping", "NAME:IP", "NAME or NAME:IP"),
-        *_make_list_flags("--dns", "a custom DNS server", "used instead of the node's", "address"),
-        *_make_list_flags("--dns-search", "a custom DNS search domain", "used instead of the node's", "name"),
-        *_make_list_flags("--dns-option", "a DNS resolver option", "such as timeout:2", "name"),
         ServiceFlag("--pid", FlagValueKind.TEXT, "PID namespace to use: host, or default for the container's own"),
-        ServiceFlag("--privileged", FlagValueKind.SWITCH, "Give the container full root privileges on its node"),
-        ServiceFlag("--ipc", FlagValueKind.TEXT, "IPC mode to use: host, private, shareable or none"),
-        ServiceFlag("--userns", FlagValueKind.TEXT, "User namespace to use: host disables the engine's user remapping"),
-        ServiceFlag("--cgroupns", FlagValueKind.TEXT, "Cgroup namespace to use: host or private"),
-        ServiceFlag("--uts", FlagValueKind.TEXT, "UTS namespace to use: host shares the node's hostname"),
-        ServiceFlag("--runtime", FlagValueKind.TEXT, "Runtime to use for the container, such as runsc"),
         ServiceFlag("--shm-size", FlagValueKind.TEXT, "Size of /dev/shm, such as 1g (default: the engine's, 64m)"),
         ServiceFlag(
             "--gpus",
             FlagValueKind.TEXT,
             "GPUs to add: all, a number, or device=ID,ID, then optionally ,driver=VENDOR and ,capabilities=NAME,NAME",
         ),
-        ServiceFlag("--tty", FlagValueKind.SWITCH, "Allocate a pseudo-TTY", short="-t"),
-        ServiceFlag("--read-only", FlagValueKind.SWITCH, "Mount the container's root filesystem as read only"),
-        ServiceFlag("--init", FlagValueKind.SWITCH, "Run an init process in each container"),
-        ServiceFlag("--cap-add", FlagValueKind.MANY, "Add a Linux capability (repeatable)"),
-        ServiceFlag("--cap-drop", FlagValueKind.MANY, "Drop a Linux capability (repeatable)"),
         *_make_list_flags(
             "--security-opt",
             "a security option",
@@ -349,11 +363,6 @@ SERVICE_FLAGS: tuple[ServiceFlag, ...] = (
         ),
         *_make_list_flags("--sysctl", "a sysctl option", "NAME=VALUE", "name"),
         *_make_list_flags("--ulimit", "a ulimit", "NAME=SOFT[:HARD]", "name"),
-        ServiceFlag(
-            "--oom-score-adj",
-            FlagValueKind.NUMBER,
-            "OOM score adjustment, from -1000 (killed last) to 1000 (killed first)",
-        ),
         ServiceFlag("--log-driver", FlagValueKind.TEXT, "Logging driver for the container"),
         *_make_list_flags("--log-opt", "a logging driver option", "NAME=VALUE", "name"),
         ServiceFlag(

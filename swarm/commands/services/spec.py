@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 
-from attrs import evolve, fields
+from attrs import evolve
 
 from swarm.commands.common import parse
 from swarm.commands.common.gpus import parse_gpu_request, replace_gpu_request
@@ -22,9 +22,10 @@ from swarm.commands.services.flag_values import (
     apply_list_flags,
     apply_mapping_flags,
     apply_named_text_flags,
-    apply_text_list_flags,
+    apply_plain_flags,
     apply_value_flag,
     format_flag_name,
+    index_by_flag_key,
     parse_duration_or_default,
 )
 from swarm.commands.services.network_uses import apply_network_flags
@@ -35,6 +36,7 @@ from swarm.commands.tables import format_mode
 from swarm.model.canonical_form import normalize_path, parse_host_entries
 from swarm.model.cron.swarm_cronjob import JOB_RUN_RESTART_POLICY
 from swarm.model.labels import replace_stop_delay
+from swarm.model.plain_fields import PLAIN_FIELDS, PROCESS_FIELDS
 from swarm.model.specs import (
     RESTART_DELAY_S,
     ContainerSpec,
@@ -42,7 +44,6 @@ from swarm.model.specs import (
     Global,
     GlobalJob,
     HealthCheck,
-    Isolation,
     LogDriver,
     Port,
     ProcessSpec,
@@ -58,17 +59,14 @@ from swarm.model.specs import (
 )
 from swarm.model.states import EndpointMode, FailureAction, PidMode, RestartCondition, UpdateOrder
 
-ISOLATION_KEYS = tuple([field.name for field in fields(Isolation) if not field.name.startswith("gpu")])
-"""The flags that set the `Isolation` field of the same name. `--gpus` is not among them, because it sets several."""
 CONTAINER_ONLY_KEYS = (
-    "entrypoint", "group", "hostname", "container_label", "mount", "network", "host", "tty", "read_only", "init",
-    "cap_add", "cap_drop", "security_opt", "sysctl", "ulimit", "registry_auth", "with_registry_auth", "log_driver",
-    "log_opt", "no_resolve_image", "image_from", "dns", "dns_search", "dns_option", "pid", "endpoint_mode",
-    "device", "oom_score_adj", "shm_size", "gpus", *ISOLATION_KEYS,
+    "entrypoint", "container_label", "mount", "network", "host", "security_opt", "sysctl", "ulimit", "registry_auth",
+    "with_registry_auth", "log_driver", "log_opt", "no_resolve_image", "image_from", "pid", "endpoint_mode", "device",
+    "shm_size", "gpus", *index_by_flag_key(field for field in PLAIN_FIELDS if not field.is_for_processes),
 )  # fmt: skip
 
 _NON_GENERIC_KEYS = (
-    "env", "workdir", "user", "stop_signal", "stop_grace_period", "health_cmd", "health_interval", "health_timeout",
+    "env", *index_by_flag_key(PROCESS_FIELDS), "stop_grace_period", "health_cmd", "health_interval", "health_timeout",
     "health_retries", "health_start_period", "health_start_interval", "no_healthcheck",
 )  # fmt: skip
 
@@ -240,12 +238,11 @@ def _apply_runtime_flags(task: TaskSpec, flags: Flags) -> TaskSpec:
     elif "payload" in flags:
         raise ValueError("--payload is for services that were created with --kind")
     if isinstance(runtime, ProcessSpec | ContainerSpec):
+        plain_fields = PLAIN_FIELDS if isinstance(runtime, ContainerSpec) else PROCESS_FIELDS
+        runtime = apply_plain_flags(flags, plain_fields, runtime)
         runtime = evolve(
             runtime,
             env=_apply_env_flags(flags, runtime.env),
-            dir=flags.get("workdir", runtime.dir),
-            user=flags.get("user", runtime.user),
-            stop_signal=flags.get("stop_signal", runtime.stop_signal),
             stop_grace_s=apply_value_flag(flags, "stop_grace_period", parse.parse_duration_s, runtime.stop_grace_s),
             health=_apply_health_flags(flags, runtime),
         )
@@ -271,8 +268,6 @@ def _apply_container_flags(container: ContainerSpec, flags: Flags) -> ContainerS
     return evolve(
         container,
         command=apply_value_flag(flags, "entrypoint", parse.split_command, container.command),
-        groups=apply_text_list_flags(flags, "group", container.groups),
-        hostname=flags.get("hostname", container.hostname),
         labels=apply_mapping_flags(flags, "container_label", container.labels),
         mounts=mounts,
         hosts=apply_list_flags(
@@ -283,15 +278,7 @@ def _apply_container_flags(container: ContainerSpec, flags: Flags) -> ContainerS
             str,
             matches_removal=lambda text, entry: text in (entry, entry.partition(":")[0]),
         ),
-        dns=apply_text_list_flags(flags, "dns", container.dns),
-        dns_search=apply_text_list_flags(flags, "dns_search", container.dns_search),
-        dns_options=apply_named_text_flags(flags, "dns_option", container.dns_options, ":"),
         pid=apply_choice_flag(flags, "pid", PidMode, container.pid),
-        tty=flags.get("tty", container.tty),
-        read_only=flags.get("read_only", container.read_only),
-        init=flags.get("init", container.init),
-        cap_add=apply_text_list_flags(flags, "cap_add", container.cap_add),
-        cap_drop=apply_text_list_flags(flags, "cap_drop", container.cap_drop),
         security_opt=apply_list_flags(
             flags, "security_opt", container.security_opt, parse.parse_security_option, parse.get_security_option_key
         ),
@@ -301,10 +288,8 @@ def _apply_container_flags(container: ContainerSpec, flags: Flags) -> ContainerS
         registry_auth=flags.get(
             "registry_auth", "" if flags.get("with_registry_auth") is False else container.registry_auth
         ),
-        oom_score_adj=flags.get("oom_score_adj", container.oom_score_adj),
         isolation=replace_gpu_request(
-            evolve(container.isolation, **{name: flags[name] for name in ISOLATION_KEYS if name in flags}),
-            apply_value_flag(flags, "gpus", parse_gpu_request, container.isolation),
+            container.isolation, apply_value_flag(flags, "gpus", parse_gpu_request, container.isolation)
         ),
     )
 

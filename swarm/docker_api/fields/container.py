@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from attrs import evolve
 
 from swarm.classes import frozen
@@ -35,6 +37,7 @@ from swarm.docker_api.fields.table import (
     nest_fields,
 )
 from swarm.docker_api.json_field import JsonField
+from swarm.model.plain_fields import PLAIN_FIELDS, PROCESS_FIELDS, FieldKind, PlainField
 from swarm.model.rules.containers import TMPFS_MODE_MAX
 from swarm.model.specs import (
     BIND_CREATE_SOURCE,
@@ -202,11 +205,30 @@ def _make_file_references_converter(kind: FileKind) -> FileReferencesConverter:
 
 
 # --- runtimes ------------------------------------------------------------------------------------------------------
+_CONVERTERS_BY_KIND = {
+    FieldKind.TEXT: STRING_CONVERTER,
+    FieldKind.INT: INT_CONVERTER,
+    FieldKind.BOOL: BOOL_CONVERTER,
+    FieldKind.OPTIONAL_BOOL: OPTIONAL_BOOL_CONVERTER,
+    FieldKind.TEXT_LIST: STRING_LIST_CONVERTER,
+}
+
+
+def _map_plain_fields(fields: Iterable[PlainField]) -> list[FieldMapping]:
+    """Return the mappings for those of the plain fields that Docker's JSON has."""
+    sections: dict[str, list[FieldMapping]] = {}
+    for field in fields:
+        if field.docker:
+            section, _, key = field.docker.rpartition(".")
+            always = field.kind is FieldKind.OPTIONAL_BOOL
+            mapping = FieldMapping(key, f"runtime.{field.path}", _CONVERTERS_BY_KIND[field.kind], always)
+            sections.setdefault(section, []).append(mapping)
+    top_level = sections.pop("")
+    return [*top_level, *(nest_fields(section, *mappings) for section, mappings in sections.items())]
+
+
 _COMMON_RUNTIME_FIELDS = (
     FieldMapping("Env", "runtime.env", STRING_LIST_CONVERTER),
-    FieldMapping("Dir", "runtime.dir", STRING_CONVERTER),
-    FieldMapping("User", "runtime.user", STRING_CONVERTER),
-    FieldMapping("StopSignal", "runtime.stop_signal", STRING_CONVERTER),
     FieldMapping("StopGracePeriod", "runtime.stop_grace_s", OPTIONAL_DURATION_CONVERTER, always=True),
     FieldMapping("Healthcheck", "runtime.health", HEALTH_CHECK_SECTION),
     FieldMapping("Secrets", "files", _make_file_references_converter(FileKind.SECRET)),
@@ -219,31 +241,21 @@ CONTAINER_SECTION = SectionConverter(
         FieldMapping("Labels", "runtime.labels", STRING_MAP_CONVERTER),
         FieldMapping("Command", "runtime.command", STRING_LIST_CONVERTER),
         FieldMapping("Args", "runtime.args", STRING_LIST_CONVERTER),
-        FieldMapping("Hostname", "runtime.hostname", STRING_CONVERTER),
-        FieldMapping("Groups", "runtime.groups", STRING_LIST_CONVERTER),
-        FieldMapping("TTY", "runtime.tty", BOOL_CONVERTER),
-        FieldMapping("OpenStdin", "runtime.open_stdin", BOOL_CONVERTER),
-        FieldMapping("ReadOnly", "runtime.read_only", BOOL_CONVERTER),
-        FieldMapping("Init", "runtime.init", OPTIONAL_BOOL_CONVERTER, always=True),
         FieldMapping("Hosts", "runtime.hosts", HOSTS_CONVERTER),
-        FieldMapping("CapabilityAdd", "runtime.cap_add", STRING_LIST_CONVERTER),
-        FieldMapping("CapabilityDrop", "runtime.cap_drop", STRING_LIST_CONVERTER),
         FieldMapping("Sysctls", "runtime.sysctls", STRING_MAP_CONVERTER),
         FieldMapping("Ulimits", "runtime.ulimits", ULIMITS_CONVERTER),
-        FieldMapping("OomScoreAdj", "runtime.oom_score_adj", INT_CONVERTER),
         FieldMapping("Mounts", "runtime.mounts", ListConverter(MOUNT_SECTION, lambda mount: mount.target)),
         FieldMapping("Privileges", "runtime.security_opt", PrivilegesConverter()),
-        nest_fields(
-            "DNSConfig",
-            FieldMapping("Nameservers", "runtime.dns", STRING_LIST_CONVERTER),
-            FieldMapping("Search", "runtime.dns_search", STRING_LIST_CONVERTER),
-            FieldMapping("Options", "runtime.dns_options", STRING_LIST_CONVERTER),
-        ),
+        *_map_plain_fields(PLAIN_FIELDS),
         *_COMMON_RUNTIME_FIELDS,
     )
 )
 PROCESS_SECTION = SectionConverter(
-    (FieldMapping("Command", "runtime.command", STRING_LIST_CONVERTER), *_COMMON_RUNTIME_FIELDS)
+    (
+        FieldMapping("Command", "runtime.command", STRING_LIST_CONVERTER),
+        *_map_plain_fields(PROCESS_FIELDS),
+        *_COMMON_RUNTIME_FIELDS,
+    )
 )
 
 

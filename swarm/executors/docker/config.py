@@ -15,6 +15,7 @@ from swarm.executors.base import ExecutorError, Workload
 from swarm.executors.docker.gpus import DeviceRequest, plan_device_access
 from swarm.model.canonical_form import parse_host_entries, parse_ulimit
 from swarm.model.gpus import is_cdi_name
+from swarm.model.plain_fields import index_by_engine_key
 from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,
     BIND_CREATE_SOURCE,
@@ -26,7 +27,6 @@ from swarm.model.specs import (
     ContainerSpec,
     FileReference,
     HealthCheck,
-    Isolation,
     Mount,
     Port,
 )
@@ -80,8 +80,7 @@ def build_container_config(
         "Image": spec.image,
         "Env": [*_build_resource_env(workload), *spec.env],
         "Labels": _build_labels(workload, spec),
-        "Tty": spec.tty,
-        "OpenStdin": spec.open_stdin,
+        **_build_plain_settings(spec, ""),
         "StopTimeout": math.ceil(get_stop_grace_s(spec)),  # used by `docker stop` and on engine shutdown
         "HostConfig": _build_host_config(workload, spec, network, resolver_file),
     }
@@ -91,14 +90,6 @@ def build_container_config(
         config["StdinOnce"] = spec.open_stdin  # the end of the client's input closes the container's stdin
     if spec.args:
         config["Cmd"] = list(spec.args)
-    for key, text in (
-        ("WorkingDir", spec.dir),
-        ("User", spec.user),
-        ("Hostname", spec.hostname),
-        ("StopSignal", spec.stop_signal),
-    ):
-        if text:
-            config[key] = text
     if spec.health is not None:
         config["Healthcheck"] = _build_healthcheck(spec.health)
     ports = _list_bound_ports(workload, spec)
@@ -206,29 +197,16 @@ def _build_host_config(workload: Workload, spec: ContainerSpec, network: str, re
         host["PidsLimit"] = requirements.pids_limit
     if workload.one_off is not None and workload.one_off.rows > 0 and workload.one_off.columns > 0:
         host["ConsoleSize"] = [workload.one_off.rows, workload.one_off.columns]
-    if spec.read_only:
-        host["ReadonlyRootfs"] = True
-    if spec.cpuset:
-        host["CpusetCpus"] = spec.cpuset
-    if spec.oom_score_adj:
-        host["OomScoreAdj"] = spec.oom_score_adj
-    if spec.init is not None:
-        host["Init"] = spec.init
     if spec.pid is PidMode.HOST:
         host["PidMode"] = "host"
-    host |= _build_isolation_config(spec.isolation)
+    host |= _build_plain_settings(spec, "HostConfig")
     access = plan_device_access(workload, spec)
     not_tmpfs = [
         mount for mount in spec.mounts if mount.type is not MountType.TMPFS and not _needs_short_mount_syntax(mount)
     ]
     lists: list[tuple[str, list[Json]]] = [
         ("GroupAdd", [*dict.fromkeys((*spec.groups, *map(str, access.groups)))]),
-        ("CapAdd", list(spec.cap_add)),
-        ("CapDrop", list(spec.cap_drop)),
         ("SecurityOpt", list(spec.security_opt)),
-        ("Dns", list(spec.dns)),
-        ("DnsSearch", list(spec.dns_search)),
-        ("DnsOptions", list(spec.dns_options)),
         ("Devices", _list_device_mappings(spec, access.files)),
         ("DeviceRequests", [*map(_build_device_request, access.requests)]),
         ("Ulimits", [_build_ulimit(text) for text in spec.ulimits]),
@@ -261,16 +239,13 @@ def _build_host_config(workload: Workload, spec: ContainerSpec, network: str, re
     return host
 
 
-def _build_isolation_config(isolation: Isolation) -> JsonObject:
-    chosen: JsonObject = {
-        "Privileged": isolation.privileged,
-        "IpcMode": isolation.ipc,
-        "UsernsMode": isolation.userns,
-        "CgroupnsMode": isolation.cgroupns,
-        "UTSMode": isolation.uts,
-        "Runtime": isolation.runtime,
-    }
-    return {key: value for key, value in chosen.items() if value}
+def _build_plain_settings(spec: ContainerSpec, section: str) -> JsonObject:
+    settings: JsonObject = {}
+    for key, field in index_by_engine_key(section).items():
+        if field.is_set(spec) or field.is_always_sent:
+            value = field.get_value(spec)
+            settings[key] = list(value) if isinstance(value, tuple) else value
+    return settings
 
 
 def _build_device_request(request: DeviceRequest) -> Json:

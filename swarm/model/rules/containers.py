@@ -13,6 +13,7 @@ from difflib import get_close_matches
 
 from swarm.model.canonical_form import normalize_capability, normalize_path, parse_host_entries, parse_ulimit
 from swarm.model.gpus import find_gpu_problems, is_cdi_name
+from swarm.model.plain_fields import PLAIN_FIELDS
 from swarm.model.rules.network_rules import is_ip_address
 from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,
@@ -33,7 +34,6 @@ VOLUME_NAME_LENGTH_MAX = 255
 """The maximum length of a volume name, which becomes a directory name. See `NAME_MAX` in limits.h(0p)."""
 HOSTNAME_LENGTH_MAX = 64
 """The maximum length of a hostname. See `HOST_NAME_MAX` in limits.h(0p)."""
-OOM_SCORE_MAX = 1_000
 ULIMIT_VALUE_MAX = (1 << 63) - 1
 TMPFS_MODE_MAX = (1 << 32) - 1
 """The largest tmpfs mode, which is a 32-bit field in the Engine API."""
@@ -53,12 +53,6 @@ CAPABILITY_NAMES = frozenset((
 """The names of all Linux capabilities. See capabilities(7)."""
 
 _DEVICE_PATTERN = re.compile(r"/[^:]*:/[^:]*:[rwm]{1,3}\Z")
-_NAMESPACE_MODES = {
-    "ipc": ("host", "private", "shareable", "none"),
-    "userns": ("host",),
-    "cgroupns": ("host", "private"),
-    "uts": ("host",),
-}
 _RUNTIME_NAME_PATTERN = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*\Z")
 _VOLUME_NAME_PATTERN = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+\Z")
 _NAMESPACED_SYSCTL_PATTERN = re.compile(
@@ -108,17 +102,23 @@ def find_container_setting_problems(container: ContainerSpec) -> Iterator[str]:
                 f"device {quote_input(device)} must have the form PATH:PATH_IN_CONTAINER:PERMISSIONS, as in "
                 "/dev/fuse:/dev/fuse:rwm, or be a CDI name"
             )
+    yield from _check_plain_values(container)
     yield from _check_isolation(container)
-    if abs(container.oom_score_adj) > OOM_SCORE_MAX:
-        yield f"OOM score is {container.oom_score_adj}; it must be between {-OOM_SCORE_MAX} and {OOM_SCORE_MAX}"
+
+
+def _check_plain_values(container: ContainerSpec) -> Iterator[str]:
+    for field in PLAIN_FIELDS:
+        valid = field.valid
+        if valid is None or not field.is_set(container) or (value := field.get_value(container)) in valid:
+            continue
+        if isinstance(valid, range):
+            yield f"{field.noun} is {value}; it must be between {valid[0]} and {valid[-1]}"
+        else:
+            yield f"{field.noun} is {quote_input(value)}; it must be {' or '.join(valid)}"
 
 
 def _check_isolation(container: ContainerSpec) -> Iterator[str]:
     isolation = container.isolation
-    for namespace, valid_modes in _NAMESPACE_MODES.items():
-        value = getattr(isolation, namespace)
-        if value and value not in valid_modes:
-            yield f"{namespace} mode is {quote_input(value)}; it must be {' or '.join(valid_modes)}"
     if isolation.uts and container.hostname:
         yield f"cannot set host name {quote_input(container.hostname)}: the container shares the host's UTS namespace"
     if isolation.runtime and not _RUNTIME_NAME_PATTERN.match(isolation.runtime):

@@ -14,6 +14,7 @@ from typing import Any, TypeAlias
 
 from swarm.actors.control.user_reply_fields import ReplyRecipient, filter_text, is_visible_file
 from swarm.model.hidden import HIDDEN_PLACEHOLDER
+from swarm.model.plain_fields import index_by_engine_key
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.users import User, owns_name
 from swarm.model.volumes.network_shares import CREDENTIALS_OPTION
@@ -33,15 +34,15 @@ _EXEC_SCHEMA = _build_schema(
     ProcessConfig=_build_schema("tty entrypoint arguments privileged user"),
 )
 _CONFIG_SCHEMA = _build_schema(
-    "Hostname Domainname User AttachStdin AttachStdout AttachStderr ExposedPorts Tty OpenStdin StdinOnce Env Cmd "
-    "Healthcheck Image WorkingDir Entrypoint StopSignal StopTimeout"
+    "Domainname AttachStdin AttachStdout AttachStderr ExposedPorts StdinOnce Env Cmd Healthcheck Image Entrypoint "
+    "StopTimeout",
+    **dict.fromkeys(index_by_engine_key("")),
 )
 _HOST_CONFIG_SCHEMA = _build_schema(
-    "NetworkMode PortBindings RestartPolicy AutoRemove LogConfig CapAdd CapDrop CgroupnsMode Dns DnsOptions DnsSearch "
-    "ExtraHosts GroupAdd IpcMode OomScoreAdj PidMode Privileged PublishAllPorts ReadonlyRootfs SecurityOpt UTSMode "
-    "UsernsMode ShmSize Sysctls Runtime Isolation CpuShares CpuPeriod CpuQuota CpusetCpus NanoCpus Memory "
-    "MemoryReservation MemorySwap MemorySwappiness OomKillDisable PidsLimit Ulimits Devices DeviceRequests Init "
-    "ConsoleSize",
+    "NetworkMode PortBindings RestartPolicy AutoRemove LogConfig ExtraHosts GroupAdd PidMode PublishAllPorts "
+    "SecurityOpt ShmSize Sysctls Isolation CpuShares CpuPeriod CpuQuota NanoCpus Memory MemoryReservation MemorySwap "
+    "MemorySwappiness OomKillDisable PidsLimit Ulimits Devices DeviceRequests ConsoleSize",
+    **dict.fromkeys(index_by_engine_key("HostConfig")),
     Mounts=_build_schema("Type Source Target ReadOnly BindOptions TmpfsOptions"),
     Binds=lambda binds: None,
 )
