@@ -48,6 +48,7 @@ from swarm.plan.requests.transactions import make_out_of_date_error, require_man
 from swarm.plan.scheduler.filters import find_static_failure, has_required_gpus
 from swarm.plan.scheduler.requirements import build_requirements
 from swarm.plan.services.job_triggers import does_rollback_start_run
+from swarm.plan.services.operational_state import is_operational_change, restore_settings
 from swarm.plan.services.revise import build_next_revision, build_rollback_spec, revise_service
 from swarm.plan.services.volume_failover import (
     describe_failover_conflict,
@@ -339,7 +340,10 @@ def rollback_service(
             f"run `swarm svc history {name}` to list the revisions, then run `swarm svc rollback {name} --to REVISION`"
         )
         # An automatic rollback clears `previous`, because the revision that it replaced has failed.
-        was_rolled_back = any(revision.number != service.revision for revision in view.revisions_of(service.id))
+        was_rolled_back = any(
+            revision.spec != service.spec and not is_operational_change(revision.spec, service.spec)
+            for revision in view.revisions_of(service.id)
+        )
         reason = (
             "was already rolled back automatically" if was_rolled_back else "has no earlier revision to roll back to"
         )
@@ -363,7 +367,11 @@ def rollback_service(
     if not is_job(revision.spec):
         status = UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=now, message="manually requested rollback")
     note = format_revision_note(f"rolled back to revision {number}", message)
-    spec = build_rollback_spec(view, service, revision) if target_revision is None else revision.spec
+    spec = (
+        build_rollback_spec(view, service, revision)
+        if target_revision is None
+        else restore_settings(revision.spec, service.spec)
+    )
     name_or_id = f"revision {number} of service {service.spec.name}"
     # The old spec is checked again: its secrets, networks or ports may have been removed or taken since.
     spec = assign_published_ports(

@@ -32,6 +32,7 @@ from swarm.plan.ingress.rollback import keep_later_route_changes
 from swarm.plan.networks.virtual_ips import allocate_vip_numbers
 from swarm.plan.services.context import strip_registry_auth
 from swarm.plan.services.job_triggers import does_update_start_run, has_different_work
+from swarm.plan.services.operational_state import is_operational_change, restore_settings
 from swarm.plan.services.run_records import record_current_run
 from swarm.plan.services.volume_failover import find_newly_unprotected_volume
 
@@ -73,6 +74,7 @@ def revise_service(
         status=service.update_status if (same and state in ACTIVE_UPDATE_STATES) or stays_halted else None,
         previous=service.previous
         if keeps_previous
+        or is_operational_change(service.spec, spec)
         or (same and _is_update_unfinished(view, service))
         or equals_ignoring_registry_auth(spec, service.spec)
         else service.revision,
@@ -187,12 +189,13 @@ def _keep_iteration(view: StoreView, job: Service, spec: ServiceSpec, now: Insta
 def build_rollback_spec(view: StoreView, service: Service, target: Revision) -> ServiceSpec:
     """Return the spec to use when rolling back to the revision `target`.
 
-    This is the spec of `target`. However, if the service has been scaled since the revision that followed `target`, the
-    current replica count is kept. Routes that have changed since that revision are kept too.
+    This is the spec of `target` with the current operational state. If the service has been scaled since the revision
+    that followed `target`, the current replica count is kept. Routes that have changed since that revision are kept
+    too.
     """
     begun = view.revision(service.id, RevisionNumber(target.number + 1))
     scaled = begun is not None and begun.spec.mode != service.spec.mode
-    spec = evolve(target.spec, mode=service.spec.mode) if scaled else target.spec
+    spec = restore_settings(evolve(target.spec, mode=service.spec.mode) if scaled else target.spec, service.spec)
     return spec if begun is None else keep_later_route_changes(spec, begun.spec, service.spec)
 
 

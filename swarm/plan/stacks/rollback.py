@@ -184,7 +184,7 @@ def _restore_spec(view: StoreView, stack: str, spec: ServiceSpec) -> ServiceSpec
         is_same = is_job(spec) or has_same_content(restored, view.files.resolve_reference(now_used))
         return evolve(use, number=now_used.number) if is_same else use
 
-    return strip_operational_state(replace_file_versions(spec, choose_version))
+    return strip_operational_state(replace_file_versions(spec, choose_version), service.spec)
 
 
 def find_lost_images(view: StoreView, target: Release) -> Iterator[StackProblem]:

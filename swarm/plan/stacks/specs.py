@@ -16,9 +16,12 @@ from swarm.model.image import format_image_name, to_familiar_name
 from swarm.model.labels import STACK_IMAGE_LABEL
 from swarm.model.objects import make_name_key
 from swarm.model.published_ports import inherit_port_assignments
-from swarm.model.specs import LATEST_FILE_NUMBER, ContainerSpec, CronSchedule, FileReference, Replicated, ServiceSpec
+from swarm.model.specs import LATEST_FILE_NUMBER, ContainerSpec, FileReference, ServiceSpec
 from swarm.model.states import EndpointMode
 from swarm.model.volumes.mounts import find_csi_mounts
+from swarm.plan.services.operational_state import keep_current_replicas as keep_current_replicas
+from swarm.plan.services.operational_state import keep_pause_and_count, strip_pause_and_count
+from swarm.plan.services.operational_state import preserve_schedule_pause as preserve_schedule_pause
 
 
 def merge_with_stored_spec(stored: ServiceSpec, desired: ServiceSpec, stale_files: Collection[str] = ()) -> ServiceSpec:
@@ -72,43 +75,16 @@ def keep_file_versions(desired: ServiceSpec, stored: ServiceSpec, stale_files: C
 
 def keep_operational_state(desired: ServiceSpec, stored: ServiceSpec) -> ServiceSpec:
     """Return `desired` with the stored schedule pause, autoscaled replica count and force counter."""
-    desired = evolve(
-        desired,
-        task=evolve(desired.task, force_update=stored.task.force_update),
-        schedule=preserve_schedule_pause(stored.schedule, desired.schedule),
-    )
-    return keep_stored_notation(keep_current_replicas(desired, stored), stored)
+    desired = evolve(desired, task=evolve(desired.task, force_update=stored.task.force_update))
+    return keep_stored_notation(keep_pause_and_count(desired, stored), stored)
 
 
-def strip_operational_state(spec: ServiceSpec) -> ServiceSpec:
-    """Return a stored spec in the form for which `keep_operational_state` keeps all of the current operational state."""
-    return evolve(
-        spec,
-        task=evolve(spec.task, force_update=0),
-        mode=spec.mode if spec.autoscale is None else Replicated(spec.autoscale.replicas_min),
-        schedule=spec.schedule and evolve(spec.schedule, is_paused=False),
-    )
+def strip_operational_state(spec: ServiceSpec, current: ServiceSpec | None = None) -> ServiceSpec:
+    """Return a stored spec in the form for which `keep_operational_state` keeps all of the current operational state.
 
-
-def keep_current_replicas(desired_spec: ServiceSpec, stored_spec: ServiceSpec) -> ServiceSpec:
-    """Return `desired_spec` with the autoscaled service's current replica count. This applies only if the file sets no
-    count, or sets the count to the autoscaling minimum.
+    `current` is the service's current spec, if `spec` is to replace it.
     """
-    rules, mode = desired_spec.autoscale, stored_spec.mode
-    if rules is None or not isinstance(mode, Replicated) or desired_spec.mode != Replicated(rules.replicas_min):
-        return desired_spec
-    return evolve(desired_spec, mode=Replicated(max(rules.replicas_min, min(rules.replicas_max, mode.replicas))))
-
-
-def preserve_schedule_pause(
-    stored_schedule: CronSchedule | None, desired_schedule: CronSchedule | None
-) -> CronSchedule | None:
-    """Return the desired cron schedule, marked as paused if the stored schedule is paused. A deploy never resumes a
-    schedule.
-    """
-    if stored_schedule is None or desired_schedule is None:
-        return desired_schedule
-    return evolve(desired_schedule, is_paused=desired_schedule.is_paused or stored_schedule.is_paused)
+    return evolve(strip_pause_and_count(spec, current or spec), task=evolve(spec.task, force_update=0))
 
 
 def _choose_image(stored_image: str, desired_image: str) -> str:
