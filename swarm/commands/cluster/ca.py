@@ -135,8 +135,10 @@ def _describe_pending_node(node: UnrotatedNode) -> str:
 def _print_root(view: RootView, now: float) -> None:
     output.print_fields(_build_fields(view, now))
     if view.rotation is not None:
-        output.print_lines(["", "New root:", view.rotation.certificate.decode("ascii").strip(), "", "Current root:"])
-    output.print_lines([view.certificate.decode("ascii").strip()])
+        output.print_lines(
+            ["", "New root:", *view.rotation.certificate.decode("ascii").strip().splitlines(), "", "Current root:"]
+        )
+    output.print_lines(view.certificate.decode("ascii").strip().splitlines())
 
 
 def _build_fields(view: RootView, now: float) -> Iterable[tuple[str, str]]:

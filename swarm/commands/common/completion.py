@@ -6,6 +6,7 @@ cannot show errors while the user is typing.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import TypeAlias
 
@@ -15,6 +16,7 @@ Completer: TypeAlias = "Callable[[click.Context, str], list[str]]"
 
 REPLY_TIMEOUT_S = 1.0
 """Seconds that a completion waits for the daemon."""
+_NAME_PATTERN = re.compile(r"[\w.:/@+-]+")
 
 
 def complete_choices(*values: str) -> Completer:
@@ -34,6 +36,8 @@ def _make_name_completer(kind: str = "") -> Completer:
     def complete(ctx: click.Context, incomplete: str) -> list[str]:
         group = "" if ctx.parent is None else ctx.parent.info_name or ""
         names = _fetch_names(kind or group, ctx.params.get("socket"))
+        # A stack's name comes from a label, and the shell would insert any text into the command line.
+        names = tuple(filter(_NAME_PATTERN.fullmatch, names))
         typed = ctx.params.get("names") or ()
         return [name for name in names if name.startswith(incomplete) and name not in typed]
 

@@ -85,7 +85,7 @@ class Context:
         elif self.json:
             output.print_json(objects)
         elif self.quiet or as_text is None:
-            output.print_lines(ids)
+            output.print_names(ids)
         else:
             as_text()
 

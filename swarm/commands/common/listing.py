@@ -107,7 +107,8 @@ def _print_with_template(template: str, header: Sequence[str], rows: Sequence[Se
         titles = dict(zip(columns, header, strict=True))
         output.print_table([_fill_template(part, columns, [titles[name] for name in columns]) for part in parts], lines)
     else:
-        output.print_lines(line for (line,) in lines)
+        # The cells are sanitized, so any tabs and line breaks are the template's own.
+        output.write("".join(f"{line}\n" for (line,) in lines))
 
 
 def _fill_template(template: str, columns: Sequence[str], row: Sequence[str]) -> str:

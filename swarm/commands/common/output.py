@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import select
 import sys
 from collections.abc import Iterable
@@ -16,10 +17,12 @@ from typing import Any
 
 import attrs
 
+from swarm.commands.common.streams import escape_controls
 from swarm.commands.common.streams import fit_table as fit_table
 from swarm.commands.common.streams import measure_width as measure_width
 from swarm.commands.common.streams import note as note
 from swarm.commands.common.streams import print_lines as print_lines
+from swarm.commands.common.streams import print_names as print_names
 from swarm.commands.common.streams import print_table as print_table
 from swarm.commands.common.streams import redirect_to_devnull as redirect_to_devnull
 from swarm.commands.common.streams import sanitize as sanitize
@@ -27,6 +30,13 @@ from swarm.commands.common.streams import write as write
 from swarm.commands.common.streams import write_stderr as write_stderr
 from swarm.model.ids import SHORT_ID_LENGTH as SHORT_ID_LENGTH
 
+_COLOR_PATTERN = "\x1b\\[[0-9;:]*m"
+_CONTROL_CHARACTER_PATTERN = re.compile(
+    f"{_COLOR_PATTERN}|[\0-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069]"
+)
+"""Matches ANSI color sequences, and characters that control a terminal or reorder text. The characters are escaped in
+log output. Color sequences are passed through, and the color is reset at the end of the line.
+"""
 _SECRET_FIELDS = frozenset({"registry_auth", "root_key"})
 _HEX_FIELDS = frozenset({"raft_id"})
 """The names of the 63-bit integer fields. JSON parsers would keep only 53 bits of such a number, so these fields are
@@ -97,6 +107,17 @@ def write_bytes(data: bytes, *, to_stderr: bool = False) -> None:
         raise SystemExit(0) from None
 
 
+def escape_for_terminal(data: bytes) -> bytes:
+    """Escape everything in `data` that could control a terminal, except colors."""
+    text = data.decode(errors="backslashreplace").replace("\r\n", "\n")
+    escaped = _CONTROL_CHARACTER_PATTERN.sub(
+        lambda match: match[0] if match[0][1:] else match[0].encode("unicode_escape").decode(), text
+    )
+    if "\x1b[" in escaped:
+        escaped = "\n".join(f"{line}\x1b[0m" if "\x1b[" in line else line for line in escaped.split("\n"))
+    return escaped.encode()
+
+
 def is_terminal(stderr: bool) -> bool:
     return (sys.stderr if stderr else sys.stdout).isatty()
 
@@ -120,13 +141,23 @@ def flush_stdout() -> bool:
     return True
 
 
+def dump_json(document: Any, indent: int | None = None) -> str:
+    """Serialize plain JSON, keeping printable characters as they are. `json` alone would leave C1 controls unescaped."""
+    lines = json.dumps(document, indent=indent, ensure_ascii=False).split("\n")
+    return "\n".join([escape_controls(line, _escape_like_json) for line in lines])
+
+
+def _escape_like_json(char: str) -> str:
+    return json.dumps(char)[1:-1]
+
+
 def print_json(value: Any) -> None:
-    write(json.dumps(to_json(value), indent=2, ensure_ascii=False) + "\n")
+    write(dump_json(to_json(value), indent=2) + "\n")
 
 
 def format_json_line(value: Any) -> str:
     """Format a value as one line of JSON, for streams of documents."""
-    return json.dumps(to_json(value), ensure_ascii=False) + "\n"
+    return dump_json(to_json(value)) + "\n"
 
 
 def warn(warnings: Iterable[str]) -> None:

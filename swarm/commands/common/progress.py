@@ -309,8 +309,9 @@ def print_log_tail(context: Context, task: TaskId) -> None:
     try:
         for item in context.stream(FollowLogs(task, tail=LOG_TAIL_LINES), timeout_s=LOG_TAIL_TIMEOUT_S):
             if item.line is not None:
-                text = item.line.data.decode(errors="replace")  # Keeps its colors.
-                output.write_stderr(f"{item.task_name}@{output.sanitize(item.node_name)} | {text}\n")
+                source = output.sanitize(f"{item.task_name}@{item.node_name}")
+                for text in output.escape_for_terminal(item.line.data).decode().split("\n"):
+                    output.write_stderr(f"{source} | {text}\n")
     except SwarmError:
         pass  # The error is still reported without them.
 

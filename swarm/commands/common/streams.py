@@ -1,5 +1,8 @@
 """Writes lines and tables to stdout and notes to stderr, handling closed pipes and full disks.
 
+Names, labels and errors come from other users and from nodes. The `print_*` functions and `note` escape them, so callers
+need not. Only `write` and `write_stderr` pass text on unchanged.
+
 This module has very few imports, since the most common commands load no other module for their output.
 """
 
@@ -74,18 +77,27 @@ def redirect_to_devnull(stream: TextIO) -> None:
 
 
 def print_lines(lines: Iterable[str]) -> None:
-    """Print lines to stdout."""
-    write("".join(f"{line}\n" for line in lines))
+    """Print each string to stdout as exactly one line, with its control characters escaped."""
+    write("".join(f"{escape_controls(line)}\n" for line in lines))
+
+
+def print_names(names: Iterable[str]) -> None:
+    """Print names or IDs for a script, one per line. Spaces are escaped too, because `$(...)` splits at them."""
+    print_lines(name.replace(" ", r"\x20") for name in names)
+
+
+def _escape_like_python(char: str) -> str:
+    return char.encode("unicode_escape").decode()
+
+
+def escape_controls(text: str, escape: Callable[[str], str] = _escape_like_python) -> str:
+    """Return `text` with `escape` applied to each character that is not printable, including line breaks."""
+    return text if text.isprintable() else "".join(char if char.isprintable() else escape(char) for char in text)
 
 
 def sanitize(text: str) -> str:
     """Return `text` as a single line with terminal control characters escaped. Text from nodes and tasks is untrusted."""
-    if text.isprintable():
-        return text
-    escaped = (
-        char if char.isprintable() else char.encode("unicode_escape").decode() for char in " ".join(text.split())
-    )
-    return "".join(escaped)
+    return text if text.isprintable() else escape_controls(" ".join(text.split()))
 
 
 def print_table(header: Sequence[str], rows: Iterable[Sequence[str]], *, no_truncate: bool = False) -> None:

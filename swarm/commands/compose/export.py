@@ -13,6 +13,7 @@ from typing import Any
 import yaml
 from attrs import evolve
 
+from swarm.commands.common.streams import escape_controls
 from swarm.commands.compose.backups import BACKUP_KEY, export_backup_policy
 from swarm.commands.compose.deploy import UNLIMITED_SWAP_BYTES
 from swarm.commands.compose.gpus import export_gpu_request
@@ -74,8 +75,18 @@ _NoAliasDumper.add_representer(
 )
 
 
+def _represent_text(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
+    """Put text with control characters in double quotes, the only style that has escapes."""
+    return dumper.represent_scalar("tag:yaml.org,2002:str", text, None if text.replace("\n", "").isprintable() else '"')
+
+
+_NoAliasDumper.add_representer(str, _represent_text)
+
+
 def dump_compose_yaml(tree: YamlMapping) -> str:
-    return yaml.dump(tree, Dumper=_NoAliasDumper, sort_keys=False, allow_unicode=True, width=100)
+    lines = yaml.dump(tree, Dumper=_NoAliasDumper, sort_keys=False, allow_unicode=True, width=100).split("\n")
+    # PyYAML leaves some characters unescaped, such as those that reverse the text's direction.
+    return "\n".join(map(escape_controls, lines))
 
 
 def build_compose_file(

@@ -23,7 +23,7 @@ def show_prediction(context: Context, request: RunWhatIf) -> None:
         output.print_json(prediction)
         return
     if context.quiet:
-        output.print_lines([task.name for task in prediction.tasks])
+        output.print_names([task.name for task in prediction.tasks])
         return
     print_prediction(prediction, request)
 

@@ -246,7 +246,7 @@ def _print_items(context: Context, items: Sequence[RecoveryItem]) -> None:
     if context.format == "json":
         output.print_json(items)
     elif context.quiet:
-        output.print_lines([item.name for item in items if item.state is RecoveryState.RESTORED])
+        output.print_names([item.name for item in items if item.state is RecoveryState.RESTORED])
     elif rows:
         output.print_table(("KIND", "NAME", "STATE", "BACKUP", "NODE"), rows, no_truncate=True)
 

@@ -6,8 +6,6 @@ go to stderr.
 
 from __future__ import annotations
 
-import json
-import re
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
 from functools import partial
@@ -17,6 +15,7 @@ from attrs import evolve
 from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_usage_error, fail, report_usage_errors
+from swarm.commands.common.output import escape_for_terminal as escape_for_terminal
 from swarm.commands.common.parse import parse_duration_s
 from swarm.commands.common.progress import STREAM_HEALTHY_AFTER_S
 from swarm.commands.services.cron_runs import make_run_filter
@@ -28,13 +27,6 @@ from swarm.wire.log_lines import RETRYABLE_ERROR_CODES, LineAssembler, ShownLogL
 from swarm.wire.messages.control import FollowLogs, LogItem
 from swarm.wire.messages.node import TaskLogLine
 
-_COLOR_PATTERN = "\x1b\\[[0-9;:]*m"
-_CONTROL_CHARACTER_PATTERN = re.compile(
-    f"{_COLOR_PATTERN}|[\0-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069]"
-)
-"""Matches ANSI color sequences, and characters that control a terminal or reorder text. The characters are escaped in
-log output. Color sequences are passed through, and the color is reset at the end of the line.
-"""
 RESUME_ATTEMPTS_MAX = 30
 RETRY_DELAY_S = 0.5
 
@@ -139,17 +131,6 @@ def format_log_item(item: LogItem, query: LogsQuery, timestamps: TimestampFormat
     return before + line.data.replace(b"\n", b"\n" + before) + after
 
 
-def escape_for_terminal(data: bytes) -> bytes:
-    """Escape everything in `data` that could control a terminal, except colors."""
-    text = data.decode(errors="backslashreplace").replace("\r\n", "\n")
-    escaped = _CONTROL_CHARACTER_PATTERN.sub(
-        lambda match: match[0] if match[0][1:] else match[0].encode("unicode_escape").decode(), text
-    )
-    if "\x1b[" in escaped:
-        escaped = "\n".join(f"{line}\x1b[0m" if "\x1b[" in line else line for line in escaped.split("\n"))
-    return escaped.encode()
-
-
 def format_json_lines(item: LogItem) -> Iterator[str]:
     """Yield one JSON document per log line. Its `encoding` field distinguishes text from base64-encoded bytes."""
     if item.line is None:
@@ -160,7 +141,7 @@ def format_json_lines(item: LogItem) -> Iterator[str]:
         value = output.to_json(data)
         is_text = value.encode() == data
         document["line"] |= {"data": value, "encoding": "utf-8" if is_text else "base64"}
-        yield json.dumps(document, ensure_ascii=False) + "\n"
+        yield output.dump_json(document) + "\n"
 
 
 def _parse_since(text: str, now: float) -> float:
