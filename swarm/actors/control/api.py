@@ -164,7 +164,7 @@ class ControlApi(
                 view, spec, self._get_author(turn), self._clock.now(), self._manager.entropy, request.message
             )
             group = (*build_version_guards(view, request.spec), *group)
-            losses = list_mount_losses(view, [spec])
+            losses = list_mount_losses(view, [spec], user=find_user(view, self._get_author(turn)))
             return group, lambda after: _add_losses(api.ServiceWriteResult(find_service(after, id), warnings), losses)
 
         if request.plan_only:
@@ -212,7 +212,7 @@ class ControlApi(
                 service = find_service(view, update.id)
             # The transaction is never committed. It is built only so that a dry run fails wherever the real write would.
             authorize_changes(view, group, self._get_author(turn))
-            losses = list_mount_losses(view, [spec])
+            losses = list_mount_losses(view, [spec], user=find_user(view, self._get_author(turn)))
             slices = preview_service_change(view.dump(), view.version, spec, now, self._manager.entropy)
             if former is not None and (covered := list_covered_volumes(view, former)):
                 warnings += (*await run_in_slices(preview_ended_backups(view.dump(), view.version, group, covered)),)

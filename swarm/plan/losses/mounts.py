@@ -27,6 +27,7 @@ from swarm.model.reports.losses import DataLoss, LossKind, limit_losses
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.specs.services import is_job
 from swarm.model.store.view import StoreView
+from swarm.model.users import User, owns_stack
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import RETENTION_DAYS, DataMount
 from swarm.plan.backups.schedule import has_data
@@ -61,15 +62,22 @@ class _MountedData:
 
 
 def list_mount_losses(
-    view: StoreView, specs: Sequence[ServiceSpec], obsolete: Sequence[Service] = (), *, kept: Collection[str] = ()
+    view: StoreView,
+    specs: Sequence[ServiceSpec],
+    obsolete: Sequence[Service] = (),
+    *,
+    kept: Collection[str] = (),
+    user: User | None = None,
 ) -> tuple[DataLoss, ...]:
     """Return the data that is left behind or hidden if `specs` are created or updated.
 
-    `obsolete` are the services that the change no longer lists. They are removed, unless `kept` has their names.
+    `obsolete` are the services that the change no longer lists. They are removed, unless `kept` has their names. `user` is
+    the author, if the change creates services. The result describes the directories that `specs` mount, so show it only
+    after the specs have been authorized.
     """
     losses: list[DataLoss] = []
     replaced: set[str] = set()
-    orphans = cache(partial(_group_orphaned_records, view))
+    orphans = cache(partial(_group_orphaned_records, view, user))
     for spec in specs:
         if (service := view.get_service_by_name(spec.name)) is not None:
             is_same = (get_mounts(service.spec), service.spec.labels) == (get_mounts(spec), spec.labels)
@@ -145,13 +153,18 @@ def _get_image_name(spec: ServiceSpec) -> str:
     )
 
 
-def _group_orphaned_records(view: StoreView) -> dict[str, list[DataMount]]:
+def _group_orphaned_records(view: StoreView, user: User | None) -> dict[str, list[DataMount]]:
     """Return the records that removed services of stacks have left, by the service's key in its Compose file."""
     groups: dict[str, list[DataMount]] = {}
     for record in view.data_mounts.all():
-        if record.stack and view.get_service_by_name(record.service_name) is None:
+        if record.stack and view.get_service_by_name(record.service_name) is None and _is_visible(record, user):
             groups.setdefault(record.service_name.removeprefix(f"{record.stack}_"), []).append(record)
     return groups
+
+
+def _is_visible(record: DataMount, user: User | None) -> bool:
+    """Return True if the user may learn of the directory. Every user can list the named volumes of all stacks."""
+    return user is None or owns_stack(user, record.stack) or locate_record(record).kind is LocationKind.VOLUME
 
 
 def _list_orphaned_data(

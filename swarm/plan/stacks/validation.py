@@ -19,6 +19,7 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.hidden import get_registry_auth
 from swarm.model.ids import IdGenerator, Instant, NodeId, Version
 from swarm.model.objects import Service, Task
+from swarm.model.reports.losses import DataLoss
 from swarm.model.reports.releases import DeployResult, StackProblem
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import Release, ReleaseKind, ReleaseResult, ReleaseStep, Stack, StackDeclaration, StepVerb
@@ -197,13 +198,12 @@ def _validate(
     if scratch.stacks.get(draft.stack) is None:  # the steps are authorized with the stack's creator on record
         _apply(scratch, [(Create(_build_new_stack(scratch, release)),)])
     ctx = StepContext(release, declaration, draft.created_at, ids, checks.check_templates)
-    obsolete = find_obsolete_services(declaration, inventory)
-    removed = {step.name for step in steps if step.kind == "service" and step.verb is StepVerb.REMOVE}
-    losses = list_mount_losses(
-        scratch, declaration.services, obsolete, kept={it.spec.name for it in obsolete} - removed
-    )
+    user = find_author(scratch, NodeId(draft.author))
+    losses = _list_release_losses(scratch, steps, declaration, inventory, user)
     coverage = yield from read_backup_coverage(scratch, ctx.now)
     problems, warnings = yield from _rehearse_steps(scratch, ctx, conflicts, checks)
+    if problems and user is not None and user.access is not UserRole.ADMIN:
+        losses = ()  # any problem can keep a spec from being authorized, so its mounts may be another stack's
     new_coverage = yield from read_backup_coverage(scratch, ctx.now)
     warnings += [*(loss.text for loss in losses), *describe_coverage_loss(coverage, new_coverage, steps)]
 
@@ -226,6 +226,19 @@ def _validate(
     if is_needed:
         return Proposal(evolve(result, release=release.number), release, declaration)
     return Proposal(evolve(result, release=0 if running is None or running.error else running.number))
+
+
+def _list_release_losses(
+    view: StoreView,
+    steps: Sequence[ReleaseStep],
+    declaration: StackDeclaration,
+    inventory: Inventory,
+    user: User | None,
+) -> tuple[DataLoss, ...]:
+    obsolete = find_obsolete_services(declaration, inventory)
+    removed = {step.name for step in steps if step.kind == "service" and step.verb is StepVerb.REMOVE}
+    kept = {service.spec.name for service in obsolete} - removed
+    return list_mount_losses(view, declaration.services, obsolete, kept=kept, user=user)
 
 
 def _count_changes(steps: Iterable[ReleaseStep]) -> int:
