@@ -306,7 +306,7 @@ def _restore_mount_credentials(
         f"cannot change the options of mount {truncate_input(requested_mount.target)}: the mount's credentials "
         "belong to another stack"
     )
-    raise SwarmError(ErrorCode.INVALID, text, {"hint": "use a secret of your own stack, or ask an admin"})
+    raise SwarmError(ErrorCode.INVALID, text, {"hint": "use one of your own stack's secrets, or ask an admin"})
 
 
 def _get_mounts(spec: ServiceSpec) -> tuple[Mount, ...]:

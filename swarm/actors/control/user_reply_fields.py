@@ -60,15 +60,19 @@ PUBLIC_EVENT_SUBJECTS = frozenset(
 stack. All remaining events are visible only to admins.
 """
 
+_WORD_PATTERN = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9._-]*[a-zA-Z0-9])?")
 _SECRET_MENTION_PATTERN = re.compile(
-    r"""(?: \bsecret(?:-add|-rm|[ ](?:create|update|rm|inspect|name))?[ ]['"]? | /secrets/ )
-        (?= ([a-zA-Z0-9](?:[a-zA-Z0-9._-]*[a-zA-Z0-9])?) )""",
+    rf"""(?> \b(?:swarm|docker)[ ]secret[ ](?:create|update|rm|inspect|ls) (?![\w-]) (?:[ ]NAME(?=[ ]) | [ ]['"]?)?
+           | \bsecret (?: -add | -rm | [ ]name(?=[ ]['"]) )? [ ] ['"]?
+           | /secrets/ )
+         (?= ( (?>{_WORD_PATTERN.pattern}) (?!=NAME) | ) )  # empty if no name follows, or only the placeholder NAME""",
     re.VERBOSE,
 )
-"""Matches a secret's name in a message: `secret NAME`, `secret 'NAME'`, a flag or command in a hint, or a path."""
-_NON_NAME_WORDS = frozenset({"and", "driver", "is", "ls", "name", "needs", "of", "or", "that", "with"})
-"""Words that can follow "secret" in a message but are not the name of a secret."""
-_WORD_PATTERN = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9._-]*[a-zA-Z0-9])?")
+"""Matches the label before a secret's name: `secret NAME`, `secret 'NAME'`, a flag or command in a hint, or a path.
+
+Any word can be a name, so a daemon's message must put nothing else after "secret". A test checks that.
+"""
+_WITHHELD_DETAILS = "(details are hidden, because they name another stack's secret)"
 _CREDENTIAL_KEY_REGEX = r"(?:pass(?:word|wd|phrase)?2?|secret|token|key)"
 _CREDENTIAL_OPTION_PATTERN = re.compile(rf"(?<![a-z])({_CREDENTIAL_KEY_REGEX}=)(?:[^,]|,,)+", re.IGNORECASE)
 """A pattern that matches a credential in mount options. The match includes doubled commas, which the kernel treats as
@@ -81,19 +85,28 @@ _URL_USERINFO_PATTERN = re.compile(r"(?<=://)[^/@\s]+(?=@)")
 def filter_text(recipient: ReplyRecipient, text: str) -> str:
     """Redact mount passwords and the names of other stacks' secrets from a note, warning or error message.
 
-    Secret names are recognized by the surrounding words rather than looked up, because history entries can mention
-    secrets that no longer exist.
+    Secret names are recognized by their label rather than looked up, because history entries can mention secrets that no
+    longer exist.
     """
-    if "secret" in text:
-        names = (
-            {name.casefold() for name in _SECRET_MENTION_PATTERN.findall(text)}
-            - _NON_NAME_WORDS
-            - recipient.known_names
-        )
-        if hidden := {name for name in names if not owns_name(recipient.person, name)}:
-            # A secret driver's error may repeat the name without any context, so replace every occurrence.
-            text = _WORD_PATTERN.sub(lambda word: HIDDEN_PLACEHOLDER if word[0].casefold() in hidden else word[0], text)
-    return redact_mount_passwords(text)
+    return redact_mount_passwords(_redact_secret_names(recipient, text) if "secret" in text else text)
+
+
+def _redact_secret_names(recipient: ReplyRecipient, text: str) -> str:
+    labeled = {
+        match.start(1): name
+        for match in _SECRET_MENTION_PATTERN.finditer(text)
+        if (name := match[1].casefold()) and name not in recipient.known_names and not owns_name(recipient.person, name)
+    }
+    if not labeled:
+        return text
+    names = {*labeled.values()}
+    unlabeled = {word.start() for word in _WORD_PATTERN.finditer(text) if word[0].casefold() in names} - labeled.keys()
+    if not unlabeled:
+        return _WORD_PATTERN.sub(lambda word: HIDDEN_PLACEHOLDER if word.start() in labeled else word[0], text)
+    # An engine or a driver may have repeated the name, or the name is also an ordinary word. Showing it would reveal it in
+    # the first case, and masking it in the second ("the *** file is missing"), so its context is withheld too.
+    first = min(labeled)
+    return f"{text[:first]}{HIDDEN_PLACEHOLDER} {_WITHHELD_DETAILS}" if first < min(unlabeled) else _WITHHELD_DETAILS
 
 
 def _filter_url(recipient: ReplyRecipient, url: str) -> str:

@@ -115,7 +115,7 @@ async def fetch_secret_content(
     dial: PluginDialer | None, file: ClusterFile, request_body: Mapping[str, Any]
 ) -> FileContent:
     """Fetch a secret's content for one task from its driver. Raise UNAVAILABLE with the reason if that fails."""
-    driver_label = f"secret driver {file.driver}"
+    driver_label = f"driver {file.driver}"
     with trio.move_on_after(DRIVER_TIMEOUT_S):
         try:
             stream = None if dial is None else await dial(file.driver)
@@ -147,6 +147,6 @@ def _parse_secret_value(driver_label: str, status: int, body: bytes) -> bytes:
             f"{driver_label} returned an error: {truncate_text(error, ERROR_LENGTH_MAX) or f'HTTP status {status}'}",
         )
     if not data or len(data) > FILE_BYTES_MAX[FileKind.SECRET]:
-        size = f"a secret of {len(data)} bytes" if data else "an empty value"
+        size = f"a value of {len(data)} bytes" if data else "an empty value"
         raise SwarmError(ErrorCode.UNAVAILABLE, f"{driver_label} returned {size}")
     return data

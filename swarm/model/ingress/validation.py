@@ -39,7 +39,7 @@ def _check_route(route: Route) -> Iterator[str]:
     yield find_path_problem(route.path)
     yield from _check_redirect(route) if route.redirect else _check_backend(route)
     if route.auth_number < 0:
-        yield f"the version of the auth secret is {route.auth_number}; it cannot be negative"
+        yield f"the auth secret's version is {route.auth_number}; it cannot be negative"
     if len(route.allow) > RANGES_PER_ROUTE_MAX:
         yield f"allow has {len(route.allow)} ranges; at most {RANGES_PER_ROUTE_MAX} are allowed"
     yield from (f"allow: {problem}" for problem in map(find_address_range_problem, route.allow) if problem)

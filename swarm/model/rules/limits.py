@@ -79,7 +79,7 @@ _FIELD_DISPLAY_NAMES = {
     ("CronSchedule", "times"): "schedule",
     ("Dependency", "service"): "after",
     ("ScaleMetric", "source"): "autoscale metric",
-    ("FileReference", "name"): "secret or config",
+    ("FileReference", "name"): "secret/config",
     ("NetworkAttachment", "name"): "network",
     ("Port", "name"): "port name",
     ("Route", "host"): "route host",

@@ -43,7 +43,7 @@ def find_file_problems(kind: FileKind, name: str, data: bytes, driver: str = "")
     if driver and kind is not FileKind.SECRET:
         errors.append(f"{kind.value} {name} cannot have a driver; only secrets can")
     elif driver and (not _DRIVER_NAME_PATTERN.match(driver) or ".." in driver):
-        errors.append(f"{quote_input(driver)} is not a valid secret driver name")
+        errors.append(f"{quote_input(driver)} is not a valid driver name")
     elif driver and data:
         errors.append(f"{kind.value} {name} cannot have both content and a driver; specify only one")
     elif driver:

@@ -40,7 +40,7 @@ def build_share_options(kind: str, source: str, options: str, secret: str) -> di
     given = [option for option in options.split(",") if option]
     if any(map(_PASSWORD_OPTION_PATTERN.match, given)):
         raise ValueError(
-            "mount options are visible to all operators: store the password in a secret and reference it with secret=NAME"
+            "mount options are visible to all operators: store the password in a secret, and reference it with secret=NAME"
         )
     if kind == "nfs":
         host, _, path = source.rpartition(":/")

@@ -42,7 +42,7 @@ def check_login_secret(secret: ClusterFile, service_name: str) -> None:
     raise SwarmError(
         ErrorCode.INVALID,
         f"secret {secret.name} cannot protect a route of service {service_name}: {problem}",
-        {"hint": "`auth` needs an ordinary secret with one user:password line for each login"},
+        {"hint": "`auth` needs an ordinary secret, with one user:password line for each login"},
     )
 
 

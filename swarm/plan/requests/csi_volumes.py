@@ -111,15 +111,13 @@ def _find_spec_problems(view: StoreView, spec: CsiVolumeSpec) -> Iterator[str]:
         yield f"owner {quote_input(spec.file_owner)} is not valid: use a numeric UID or UID:GID, such as 472:472"
     for key in spec.options:
         if any(word in key.lower() for word in _SECRET_WORDS):
-            yield f"option {key} would be visible to everyone: store its value in a secret and add `--secret {key}=NAME`"
+            yield f"option {key} would be visible to everyone: store its value in a secret, and add `--secret {key}=NAME`"
     for name in spec.secrets.values():
         file = view.files.get_latest(FileKind.SECRET, name)
         if file is None:
             yield f"there is no secret {quote_input(name)}; create it with `swarm secret create {name} FILE`"
         elif file.driver:
-            yield (
-                f"secret {name} can only be used by tasks, because its content comes from secret driver {file.driver}"
-            )
+            yield (f"secret {name} can only be used by tasks, because its content comes from driver {file.driver}")
 
 
 def _is_valid_owner(text: str) -> bool:

@@ -97,7 +97,7 @@ def update_file(view: StoreView, request: UpdateFileParameters, author: NodeId, 
         )
     volumes = [volume.id for volume in view.volumes.of_drivers.all() if newest.name in volume.spec.secrets.values()]
     if request.driver and volumes and newest.kind is FileKind.SECRET:
-        text = f"volume {volumes[0]} uses secret {newest.name}, but a secret driver provides content only to tasks"
+        text = f"volume {volumes[0]} uses secret {newest.name}, but a driver provides content only to tasks"
         raise SwarmError(ErrorCode.PRECONDITION, text)
     labels = {key: value for key, value in newest.labels.items() if key not in removed}
     data = newest.data if request.data is None else request.data

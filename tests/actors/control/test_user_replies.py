@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import ast
+from pathlib import Path
 from typing import Any
 
 import pytest
 from attrs import evolve, frozen
 
+import swarm
 from swarm.actors.control.user_replies import filter_reply, restore_hidden_fields
 from swarm.actors.control.views import build_task_views
 from swarm.model.changes import Create
@@ -43,6 +46,7 @@ from swarm.wire.messages.secrets import FileView, ListFiles
 from swarm.wire.permissions import get_rule
 from tests.plan.requests.world import World
 
+WITHHELD = "(details are hidden, because they name another stack's secret)"
 VIC = User("vic")
 ANNA = User("anna", UserRole.DEPLOYER, ("shop",))
 ROOT = User("root", UserRole.ADMIN)
@@ -146,7 +150,16 @@ def test_events_of_unlisted_subjects_are_for_admins(subject: str) -> None:
         ("swarm secret create bank_key FILE", "swarm secret create *** FILE"),
         ("swarm svc update x --secret-rm bank_key", "swarm svc update x --secret-rm ***"),
         ("cannot mount /run/secrets/bank_key", "cannot mount /run/secrets/***"),
-        ("secret k1: secret driver vault says: no kv/k1", "secret ***: secret driver vault says: no kv/***"),
+        ("secret k1: driver vault says: sealed", "secret ***: driver vault says: sealed"),
+        ("secret k1: driver vault says: no kv/k1", f"secret *** {WITHHELD}"),
+        ("secret key not found; the key file is missing", f"secret *** {WITHHELD}"),
+        ("cannot mount /files/K1 at /run/secrets/k1", WITHHELD),
+        ("secret k1 added, secret k2 added, k2 is empty", f"secret *** {WITHHELD}"),
+        ("run `swarm secret ls`, or `swarm secret create NAME FILE`",) * 2,
+        ("option token is visible: add `--secret token=NAME`",) * 2,
+        ("docker secret rm bank_key", "docker secret rm ***"),
+        ("no swarm secret bank_key", "no swarm secret ***"),
+        ("secret name 'bank_key' is too long", "secret name '***' is too long"),
         ("data: user=b,password=a,,b,vers=3: denied", "data: user=b,password=***,vers=3: denied"),
     ],
 )
@@ -154,6 +167,27 @@ def test_foreign_secret_names_are_redacted_in_texts(text: str, visible: str) -> 
     assert read_as(ANNA, LogItem(note=text)).note == visible
     error = read_as(ANNA, SwarmError(ErrorCode.INVALID, text, {"hint": text}))
     assert (error.code, error.text, error.details) == (ErrorCode.INVALID, visible, {"hint": visible})
+
+
+@pytest.mark.parametrize("name", ["key", "and", "driver", "name", "NAME", "ls", "create", "update", "with"])
+def test_redacted_text_is_the_same_for_every_secret_name(name: str) -> None:
+    for text in ("secret {0} added", "no secret '{0}'", "secret {0}: the {0} file", "{0} at /run/secrets/{0}"):
+        assert read_as(VIC, LogItem(note=text.format(name))) == read_as(VIC, LogItem(note=text.format("x1")))
+
+
+def test_daemon_messages_put_only_a_name_after_the_word_secret() -> None:
+    """Users would see `***` in place of any other word."""
+    garbled = []
+    for package in ("actors", "executors", "model", "plan"):
+        for path in (Path(swarm.__file__).parent / package).rglob("*.py"):
+            if "secret " in (source := path.read_text()) and path.name != "user_reply_fields.py":
+                nodes = [*ast.walk(ast.parse(source))]
+                docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+                texts = [str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings]
+                garbled += [
+                    text for text in texts if "secret " in text and read_as(VIC, LogItem(note=text)).note != text
+                ]
+    assert garbled == []
 
 
 def test_error_repeats_the_names_in_the_request() -> None:

@@ -115,15 +115,15 @@ async def test_driver_is_called_for_each_task_with_dockers_field_names(
 @pytest.mark.parametrize(
     ("answer", "status", "text"),
     [
-        ({"Err": "sealed"}, 200, "secret driver vault returned an error: sealed"),
-        ({"Err": "sealed" * 100}, 500, "secret driver vault returned an error: sealed"),
-        ({}, 200, "secret driver vault returned an empty value"),
-        ({"Value": None, "Err": None}, 200, "secret driver vault returned an empty value"),
-        ({"Value": "no base64"}, 200, "secret driver vault returned an empty value"),
-        ([], 200, "secret driver vault returned an empty value"),
-        (b"not found", 404, "secret driver vault returned an error: HTTP status 404"),
-        (make_secret_reply(bytes(500 * 1024)), 200, "secret driver vault returned a secret of 512000 bytes"),
-        (make_secret_reply(bytes(4 << 20)), 200, "secret driver vault: the response is longer than 2097152 bytes"),
+        ({"Err": "sealed"}, 200, "driver vault returned an error: sealed"),
+        ({"Err": "sealed" * 100}, 500, "driver vault returned an error: sealed"),
+        ({}, 200, "driver vault returned an empty value"),
+        ({"Value": None, "Err": None}, 200, "driver vault returned an empty value"),
+        ({"Value": "no base64"}, 200, "driver vault returned an empty value"),
+        ([], 200, "driver vault returned an empty value"),
+        (b"not found", 404, "driver vault returned an error: HTTP status 404"),
+        (make_secret_reply(bytes(500 * 1024)), 200, "driver vault returned a value of 512000 bytes"),
+        (make_secret_reply(bytes(4 << 20)), 200, "driver vault: the response is longer than 2097152 bytes"),
     ],
 )
 async def test_driver_failure_is_reported_with_the_drivers_message(
@@ -145,9 +145,7 @@ async def test_hanging_driver_call_does_not_block_other_requests(autojump_clock:
             agent = await here.ready()
 
             async def first() -> None:
-                with pytest.raises(
-                    SwarmError, match=f"secret driver vault did not respond within {DRIVER_TIMEOUT_S:g} s"
-                ):
+                with pytest.raises(SwarmError, match=f"driver vault did not respond within {DRIVER_TIMEOUT_S:g} s"):
                     await get(here, agent)
 
             async with trio.open_nursery() as waiting:

@@ -486,7 +486,7 @@ def test_driver_backed_secret_has_no_content_of_its_own() -> None:
     world.update(b"", driver="org/vault:2")
     world.update(b"own", driver="")
     world.apply((Create(CsiVolume("v1", CsiVolumeSpec("data", "disk", secrets={"k": "key"}))),))
-    with pytest.raises(SwarmError, match="volume data uses secret key, but a secret driver"):
+    with pytest.raises(SwarmError, match="volume data uses secret key, but a driver"):
         world.update(b"", driver="vault")
 
 
@@ -495,11 +495,11 @@ def test_driver_backed_secret_has_no_content_of_its_own() -> None:
     [
         (CONFIG, b"", "vault", "config key cannot have a driver; only secrets can"),
         (SECRET, b"x", "vault", "secret key cannot have both content and a driver"),
-        (SECRET, b"", "../../engine", "is not a valid secret driver name"),
-        (SECRET, b"", "a/../b", "is not a valid secret driver name"),
-        (SECRET, b"", "a b", "is not a valid secret driver name"),
-        (SECRET, b"", "v?x=1", "is not a valid secret driver name"),
-        (SECRET, b"", "v" * 256, "is not a valid secret driver name"),
+        (SECRET, b"", "../../engine", "is not a valid driver name"),
+        (SECRET, b"", "a/../b", "is not a valid driver name"),
+        (SECRET, b"", "a b", "is not a valid driver name"),
+        (SECRET, b"", "v?x=1", "is not a valid driver name"),
+        (SECRET, b"", "v" * 256, "is not a valid driver name"),
         (SECRET, b"", "", "secret key is empty"),
     ],
 )

@@ -139,7 +139,7 @@ class _UserFilteredIndex(ObjectIndex):
         for file in self._visible.unfiltered.files.all():
             if file.kind is kind and not is_visible_file(user, file) and derive_file_id(file) == name_or_id:
                 raise SwarmError(
-                    ErrorCode.DENIED, f"{user.name} may not use {name_or_id}: the secret belongs to another stack"
+                    ErrorCode.DENIED, f"{user.name} may not use {name_or_id}: it is another stack's secret"
                 )
         return super().find_file(kind, name_or_id)
 
