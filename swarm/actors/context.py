@@ -382,10 +382,6 @@ class NodeContext:
             log.warning("%s", error.text)
             self.file = file
 
-    def find_agent(self, node_id: NodeId) -> Ref | None:
-        """Return a reference to a node's agent, or None if there is no link to that node."""
-        return self.find_actor(node_id, "agent")
-
     def find_actor(self, node_id: NodeId, name: str) -> Ref | None:
         """Return a reference to the named actor on a node, or None if there is no link to that node. Local actors need
         no link.
@@ -396,6 +392,15 @@ class NodeContext:
             if link.is_open and link.peer.node_id == node_id and link.peer.role is not PeerRole.ANONYMOUS:
                 return link.ref(name)
         return None
+
+    def list_manager_actors(self, name: str) -> list[Ref]:
+        """Return references to the named actor on all other connected managers."""
+        managers = {
+            link.peer.node_id: link
+            for link in self.links.all
+            if link.is_open and link.peer.role is PeerRole.MANAGER and link.peer.node_id != self.node_id
+        }
+        return [link.ref(name) for link in managers.values()]
 
 
 @frozen
@@ -447,26 +452,6 @@ class ManagerContext:
     @property
     def cluster_id(self) -> ClusterId:
         return self.node.cluster_id
-
-    def find_agent(self, node_id: NodeId) -> Ref | None:
-        """Return a reference to a node's agent, or None if there is no link to that node."""
-        return self.node.find_agent(node_id)
-
-    def list_log_relays(self) -> list[Ref]:
-        """Return references to the log relays of all other connected managers."""
-        return self.list_manager_actors("log_relay")
-
-    def list_manager_actors(self, actor: str) -> list[Ref]:
-        """Return references to the named actor on all other connected managers.
-
-        A node may be linked to any manager, not necessarily the leader.
-        """
-        managers = {
-            link.peer.node_id: link
-            for link in self.node.links.all
-            if link.is_open and link.peer.role is PeerRole.MANAGER and link.peer.node_id != self.node_id
-        }
-        return [link.ref(actor) for link in managers.values()]
 
     def get_advertise_address(self) -> str:
         """Return the host:port at which other nodes reach this manager."""

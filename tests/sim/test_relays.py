@@ -35,6 +35,7 @@ from tests.sim.test_exec_processes import assert_exec_echoes
 from tests.sim.test_image_uploads import DIGEST, IMAGE
 
 MANAGERS = ("m1", "m2", "m3")
+TAGS_WITH_EFFECTS = ("exec.run_there", "relay.request", "drills.stand_still", "drills.start")
 
 
 def list_linked_nodes(world: World, name: str) -> list[str]:
@@ -102,6 +103,10 @@ async def start_drill(world: World) -> None:
     await world.ask("m1", StartDrill(NodeId(world.nodes["w1"].node_id), 5.0), to="drills")
 
 
+async def start_drill_of_leader(world: World) -> None:
+    await world.ask("m1", StartDrill(NodeId(world.nodes["m1"].node_id), 5.0), to="drills")
+
+
 async def read_traffic(world: World) -> None:
     await start_service(world, ROUTED_SPEC)
     world.nodes["w1"].machine.proxy.log = f"{make_line(1)}\n".encode()
@@ -120,8 +125,10 @@ async def prune_volume(world: World) -> None:
     mount = DataMount(NodeId(machine.node_id), DataMountKind.IMAGE, "a" * 64, "db", Slot(1), "/d")
     machine.data_ledgers.setdefault(mount.node_id, DataLedger()).entries[mount.id] = LedgerEntry(mount)
     await trio.sleep(12)
-    with pytest.raises(SwarmError, match="a simulated engine has no anonymous volumes"):
+    with pytest.raises(SwarmError) as refused:
         await world.ask("m1", PruneAnonymousVolume(mount.short_source))
+    if "a simulated engine has no anonymous volumes" not in refused.value.text:
+        raise refused.value
 
 
 @pytest.mark.parametrize(
@@ -134,7 +141,7 @@ async def prune_volume(world: World) -> None:
         (start_drill, "drills.stand_still", "drills.stand_still"),
         (read_traffic, "traffic.node.logs", "traffic.node.logs"),
         (scan_volume, "volumes.relay_measure", "volumes.measure"),
-        (prune_volume, "volumes.relay_delete", "volumes.delete_anonymous"),
+        (prune_volume, "relay.request", "volumes.delete_anonymous"),
     ],
 )
 def test_feature_reaches_a_node_through_another_manager(
@@ -156,3 +163,28 @@ def test_feature_reaches_a_node_through_another_manager(
 
     monkeypatch.setattr(Checkers, "check_peer_message", record)
     assert_no_violations("relays", story)
+
+
+@pytest.mark.parametrize("use_feature", [run_exec, prune_volume, start_drill, start_drill_of_leader])
+def test_request_with_an_effect_is_not_repeated_after_a_lost_reply(
+    use_feature: Callable[[World], Awaitable[None]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    receivers: list[str] = []
+    check = Checkers.check_peer_message
+
+    async def story(world: World) -> None:
+        await boot_with_distant_worker(world)
+
+        def cut_link(self: Checkers, host: str, actor: str, message: object, *rest: Any) -> None:
+            declaration = find_declaration_by_class(type(message))
+            if host in MANAGERS[1:] and declaration and declaration.tag in TAGS_WITH_EFFECTS:
+                receivers.append(host)
+                world.network.cut("m1", host)
+            check(self, host, actor, message, *rest)
+
+        monkeypatch.setattr(Checkers, "check_peer_message", cut_link)
+        with pytest.raises(SwarmError):
+            await use_feature(world)
+
+    assert_no_violations("relays", story)
+    assert len(receivers) == 1

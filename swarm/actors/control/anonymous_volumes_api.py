@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from swarm.actors.control.requests import OperatorApiActor
+from swarm.actors.node_calls import (
+    ask_node,
+)
 from swarm.model.changes import Delete, Kind
 from swarm.model.volumes.inventory import AnonymousVolumeView
 from swarm.plan.requests import anonymous_volumes
@@ -38,27 +41,10 @@ class AnonymousVolumesApi(OperatorApiActor):
             if refusal := await self._commit((Delete(Kind.DATA_MOUNT, mount.id),)):
                 raise refusal
             return volume
-        # A worker is connected to only one manager, which need not be the leader.
-        relay, reason = api.RelayVolumeDeletion(volume.node_id, volume.name), "the node is not connected"
-        for manager in (None, *self._manager.list_manager_actors("control")):
-            try:
-                if manager is None:
-                    await self._request_deletion(relay)
-                else:
-                    await manager.ask(relay, timeout_s=DELETION_TIMEOUT_S)
-                return volume
-            except SwarmError as error:
-                if error.code not in (ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE):
-                    reason = error.text
-                    break
-        raise SwarmError(ErrorCode.PRECONDITION, f"cannot delete volume {volume.short_name} on {volume.node}: {reason}")
-
-    @handles(api.RelayVolumeDeletion)
-    def relay_volume_deletion(self, request: api.RelayVolumeDeletion, turn: Turn[None]) -> None:
-        self.answer_in_job(turn, self._request_deletion, request)
-
-    async def _request_deletion(self, request: api.RelayVolumeDeletion) -> None:
-        carrier = self._manager.node.find_actor(request.node_id, "carrier")
-        if carrier is None:
-            raise SwarmError(ErrorCode.NOT_FOUND, "the node is not connected to this manager")
-        await carrier.ask(api.DeleteAnonymousVolume(request.name), timeout_s=DELETION_TIMEOUT_S)
+        deletion = api.DeleteAnonymousVolume(volume.name)
+        try:
+            await ask_node(self._manager.node, volume.node_id, deletion, timeout_s=DELETION_TIMEOUT_S)
+        except SwarmError as error:
+            text = f"cannot delete volume {volume.short_name} on {volume.node}: {error.text}"
+            raise SwarmError(ErrorCode.PRECONDITION, text) from None
+        return volume

@@ -67,7 +67,7 @@ class CredentialUsageRecorder:
                 uses.extend(remembered)
 
         async with trio.open_nursery() as nursery:
-            for actor in self._manager.list_manager_actors("people"):
+            for actor in self._manager.node.list_manager_actors("people"):
                 nursery.start_soon(fetch_uses, actor)
         return uses
 

@@ -6,14 +6,13 @@ The decisions are in `plan/requests/volumes.py`, `plan/requests/volume_directori
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from contextlib import suppress
-
-import trio
 
 from swarm.actors.control.requests import OperatorApiActor
+from swarm.actors.node_calls import (
+    ask_nodes,
+)
 from swarm.model.changes import Transaction
 from swarm.model.ids import NodeId
-from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.markers import VolumeDirectory
 from swarm.plan.requests import csi_volumes as csi_volume_requests
@@ -23,11 +22,10 @@ from swarm.plan.requests.backup_status import add_backup_statuses
 from swarm.plan.requests.lookup import find_node
 from swarm.plan.volumes.reconcile import replace_directories
 from swarm.runtime.actor import handles
-from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Turn
 from swarm.wire.messages import volumes as api
 from swarm.wire.messages.csi_volumes import CreateCsiVolume, UpdateCsiVolume
-from swarm.wire.messages.volume_moves import MeasureDirectories, RelayMeasurement
+from swarm.wire.messages.volume_moves import MeasureDirectories
 
 DIRECTORY_SCAN_TIMEOUT_S = 5.0
 """Seconds to wait for nodes to scan their volume directories. If a node takes longer, `volume inspect` shows its last
@@ -139,37 +137,10 @@ class VolumesApi(OperatorApiActor):
         in time.
         """
         results: dict[NodeId, tuple[VolumeDirectory, ...]] = {}
-        with trio.move_on_after(DIRECTORY_SCAN_TIMEOUT_S):
-            async with trio.open_nursery() as nursery:
-                for id in sorted(nodes):
-                    node = self._local_view().node(id)
-                    if node is not None and node.status.state is NodeState.READY:
-                        nursery.start_soon(self._scan_node, RelayMeasurement(id, name, wants_sizes), results)
+        requests = dict.fromkeys(sorted(nodes), MeasureDirectories(name, wants_sizes))
+        timeout_s = DIRECTORY_SCAN_TIMEOUT_S
+        await ask_nodes(self._manager, requests, results.__setitem__, timeout_s=timeout_s, total_timeout_s=timeout_s)
         return results
-
-    async def _scan_node(self, request: RelayMeasurement, results: dict[NodeId, tuple[VolumeDirectory, ...]]) -> None:
-        """Ask a node to scan its volume directories, and add the result to `results`. The request may have to be
-        relayed, because a worker is connected to only one manager, which need not be the leader.
-        """
-        with suppress(SwarmError):
-            results[request.node_id] = await self._request_measurement(request)
-            return
-        for manager in self._manager.list_manager_actors("control"):
-            with suppress(SwarmError):
-                results[request.node_id] = await manager.ask(request, timeout_s=DIRECTORY_SCAN_TIMEOUT_S)
-                return
-
-    @handles(RelayMeasurement)
-    def relay_measurement(self, request: RelayMeasurement, turn: Turn[tuple[VolumeDirectory, ...]]) -> None:
-        self.answer_in_job(turn, self._request_measurement, request)
-
-    async def _request_measurement(self, request: RelayMeasurement) -> tuple[VolumeDirectory, ...]:
-        carrier = self._manager.node.find_actor(request.node_id, "carrier")
-        if carrier is None:
-            raise SwarmError(ErrorCode.NOT_FOUND, "the node is not connected to this manager")
-        return await carrier.ask(
-            MeasureDirectories(request.volume, request.wants_sizes), timeout_s=DIRECTORY_SCAN_TIMEOUT_S
-        )
 
     def _write_local_volume(
         self, turn: Turn[api.VolumeView], name: str, decide: Callable[[StoreView], Transaction]

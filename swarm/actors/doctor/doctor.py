@@ -21,8 +21,12 @@ from swarm.actors.context import ManagerContext
 from swarm.actors.control.requests import OperatorApiActor, closing_sink
 from swarm.actors.control.slices import run_in_slices
 from swarm.actors.doctor.examiner import map_concurrently
-from swarm.actors.doctor.node_requests import CONCURRENT_NODES_MAX, examine_node, send_examiner_request
+from swarm.actors.doctor.node_requests import REPLY_TIMEOUT_S, examine_node
 from swarm.actors.doctor.service_probes import run_service_probes
+from swarm.actors.node_calls import (
+    CONCURRENT_NODES_MAX,
+    ask_node,
+)
 from swarm.actors.raft.messages import RaftStatusView
 from swarm.actors.store.messages import ProposeChanges
 from swarm.classes import frozen
@@ -69,7 +73,7 @@ from swarm.runtime.actor import handles
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn
-from swarm.wire.messages.doctor import ExaminationProgress, ExamineCluster, ProbeConnectivity, RelayConnectivityProbe
+from swarm.wire.messages.doctor import ExaminationProgress, ExamineCluster, ProbeConnectivity
 
 WRITE_TIMEOUT_S = 10.0
 SLOW_COMMIT_THRESHOLD_S = 1.0
@@ -195,9 +199,7 @@ class Doctor(OperatorApiActor):
             if others:
                 request = ProbeConnectivity(me.node.number, tuple([_build_probe_peer(me, other) for other in others]))
                 with suppress(SwarmError):  # it replied moments ago; if it is gone, the next examination reports it
-                    results[id] = await send_examiner_request(
-                        self._manager, me.node, request, RelayConnectivityProbe(id, request)
-                    )
+                    results[id] = await ask_node(self._manager.node, id, request, timeout_s=REPLY_TIMEOUT_S)
                     tried[id] = len(others)
 
         await map_concurrently(ends, probe_from_node, CONCURRENT_NODES_MAX)

@@ -10,8 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import trio
 
@@ -35,17 +34,12 @@ from swarm.plan.doctor.facts import (
 )
 from swarm.ports.volumes.storage import PruneGuard, VolumeError
 from swarm.runtime.actor import Actor, handles
-from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.runtime.message import Request
 from swarm.runtime.turn import Turn
 from swarm.wire.addresses import join_address
 from swarm.wire.messages.doctor import (
     ExamineNode,
     ProbeConnectivity,
     ProbeServices,
-    RelayConnectivityProbe,
-    RelayExamination,
-    RelayServiceProbe,
     ReportManagerLocked,
 )
 from swarm.wire.messages.node import NodeStatusView
@@ -231,25 +225,6 @@ class Examiner(Actor):
                 await map_concurrently(request.names, probe_name),
                 await map_concurrently(request.images, probe_image),
             )
-
-    # --- relaying for the leader -----------------------------------------------------------------------------------
-    @handles(RelayExamination)
-    def relay(self, request: RelayExamination, turn: Turn[NodeFacts]) -> None:
-        """Relay an examination request to a node that is connected to this manager."""
-        self._forward_to_node(turn, request.node_id, ExamineNode())
-
-    @handles(RelayServiceProbe)
-    @handles(RelayConnectivityProbe)
-    def relay_probe(self, request: RelayServiceProbe | RelayConnectivityProbe, turn: Turn[Any]) -> None:
-        """Relay a service or connectivity probe to a node that is connected to this manager."""
-        self._forward_to_node(turn, request.node_id, request.request)
-
-    def _forward_to_node(self, turn: Turn[R], node_id: NodeId, request: Request[R]) -> None:
-        examiner = self._node.find_actor(node_id, EXAMINER_ACTOR_NAME)
-        if examiner is None:
-            raise SwarmError(ErrorCode.NOT_FOUND, f"node {node_id} is not connected to this manager")
-
-        self.answer_in_job(turn, partial(examiner.ask, request, timeout_s=EXAMINATION_TIMEOUT_S))
 
 
 async def map_concurrently(

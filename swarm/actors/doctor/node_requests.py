@@ -1,28 +1,22 @@
-"""Sends requests to the examiners of nodes, either directly or through the manager that each node is connected to."""
+"""Asks a node for its measurements, and explains why a node cannot be examined."""
 
 from __future__ import annotations
-
-from collections.abc import Iterator
-from typing import TypeVar
 
 import trio
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.doctor.examiner import EXAMINATION_TIMEOUT_S, EXAMINER_ACTOR_NAME
+from swarm.actors.doctor.examiner import EXAMINATION_TIMEOUT_S
+from swarm.actors.node_calls import (
+    ask_node,
+)
 from swarm.model.features import Feature
 from swarm.model.objects import Node
 from swarm.model.states import NodeState
-from swarm.plan.doctor.facts import READY_STATE, ExaminationFailure, NodeFacts, TimedNodeFacts
+from swarm.plan.doctor.facts import READY_STATE, ExaminationFailure, TimedNodeFacts
 from swarm.plan.doctor.phrases import RESTART_COMMAND
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.runtime.message import Request
-from swarm.runtime.ref import Ref
-from swarm.wire.messages.doctor import ExamineNode, RelayExamination
+from swarm.wire.messages.doctor import ExamineNode
 
-R = TypeVar("R")
-
-CONCURRENT_NODES_MAX = 50
-"""The number of nodes that are queried concurrently. A healthy node replies within 0.1 s."""
 REPLY_TIMEOUT_S = EXAMINATION_TIMEOUT_S + 3.0
 """The timeout for a node's reply, including time in transit."""
 RECONNECT_WAIT_S = 5.0
@@ -60,7 +54,7 @@ async def _examine_once(manager: ManagerContext, node: Node) -> TimedNodeFacts |
         return ExaminationFailure("", UPGRADE_COMMAND, is_old=True)
     asked_at = manager.clock.now()
     try:
-        facts: NodeFacts = await send_examiner_request(manager, node, ExamineNode(), RelayExamination(node.id))
+        facts = await ask_node(manager.node, node.id, ExamineNode(), timeout_s=REPLY_TIMEOUT_S)
     except SwarmError as error:
         if error.code is ErrorCode.INVALID:  # an earlier build of the same version
             return ExaminationFailure("", UPGRADE_COMMAND, is_old=True)
@@ -68,32 +62,3 @@ async def _examine_once(manager: ManagerContext, node: Node) -> TimedNodeFacts |
             f"the node cannot be examined: {error.text}", may_return=error.code in _NOT_CONNECTED_CODES
         )
     return TimedNodeFacts(facts, asked_at, manager.clock.now())
-
-
-async def send_examiner_request(
-    manager: ManagerContext, node: Node, request: Request[R], relay_request: Request[R]
-) -> R:
-    """Send `request` to the node's examiner and return the reply. If there is no direct link, send `relay_request` to the
-    other managers.
-
-    Raise the node's `SwarmError`, or UNAVAILABLE if no manager is connected to the node.
-    """
-    for ref, message in _iter_routes(manager, node, request, relay_request):
-        try:
-            return await ref.ask(message, timeout_s=REPLY_TIMEOUT_S)
-        except SwarmError as error:
-            if error.code not in _NOT_CONNECTED_CODES:
-                raise
-    raise SwarmError(ErrorCode.UNAVAILABLE, "no manager is currently connected to the node")
-
-
-def _iter_routes(
-    manager: ManagerContext, node: Node, request: Request[R], relay_request: Request[R]
-) -> Iterator[tuple[Ref, Request[R]]]:
-    """Yield the direct link to the node if there is one, and otherwise each manager that may have a link to it."""
-    examiner = manager.node.find_actor(node.id, EXAMINER_ACTOR_NAME)
-    if examiner is not None:
-        yield examiner, request
-        return
-    for other in manager.list_manager_actors(EXAMINER_ACTOR_NAME):
-        yield other, relay_request

@@ -10,7 +10,11 @@ import trio
 
 from swarm.actors.context import ManagerContext
 from swarm.actors.doctor.examiner import map_concurrently
-from swarm.actors.doctor.node_requests import CONCURRENT_NODES_MAX, send_examiner_request
+from swarm.actors.doctor.node_requests import REPLY_TIMEOUT_S
+from swarm.actors.node_calls import (
+    CONCURRENT_NODES_MAX,
+    ask_node,
+)
 from swarm.classes import frozen
 from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.ids import Instant, NodeId
@@ -20,7 +24,7 @@ from swarm.model.published_ports import list_ingress_ports
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import PortProtocol, TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.doctor.facts import Finding, ProbeEndpoint, ServiceDnsName, ServiceFacts, TimedNodeFacts
+from swarm.plan.doctor.facts import Finding, ProbeEndpoint, ServiceDnsName, TimedNodeFacts
 from swarm.plan.doctor.node_findings import ExaminedNode
 from swarm.plan.doctor.service_findings import (
     PROBED_NAMES_MAX,
@@ -38,7 +42,7 @@ from swarm.plan.doctor.service_findings import (
 )
 from swarm.plan.networks.directory import get_node_address
 from swarm.runtime.errors import SwarmError
-from swarm.wire.messages.doctor import ProbeServices, RelayServiceProbe
+from swarm.wire.messages.doctor import ProbeServices
 
 SERVICES_PER_CHECKPOINT = 200
 """The number of services scanned between checkpoints."""
@@ -104,9 +108,7 @@ async def run_service_probes(
         request = ProbeServices((*published, *others), names, pulled)
         if request != ProbeServices():
             with suppress(SwarmError):  # an older version, or it just went away, which the next examination reports
-                facts: ServiceFacts = await send_examiner_request(
-                    manager, examined_node.node, request, RelayServiceProbe(examined_node.node.id, request)
-                )
+                facts = await ask_node(manager.node, examined_node.node.id, request, timeout_s=REPLY_TIMEOUT_S)
                 results[examined_node.node.id] = ServiceProbes(published, names, pulled, facts, others)
 
     await map_concurrently(answered, probe_from_node, CONCURRENT_NODES_MAX)

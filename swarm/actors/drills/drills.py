@@ -17,6 +17,11 @@ import trio
 from swarm.actors.agent.task_access import ListLocalTasks
 from swarm.actors.context import ManagerContext, NodeContext
 from swarm.actors.control.slices import run_in_slices
+from swarm.actors.node_calls import (
+    OUTCOME_UNKNOWN_CODES,
+    NodeNotConnected,
+    ask_node,
+)
 from swarm.actors.store.messages import ReadBarrier
 from swarm.ca.identity import PeerRole
 from swarm.model.ids import NodeId, Version
@@ -68,10 +73,7 @@ class Drills(Actor):
             processes = [task.status.pid for _, task in tasks if task.status.pid]
             self._node.ports.freeze_processes(processes, min(request.seconds, DRILL_DURATION_MAX_S))
             return
-        actor = self._node.find_actor(request.node_id, "drills")
-        if actor is None:
-            raise SwarmError(ErrorCode.NOT_FOUND, f"node {request.node_id} is not connected to this manager")
-        await actor.ask(request, timeout_s=REQUEST_TIMEOUT_S)
+        await ask_node(self._node, request.node_id, request, timeout_s=REQUEST_TIMEOUT_S, is_last_hop=True)
 
     # --- running a drill ---------------------------------------------------------------------------------------------
     @handles(StartDrill)
@@ -103,7 +105,7 @@ class Drills(Actor):
         if request.is_tried:
             return ""
         async with self._drill_lock:
-            await self._request_freeze(manager, FreezeNode(request.node_id, request.seconds))
+            await self._request_freeze(FreezeNode(request.node_id, request.seconds))
             # Take the baseline from the current state, not from the state at the time of the checks.
             id, course = (
                 self._node.entropy.new(),
@@ -135,15 +137,11 @@ class Drills(Actor):
                 ErrorCode.PRECONDITION, f"the drill would lose data: {format_list(losses)}", {"hint": hint}
             )
 
-    async def _request_freeze(self, manager: ManagerContext, request: FreezeNode) -> None:
-        """Send the freeze request to the node, either directly or through the manager that it is connected to."""
-        for actor in (self.ref, *manager.list_manager_actors("drills")):
-            try:
-                return await actor.ask(request, timeout_s=REQUEST_TIMEOUT_S)
-            except SwarmError as error:
-                if error.code is not ErrorCode.NOT_FOUND:
-                    raise
-        raise SwarmError(ErrorCode.UNAVAILABLE, f"no manager is connected to node {request.node_id}")
+    async def _request_freeze(self, request: FreezeNode) -> None:
+        try:
+            await ask_node(self._node, request.node_id, request, timeout_s=REQUEST_TIMEOUT_S)
+        except NodeNotConnected:
+            raise SwarmError(ErrorCode.UNAVAILABLE, f"no manager is connected to node {request.node_id}") from None
 
     async def _monitor_drill(self, manager: ManagerContext, id: str, tracker: DrillTracker, seconds: float) -> None:
         """Sample the cluster's state until the frozen node is ready again, then store the final report."""
@@ -204,10 +202,12 @@ class Drills(Actor):
     async def _ask_other_managers(self, manager: ManagerContext, request: Request[R]) -> R:
         """Send the request to the other managers in turn, and return the first successful reply."""
         refusal = SwarmError(ErrorCode.PRECONDITION, "no other manager is available to monitor the drill")
-        for other in manager.list_manager_actors("drills"):
+        for other in manager.node.list_manager_actors("drills"):
             try:
                 return await other.ask(request, timeout_s=REQUEST_TIMEOUT_S)
             except SwarmError as error:
+                if isinstance(request, StartDrill) and error.code in OUTCOME_UNKNOWN_CODES:
+                    raise  # the next manager might freeze this node a second time
                 refusal = error
         raise refusal
 

@@ -13,7 +13,7 @@ end and the process is stopped.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, TypeVar
@@ -26,6 +26,10 @@ from swarm.actors.context import ManagerContext, NodeContext
 from swarm.actors.exec.messages import RegisterExecInput
 from swarm.actors.exec.one_off_node import serve_one_off_client
 from swarm.actors.exec.running import run_local_exec
+from swarm.actors.node_calls import (
+    NodeNotConnected,
+    stream_node,
+)
 from swarm.actors.store.messages import ReadBarrier
 from swarm.actors.volumes.messages import ServeVolumeArchive
 from swarm.ca.identity import Peer, PeerRole
@@ -44,7 +48,7 @@ from swarm.plan.requests.lookup import find_service, find_task
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
-from swarm.runtime.ref import Caller, Inlet, Ref, Sink
+from swarm.runtime.ref import Caller, Inlet, Sink
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages.exec import (
     ExecInput,
@@ -70,7 +74,6 @@ while there is no leader, which is when operators need it most.
 RECORD_EXEC_TIMEOUT_S = 20.0
 STREAM_WINDOW_CHUNKS = 16
 """The maximum number of unread chunks, of up to 64 KiB each, in an exec stream."""
-_NO_ROUTE_CODES = frozenset({ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE})
 
 
 class ExecRelay(Actor):
@@ -229,23 +232,27 @@ class ExecRelay(Actor):
                 return await run_local_exec(
                     request.wanted, entrance, self._node.ports.dial_engine, typed, sink, inbox or ""
                 )
-        routes = tuple(self._iter_next_hops(request.node_id, is_first=inbox is not None))
-        if routes:  # without a route, leave the input unread for a manager that has one
-            onwards = evolve(request, session=self._node.entropy.new())
-            async with self._open_input(request.session, caller) as typed:
-                self._inputs[onwards.session] = typed
-                try:
-                    for next_hop in routes:
-                        if await _relay_output(next_hop, onwards, sink):
-                            return None
-                finally:
-                    self._inputs.pop(onwards.session, None)
-        name = (
-            request.node_id
-            if (manager := self._find_manager()) is None
-            else format_node_name(manager.view(), request.node_id)
-        )
-        raise SwarmError(ErrorCode.NOT_FOUND, f"node {name} is not connected")
+        manager = self._find_manager()
+        try:
+            await self._relay_session(request, caller, sink, is_last_hop=inbox is None or manager is None)
+        except NodeNotConnected:
+            name = request.node_id if manager is None else format_node_name(manager.view(), request.node_id)
+            raise SwarmError(ErrorCode.NOT_FOUND, f"node {name} is not connected") from None
+
+    async def _relay_session(
+        self, request: RunExecOnNode, caller: Caller, sink: Sink[ExecOutput], *, is_last_hop: bool
+    ) -> None:
+        """Offer the caller's input to the next hop under a new session name, and relay the output to `sink`."""
+        node, id = self._node, request.node_id
+        if is_last_hop and node.find_actor(id, "exec") is None:
+            raise NodeNotConnected  # leave the input unread for a manager that has a link
+        onwards = evolve(request, session=node.entropy.new())
+        async with self._open_input(request.session, caller) as typed:
+            self._inputs[onwards.session] = typed
+            try:
+                await stream_node(node, id, onwards, sink.send, window=STREAM_WINDOW_CHUNKS, is_last_hop=is_last_hop)
+            finally:
+                self._inputs.pop(onwards.session, None)
 
     async def _send_agent_request(self, request: Request[R]) -> R:
         agent = self._node.router.find_local_actor("agent")
@@ -255,16 +262,6 @@ class ExecRelay(Actor):
     def _open_input(self, session: str, caller: Caller) -> AbstractAsyncContextManager[Inlet[ExecInput]]:
         actor = self.ref if caller.reach is None else caller.reach("exec")
         return actor.stream(ReadExecInput(session), window=STREAM_WINDOW_CHUNKS)
-
-    def _iter_next_hops(self, node_id: NodeId, *, is_first: bool) -> Iterator[Ref]:
-        """Yield the `exec` actors through which the target node may be reached. If the target node is connected to this
-        node, yield only its actor. Otherwise, on the first hop only, yield the actor of every other manager.
-        """
-        actor = self._node.find_actor(node_id, "exec")
-        if actor is not None:
-            yield actor
-        elif is_first and (manager := self._find_manager()) is not None:
-            yield from manager.list_manager_actors("exec")
 
     # --- task lookup -------------------------------------------------------------------------------------------------
     async def _find_task(self, manager: ManagerContext, request: RunExec, caller: Caller) -> Task:
@@ -368,23 +365,6 @@ def _get_first_error(errors: BaseExceptionGroup[E]) -> E:
     """Return the first leaf exception of a possibly nested exception group."""
     error = errors.exceptions[0]
     return _get_first_error(error) if isinstance(error, BaseExceptionGroup) else error
-
-
-async def _relay_output(next_hop: Ref, request: RunExecOnNode, sink: Sink[ExecOutput]) -> bool:
-    """Send the exec request to the next hop and relay the output to `sink`. Return False if the next hop has no route
-    to the task's node, in which case the process was not started.
-    """
-    has_output = False
-    try:
-        async with next_hop.stream(request, window=STREAM_WINDOW_CHUNKS) as output:
-            async for item in output:
-                has_output = True
-                await sink.send(item)
-    except SwarmError as error:
-        if has_output or error.code not in _NO_ROUTE_CODES:
-            raise
-        return False
-    return True
 
 
 async def _copy_input(input_stream: Inlet[ExecInput], sink: Sink[ExecInput]) -> None:

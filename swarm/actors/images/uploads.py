@@ -13,7 +13,8 @@ at them. One stream per hop spans the upload. If any stream ends, all of them en
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, TypeVar
 
 import trio
@@ -21,6 +22,10 @@ from attrs import define, evolve
 
 from swarm.actors.context import ManagerContext, NodeContext
 from swarm.actors.images.messages import CompleteLocalUpload, OpenLocalUpload, WriteLocalUpload
+from swarm.actors.node_calls import (
+    NodeNotConnected,
+    stream_node,
+)
 from swarm.ca.identity import PeerRole
 from swarm.model.ids import NodeId
 from swarm.model.image import add_default_tag
@@ -137,10 +142,10 @@ class UploadRelay(Actor):
                 if image.sends_all:
                     assignment = evolve(assignment, reusable=())
                 request = OpenUploadOnNode(upload_id, assignment, image)
-                if await self._open_route(request, sink, manager.list_manager_actors(UPLOADS_ACTOR_NAME)):
-                    return
+                with suppress(NodeNotConnected):
+                    return await self._open_route(request, sink, is_last_hop=False)
                 name = format_node_name(manager.view(), assignment.node_id)
-                text = f"cannot upload image {image.name}: node {name} is not connected to an up-to-date manager"
+                text = f"cannot upload image {image.name}: node {name} is not connected"
                 raise SwarmError(ErrorCode.UNAVAILABLE, text)
             finally:
                 del self._clients[upload_id]
@@ -175,12 +180,7 @@ class UploadRelay(Actor):
     @handles(OpenUploadOnNode)
     def open_relayed_upload(self, request: OpenUploadOnNode, turn: StreamTurn[UploadTicket]) -> None:
         """Receive an upload on this node, or relay it to a node that is connected to this node."""
-
-        async def relay() -> None:
-            if not await self._open_route(request, turn.sink, []):
-                raise SwarmError(ErrorCode.NOT_FOUND, "the receiving node is not connected to this manager")
-
-        self._stream_in_job(turn, relay)
+        self._stream_in_job(turn, partial(self._open_route, request, turn.sink, is_last_hop=True))
 
     @handles(RelayLayerChunk)
     def relay_chunk(self, request: RelayLayerChunk, turn: Turn[None]) -> None:
@@ -193,32 +193,19 @@ class UploadRelay(Actor):
         self.answer_in_job(turn, self._forward_completion, request.completion)
 
     # --- routing -----------------------------------------------------------------------------------------------------
-    async def _open_route(self, request: OpenUploadOnNode, sink: Sink[UploadTicket], managers: list[Ref]) -> bool:
-        """Open the upload on the next hop, and keep it open until either side ends it. Return False if neither this
-        node nor any of `managers` is connected to the receiving node.
-        """
-        node_id = request.assignment.node_id
-        direct = self._node.find_actor(node_id, UPLOADS_ACTOR_NAME)
-        hops = [None] if node_id == self._node.node_id else managers if direct is None else [direct]
-        for hop in hops:
-            is_open = False
-            self._next_hops[request.upload_id] = hop
-            try:
-                opening = OpenLocalUpload(request) if hop is None else request
-                async with (hop or self._get_transfer_agent()).stream(opening, window=1) as tickets:
+    async def _open_route(self, request: OpenUploadOnNode, sink: Sink[UploadTicket], *, is_last_hop: bool) -> None:
+        """Open the upload on the next hop, and keep it open until either side ends it. Raises `NodeNotConnected`."""
+        id, set_hop = request.assignment.node_id, partial(self._next_hops.__setitem__, request.upload_id)
+        try:
+            if id == self._node.node_id:
+                set_hop(None)
+                async with self._get_transfer_agent().stream(OpenLocalUpload(request), window=1) as tickets:
                     async for ticket in tickets:
-                        is_open = True
                         await sink.send(ticket)
-            except SwarmError as error:
-                # A manager without a route answers NOT_FOUND, and an older manager INVALID.
-                is_detour = hop is not None and direct is None
-                if is_open or not is_detour or error.code not in (ErrorCode.NOT_FOUND, ErrorCode.INVALID):
-                    raise
             else:
-                return True
-            finally:
-                self._next_hops.pop(request.upload_id, None)
-        return False
+                await stream_node(self._node, id, request, sink.send, window=1, is_last_hop=is_last_hop, on_hop=set_hop)
+        finally:
+            self._next_hops.pop(request.upload_id, None)
 
     async def _forward_chunk(self, chunk: SendLayerChunk) -> None:
         hop = self._get_next_hop(chunk.upload_id)

@@ -10,11 +10,13 @@ from typing import TypeVar
 
 from swarm.actors.context import NodeContext
 from swarm.actors.ingress.messages import ReadProxyLog, ReadProxyStatus
+from swarm.actors.node_calls import (
+    ask_node,
+)
 from swarm.model.ids import NodeId
 from swarm.plan.ingress.access_log import LINES_MAX, select_lines
 from swarm.plan.ingress.proxy_state import RouteCounters
-from swarm.runtime import Actor, Ref, Request, SwarmError, Turn, handles
-from swarm.runtime.errors import ErrorCode
+from swarm.runtime import Actor, Ref, Request, Turn, handles
 from swarm.wire.messages.traffic import NodeLogPage, ReadNodeCounters, ReadNodeLog
 
 R = TypeVar("R")
@@ -48,10 +50,8 @@ class NodeTraffic(Actor):
             self._relay(request.node_id, request, turn)
 
     def _relay(self, node_id: NodeId, request: Request[R], turn: Turn[R]) -> None:
-        actor = self._node.find_actor(node_id, NODE_TRAFFIC_ACTOR_NAME)
-        if actor is None:
-            raise SwarmError(ErrorCode.NOT_FOUND, f"node {node_id} is not connected to this manager")
-        self.answer_in_job(turn, partial(actor.ask, request, timeout_s=READ_TIMEOUT_S))
+        ask = partial(ask_node, self._node, node_id, request, timeout_s=READ_TIMEOUT_S, is_last_hop=True)
+        self.answer_in_job(turn, ask)
 
     async def _read_counters(self) -> tuple[RouteCounters, ...]:
         status = await self._proxy.ask(ReadProxyStatus(), timeout_s=READ_TIMEOUT_S)

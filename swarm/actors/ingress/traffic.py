@@ -8,15 +8,17 @@ the same samples of the counters.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import TypeVar
 
 import trio
 
 from swarm.actors.context import ManagerContext
-from swarm.actors.ingress.node_traffic import NODE_TRAFFIC_ACTOR_NAME, READ_TIMEOUT_S
+from swarm.actors.ingress.node_traffic import READ_TIMEOUT_S
+from swarm.actors.node_calls import (
+    CONCURRENT_NODES_MAX,
+    ask_nodes,
+)
 from swarm.model.ids import NodeId
-from swarm.model.states import NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.plan.ingress.access_log import LINE_LENGTH_MAX, LINES_MAX, AccessLogLine, merge_lines
 from swarm.plan.ingress.nodes import list_ingress_nodes
@@ -38,8 +40,6 @@ R = TypeVar("R")
 
 SAMPLE_INTERVAL_S = 1.0
 """The minimum number of seconds between two samples of the counters."""
-CONCURRENT_NODES_MAX = 50
-"""The maximum number of concurrent requests to nodes, across all clients."""
 COLLECT_TIMEOUT_S = 4.0
 """Seconds after which the nodes that have not responded are left out."""
 
@@ -53,6 +53,7 @@ class TrafficCollector(Actor):
         self._report = TrafficReport()
         self._sampling = trio.Lock()
         self._limiter = trio.CapacityLimiter(CONCURRENT_NODES_MAX)
+        """The limit on concurrent requests to nodes, which all clients share."""
 
     @handles(GetTraffic)
     def get_traffic(self, request: GetTraffic, turn: Turn[TrafficReport]) -> None:
@@ -73,7 +74,7 @@ class TrafficCollector(Actor):
     async def _sample_counters(self) -> None:
         counters: dict[NodeId, tuple[RouteCounters, ...]] = {}
         started_at = trio.current_time()
-        silent = await self._ask_nodes(ReadNodeCounters, counters.__setitem__)
+        silent = await self._ask_ingress_nodes(ReadNodeCounters, counters.__setitem__)
         self._window.add_sample(started_at, counters)
         self._report = TrafficReport(self._window.compute_traffic(), silent)
 
@@ -101,11 +102,11 @@ class TrafficCollector(Actor):
             lines, offsets[id] = merge_lines(both, request.count), page.offset
             is_incomplete |= page.is_incomplete or len(both) > request.count
 
-        silent = await self._ask_nodes(build_request, add_page)
+        silent = await self._ask_ingress_nodes(build_request, add_page)
         has_all_requests = view.cluster is not None and view.cluster.settings.ingress.has_access_log
         return AccessLogPage(lines, offsets, is_incomplete, silent, has_all_requests)
 
-    async def _ask_nodes(
+    async def _ask_ingress_nodes(
         self, build_request: Callable[[NodeId], Request[R]], add_reply: Callable[[NodeId, R], None]
     ) -> tuple[str, ...]:
         """Send a request to every ingress node that is READY, and pass each reply to `add_reply`. Return the sorted
@@ -113,27 +114,13 @@ class TrafficCollector(Actor):
         """
         view = self._manager.view()
         nodes = list_ingress_nodes(view)
-        silent = {node.id: format_node_name(view, node.id) for node in nodes}
-
-        async def ask(id: NodeId) -> None:
-            with suppress(SwarmError):
-                async with self._limiter:
-                    add_reply(id, await self._ask_node(id, build_request(id)))
-                del silent[id]
-
-        with trio.move_on_after(COLLECT_TIMEOUT_S):
-            async with trio.open_nursery() as nursery:
-                for node in nodes:
-                    if node.status.state is NodeState.READY:
-                        nursery.start_soon(ask, node.id)
-        return tuple(sorted(silent.values()))
-
-    async def _ask_node(self, id: NodeId, request: Request[R]) -> R:
-        """Send a request to a node, directly or through the manager that the node is connected to."""
-        direct = self._manager.node.find_actor(id, NODE_TRAFFIC_ACTOR_NAME)
-        if direct is not None:
-            return await direct.ask(request, timeout_s=READ_TIMEOUT_S)
-        for relay in self._manager.list_manager_actors(NODE_TRAFFIC_ACTOR_NAME):
-            with suppress(SwarmError):
-                return await relay.ask(request, timeout_s=READ_TIMEOUT_S)
-        raise SwarmError(ErrorCode.UNAVAILABLE, "no manager is connected to the node")
+        names = {node.id: format_node_name(view, node.id) for node in nodes}
+        silent = await ask_nodes(
+            self._manager,
+            {node.id: build_request(node.id) for node in nodes},
+            add_reply,
+            timeout_s=READ_TIMEOUT_S,
+            total_timeout_s=COLLECT_TIMEOUT_S,
+            limiter=self._limiter,
+        )
+        return tuple(sorted(names[id] for id in silent))

@@ -95,7 +95,7 @@ LEADER_ACTORS: tuple[LeaderActorDefinition, ...] = (
     ),
     LeaderActorDefinition(
         "logs",
-        lambda manager, term: LogBroker(manager.store, manager.find_agent, manager.list_log_relays),
+        lambda manager, term: LogBroker(manager.store, manager.node),
         on_wire=True,
     ),
     LeaderActorDefinition(

@@ -20,7 +20,6 @@ from swarm.actors.control.audit import AuditApi
 from swarm.actors.control.cluster.roots_api import RootsApi
 from swarm.actors.control.cluster.tokens import TokensApi
 from swarm.actors.control.credential_usage import CredentialUsageRecorder
-from swarm.actors.control.logs.relay import LogRelay
 from swarm.actors.control.secrets.api import FilesApi
 from swarm.actors.control.stacks_api import StacksApi
 from swarm.actors.control.user_permissions import PermissionGate
@@ -32,6 +31,7 @@ from swarm.actors.manager.leader import clean_up_leader, run_leader
 from swarm.actors.manager.listener import GetBoundAddress, ListenerActor
 from swarm.actors.manager.lock import DiskLock
 from swarm.actors.manager.recovery import recover_member
+from swarm.actors.manager.relay import NodeRelay
 from swarm.actors.raft.member import RaftMember
 from swarm.actors.raft.membership import RAFT_ID_MAX, MembershipActor
 from swarm.actors.raft.messages import (
@@ -351,7 +351,7 @@ async def _start_actors(
     audit = await scope.start("audit", lambda: AuditApi(manager))
     node.router.people = PermissionGate(manager.view, node.clock.now, credential_usage.record_use)
     node.router.audit.explain_full_log = lambda record: describe_full_audit_log(manager.view(), record)
-    relay = await scope.start("log_relay", lambda: LogRelay(manager.find_agent))
+    relay = await scope.start("log_relay", lambda: NodeRelay(node))
     for name, ref in zip(
         REMOTE_ACTOR_NAMES,
         (raft, store, membership, authority, control, files, stacks, roots, tokens, users, audit, relay),

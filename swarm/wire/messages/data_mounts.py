@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from swarm.classes import frozen
-from swarm.model.ids import NodeId
 from swarm.model.restrictions import Unrestricted
 from swarm.model.users import UserRole
 from swarm.model.volumes.inventory import AnonymousVolumeView, DataMount
@@ -55,13 +54,4 @@ class PruneAnonymousVolume(Request[AnonymousVolumeView]):
 class DeleteAnonymousVolume(Request[None]):
     """Make a node delete an anonymous volume, unless a container uses it."""
 
-    name: str
-
-
-@wire_message("volumes.relay_delete", to="control", at=At.MANAGER, roles=MANAGERS)
-@frozen
-class RelayVolumeDeletion(Request[None]):
-    """Forward `DeleteAnonymousVolume` to a node. Fails with NOT_FOUND if the node has no link to this manager."""
-
-    node_id: NodeId
     name: str

@@ -42,25 +42,6 @@ class ProbeConnectivity(Request[ConnectivityFacts]):
     partners: tuple[ProbePeer, ...]
 
 
-@wire_message("examiner.relay", to="examiner", at=At.MANAGER, roles=MANAGERS, lane=Lane.BULK)
-@frozen
-class RelayExamination(Request[NodeFacts]):
-    """Forward `ExamineNode` to a node through the receiving manager. Fails with NOT_FOUND if the node is not connected
-    to that manager.
-    """
-
-    node_id: NodeId
-
-
-@wire_message("examiner.relay_ways", to="examiner", at=At.MANAGER, roles=MANAGERS, lane=Lane.BULK)
-@frozen
-class RelayConnectivityProbe(Request[ConnectivityFacts]):
-    """Forward `ProbeConnectivity` to a node connected to the receiving manager."""
-
-    node_id: NodeId
-    request: ProbeConnectivity
-
-
 @wire_message("examiner.try_services", to="examiner", at=At.NODE, roles=MANAGERS, lane=Lane.BULK)
 @frozen
 class ProbeServices(Request[ServiceFacts]):
@@ -73,15 +54,6 @@ class ProbeServices(Request[ServiceFacts]):
     doors: tuple[ProbeEndpoint, ...] = ()
     names: tuple[ServiceDnsName, ...] = ()
     images: tuple[str, ...] = ()
-
-
-@wire_message("examiner.relay_services", to="examiner", at=At.MANAGER, roles=MANAGERS, lane=Lane.BULK)
-@frozen
-class RelayServiceProbe(Request[ServiceFacts]):
-    """Forward `ProbeServices` to a node connected to the receiving manager."""
-
-    node_id: NodeId
-    request: ProbeServices
 
 
 @wire_message("examiner.waits_for_key", to="examiner", at=At.MANAGER, roles=ANYONE)

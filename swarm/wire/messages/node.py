@@ -129,14 +129,3 @@ class ReadLogs(Subscribe[TaskLogLine]):
 
     task_ids: tuple[TaskId, ...]
     options: LogOptions
-
-
-@wire_message("log_relay.read", to="log_relay", at=At.MANAGER, roles=MANAGERS, lane=Lane.BULK)
-@frozen
-class RelayLogs(Subscribe[TaskLogLine]):
-    """Forward `ReadLogs` to a node through the receiving manager. Fails with NOT_FOUND if the node is not connected to
-    that manager.
-    """
-
-    node_id: NodeId
-    request: ReadLogs

@@ -276,13 +276,3 @@ class MeasureDirectories(Request[tuple[VolumeDirectory, ...]]):
     volume: str
     wants_sizes: bool = True
     """Whether to include sizes and last write times, which can take minutes to compute."""
-
-
-@wire_message("volumes.relay_measure", to="control", at=At.MANAGER, roles=MANAGERS)
-@frozen
-class RelayMeasurement(Request[tuple[VolumeDirectory, ...]]):
-    """Forward `MeasureDirectories` to a node. Fails with NOT_FOUND if the node has no link to this manager."""
-
-    node_id: NodeId
-    volume: str
-    wants_sizes: bool = True

@@ -9,8 +9,8 @@ follow mode, the node's logs resume after the last line sent once the node is ba
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import TypeAlias
@@ -21,6 +21,11 @@ from attrs import define, evolve, field
 from swarm.actors.control.requests import READ_TIMEOUT_S
 from swarm.actors.control.slices import run_in_slices
 from swarm.actors.control.views import build_task_view
+from swarm.actors.node_calls import (
+    NodeLinks,
+    NodeNotConnected,
+    stream_node,
+)
 from swarm.actors.store.messages import ReadBarrier, WatchStore
 from swarm.backoff import Backoff
 from swarm.executors import log_merge
@@ -39,10 +44,10 @@ from swarm.plan.requests.lookup import find_service, find_task
 from swarm.plan.services.run_records import has_run_ended
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.runtime.ref import Inlet, Ref, Sink
+from swarm.runtime.ref import Ref, Sink
 from swarm.runtime.turn import StreamTurn
 from swarm.wire.messages.control import FollowLogs, LogItem
-from swarm.wire.messages.node import ReadLogs, RelayLogs, TaskLogLine
+from swarm.wire.messages.node import ReadLogs, TaskLogLine
 
 LOG_STREAM_WINDOW_LINES = 256
 """The number of lines that a node may send ahead of the subscriber."""
@@ -55,12 +60,11 @@ RESUME_DELAY_S = 1.0
 RESUME_DELAY_MAX_S = 16.0
 DELETION_NOTES_MAX = 5
 """The maximum number of a stack's services for which a reader is told that output was deleted."""
-_NOT_CONNECTED_CODES = frozenset({ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE})
-"""Error codes meaning that the node is not connected to the manager that was asked, or has just disconnected."""
 _RESUMABLE_CODES = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.ACTOR_DIED})
 """Error codes meaning that the node is unreachable or its daemon has stopped, although its tasks may still be logging."""
 
 
+_LineConsumer: TypeAlias = Callable[[TaskLogLine], Awaitable[None]]
 _LogPositions: TypeAlias = dict[tuple[TaskId, Stream], tuple[Instant, float]]
 """The position in each task's log stream: the timestamp of the newest forwarded line, and the number of lines with that
 timestamp.
@@ -135,17 +139,9 @@ class _LogTarget:
 class LogBroker(Actor):
     """The actor that serves `FollowLogs` subscriptions."""
 
-    def __init__(
-        self, store: Ref, get_agent: Callable[[NodeId], Ref | None], list_relays: Callable[[], Sequence[Ref]]
-    ) -> None:
-        """Create the broker.
-
-        `get_agent` returns a node's agent if the node is connected to this manager. `list_relays` returns the `LogRelay`
-        actors of the other managers.
-        """
+    def __init__(self, store: Ref, links: NodeLinks) -> None:
         self._store = store
-        self._get_agent = get_agent
-        self._list_relays = list_relays
+        self._links = links
 
     @handles(FollowLogs)
     def follow(self, request: FollowLogs, turn: StreamTurn[LogItem]) -> None:
@@ -219,39 +215,27 @@ class LogBroker(Actor):
         if names and request.follow:
             nursery.start_soon(order.expire_idle_sources)
         for source, node_id in zip(order.sources, names, strict=True):
-            iter_streams = partial(self._iter_log_streams, view, node_id)
+            read_logs = partial(self._read_logs, view, node_id)
             is_gone = view.node(node_id) is None
             reader = _NodeLogReader(
-                iter_streams, node_names[node_id], is_gone, names[node_id], request, sink, target.over, source
+                read_logs, node_names[node_id], is_gone, names[node_id], request, sink, target.over, source
             )
             nursery.start_soon(reader.run)
 
-    def _iter_log_streams(
-        self, view: StoreView, node_id: NodeId, read_request: ReadLogs
-    ) -> Iterator[AbstractAsyncContextManager[Inlet[TaskLogLine]]]:
-        """Yield the candidate streams for reading a node's logs. If the node is connected to this manager, yield the
-        direct stream. Otherwise yield one relayed stream for each of the other managers.
-
-        Yield nothing for a node that is down, because the connection to a hung host can stay open for minutes without a
-        reply.
-        """
+    async def _read_logs(self, view: StoreView, node_id: NodeId, request: ReadLogs, consume: _LineConsumer) -> None:
         node = view.node(node_id)
+        # The link to a hung host can stay open for minutes without a reply.
         if node is not None and node.status.state is NodeState.DOWN:
-            return
-        agent = self._get_agent(node_id)
-        if agent is not None:
-            yield agent.stream(read_request, window=LOG_STREAM_WINDOW_LINES)
-            return
-        for relay in self._list_relays():
-            yield relay.stream(RelayLogs(node_id, read_request), window=LOG_STREAM_WINDOW_LINES)
+            raise NodeNotConnected
+        await stream_node(self._links, node_id, request, consume, window=LOG_STREAM_WINDOW_LINES)
 
 
 @define(eq=False)
 class _NodeLogReader:
     """A reader of one node's task logs for one subscription."""
 
-    ways: Callable[[ReadLogs], Iterator[AbstractAsyncContextManager[Inlet[TaskLogLine]]]]
-    """A function that yields the candidate streams for reading the node's logs, in the order in which to try them."""
+    read_logs: Callable[[ReadLogs, _LineConsumer], Awaitable[None]]
+    """A function that streams the node's logs to a consumer."""
     where: str
     is_gone: bool
     """Whether the node has left the cluster and so will never send anything."""
@@ -319,29 +303,28 @@ class _NodeLogReader:
         """
         before = self._get_positions(names)
         has_received = False
-        for lines_of in self.ways(ReadLogs(tuple(names), options)):
-            try:
-                async with lines_of as lines:
-                    async for line in lines:
-                        has_received = True
-                        if line.is_backlog_end:
-                            self.source.mark_live()
-                        elif (new := _strip_sent_lines(line, before)) is not None:
-                            await self.source.wait_for_turn(line.at)
-                            await self._forward_line(new, options)
-                            self.source.mark_sent()
-                return ""
-            except SwarmError as error:
-                # Try the next manager only if nothing has arrived yet; otherwise lines would be repeated.
-                if not has_received and error.code in _NOT_CONNECTED_CODES:
-                    continue
-                text = "the node's daemon has stopped" if error.code is ErrorCode.ACTOR_DIED else error.text
-                note = f"the output of {_format_task_names(names)} on {self.where} is incomplete: {text}"
-                if error.code in _RESUMABLE_CODES:
-                    return note
-                await _send_log_item(self.sink, LogItem(note=note))
-                return ""
-        return f"node {self.where} is not connected: the output of {_format_task_names(names)} is missing"
+
+        async def consume(line: TaskLogLine) -> None:
+            nonlocal has_received
+            has_received = True
+            if line.is_backlog_end:
+                self.source.mark_live()
+            elif (new := _strip_sent_lines(line, before)) is not None:
+                await self.source.wait_for_turn(line.at)
+                await self._forward_line(new, options)
+                self.source.mark_sent()
+
+        try:
+            await self.read_logs(ReadLogs(tuple(names), options), consume)
+        except SwarmError as error:
+            if isinstance(error, NodeNotConnected) or (error.code is ErrorCode.UNAVAILABLE and not has_received):
+                return f"node {self.where} is not connected: the output of {_format_task_names(names)} is missing"
+            text = "the node's daemon has stopped" if error.code is ErrorCode.ACTOR_DIED else error.text
+            note = f"the output of {_format_task_names(names)} on {self.where} is incomplete: {text}"
+            if error.code in _RESUMABLE_CODES:
+                return note
+            await _send_log_item(self.sink, LogItem(note=note))
+        return ""
 
     async def _forward_line(self, line: TaskLogLine, options: LogOptions) -> None:
         output = line.task_id, line.stream

@@ -10,7 +10,7 @@ import trio.testing
 from attrs import evolve
 
 from swarm.actors.control.logs.broker import LogBroker
-from swarm.actors.control.logs.relay import LogRelay
+from swarm.actors.manager.relay import NodeRelay
 from swarm.actors.store.messages import ReadBarrier
 from swarm.executors.base import Stream
 from swarm.model.changes import Advance, Change, Create, Delete, Kind, Update
@@ -30,7 +30,9 @@ from swarm.runtime.turn import StreamTurn
 from swarm.testing.doubles.local_store import CommitExternalTransaction, LocalStoreActor
 from swarm.wire.errors import to_peer_error
 from swarm.wire.messages.control import FollowLogs, LogItem
-from swarm.wire.messages.node import ReadLogs, RelayLogs, TaskLogLine
+from swarm.wire.messages.node import ReadLogs, TaskLogLine
+from swarm.wire.messages.relays import RelayLogs
+from tests.actors.test_node_calls import FakeLinks
 
 SPEC = ServiceSpec("web", TaskSpec(ProcessSpec(("server",))), labels={STACK_LABEL: "shop"})
 WEB = Service(ServiceId("s"), SPEC)
@@ -78,7 +80,7 @@ async def open_broker_and_store(
         store_ref = await scope.start("store", lambda: actor)
         others = [] if relays is None else await relays(scope)
         yield (
-            await scope.start("logs", lambda: LogBroker(store_ref, connected.get, lambda: others)),
+            await scope.start("logs", lambda: LogBroker(store_ref, FakeLinks(connected, others))),
             store_ref,
             actor,
         )
@@ -241,7 +243,7 @@ async def test_node_connected_to_another_manager_is_read_through_its_relay(
         agent = await scope.start("agent", Agent)
         agents = ({}, {"b": agent})
         return [
-            await scope.start(f"relay-{number}", lambda known=known: LogRelay(known.get))
+            await scope.start(f"relay-{number}", lambda known=known: NodeRelay(FakeLinks(known)))
             for number, known in enumerate(agents)
         ]
 
