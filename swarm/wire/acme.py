@@ -22,7 +22,7 @@ from swarm.classes import frozen
 from swarm.model.certificates import AcmeAccount
 from swarm.plan.certificates.problems import AcmeError
 from swarm.plan.certificates.renewal import RenewalWindow
-from swarm.ports.network.internet import Internet, InternetError, InternetRequest, InternetResponse
+from swarm.ports.network.internet import Internet, InternetError, InternetFailure, InternetRequest, InternetResponse
 
 REQUEST_TIMEOUT_S = 15.0
 BAD_NONCE_ATTEMPTS_MAX = 20
@@ -202,7 +202,10 @@ class AcmeClient:
         except trio.TooSlowError:
             raise AcmeError(f"the CA at {self.directory_url} did not respond within {REQUEST_TIMEOUT_S:g} s") from None
         except InternetError as error:
-            raise AcmeError(f"cannot reach the CA at {self.directory_url}: {error}") from None
+            text = f"cannot reach the CA at {self.directory_url}: {error}"
+            if error.failure is InternetFailure.CERTIFICATE:
+                text += ": install ca-certificates on the managers, or set --acme-root for a private CA"
+            raise AcmeError(text) from None
         self._on_date(_parse_http_date(response.headers.get("date", "")))
         if nonce := response.headers.get("replay-nonce"):
             self._nonces.append(nonce)

@@ -5,29 +5,47 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias, TypeVar
 
+import trio
+from attrs import evolve
+
 from swarm.ca import cfssl
 from swarm.ca.certificates import CertificateAuthority, CertificateError
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster
+from swarm.ports.network.internet import Internet, InternetError, InternetFailure, InternetRequest
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.https import HttpsError, post_json
 
 T = TypeVar("T")
 
+REQUEST_TIMEOUT_S = 5.0
+RESPONSE_BYTES_MAX = 256 * 1024
+
 ExternalCaPost: TypeAlias = Callable[[str, bytes, bytes], Awaitable[bytes]]
-"""A function that POSTs a document to a URL whose server certificate is signed by the given root. It raises `HttpsError`."""
+"""A function that POSTs a document to a URL whose server certificate is signed by the given root. Raises `InternetError`."""
 
 
-def make_external_ca_post(credentials: Callable[[], Credentials]) -> ExternalCaPost:
+def make_external_ca_post(internet: Internet, credentials: Callable[[], Credentials]) -> ExternalCaPost:
     """Return a POST function that authenticates with this node's credentials at the time of each call."""
 
     async def post_with_credentials(url: str, body: bytes, root_pem: bytes) -> bytes:
-        node_credentials = credentials()
-        return await post_json(
-            url, body, Credentials(node_credentials.certificate_pem, node_credentials.key_pem, root_pem)
+        identity = evolve(credentials(), root_pem=root_pem)
+        request = InternetRequest(
+            "POST", url, body, "application/json", body_bytes_max=RESPONSE_BYTES_MAX + 1, credentials=identity
         )
+        try:
+            with trio.fail_after(REQUEST_TIMEOUT_S):
+                response = await internet.send(request)
+        except trio.TooSlowError:
+            raise InternetError(f"the server did not respond within {REQUEST_TIMEOUT_S:g} s") from None
+        except InternetError as error:
+            if error.failure is InternetFailure.HANDSHAKE and error.reason:  # such as a rejected client certificate
+                raise InternetError(f"{error} ({error.reason})", error.failure) from None
+            raise
+        if len(response.body) > RESPONSE_BYTES_MAX:
+            raise InternetError(f"the response is longer than {RESPONSE_BYTES_MAX} bytes", InternetFailure.RESPONSE)
+        return response.body
 
     return post_with_credentials
 
@@ -104,6 +122,6 @@ async def try_external_cas(
     for url in urls:
         try:
             return parse_response(await post_to_ca(url, body, root_pem))
-        except (HttpsError, CertificateError) as error:
+        except (InternetError, CertificateError) as error:
             problems.append(f"{url}: {error}")
     raise SwarmError(ErrorCode.UNAVAILABLE, f"no external CA signed the certificate: {'; '.join(problems)}")

@@ -1,77 +1,46 @@
-"""Posts to a webhook: a server outside the cluster, whose URL is a credential.
+"""Posts to a webhook through the `Internet` port. A webhook is a server whose URL is a credential.
 
-The server's certificate is verified against the host's trusted CAs, and the node's own certificate is never presented.
-Redirects are not followed, and the response body is not read. Exceptions from the libraries quote host names and
-response bytes, so failures are reported in fixed phrases.
+The response body is not read, and failures are reported in fixed phrases that contain no part of the URL.
 """
 
 from __future__ import annotations
 
-import os
-import socket
-import ssl
 from base64 import b64encode
 from urllib.parse import unquote_to_bytes, urlsplit
 
 import trio
 
-import swarm
-from swarm.http.client import HttpClientError, fetch
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
-from swarm.ports import threads
-from swarm.wire.trust_store import create_verifying_context
+from swarm.ports.network.internet import Internet, InternetError, InternetFailure, InternetRequest
 
 WEBHOOK_TIMEOUT_S = 10.0
 """Seconds to wait for the response's status, including name resolution and the TLS handshake."""
-_HOSTNAME_MISMATCH_CODES = (62, 64)
-"""OpenSSL's verification errors for a certificate of another host name or IP address. Their messages name the host."""
+_FAILURE_PHRASES = {
+    InternetFailure.URL: "the receiver's URL is invalid",
+    InternetFailure.LOOKUP: "the receiver's host name cannot be resolved",
+    InternetFailure.CONNECTION: "cannot connect to the receiver{reason}",
+    InternetFailure.HANDSHAKE: "the TLS handshake with the receiver failed",
+    InternetFailure.CERTIFICATE: "the receiver's TLS certificate is not trusted{reason}",
+    InternetFailure.RESPONSE: "the receiver did not send a valid HTTP response",
+}
 
 
-async def post_webhook(url: str, request: WebhookRequest) -> WebhookResponse:
+async def post_webhook(internet: Internet, url: str, request: WebhookRequest) -> WebhookResponse:
     """Send one POST request, and return its status or the reason for its failure. A user and password in the URL are
     sent with HTTP basic authentication.
     """
-    with trio.move_on_after(WEBHOOK_TIMEOUT_S):
-        try:
-            return await _send_request(url, request)
-        except (OSError, trio.BrokenResourceError, HttpClientError) as error:
-            return WebhookResponse(error=_describe_error(error))
-    return WebhookResponse(error=f"the receiver did not respond within {WEBHOOK_TIMEOUT_S:g} s")
-
-
-async def _send_request(url: str, request: WebhookRequest) -> WebhookResponse:
-    parts = urlsplit(url)
-    host, is_https = parts.hostname or "", parts.scheme == "https"
-    headers = (*request.headers, ("User-Agent", f"swarm/{swarm.__version__}"))
+    parts, headers = urlsplit(url), request.headers
     if parts.username is not None:
         login = unquote_to_bytes(f"{parts.username}:{parts.password or ''}")
         headers = (*headers, ("Authorization", f"Basic {b64encode(login).decode()}"))
-    target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-    # Loading the trusted CAs blocks for tens of milliseconds.
-    context = await threads.run_sync(create_verifying_context, abandon_on_cancel=True) if is_https else None
-    async with await trio.open_tcp_stream(host, parts.port or (443 if is_https else 80)) as connection:
-        stream: trio.abc.Stream = connection
-        if context is not None:
-            stream = tls = trio.SSLStream(connection, context, server_hostname=host, https_compatible=True)
-            await tls.do_handshake()
-        response = await fetch(stream, "POST", target, headers, request.body, host=parts.netloc.rpartition("@")[2])
-        retry_after = next((value for name, value in response.headers if name == "retry-after"), "")
-        return WebhookResponse(response.status, retry_after=retry_after)
-
-
-def _describe_error(error: Exception) -> str:
-    if isinstance(error, socket.gaierror):
-        return "the receiver's host name cannot be resolved"
-    if isinstance(error, HttpClientError):
-        return "the receiver did not send a valid HTTP response"
-    cause: BaseException = error.__cause__ or error
-    while isinstance(cause, BaseExceptionGroup):  # one exception for each address of the host
-        cause = cause.exceptions[0]
-    if isinstance(cause, ssl.SSLCertVerificationError):
-        reason = "it is for another host" if cause.verify_code in _HOSTNAME_MISMATCH_CODES else cause.verify_message
-        return f"the receiver's TLS certificate is not trusted: {reason}"
-    if isinstance(error, trio.BrokenResourceError):
-        return "the TLS handshake with the receiver failed"
-    reason = f": {os.strerror(cause.errno)}" if isinstance(cause, OSError) and cause.errno else ""
-    return f"cannot connect to the receiver{reason}"
+    post = InternetRequest("POST", url, request.body, headers=headers, body_bytes_max=0)
+    try:
+        with trio.fail_after(WEBHOOK_TIMEOUT_S):
+            response = await internet.send(post)
+    except trio.TooSlowError:
+        return WebhookResponse(error=f"the receiver did not respond within {WEBHOOK_TIMEOUT_S:g} s")
+    except InternetError as error:
+        reason = f": {error.reason}" if error.reason else ""
+        return WebhookResponse(error=_FAILURE_PHRASES[error.failure].format(reason=reason))
+    return WebhookResponse(response.status, retry_after=response.headers.get("retry-after", ""))

@@ -69,7 +69,13 @@ def _cross_sign(request: bytes, extensions: list[dict[str, Any]], root: bytes, k
 
 @contextmanager
 def serve_https(
-    directory: Path, root: bytes, key: bytes, now: float, answer: Callable[[bytes], bytes]
+    directory: Path,
+    root: bytes,
+    key: bytes,
+    now: float,
+    answer: Callable[[bytes], bytes],
+    *,
+    verifies_clients: bool = False,
 ) -> Iterator[str]:
     """Run an HTTPS server with a certificate from this root, and yield its URL. The server responds to every POST by
     calling `answer`.
@@ -93,6 +99,9 @@ def serve_https(
     server.daemon_threads = True
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(pair)
+    if verifies_clients:
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.load_verify_locations(cadata=root.decode())
     server.socket = context.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05})
     thread.start()

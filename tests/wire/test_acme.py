@@ -15,7 +15,7 @@ from attrs import evolve
 from swarm.model.certificates import AcmeAccount
 from swarm.plan.certificates.problems import AcmeError
 from swarm.plan.certificates.renewal import RenewalWindow
-from swarm.ports.network.internet import InternetError, InternetRequest, InternetResponse
+from swarm.ports.network.internet import InternetError, InternetFailure, InternetRequest, InternetResponse
 from swarm.testing.doubles.certificate_signer import make_test_key
 from swarm.testing.doubles.internet import SimInternet
 from swarm.wire.acme import BAD_NONCE_ATTEMPTS_MAX, AcmeClient
@@ -184,4 +184,14 @@ def test_unreachable_ca(hangs: bool, text: str) -> None:
     ca = ScriptedCa()
     ca.internet.servers["ca.test"] = fail
     with pytest.raises(AcmeError, match=text):
+        ca.run(lambda client: client.fetch_directory())
+
+
+def test_untrusted_ca_gets_a_remedy() -> None:
+    async def fail(request: InternetRequest) -> InternetResponse:
+        raise InternetError("not trusted", InternetFailure.CERTIFICATE)
+
+    ca = ScriptedCa()
+    ca.internet.servers["ca.test"] = fail
+    with pytest.raises(AcmeError, match=r"not trusted: .* ca-certificates.* --acme-root"):
         ca.run(lambda client: client.fetch_directory())

@@ -107,10 +107,9 @@ def test_trust_store_is_found_where_openssl_does_not_look(
     monkeypatch.setattr(trust_store, "BUNDLE_PATHS", (str(tmp_path / "missing.pem"), str(bundle)))
     for name in (paths.openssl_cafile_env, paths.openssl_capath_env):
         monkeypatch.delenv(name, raising=False)
-    with pytest.raises(InternetError, match=r"not trusted .* ca-certificates.* --acme-root"):
+    with pytest.raises(InternetError, match="not trusted"):
         exchange(HTTPS, CHUNKED, tls)
     bundle.write_text(SIGNER.root)
-    _make_context.cache_clear()
     assert exchange(HTTPS, CHUNKED, tls)[1].status == 200
     monkeypatch.setenv(paths.openssl_capath_env, str(tmp_path / "chosen"))
     _make_context.cache_clear()

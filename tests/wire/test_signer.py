@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
+import ssl
 import threading
 import time
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
+import trio
 from attrs import evolve
 
-import swarm.wire.https as https
 from swarm.ca import certificates as pki
 from swarm.ca.cfssl import build_cross_sign_request, parse_cross_sign_response
 from swarm.ca.credentials import Credentials
@@ -19,8 +22,10 @@ from swarm.ca.roots import cross_sign
 from swarm.model.ids import ClusterId, Instant, NodeId
 from swarm.model.objects import Cluster, JoinTokens, RootRotation
 from swarm.model.rules.external_ca import EXTERNAL_CAS_MAX, URL_LENGTH_MAX, check_external_ca_urls
+from swarm.ports.network.internet import InternetError
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.https import HttpsError
+from swarm.wire import signer
+from swarm.wire.internet import SystemInternet
 from swarm.wire.signer import issue_certificate, make_external_ca_post
 from tests.ca.external_ca import build_success_response, handle_sign_request, issue_leaf, serve_https
 
@@ -44,7 +49,7 @@ async def issue_with_fake_cas(answers: dict[str, bytes | str], cluster: Cluster 
         assert root_pem == cluster.signing_root
         found = answers[url]
         if isinstance(found, str):
-            raise HttpsError(found)
+            raise InternetError(found)
         return found or handle_sign_request(body, ROOT, KEY, NOW)
 
     return await issue_certificate(cluster, CSR, ME, PeerRole.MANAGER, NOW, SERIAL, ask)
@@ -126,10 +131,10 @@ def test_external_ca_cross_signs_new_root() -> None:
 
 
 async def test_external_ca_request_to_real_tls_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    hangs, ask = threading.Event(), make_external_ca_post(lambda: Credentials(b"", b"", b""))
+    hangs, ask = threading.Event(), make_external_ca_post(SystemInternet(), lambda: Credentials(b"", b"", b""))
     answers = [
         lambda body: handle_sign_request(body, ROOT, KEY, NOW),
-        lambda body: b"x" * (https.RESPONSE_BYTES_MAX + 1),
+        lambda body: b"x" * (signer.RESPONSE_BYTES_MAX + 1),
     ]
 
     def answer(body: bytes) -> bytes:
@@ -143,14 +148,48 @@ async def test_external_ca_request_to_real_tls_server(tmp_path: Path, monkeypatc
         assert await issue_certificate(cluster, CSR, ME, PeerRole.WORKER, NOW, SERIAL, ask)
         with pytest.raises(SwarmError, match="longer than"):
             await issue_certificate(cluster, CSR, ME, PeerRole.WORKER, NOW, SERIAL, ask)
-        with pytest.raises(SwarmError, match=r"certificate verify failed|self.signed"):
+        with pytest.raises(SwarmError, match="its TLS certificate is not trusted"):
             await issue_certificate(evolve(cluster, root_certificate=NEW), CSR, ME, PeerRole.WORKER, NOW, SERIAL, ask)
-        monkeypatch.setattr(https, "REQUEST_TIMEOUT_S", 0.3)
+        monkeypatch.setattr(signer, "REQUEST_TIMEOUT_S", 0.3)
         with pytest.raises(SwarmError, match=r"did not respond within 0.3 s"):
             await issue_certificate(cluster, CSR, ME, PeerRole.WORKER, NOW, SERIAL, ask)
         hangs.set()
     with pytest.raises(SwarmError, match="localhost"):
         await issue_certificate(cluster, CSR, ME, PeerRole.WORKER, NOW, SERIAL, ask)
+
+
+async def test_manager_presents_its_certificate_and_verifies_the_host_name(tmp_path: Path) -> None:
+    leaf = issue_leaf(CSR, "n", "c", PeerRole.MANAGER, ROOT, KEY, NOW)
+    post = make_external_ca_post(SystemInternet(), lambda: Credentials(leaf, NODE_KEY, NEW))
+    with serve_https(tmp_path, ROOT, KEY, NOW, lambda body: body, verifies_clients=True) as url:
+        assert await post(url, b"{}", ROOT) == b"{}"
+        with pytest.raises(InternetError, match="it is for another host"):
+            await post(url.replace("localhost", "127.0.0.1"), b"{}", ROOT)
+
+
+async def test_rejected_client_certificate_is_explained(tmp_path: Path) -> None:
+    (tmp_path / "server.pem").write_bytes(NODE_KEY + issue_leaf(CSR, "localhost", "c", PeerRole.WORKER, ROOT, KEY, NOW))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "server.pem")
+    context.verify_mode = ssl.CERT_REQUIRED
+
+    async def send_alert(connection: trio.SocketStream) -> None:
+        """Keep the connection open after the alert, so that no reset can overtake it."""
+        incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        session = context.wrap_bio(incoming, outgoing, server_side=True)
+        with suppress(trio.BrokenResourceError):
+            async for data in connection:
+                incoming.write(data)
+                with suppress(ssl.SSLError):
+                    session.do_handshake()
+                await connection.send_all(outgoing.read())
+
+    post = make_external_ca_post(SystemInternet(), lambda: Credentials(b"", b"", b""))
+    async with trio.open_nursery() as nursery:
+        (listener,) = await nursery.start(partial(trio.serve_tcp, send_alert, 0, host="127.0.0.1"))
+        with pytest.raises(InternetError, match=r"handshake failed .*CERTIFICATE_REQUIRED"):
+            await post(f"https://localhost:{listener.socket.getsockname()[1]}", b"{}", ROOT)
+        nursery.cancel_scope.cancel()
 
 
 USABLE = "https://ca.example:8888/sign"

@@ -16,12 +16,16 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from swarm.plan.alerts.delivery import WebhookResponse
-from swarm.plan.alerts.payload import build_test_request
+from swarm.plan.alerts.payload import WebhookRequest, build_test_request
 from swarm.wire import webhooks
-from swarm.wire.webhooks import post_webhook
+from swarm.wire.internet import SystemInternet
 
 REQUEST = build_test_request("cluster", "ops")
 ACCEPTED = b"HTTP/1.1 204 No Content\r\n\r\n"
+
+
+async def post_webhook(url: str, request: WebhookRequest) -> WebhookResponse:
+    return await webhooks.post_webhook(SystemInternet(), url, request)
 
 
 @asynccontextmanager

@@ -50,7 +50,7 @@ async def establish_identity(
         state.require_no_leftover_state()
         settings = _build_settings(config, ports)
         if config.join is None and config.signers:
-            ask = make_external_ca_post(lambda: Credentials(b"", b"", b""))
+            ask = make_external_ca_post(ports.make_internet(), lambda: Credentials(b"", b"", b""))
             outside = bootstrap_with_external_ca(
                 state, settings, clock=ports.clock, entropy=ports.entropy, post_to_external_ca=ask, progress=progress
             )

@@ -337,7 +337,7 @@ async def _start_actors(
         lambda: stores[0].journal,
         started_at,
     )
-    ask = make_external_ca_post(lambda: node.credentials)
+    ask = make_external_ca_post(node.ports.make_internet(), lambda: node.credentials)
     authority = await scope.start("ca", lambda: CertificateAuthorityActor(store, node.clock, node.entropy, ask))
     await scope.start("lock", lambda: DiskLock(store, node.state, log_store, node.entropy, handle.locked))
     await scope.start("admission", lambda: PeerAdmission(store, listener, node.router, node.links))

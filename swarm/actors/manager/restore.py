@@ -84,7 +84,7 @@ async def restore_state(
         advertise = config.advertise or ""
         key = generate_key(ports.entropy.bytes(KEY_RANDOM_BYTES))
         serial = ports.entropy.bytes(SERIAL_RANDOM_BYTES)
-        ask = make_external_ca_post(lambda: Credentials(b"", b"", b""))
+        ask = make_external_ca_post(ports.make_internet(), lambda: Credentials(b"", b"", b""))
         leaf = await issue_certificate(cluster, create_csr(key), node_id, PeerRole.MANAGER, now, serial, ask)
         spec, status = NodeSpec(desired_role=Role.MANAGER), ManagerStatus(raft_id, advertise)
         manager = Node(node_id, spec, role=Role.MANAGER, manager=status, created_at=now)

@@ -318,7 +318,7 @@ class SystemPorts:
 
     async def post_webhook(self, url: str, request: WebhookRequest) -> WebhookResponse:
         """Post to a webhook over HTTP or HTTPS."""
-        return await post_webhook(url, request)
+        return await post_webhook(self.make_internet(), url, request)
 
     async def probe_connection(self, address: str) -> str:
         """Probe host:port with a connection that is closed immediately."""

@@ -21,12 +21,12 @@ from swarm.model.specs import ClusterSettings, NodeDescription, NodeSpec
 from swarm.model.states import Membership, Role
 from swarm.model.store.store import Store
 from swarm.ports.entropy import SystemEntropy
+from swarm.ports.network.internet import InternetError
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.runtime.ref import Caller
 from swarm.runtime.scope import open_scope
 from swarm.testing.doubles.local_store import HoldProposals, LocalStoreActor, RefuseProposals
-from swarm.wire.https import HttpsError
 from swarm.wire.messages.ca import (
     GetRootCertificate,
     JoinWithToken,
@@ -74,7 +74,7 @@ def caller(node_id: str, role: PeerRole = PeerRole.WORKER) -> Caller:
 
 
 async def call_unreachable_external_ca(url: str, body: bytes, root_pem: bytes) -> bytes:
-    raise HttpsError("nobody is there")
+    raise InternetError("nobody is there")
 
 
 @define

@@ -13,10 +13,10 @@ from swarm.model.ids import ClusterId, NodeId
 from swarm.model.objects import Cluster
 from swarm.ports.clock import wall_seconds
 from swarm.ports.entropy import SystemEntropy
+from swarm.ports.network.internet import InternetError
 from swarm.ports.storage.state_dir import StateDir
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.doubles.memory_files import MemoryFiles
-from swarm.wire.https import HttpsError
 from swarm.wire.signer import issue_certificate
 from tests.actors.identity.test_authority import SetClock
 from tests.ca.external_ca import handle_sign_request
@@ -56,7 +56,7 @@ async def test_manager_gets_a_certificate_from_the_external_root_but_not_its_key
 async def test_failing_external_ca_leaves_no_files_behind() -> None:
     async def second_is_off(url: str, body: bytes, root_pem: bytes) -> bytes:
         if url == URLS[1]:
-            raise HttpsError("connection refused")
+            raise InternetError("connection refused")
         return await ask(url, body, root_pem)
 
     files = MemoryFiles()
