@@ -1,14 +1,22 @@
-"""Simulate a laptop that does not run Linux, by removing the names that only Linux has from the standard library.
+"""Simulate a laptop that does not run Linux, by hiding what only Linux has from this process.
 
-`python -m tests.without_linux ARGUMENTS` runs `swarm ARGUMENTS` that way. This finds uses of missing names. It does not find
-reads of /proc, or system calls that behave differently elsewhere.
+`python -m tests.without_linux ARGUMENTS` runs `swarm ARGUMENTS` that way. This finds uses of names that the standard library
+or the C library lacks elsewhere, of /proc and /sys, and of abstract sockets. It does not find system calls that behave
+differently elsewhere, or paths that a C extension other than `ssl` opens.
 """
 
 from __future__ import annotations
 
+import errno
 import importlib
+import os
 import re
+import selectors
+import ssl
+import sys
+from collections.abc import Callable
 from types import SimpleNamespace
+from typing import Any
 
 LINUX_ONLY = {
     "errno": "EBADFD EKEY.* EMEDIUMTYPE ENOKEY ENOMEDIUM ENONET EREMOTEIO ERESTART EUCLEAN",
@@ -33,6 +41,11 @@ LINUX_ONLY = {
 
 `TCP_USER_TIMEOUT` stays, because the code that uses it checks `sys.platform`, which is still "linux" here.
 """
+LINUX_ONLY_C_FUNCTIONS = frozenset(
+    {"fallocate", "memfd_create", "prctl", "renameat2", "setns", "statx", "syncfs", "syscall", "umount2", "unshare"}
+)
+LINUX_ONLY_PATH = re.compile(r"/(proc|sys|dev/shm)(/|$)|\0")
+"""The start of a path that only Linux has. The name of an abstract socket starts with NUL."""
 
 
 def remove_linux_names() -> None:
@@ -46,10 +59,50 @@ def remove_linux_names() -> None:
         for name in dir(module):
             if re.fullmatch(patterns.replace(" ", "|"), name):
                 delattr(module, name)
+    selectors.DefaultSelector = selectors.SelectSelector  # type: ignore[misc, assignment]
+
+
+def hide_linux_interfaces() -> None:
+    """Make the Linux-only paths and C functions fail as if they did not exist."""
+    sys.addaudithook(_check_audit_event)
+    # These functions raise no audit event.
+    for owner, name in ((os.path, "exists"), (os.path, "isdir"), (os.path, "isfile")):
+        setattr(owner, name, _hide_from_predicate(getattr(owner, name)))
+    for owner, name in ((os, "readlink"), (ssl.SSLContext, "load_cert_chain")):
+        setattr(owner, name, _hide_from_function(getattr(owner, name)))
+
+
+def _is_linux_path(value: object) -> bool:
+    return isinstance(value, str | bytes | os.PathLike) and bool(LINUX_ONLY_PATH.match(os.fsdecode(value)))
+
+
+def _refuse_linux_paths(*arguments: object) -> None:
+    for path in filter(_is_linux_path, arguments):
+        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+
+
+def _check_audit_event(event: str, arguments: tuple[Any, ...]) -> None:
+    if event in ("open", "os.listdir", "os.scandir", "socket.bind", "socket.connect"):
+        _refuse_linux_paths(*arguments)
+    elif event == "ctypes.dlsym" and arguments[1] in LINUX_ONLY_C_FUNCTIONS:
+        raise AttributeError(f"symbol not found: {arguments[1]}")
+
+
+def _hide_from_predicate(predicate: Callable[[object], bool]) -> Callable[[object], bool]:
+    return lambda path: not _is_linux_path(path) and predicate(path)
+
+
+def _hide_from_function(function: Callable[..., object]) -> Callable[..., object]:
+    def call(*arguments: object, **options: object) -> object:
+        _refuse_linux_paths(*arguments, *options.values())
+        return function(*arguments, **options)
+
+    return call
 
 
 if __name__ == "__main__":
     remove_linux_names()
+    hide_linux_interfaces()
     from swarm.__main__ import main
 
     main()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
@@ -97,11 +98,30 @@ def test_client_modules_import_without_linux() -> None:
         ("svc create --name idle --replicas 0 --detach --format json -- true", "idle"),
         ("node ls", "HOSTNAME"),
         ("exec web -- echo inside", "inside"),
+        ("exec -t web -- echo inside", "inside"),
+        ("run web -- echo once", "once"),
         ("docker-socket -- printenv DOCKER_HOST", "unix://"),
     ],
 )
 def test_command_runs_without_linux(laptop: Path, command: str, expected: str) -> None:
     assert expected in run_on_laptop(laptop, *command.split())
+
+
+def test_access_token_works_without_linux_and_leaves_no_key(
+    cluster: LocalCluster, laptop: Path, tmp_path: Path
+) -> None:
+    token = run_on_laptop(laptop, "user", "token", "ann").strip()
+    environment = {"SWARM_TOKEN": token, "SWARM_ADDRESS": cluster.addresses["m"], "TMPDIR": str(tmp_path)}
+    assert "web" in run_python("-m", "tests.without_linux", "svc", "ls", environment=environment).stdout
+    assert not list(tmp_path.iterdir())
+
+
+def test_due_certificate_is_renewed_without_linux(laptop: Path) -> None:
+    (about,) = laptop.rglob("context.json")
+    certificate = about.with_name("certificate.pem").read_bytes()
+    about.write_text(json.dumps(json.loads(about.read_text()) | {"renew_at": 0}))
+    assert "web" in run_on_laptop(laptop, "svc", "ls")
+    assert about.with_name("certificate.pem").read_bytes() != certificate
 
 
 def test_stack_deploys_without_linux(laptop: Path) -> None:

@@ -7,13 +7,13 @@ reads no more input than the process accepts, so nothing is buffered here.
 from __future__ import annotations
 
 import os
-import select
+import selectors
 import signal
 import sys
 import termios
 import tty
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error, fail, get_exit_code
@@ -21,6 +21,7 @@ from swarm.executors.exec import ExecSpec
 from swarm.model.one_off import EXEC_FAILURE_EXIT_CODES, EXIT_CODE_DETAIL, OneOffSpec
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.descriptors import DescriptorInbox
+from swarm.ports.storage.default_paths import CONTEXT_SCHEME
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.exec_client import ExecClient
 from swarm.wire.messages.exec import ExecInput
@@ -46,10 +47,15 @@ def run_exec(context: Context, name_or_id: str, exec_spec: ExecSpec) -> None:
     is_terminal = os.isatty(STDIN)
     if exec_spec.has_terminal and exec_spec.has_input and not is_terminal:
         exit_with_error("standard input is not a terminal: omit -t", ExitCode.FAILED)
-    name = SystemEntropy().new()
-    with ExecClient(context.socket) as client, _capture_signals() as signals, DescriptorInbox(name) as inbox:
+    # Only a daemon on this host can pass the process's own terminal, and the inbox for it requires Linux.
+    name = SystemEntropy().new() if exec_spec.has_terminal and not context.socket.startswith(CONTEXT_SCHEME) else ""
+    with (
+        ExecClient(context.socket) as client,
+        _capture_signals() as signals,
+        DescriptorInbox(name) if name else nullcontext() as inbox,
+    ):
         try:
-            client.start(name_or_id, exec_spec, name if exec_spec.has_terminal else "")
+            client.start(name_or_id, exec_spec, name)
             with _use_raw_mode(exec_spec.has_terminal and is_terminal):
                 code = _TerminalSession(client, exec_spec, signals, inbox).run()
         except SwarmError as error:
@@ -122,7 +128,8 @@ class _TerminalSession:
         """The file descriptor of the process's own terminal if it runs on this host, otherwise -1."""
         self._exit_code: int | None = None
         self._pending_inputs: list[ExecInput] = []
-        self._poll = select.poll()
+        # epoll rejects regular files, and macOS supports terminals only in `select`.
+        self._selector = selectors.PollSelector() if sys.platform == "linux" else selectors.SelectSelector()
         self._watched: set[int] = set()
 
     def run(self) -> int:
@@ -138,7 +145,7 @@ class _TerminalSession:
             self._watch_descriptor(self._terminal, enabled=self._terminal >= 0)
             self._watch_descriptor(client.fileno(), enabled=True)
             self._watch_descriptor(self._signals, enabled=True)
-            for descriptor, _ in self._poll.poll():
+            for descriptor in (key.fd for key, _ in self._selector.select()):
                 if descriptor == STDIN:
                     self._forward_input(os.read(STDIN, CHUNK_BYTES))
                 elif descriptor == self._terminal:
@@ -152,10 +159,10 @@ class _TerminalSession:
 
     def _watch_descriptor(self, descriptor: int, *, enabled: bool) -> None:
         if enabled and descriptor not in self._watched:
-            self._poll.register(descriptor, select.POLLIN)
+            self._selector.register(descriptor, selectors.EVENT_READ)
             self._watched.add(descriptor)
         elif not enabled and descriptor in self._watched:
-            self._poll.unregister(descriptor)
+            self._selector.unregister(descriptor)
             self._watched.discard(descriptor)
 
     def _forward_input(self, data: bytes) -> None:

@@ -44,6 +44,11 @@ def pidfd_send_signal(descriptor: int, signal_number: int) -> None:
     check_libc_result(load_libc().syscall(*map(ctypes.c_long, (PIDFD_SEND_SIGNAL, descriptor, signal_number, 0, 0))))
 
 
+def has_memfd() -> bool:
+    """Return whether `create_memfd` exists on this system."""
+    return hasattr(os, "memfd_create") or hasattr(load_libc(), "memfd_create")
+
+
 def create_memfd(name: str) -> int:
     """Return a close-on-exec descriptor of a new in-memory file, which is freed when its last descriptor is closed."""
     if hasattr(os, "memfd_create"):

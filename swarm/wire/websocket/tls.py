@@ -8,14 +8,13 @@ against the system clock; a link also checks it against the clock port (`Peer.ex
 
 from __future__ import annotations
 
-import os
 import ssl
 from collections.abc import Mapping
 
 from swarm.ca.certificates import load_certificates, parse_peer
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import ANONYMOUS, Peer
-from swarm.ports.system.syscalls import create_memfd
+from swarm.ports.storage.secret_paths import open_secret_path
 
 KEY_EXCHANGE_CURVE = "prime256v1"
 """The curve for the client's key exchange. The certificates use it too, and every TLS 1.3 server must support it
@@ -57,14 +56,8 @@ def make_client_context(credentials: Credentials | None, *, anonymous: bool) -> 
 
 def load_identity(context: ssl.SSLContext, credentials: Credentials) -> None:
     """Load the certificate and private key that the context's future sessions present."""
-    # OpenSSL's loader takes only paths; an anonymous memory file keeps the key off every disk.
-    descriptor = create_memfd("identity")
-    try:
-        with os.fdopen(os.dup(descriptor), "wb") as file:
-            file.write(credentials.key_pem + b"\n" + credentials.certificate_pem)
-        context.load_cert_chain(f"/proc/self/fd/{descriptor}")
-    finally:
-        os.close(descriptor)
+    with open_secret_path(credentials.key_pem + b"\n" + credentials.certificate_pem) as path:
+        context.load_cert_chain(path)
 
 
 def identify_peer(session: ssl.SSLObject) -> Peer:
