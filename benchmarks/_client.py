@@ -17,10 +17,10 @@ from wsproto.frame_protocol import FrameProtocol
 
 from swarm.ca.credentials import Credentials
 from swarm.runtime.errors import ErrorCode
+from swarm.wire.addresses import WEBSOCKET_PATH
 from swarm.wire.mux.frames import ASK, END, FAIL, HELLO, MESSAGE_BYTES_MAX, OPEN, PING, VERSION
 from swarm.wire.registry import Lane
 from swarm.wire.websocket.frames import FrameParser
-from swarm.wire.websocket.net import WEBSOCKET_PATH
 from swarm.wire.websocket.tls import make_client_context
 
 READ_BYTES = 256 * 1024

@@ -16,11 +16,10 @@ from wsproto.events import Request
 
 from swarm.ca.credentials import Credentials
 from swarm.ports.entropy import SystemEntropy
-from swarm.wire.addresses import split_address
+from swarm.wire.addresses import WEBSOCKET_PATH, split_address
 from swarm.wire.mux.frames import GO_AWAY, HELLO, MESSAGE_BYTES_MAX, PING, VERSION
 from swarm.wire.registry import Lane
 from swarm.wire.websocket.frames import FrameParser, MaskingKeys, encode_frame
-from swarm.wire.websocket.net import WEBSOCKET_PATH
 from swarm.wire.websocket.tls import load_identity
 from swarm.wire.websocket.tls_stream import TlsStream
 

@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from swarm.ca.identity import CREDENTIAL_ID_LENGTH, LOGIN_CREDENTIAL_PREFIX, TOKEN_CREDENTIAL_PREFIX, Peer, PeerRole
+from swarm.ca.identity import ORG_UNITS_BY_ROLE as ORG_UNITS_BY_ROLE
 from swarm.ca.signing import SERIAL_RANDOM_BYTES as SERIAL_RANDOM_BYTES
 from swarm.ca.signing import CertificateError as CertificateError
 from swarm.ca.signing import (
@@ -50,11 +51,6 @@ Validity dates are still checked against the clock every time.
 """
 
 _P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
-ORG_UNITS_BY_ROLE = {
-    PeerRole.WORKER: "swarm-worker",
-    PeerRole.MANAGER: "swarm-manager",
-    PeerRole.PERSON: "swarm-person",
-}
 _ROLES_BY_ORG_UNIT = {unit: role for role, unit in ORG_UNITS_BY_ROLE.items()}
 _TOKEN_ORG_UNIT_PREFIX = "swarm-token-"
 """The start of the OU of a user's certificate that was issued for an access token. The token's ID follows.

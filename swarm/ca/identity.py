@@ -26,6 +26,13 @@ class PeerRole(StrEnum):
     LOCAL = "local"
 
 
+ORG_UNITS_BY_ROLE = {
+    PeerRole.WORKER: "swarm-worker",
+    PeerRole.MANAGER: "swarm-manager",
+    PeerRole.PERSON: "swarm-person",
+}
+
+
 @frozen
 class Peer:
     """A caller's identity, taken from the subject (CN, OU, O) of its verified certificate.

@@ -20,7 +20,8 @@ from swarm.http.server import HttpServer
 from swarm.http.values import HandlerResult, HttpRequest
 from swarm.transfer.channel import ConfigFrame
 from swarm.wire.addresses import split_address
-from swarm.wire.websocket.tls import has_dropped_root_ca, identify_peer, make_client_context, make_server_context
+from swarm.wire.websocket.peer_certificates import has_dropped_root_ca, identify_peer
+from swarm.wire.websocket.tls import make_client_context, make_server_context
 from swarm.wire.websocket.tls_stream import TlsStream
 
 HANDSHAKE_TIMEOUT_S = 10.0

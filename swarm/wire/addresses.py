@@ -5,6 +5,7 @@ from __future__ import annotations
 from swarm.model.addresses.host_port import split_address as split_address
 
 LOOPBACK_HOST = "127.0.0.1"
+WEBSOCKET_PATH = "/swarm/1"
 
 
 def parse_web_address(text: str) -> str:

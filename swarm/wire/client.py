@@ -2,7 +2,7 @@
 multiplexer as a link between nodes.
 
 It uses one connection, one thread and no trio. It raises the same `SwarmError`s that an actor would get, and `NoDaemon`
-when no daemon is listening on the socket.
+when no daemon is listening on the socket. For a login, `login_connection.py` provides the socket.
 """
 
 from __future__ import annotations
@@ -26,7 +26,15 @@ from swarm.runtime.message import Request, Subscribe
 from swarm.wire.codec import decode_reply, encode_message, get_declaration
 from swarm.wire.errors import error_from_wire
 from swarm.wire.mux.events import CallAnswered, CallFailed, GoAwayReceived, ItemArrived, StreamEnded
-from swarm.wire.mux.frames import ASK, MESSAGE_BYTES_MAX, STREAM, FrameError, decode_batch, encode_batch
+from swarm.wire.mux.frames import (
+    ASK,
+    STREAM,
+    FrameError,
+    add_length_prefix,
+    decode_batch,
+    encode_batch,
+    pop_prefixed_message,
+)
 from swarm.wire.mux.mux import Mux
 from swarm.wire.mux.state import ProtocolError
 from swarm.wire.registry import get_wire_tag
@@ -34,7 +42,6 @@ from swarm.wire.registry import get_wire_tag
 R = TypeVar("R")
 T = TypeVar("T")
 
-LENGTH_PREFIX_BYTES = 4
 RECEIVE_BUFFER_BYTES = 256 * 1024
 CONNECT_TIMEOUT_S = 5.0
 """Seconds to wait for the daemon to accept the connection. A healthy daemon accepts immediately."""
@@ -163,8 +170,7 @@ class LocalClient:
             while self._events:
                 event = self._events.popleft()
                 if isinstance(event, GoAwayReceived):
-                    self.close()
-                    raise SwarmError(ErrorCode.UNAVAILABLE, f"the daemon ended the connection: {event.reason}")
+                    raise self._handle_go_away(event)
                 if getattr(event, "call", 0) != call_number:
                     continue  # belongs to an earlier call that was canceled
                 if isinstance(event, CallFailed):
@@ -180,7 +186,7 @@ class LocalClient:
             # If the daemon has closed the connection, its final frames are still unread and explain more than this
             # error does.
             with suppress(OSError):
-                self._socket.sendall(len(data).to_bytes(LENGTH_PREFIX_BYTES, "big") + data)
+                self._socket.sendall(add_length_prefix(data))
 
     def _receive_messages(self, deadline: float) -> None:
         """Wait for data, and process all complete messages."""
@@ -208,18 +214,19 @@ class LocalClient:
                 ) from None
 
     def _pop_message(self) -> bytes | None:
-        buffer = self._buffer
-        if len(buffer) < LENGTH_PREFIX_BYTES:
-            return None
-        size = int.from_bytes(buffer[:LENGTH_PREFIX_BYTES], "big")
-        if size > MESSAGE_BYTES_MAX:
+        try:
+            return pop_prefixed_message(self._buffer)
+        except FrameError:
             self.close()
-            raise SwarmError(ErrorCode.INTERNAL, f"the process listening on {self.path} is not a swarm daemon")
-        if len(buffer) < LENGTH_PREFIX_BYTES + size:
-            return None
-        message = bytes(buffer[LENGTH_PREFIX_BYTES : LENGTH_PREFIX_BYTES + size])
-        del buffer[: LENGTH_PREFIX_BYTES + size]
-        return message
+            raise SwarmError(
+                ErrorCode.INTERNAL, f"the process listening on {self.path} is not a swarm daemon"
+            ) from None
+
+    def _handle_go_away(self, event: GoAwayReceived) -> SwarmError:
+        self.close()
+        # A login's connection is also ended from this side, when the manager is silent.
+        summary = "the connection ended" if self.path.startswith(CONTEXT_SCHEME) else "the daemon ended the connection"
+        return SwarmError(ErrorCode.UNAVAILABLE, f"{summary}: {event.reason}")
 
     def _handle_connection_lost(self, error: OSError | None) -> SwarmError:
         self.close()
@@ -233,9 +240,9 @@ class LocalClient:
 
 def _connect_socket(path: str) -> socket.socket:
     if path.startswith(CONTEXT_SCHEME):
-        from swarm.wire import relay
+        from swarm.wire.login_connection import connect_to_context
 
-        return relay.connect_to_context(path.removeprefix(CONTEXT_SCHEME))
+        return connect_to_context(path.removeprefix(CONTEXT_SCHEME))
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     connection.settimeout(CONNECT_TIMEOUT_S)
     try:

@@ -9,7 +9,7 @@ import math
 from collections import deque
 
 from swarm.ports.entropy import SystemEntropy
-from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.runtime.errors import ErrorCode
 from swarm.wire.client import LocalClient
 from swarm.wire.codec import decode_message, decode_reply, encode_message, encode_reply, get_declaration
 from swarm.wire.errors import error_from_wire
@@ -103,8 +103,7 @@ class ExecClient(LocalClient):
                 case StreamEnded() if event.call == self._call:
                     self.has_ended = True
                 case GoAwayReceived():
-                    self.close()
-                    raise SwarmError(ErrorCode.UNAVAILABLE, f"the daemon ended the connection: {event.reason}")
+                    raise self._handle_go_away(event)
         self._flush_outbox()
 
     def _handle_incoming_call(self, event: CallOpened) -> None:

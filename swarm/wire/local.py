@@ -22,9 +22,8 @@ import trio
 from swarm.ca.identity import LOCAL, Peer
 from swarm.ports.network.net import DialError, Transport, TransportClosed
 from swarm.ports.system.login_user import get_login_name
-from swarm.wire.mux.frames import MESSAGE_BYTES_MAX
+from swarm.wire.mux.frames import FrameError, add_length_prefix, pop_prefixed_message
 
-LENGTH_PREFIX_BYTES = 4
 LOCAL_SOCKET_DESCRIPTION = "the local socket"
 LOCAL_SOCKET_USER_PREFIX = "the local socket of "
 """The text that precedes the login name in the remote address of a local client. The address appears in the service
@@ -61,29 +60,23 @@ class LocalTransport:
 
     async def send(self, data: bytes) -> None:
         try:
-            await self._stream.send_all(len(data).to_bytes(LENGTH_PREFIX_BYTES, "big") + data)
+            await self._stream.send_all(add_length_prefix(data))
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             raise TransportClosed("the local socket was closed") from None
 
     async def receive(self) -> bytes:
-        size = int.from_bytes(await self._read_exactly(LENGTH_PREFIX_BYTES), "big")
-        if size > MESSAGE_BYTES_MAX:
-            raise TransportClosed(f"a message of {size} bytes exceeds the limit of {MESSAGE_BYTES_MAX}")
-        return await self._read_exactly(size)
+        try:
+            while (message := pop_prefixed_message(self._buffer)) is None:
+                self._buffer += await self._receive_some()
+        except FrameError as error:
+            raise TransportClosed(str(error)) from None
+        return message
 
-    async def _read_exactly(self, size: int) -> bytes:
-        buffer = self._buffer
-        while len(buffer) < size:
-            try:
-                data = await self._stream.receive_some(RECEIVE_BUFFER_BYTES)
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
-                data = b""
-            if not data:
-                raise TransportClosed("the local socket was closed")
-            buffer += data
-        result = bytes(buffer[:size])
-        del buffer[:size]
-        return result
+    async def _receive_some(self) -> bytes:
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+            if data := await self._stream.receive_some(RECEIVE_BUFFER_BYTES):
+                return data
+        raise TransportClosed("the local socket was closed")
 
     async def aclose(self) -> None:
         """Close the connection. The other side can still read what was sent."""
@@ -94,7 +87,7 @@ def find_peer_login_name(connection: trio.socket.SocketType) -> str:
     """Return the login name of the process at the other end of a Unix socket. Return an empty string if the user is
     root or is unknown.
     """
-    if not hasattr(socket, "SO_PEERCRED"):  # the client's relay also runs on systems other than Linux
+    if not hasattr(socket, "SO_PEERCRED"):  # a remote client also runs on systems other than Linux
         return ""
     try:
         credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))

@@ -86,9 +86,9 @@ async def open_link_over_transport(
 
 async def _connect_to_daemon(path: str) -> trio.SocketStream:
     if path.startswith(CONTEXT_SCHEME):
-        from swarm.wire import relay
+        from swarm.wire.login_connection import connect_to_context
 
-        connection = await threads.run_sync(relay.connect_to_context, path.removeprefix(CONTEXT_SCHEME))
+        connection = await threads.run_sync(connect_to_context, path.removeprefix(CONTEXT_SCHEME))
         return trio.SocketStream(trio.socket.from_stdlib_socket(connection))
     try:
         stream = await trio.open_unix_socket(path)

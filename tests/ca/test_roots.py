@@ -18,7 +18,8 @@ from swarm.ca import certificates as pki
 from swarm.ca import roots
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
-from swarm.wire.websocket.tls import identify_peer, make_client_context, make_server_context
+from swarm.wire.websocket.peer_certificates import identify_peer
+from swarm.wire.websocket.tls import make_client_context, make_server_context
 
 NOW = time.time()  # OpenSSL reads the machine's clock
 SERIAL = bytes(pki.SERIAL_RANDOM_BYTES)

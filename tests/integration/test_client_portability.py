@@ -148,3 +148,10 @@ def test_svc_ls_avoids_slow_imports(cluster: LocalCluster) -> None:
     loaded = set(re.findall(r"^import time:.*\| +([\w.]+)$", done.stderr, re.MULTILINE))
     assert "swarm.wire.client" in loaded
     assert loaded.isdisjoint(SLOW_IMPORTS), loaded.intersection(SLOW_IMPORTS)
+
+
+def test_svc_ls_through_a_login_avoids_slow_imports(laptop: Path) -> None:
+    done = run_python("-X", "importtime", "-m", "swarm", "svc", "ls", environment={"XDG_CONFIG_HOME": str(laptop)})
+    loaded = set(re.findall(r"^import time:.*\| +([\w.]+)$", done.stderr, re.MULTILINE))
+    assert "swarm.wire.login_connection" in loaded
+    assert not loaded & {"trio", "cryptography", "swarm.actors", "swarm.executors", "swarm.plan", "swarm.wire.routing"}

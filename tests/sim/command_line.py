@@ -28,6 +28,7 @@ from swarm.testing.faults import pick_manager
 from swarm.testing.sim.net import DaemonIncarnation
 from swarm.testing.world import World
 from swarm.wire import client
+from swarm.wire.mux.frames import LENGTH_PREFIX_BYTES, add_length_prefix
 
 T = TypeVar("T")
 
@@ -137,7 +138,7 @@ class _Socket:
 
     async def _send(self, data: bytes) -> None:
         try:
-            await self._transport.send(data[client.LENGTH_PREFIX_BYTES :])
+            await self._transport.send(data[LENGTH_PREFIX_BYTES:])
         except TransportClosed:
             raise BrokenPipeError from None
 
@@ -147,5 +148,5 @@ class _Socket:
                 message = await self._transport.receive()
             except TransportClosed:
                 return b""
-            return len(message).to_bytes(client.LENGTH_PREFIX_BYTES, "big") + message
+            return add_length_prefix(message)
         raise TimeoutError

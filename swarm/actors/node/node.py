@@ -43,7 +43,7 @@ from swarm.runtime.ref import Ref
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages.locks import UnlockNode
 from swarm.wire.messages.node import GetNodeStatus, LeaveCluster, LeaveProgress, NodeStatusView, StopNode
-from swarm.wire.websocket.tls import has_dropped_root_ca
+from swarm.wire.websocket.peer_certificates import has_dropped_root_ca
 from swarm.wire.websocket.transport import ROOT_REPLACED_MESSAGE
 
 log = logging.getLogger(__name__)

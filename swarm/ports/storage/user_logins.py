@@ -85,10 +85,13 @@ def load_login(name: str) -> UserLogin:
             name, str(about["user"]), str(about["cluster"]), managers, float(about["renew_at"]), Credentials(*parts)
         )
     except (OSError, ValueError, KeyError, TypeError) as error:
-        text = f"the login in {os.path.join(get_contexts_path(), name)} cannot be read: {error}"
-        raise SwarmError(
-            ErrorCode.PRECONDITION, text, {"hint": f"run `swarm context rm {name}`, then log in again"}
-        ) from None
+        raise make_corrupt_login_error(name, error) from None
+
+
+def make_corrupt_login_error(name: str, cause: Exception) -> SwarmError:
+    """Return the error for a saved login whose files cannot be used."""
+    text = f"the login in {os.path.join(get_contexts_path(), name)} cannot be read: {cause}"
+    return SwarmError(ErrorCode.PRECONDITION, text, {"hint": f"run `swarm context rm {name}`, then log in again"})
 
 
 def save_login(login: UserLogin) -> None:

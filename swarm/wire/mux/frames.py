@@ -81,6 +81,8 @@ FRAME_OVERHEAD_BYTES = 24
 """The bytes that each frame adds to the size of a batch or buffer, in addition to its body and strings."""
 ERROR_TEXT_BYTES_MAX = 16 * 1024
 """The maximum length of an error message or reason on the wire. Longer ones are truncated."""
+LENGTH_PREFIX_BYTES = 4
+"""The size of the length that precedes each message on a Unix socket."""
 
 Frame: TypeAlias = tuple[Any, ...]
 
@@ -172,6 +174,29 @@ _pack = ReusablePacker()
 def encode_batch(frames: Sequence[Frame]) -> bytes:
     """Encode these frames, in order, as one message."""
     return _pack(frames)
+
+
+def add_length_prefix(message: bytes) -> bytes:
+    """Return a message in the form in which it is sent over a Unix socket."""
+    return len(message).to_bytes(LENGTH_PREFIX_BYTES, "big") + message
+
+
+def pop_prefixed_message(buffer: bytearray) -> bytes | None:
+    """Remove and return the first message that was read from a Unix socket, or return None if it is incomplete.
+
+    Raises `FrameError` if the message is too large.
+    """
+    if len(buffer) < LENGTH_PREFIX_BYTES:
+        return None
+    size = int.from_bytes(buffer[:LENGTH_PREFIX_BYTES], "big")
+    if size > MESSAGE_BYTES_MAX:
+        raise FrameError(f"a message of {size} bytes exceeds the limit of {MESSAGE_BYTES_MAX}")
+    end = LENGTH_PREFIX_BYTES + size
+    if len(buffer) < end:
+        return None
+    message = bytes(buffer[LENGTH_PREFIX_BYTES:end])
+    del buffer[:end]
+    return message
 
 
 def unpack_with_limit(data: bytes, lists_max: int, **options: Any) -> Any:

@@ -4,7 +4,18 @@ from __future__ import annotations
 
 import os
 
-import trio_websocket
+TLS_HANDSHAKE_LOST_MESSAGE = "the connection was lost; check that swarm is listening on this port"
+
+
+def explain_dial_timeout(timeout_s: float, *, is_connected: bool) -> str:
+    """Return what a server failed to do in time. `is_connected` means that the TCP connection was established."""
+    problem = "the server accepted the connection but did not finish the handshake" if is_connected else "no response"
+    return f"{problem} within {timeout_s:g} s"
+
+
+def explain_rejected_upgrade(status_code: int) -> str:
+    """Return the message for a server that answers the websocket handshake with an ordinary HTTP response."""
+    return f"the server is a web server, not a swarm manager (HTTP status {status_code})"
 
 
 def explain_upgrade_error(error: BaseException | None, *, is_user: bool = False) -> str:
@@ -13,8 +24,6 @@ def explain_upgrade_error(error: BaseException | None, *, is_user: bool = False)
     `error` is None if the server simply closed the connection. `is_user` means that the client has a user's login
     rather than a node's certificate.
     """
-    if isinstance(error, trio_websocket.ConnectionRejected):
-        return f"the server is a web server, not a swarm manager (HTTP status {error.status_code})"
     if error is None and is_user:
         return (
             "the server closed the connection after the TLS handshake: this login is no longer valid, or "

@@ -21,16 +21,22 @@ from swarm.ca.identity import Peer, PeerRole
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.net import DialError, Listener, Transport, TransportClosed
 from swarm.runtime.passes import PassGate, PassQueue
-from swarm.wire.addresses import split_address
+from swarm.wire.addresses import WEBSOCKET_PATH, split_address
 from swarm.wire.mux.frames import ANONYMOUS_MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX, NODE_MESSAGE_BYTES_MAX
-from swarm.wire.websocket.error_messages import explain_os_error, explain_upgrade_error
+from swarm.wire.websocket.error_messages import (
+    TLS_HANDSHAKE_LOST_MESSAGE,
+    explain_dial_timeout,
+    explain_os_error,
+    explain_rejected_upgrade,
+    explain_upgrade_error,
+)
 from swarm.wire.websocket.frames import MaskingKeys
 from swarm.wire.websocket.handshake_limiter import HandshakeLimiter
+from swarm.wire.websocket.peer_certificates import has_dropped_root_ca, identify_peer
 from swarm.wire.websocket.streams import DEFAULT_RECEIVE_BYTES, ByteStream, Streams, TcpStreams
 from swarm.wire.websocket.tls import (
+    check_server_is_manager,
     explain_tls_error,
-    has_dropped_root_ca,
-    identify_peer,
     make_client_context,
     make_server_context,
 )
@@ -45,7 +51,6 @@ FAILED_HANDSHAKE_LINGER_S = 1.0
 """Seconds to keep reading after a failed handshake, so that the peer receives the TLS alert instead of a connection reset."""
 ACCEPT_RETRY_DELAY_S = 0.1
 """Seconds to wait after a failed accept."""
-WEBSOCKET_PATH = "/swarm/1"
 _MESSAGE_BYTES_MAX_BY_ROLE = {
     PeerRole.ANONYMOUS: ANONYMOUS_MESSAGE_BYTES_MAX,
     PeerRole.WORKER: NODE_MESSAGE_BYTES_MAX,
@@ -187,10 +192,8 @@ class WebsocketNet:
                 transport = await self._run_client_handshakes(raw, context, address)
             return transport
         except trio.TooSlowError:
-            problem = (
-                "no response" if raw is None else "the server accepted the connection but did not finish the handshake"
-            )
-            raise DialError(f"cannot connect to {address}: {problem} within {timeout_s:g} s") from None
+            problem = explain_dial_timeout(timeout_s, is_connected=raw is not None)
+            raise DialError(f"cannot connect to {address}: {problem}") from None
         except OSError as error:
             raise DialError(f"cannot connect to {address}: {explain_os_error(error)}") from error
         except TransportClosed as error:
@@ -208,14 +211,11 @@ class WebsocketNet:
         except trio.BrokenResourceError as error:
             await trio.aclose_forcefully(stream)
             raise TransportClosed(
-                explain_tls_error(error.__cause__, is_user=self._is_user)
-                or "the connection was lost; check that swarm is listening on this port"
+                explain_tls_error(error.__cause__, is_user=self._is_user) or TLS_HANDSHAKE_LOST_MESSAGE
             ) from error
         peer = _identify_peer(stream)
-        if context.verify_mode is not ssl.CERT_NONE and peer.role is not PeerRole.MANAGER:
-            raise TransportClosed(
-                "the server's certificate is not a manager certificate; nodes connect only to managers"
-            )
+        if context.verify_mode is not ssl.CERT_NONE:
+            check_server_is_manager(stream.session)
 
         async def upgrade(nursery: trio.Nursery, control: ControlStream) -> trio_websocket.WebSocketConnection:
             return await trio_websocket.wrap_client_stream(
@@ -280,6 +280,8 @@ class WebsocketNet:
         if transport is None:
             if isinstance(failure, TransportClosed):
                 raise failure
+            if isinstance(failure, trio_websocket.ConnectionRejected):
+                raise TransportClosed(explain_rejected_upgrade(failure.status_code)) from failure
             is_user = self._is_user
             reason = explain_tls_error(control.error, is_user=is_user) or explain_upgrade_error(
                 failure, is_user=is_user

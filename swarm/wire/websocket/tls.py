@@ -1,4 +1,4 @@
-"""Builds TLS contexts and identifies peers. Connections use mutual TLS 1.3 with a private root per cluster.
+"""Builds TLS contexts and verifies servers. Connections use mutual TLS 1.3 with a private root per cluster.
 
 A peer is identified by its certificate's subject: CN is the node ID, OU the role, and O the cluster ID. Host names are
 not checked. A server requests a client certificate and treats a client without one as anonymous. A client accepts only
@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Mapping
+from typing import Any
 
-from swarm.ca.certificates import load_certificates, parse_peer
 from swarm.ca.credentials import Credentials
-from swarm.ca.identity import ANONYMOUS, Peer
+from swarm.ca.identity import ORG_UNITS_BY_ROLE, PeerRole
+from swarm.ports.network.net import TransportClosed
 from swarm.ports.storage.secret_paths import open_secret_path
 
 KEY_EXCHANGE_CURVE = "prime256v1"
@@ -60,23 +61,20 @@ def load_identity(context: ssl.SSLContext, credentials: Credentials) -> None:
         context.load_cert_chain(path)
 
 
-def identify_peer(session: ssl.SSLObject) -> Peer:
-    """Return the peer of a completed handshake, or `ANONYMOUS` if it sent no certificate or was not verified.
+def check_server_is_manager(session: ssl.SSLObject | ssl.SSLSocket, cluster_id: str = "") -> None:
+    """Raise `TransportClosed` unless the verified server of a completed handshake is a manager.
 
-    Raise `CertificateError` if a certificate signed by our root lacks the node ID, role or cluster ID.
+    The root CA normally identifies the cluster. `cluster_id` also tells apart clusters that share a root.
     """
-    if not session.getpeercert():
-        return ANONYMOUS
-    certificate = session.getpeercert(binary_form=True)
-    assert certificate is not None
-    return parse_peer(certificate)
+    if _list_subject_values(session, "organizationalUnitName") != [ORG_UNITS_BY_ROLE[PeerRole.MANAGER]]:
+        raise TransportClosed("the server's certificate is not a manager certificate; nodes connect only to managers")
+    if cluster_id and _list_subject_values(session, "organizationName") != [cluster_id]:
+        raise TransportClosed("the server is a manager of another cluster")
 
 
-def has_dropped_root_ca(before_pem: bytes, after_pem: bytes) -> bool:
-    """Return whether any trusted root certificate in `before_pem` is missing from `after_pem`."""
-    if not before_pem or before_pem == after_pem:
-        return False
-    return not {*load_certificates(before_pem)} <= {*load_certificates(after_pem)}
+def _list_subject_values(session: ssl.SSLObject | ssl.SSLSocket, attribute: str) -> list[str]:
+    subject: Any = (session.getpeercert() or {}).get("subject", ())
+    return [value for component in subject for name, value in component if name == attribute]
 
 
 def explain_tls_error(error: BaseException | None, *, is_user: bool = False) -> str:

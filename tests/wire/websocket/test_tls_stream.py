@@ -14,7 +14,8 @@ from trio.abc import HalfCloseableStream
 from trio.testing import memory_stream_pair
 
 from swarm.runtime.passes import PassQueue
-from swarm.wire.websocket.tls import identify_peer, make_client_context, make_server_context
+from swarm.wire.websocket.peer_certificates import identify_peer
+from swarm.wire.websocket.tls import make_client_context, make_server_context
 from swarm.wire.websocket.tls_stream import TlsStream
 from tests.wire.certs import TestCluster
 
