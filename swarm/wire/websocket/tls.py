@@ -15,7 +15,7 @@ from typing import Any
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import ORG_UNITS_BY_ROLE, PeerRole
 from swarm.ports.network.net import TransportClosed
-from swarm.ports.storage.secret_paths import open_secret_path
+from swarm.ports.system.secret_paths import open_secret_path
 
 KEY_EXCHANGE_CURVE = "prime256v1"
 """The curve for the client's key exchange. The certificates use it too, and every TLS 1.3 server must support it
