@@ -1,8 +1,7 @@
 """Implements the `examiner` actor, which runs on every node and measures its host and connectivity at the leader's request.
 
 Measurements run one at a time, in jobs with timeouts, so heartbeats and tasks never wait for them. The actor probes
-only the managers that it knows, and addresses derived from node numbers. On managers, it also relays requests to
-connected nodes.
+only the managers that it knows, and addresses derived from node numbers.
 """
 
 from __future__ import annotations
