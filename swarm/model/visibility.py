@@ -29,7 +29,9 @@ class Visibility(Enum):
     REDACTED = auto()
     """The text or texts, without mount passwords and the names of other stacks' secrets."""
     MASKED = auto()
-    """Only whether the text is set, or the keys of a mapping."""
+    """Only whether the text is set, or the keys of a mapping. This is the mark of transfer tokens, and of replicas'
+    snapshots, which are named after them.
+    """
     URL = auto()
     """The URL or URLs, without a login."""
     SECRET_NAME = auto()

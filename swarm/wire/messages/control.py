@@ -142,7 +142,7 @@ class ServiceWriteResult:
 class CreateService(Request[ServiceWriteResult]):
     """Create a service. Fails with EXISTS if the name is taken, or with INVALID, which lists the problems by field."""
 
-    spec: Unrestricted[ServiceSpec]
+    spec: Unrestricted[ServiceSpec]  # the `Check` applies the allow-list for specs
     plan_only: Unrestricted[bool] = False
     message: Unrestricted[str] = ""
     """The author's reason for the change, such as `ticket 12`."""
@@ -157,7 +157,7 @@ class UpdateService(Request[ServiceWriteResult]):
 
     id: Unrestricted[ServiceId]
     version: Unrestricted[Version]
-    spec: Unrestricted[ServiceSpec]
+    spec: Unrestricted[ServiceSpec]  # the `Check` applies the allow-list for specs
     plan_only: Unrestricted[bool] = False
     message: Unrestricted[str] = ""
     supports_routes: Unrestricted[bool] = False

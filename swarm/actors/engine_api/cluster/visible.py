@@ -1,6 +1,6 @@
 """Filters the cluster state down to what a viewer or deployer may see through the Docker API. Pure.
 
-Every object passes through the allow-list in `control/user_reply_fields.py` when it is read from the view, before a handler
+Every object passes through the filters of `control/user_replies.py` when it is read from the view, before a handler
 can render it, match it against a filter or quote it in an error. The handlers therefore need no rules of their own.
 """
 
