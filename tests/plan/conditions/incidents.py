@@ -1,0 +1,106 @@
+"""Provides a cluster with one of everything that can have a condition, and the incidents that can happen to it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from attrs import evolve
+
+from swarm.model.addresses.published_ports import MESH_PLUGIN
+from swarm.model.changes import Create, Update
+from swarm.model.ids import Instant, NodeId
+from swarm.model.objects import Task
+from swarm.model.specs import CronSchedule, DiskSpace, ReplicatedJob, RestartPolicy, UpdateConfig
+from swarm.model.stacks import Release, ReleaseResult, Stack
+from swarm.model.states import NodeState, RestartCondition, TaskState
+from swarm.model.volumes.replicas import ReplicationPolicy, VolumeReplica
+from swarm.plan.volumes.planner import VolumesPlanner
+from tests.plan.backups.test_health import HealthWorld
+from tests.plan.ingress.route_failures import ROUTE, RouteWorld
+from tests.plan.world import World, spec
+
+GIB = 1 << 30
+
+
+class IncidentWorld(HealthWorld):
+    """Two nodes that run a database with backups, a routed service and a scheduled job."""
+
+    put_certificate = RouteWorld.put_certificate
+    issue_certificate = RouteWorld.issue_certificate
+    describe_nodes = RouteWorld.describe_nodes
+    _get_node = RouteWorld._get_node
+
+    def __init__(self) -> None:
+        self._is_volume_scripted = False
+        super().__init__()
+        self.describe_nodes("w1 w2", executors=("docker", "process"), plugins=(MESH_PLUGIN,))
+        for number, node in enumerate(list(self.store.nodes()), 1):
+            self.commit(Update(evolve(node, number=number)))
+        self.broken.add("broken")
+        self.create(evolve(spec(replicas=2, update=UpdateConfig()), routes=(ROUTE,)))
+        self.create(_make_job("done"))
+        self.finishing.add("done")
+        self.issue_certificate()
+        self.commit(Create(Stack("shop")))
+        self.run()
+        self.homes = self.store.volumes.get_by_name("data").homes
+        self._is_volume_scripted = True
+        self.rehearsal._seats = [it for it in self.rehearsal._seats if it.planner.name != VolumesPlanner.name]
+
+    def program(self, task: Task) -> str:
+        return "db" if task.service_id == self.service("db").id else World.program(self, task)
+
+    def agents(self) -> bool:
+        """Run the tasks. After the setup, nodes report no directories, which would undo the incidents."""
+        return World.agents(self) if self._is_volume_scripted else super().agents()
+
+    def _step(self, task: Task) -> TaskState | None:
+        return World._step(self, task) if self._is_volume_scripted else super()._step(task)
+
+    def deploy(self, version: str) -> None:
+        self.declare(evolve(spec(replicas=2, version=version, update=UpdateConfig()), routes=(ROUTE,)))
+
+    def release(self, result: ReleaseResult, error: str = "") -> None:
+        number = len(self.store.stacks.list_releases("shop")) + 1
+        self.commit(Create(Release("shop", number, result=result, error=error)))
+
+    def change_volume(self, **fields: Any) -> None:
+        self.commit(Update(evolve(self.store.volumes.get_by_name("data"), **fields)))
+
+    def copy_volume(self, age_s: float) -> None:
+        copy = VolumeReplica(node_id=NodeId("w2"), hostname="w2", moment="m", at=Instant(self.now - age_s))
+        copies = self.store.volumes.get_by_name("data").copies
+        self.change_volume(copies=evolve(copies, rule=ReplicationPolicy(1, 60), kept=(copy,)))
+
+
+def _make_job(version: str) -> Any:
+    job = spec("dump", version=version, mode=ReplicatedJob(), restart=RestartPolicy(RestartCondition.NONE))
+    return evolve(job, schedule=CronSchedule("*/2 * * * *"))
+
+
+INCIDENTS: dict[str, Callable[[IncidentWorld], object]] = {
+    "a disk fills up": lambda it: it.describe_nodes("w2", low_disks=(DiskSpace("/data", 100 * GIB, 5 * GIB),)),
+    "the disk is cleaned": lambda it: it.describe_nodes("w2", low_disks=()),
+    "w1 fails": lambda it: it.set_node("w1", state=NodeState.DOWN),
+    "w1 returns": lambda it: it.set_node("w1", state=NodeState.READY),
+    "a proxy fails": lambda it: it.describe_nodes("w2", proxy_error="port 80 is in use"),
+    "the proxy starts": lambda it: it.describe_nodes("w2", proxy_error=""),
+    "an update fails": lambda it: it.deploy("broken"),
+    "web is stopped": lambda it: it.scale(0),
+    "an update succeeds": lambda it: it.deploy("2"),
+    "the job breaks": lambda it: it.declare(_make_job("broken")),
+    "the job hangs": lambda it: (it.finishing.clear(), it.declare(_make_job("done"))),
+    "the job is fixed": lambda it: (it.finishing.add("done"), it.declare(_make_job("done"))),
+    "a release fails": lambda it: it.release(ReleaseResult.FAILED, "web does not start"),
+    "a release succeeds": lambda it: it.release(ReleaseResult.SUCCEEDED),
+    "renewal fails": lambda it: it.issue_certificate(days_left=5, problem="no address", failing_since=it.now - 1e5),
+    "the certificate is renewed": lambda it: it.issue_certificate(),
+    "a backup fails": lambda it: it.fail(it.start()),
+    "a backup completes": lambda it: it.complete(it.start()),
+    "the data goes missing": lambda it: it.change_volume(homes=(evolve(it.homes[0], node_id=NodeId("")),)),
+    "the data is found": lambda it: it.change_volume(homes=it.homes),
+    "the copy is old": lambda it: it.copy_volume(3600),
+    "a copy arrives": lambda it: it.copy_volume(0),
+    "the leader changes": lambda it: it.new_leader(),
+}
