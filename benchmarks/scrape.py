@@ -17,6 +17,7 @@ from benchmarks._scale import scaled
 from swarm.actors.meters import EVENT_LOOP_DELAY_BUCKETS_S, Histogram, Meters
 from swarm.actors.node.daemon import GC_THRESHOLDS
 from swarm.actors.web import families
+from swarm.actors.web.condition_families import collect_alert_metrics
 from swarm.actors.web.exposition import render_metrics
 from swarm.model.changes import Advance, Create, Transaction
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId, Version
@@ -64,6 +65,7 @@ def scrape(store: Store, tally: TaskTally) -> str:
         *families.collect_node_metrics(STATUS, "", DaemonUsage(), {}, delay),
         *families.collect_manager_metrics(STATUS, meters, DaemonUsage()),
         *families.collect_cluster_metrics(store, tally, meters, 0),
+        *collect_alert_metrics(store),
     ]
     return render_metrics(found, openmetrics=True)
 

@@ -13,7 +13,7 @@ from enum import StrEnum
 from attrs import field
 
 from swarm.classes import frozen
-from swarm.model.features import Feature, class_since
+from swarm.model.features import Feature, class_since, since
 from swarm.model.ids import NEVER, Instant, Version
 from swarm.model.union_tags import union_tag
 from swarm.model.visibility import Redacted, Shown
@@ -22,7 +22,7 @@ _WEBHOOK_NAME_PATTERN = re.compile(r"[a-z0-9][a-z0-9_-]{0,39}")
 
 
 class AlertKind(StrEnum):
-    """The conditions that raise an alert. The values are also the actions of the alerts' cluster events."""
+    """The kinds of alert that all versions know. A new kind is declared only with its condition, in `plan/conditions`."""
 
     NODE_DOWN = "node-down"
     SERVICE_DOWN = "service-down"
@@ -48,7 +48,7 @@ class Alert:
 
     id: Shown[str]
     kind: Shown[str]
-    """An `AlertKind` value. Later releases may add other values."""
+    """The kind of the alert's condition, which is also the action of its cluster event."""
     object_id: Shown[str]
     """The store key of the node, service, stack, volume, certificate or backup repository that has the problem."""
     name: Shown[str]
@@ -68,6 +68,8 @@ class Alert:
     that each failed release is reported.
     """
     version: Shown[Version] = Version(0)
+    subject: Shown[str] = field(default="", metadata=since(Feature.CONDITIONS))
+    """The object's `SubjectType`. Empty if the alert fired while a manager was older."""
 
     @property
     def is_firing(self) -> bool:

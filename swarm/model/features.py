@@ -156,6 +156,8 @@ class Feature(IntEnum):
     """The `writers` setting of mounts, and the nodes' reports of their data directories. Older managers do not know
     these reports, and older nodes start a second writer on a database's directory.
     """
+    CONDITIONS = 13
+    """Alerts for blocked volumes and paused updates. An older leader would never resolve them."""
 
 
 VERSION = int(max(Feature))

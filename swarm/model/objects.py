@@ -134,6 +134,8 @@ class TaskStatus:
         default=None, metadata=ungated("`error` gives the same reason")
     )
     """The other writer that a STARTING task is waiting for."""
+    is_volume_error: Shown[bool] = field(default=False, metadata=ungated("the task is then reported as missing"))
+    """Whether `error` is the reason why the node is waiting for one of the task's volumes."""
 
 
 INITIAL_TASK_STATUS = TaskStatus()

@@ -82,8 +82,8 @@ def test_service_level_blockers_are_reported_as_notes() -> None:
     here.broken.add("2")
     here.declare(spec(replicas=2, version="2", update=UpdateConfig(monitor_s=5)))
     here.run()
-    (note,) = explain_named_service(here).notes
-    assert note.startswith("update paused: task ") and "exit code 1" in note
+    notes = explain_named_service(here).notes
+    assert any("update paused: task " in note and "exit code 1" in note for note in notes)
 
 
 def test_slot_out_of_attempts_is_explained_and_job_slot_0_is_named_by_number() -> None:

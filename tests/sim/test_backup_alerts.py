@@ -9,7 +9,7 @@ from swarm.model.backups.policy import Retention
 from swarm.model.ids import Instant
 from swarm.model.stacks import VolumeBackup
 from swarm.model.users import UserRole
-from swarm.plan.alerts.backups import BACKUP_GRACE_S
+from swarm.plan.conditions.backups import BACKUP_GRACE_S
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.alerts import AddWebhook
 from swarm.wire.messages.backups import BACKUP_API_ACTOR_NAME, BackUpVolume

@@ -12,7 +12,7 @@ import trio
 from attrs import define
 
 from swarm.model.specs import DiskSpace
-from swarm.plan.alerts.disks import select_low_disks
+from swarm.plan.conditions.disks import select_low_disks
 from swarm.runtime.actor import Actor
 
 DISK_CHECK_INTERVAL_S = 20.0

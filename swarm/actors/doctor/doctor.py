@@ -18,6 +18,7 @@ from attrs import evolve
 
 import swarm
 from swarm.actors.context import ManagerContext
+from swarm.actors.control.conditions import ConditionTracker
 from swarm.actors.control.requests import OperatorApiActor, closing_sink
 from swarm.actors.control.slices import run_in_slices
 from swarm.actors.doctor.examiner import map_concurrently
@@ -33,16 +34,14 @@ from swarm.classes import frozen
 from swarm.model.addresses.published_ports import TUNNEL_PLUGIN, has_mesh_address
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.features import VERSION
-from swarm.model.ids import NodeId, NodeNumber
-from swarm.model.objects import Node, Volume
+from swarm.model.ids import Instant, NodeId, NodeNumber, ServiceId
+from swarm.model.objects import Node
 from swarm.model.states import Role
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.csi import CsiVolume
-from swarm.plan.backups.health import assess_all_backups
-from swarm.plan.doctor.access_findings import find_excess_privileges
-from swarm.plan.doctor.backup_findings import check_backups, check_restic, check_slot_backups, check_unprotected_volumes
+from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, LOG_COMMAND
 from swarm.plan.doctor.cluster import MemberState, check_cluster
+from swarm.plan.doctor.condition_findings import convert_conditions
 from swarm.plan.doctor.connectivity import check_connectivity, check_manager_ports
 from swarm.plan.doctor.facts import Check, ConnectivityFacts, Finding, ProbePeer, TimedNodeFacts
 from swarm.plan.doctor.lingering_networks import drop_lingering_networks, drop_unused_paths
@@ -55,20 +54,14 @@ from swarm.plan.doctor.node_findings import (
     mark_locked_managers,
 )
 from swarm.plan.doctor.pairs import ALL_PAIRS_NODES_MAX, count_all_pairs, select_probe_pairs
-from swarm.plan.doctor.phrases import DISK_LOAD_COMMAND
 from swarm.plan.doctor.prune_findings import check_prunable_volumes
+from swarm.plan.doctor.restic_findings import check_restic
 from swarm.plan.doctor.route_findings import check_routes
-from swarm.plan.doctor.service_health import check_service_health
-from swarm.plan.doctor.volume_findings import (
-    check_misplaced_data,
-    check_second_servers,
-    check_volume,
-    check_waiting_tasks,
-)
 from swarm.plan.ingress.status import RouteAssessor, list_routed_services
 from swarm.plan.networks.directory import get_node_address
 from swarm.plan.nodes.leases import find_lease_holders
 from swarm.plan.requests.lookup import find_node, require_cluster
+from swarm.plan.slices import Slices
 from swarm.runtime.actor import handles
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import Sink
@@ -134,12 +127,11 @@ class Doctor(OperatorApiActor):
         findings = await self._evaluate_nodes(view, examined, connectivity, is_whole_cluster=target_node is None)
         used = await run_service_probes(self._manager, view, examined, self._entropy.new(), images=request.images)
         findings += used.findings
-        findings += await self._evaluate_volumes_and_services(view)
+        findings += await self._evaluate_store(view, by_id)
         for it in examined:
             if isinstance(it.answer, TimedNodeFacts):
                 findings += check_prunable_volumes(view, it.node.id, it.answer.facts.prunable_volumes)
-        findings += await self._evaluate_routes(view)
-        findings += await self._evaluate_backups(view, examined)
+        findings += check_restic(view, examined)
         write_s = 0.0
         if target_node is None:
             write_s, problems = await self._measure_commit_latency()
@@ -242,42 +234,30 @@ class Doctor(OperatorApiActor):
                 await trio.lowlevel.checkpoint()
         return findings
 
-    async def _evaluate_volumes_and_services(self, view: StoreView) -> list[Finding]:
-        """Return the findings for volumes, followed by those for services. The store may change at each checkpoint."""
-        findings: list[Finding] = []
-        troubled: set[str] = set()
-        volumes: list[Volume | CsiVolume] = [*view.volumes.all(), *view.volumes.of_drivers.all()]
-        for count, volume in enumerate(volumes, 1):
-            if volume_findings := check_volume(view, volume, self._clock.now()):
-                findings += volume_findings
-                troubled.add(volume.id)
-            if count % ITEMS_PER_CHECKPOINT == 0:
-                await trio.lowlevel.checkpoint()
-        for count, service in enumerate(list(view.services()), 1):
-            findings += check_waiting_tasks(view, service, troubled, self._clock.now())
-            findings += check_second_servers(view, service)
-            findings += check_service_health(view, service, self._clock.now())
-            findings += find_excess_privileges(view, service)
-            findings += check_misplaced_data(view, service)
-            findings += check_slot_backups(view, service)
-            if count % ITEMS_PER_CHECKPOINT == 0:
-                await trio.lowlevel.checkpoint()
-        return findings
+    async def _evaluate_store(self, view: StoreView, examined_nodes: Mapping[NodeId, ExaminedNode]) -> list[Finding]:
+        """Return the findings that need no probe. The store may change at each checkpoint."""
+        now, quarantine = self._clock.now(), self._manager.aside
+        findings = await run_in_slices(list_condition_findings(view, now, examined_nodes))
+        for service in filter(None, (view.service(ServiceId(id)) for id in sorted(quarantine.ids))):
+            text = f"service {service.spec.name}: {quarantine.describe_reason(service.id)}"
+            findings.append(Finding(Check.SERVICE, text, LOG_COMMAND))
+        if view.routes.has_routes:
+            assessor = RouteAssessor(view, now, self._manager.ingress.list_pending_nodes)
+            routes = await run_in_slices(assessor.assess_services(list_routed_services(view)))
+            findings += check_routes(assessor.health, routes)
+        return list(dict.fromkeys(findings))  # a certificate's condition is also a problem of its routes
 
-    async def _evaluate_backups(self, view: StoreView, examined_nodes: Sequence[ExaminedNode]) -> list[Finding]:
-        findings = [*check_restic(view, examined_nodes), *check_unprotected_volumes(view)]
-        for count, health in enumerate(assess_all_backups(view, self._clock.now()), 1):
-            findings += check_backups(view, health)
-            if count % ITEMS_PER_CHECKPOINT == 0:
-                await trio.lowlevel.checkpoint()
-        return findings
 
-    async def _evaluate_routes(self, view: StoreView) -> list[Finding]:
-        if not view.routes.has_routes:
-            return []
-        assessor = RouteAssessor(view, self._clock.now(), self._manager.ingress.list_pending_nodes)
-        routes = await run_in_slices(assessor.assess_services(list_routed_services(view)))
-        return list(check_routes(assessor.health, routes))
+def list_condition_findings(
+    view: StoreView, now: Instant, examined_nodes: Mapping[NodeId, ExaminedNode]
+) -> Slices[list[Finding]]:
+    """Return the findings for the conditions of all objects, which include all firing alerts."""
+    findings: list[Finding] = []
+    for objects in ConditionTracker(view, now).refresh(view, now):
+        for health in objects:
+            findings += convert_conditions(health, examined_nodes.get(NodeId(health.id)))
+        yield
+    return list(dict.fromkeys(findings))  # a backup that has failed and is overdue has one description
 
 
 async def _drop_lingering_networks(view: StoreView, examined_nodes: Sequence[ExaminedNode]) -> list[ExaminedNode]:

@@ -12,8 +12,8 @@ from swarm.actors.node_calls import (
 from swarm.model.features import Feature
 from swarm.model.objects import Node
 from swarm.model.states import NodeState
+from swarm.plan.conditions.phrases import RESTART_COMMAND
 from swarm.plan.doctor.facts import READY_STATE, ExaminationFailure, TimedNodeFacts
-from swarm.plan.doctor.phrases import RESTART_COMMAND
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.doctor import ExamineNode
 

@@ -8,6 +8,6 @@ from __future__ import annotations
 
 from swarm.actors.exec import one_off_manager, volume_archives  # noqa: F401
 from swarm.actors.manager.manager import run_manager
-from swarm.actors.web import backup_families  # noqa: F401
+from swarm.actors.web import leader_metrics  # noqa: F401
 
 __all__ = ["run_manager"]

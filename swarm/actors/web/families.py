@@ -25,14 +25,13 @@ from swarm.actors.web.exposition import (
     make_histogram,
     make_labeled_family,
 )
-from swarm.model.alerts import AlertKind
 from swarm.model.cron.runs import RunState
 from swarm.model.ids import Instant, ServiceId
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, NodeState, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.tally import ServiceTally, TaskTally
 from swarm.plan.usage import UsageTracker
-from swarm.plan.volumes.readiness import find_volume_problem
+from swarm.plan.volumes.directories import find_conflicts
 from swarm.plan.volumes.replica_health import assess_replicas
 from swarm.ports.system.own_usage import DaemonUsage
 from swarm.wire.messages.node import NodeStatusView
@@ -46,13 +45,11 @@ SECONDS_UNIT = "seconds"
 BYTES_UNIT = "bytes"
 
 
-REPORTED_ALERTS_MAX = 1_000
-"""The maximum number of firing alerts that are reported individually in the metrics."""
 REPORTED_JOBS_MAX = 1_000
 """The maximum number of jobs that are reported individually in the metrics."""
 REPORTED_VOLUMES_MAX = 1_000
 """The maximum number of replicated volumes that are reported individually in the metrics. The same limit applies to
-blocked volumes.
+volumes with diverged data.
 """
 
 
@@ -181,7 +178,6 @@ def collect_cluster_metrics(
     )
     yield from _collect_service_metrics(tally, tally.count_lost_tasks(view))
     yield from collect_job_metrics(view)
-    yield from collect_alert_metrics(view)
 
 
 def collect_usage_metrics(view: StoreView, usages: UsageTracker) -> Iterator[MetricFamily]:
@@ -291,12 +287,6 @@ def _collect_service_metrics(tally: TaskTally, lost_task_counts: Mapping[Service
         "state",
         ((state.name.lower(), updates[state]) for state in (*ACTIVE_UPDATE_STATES, *PAUSED_UPDATE_STATES)),
     )
-    yield make_labeled_family(
-        GAUGE,
-        "swarm_service_update_paused",
-        "1 for each service whose update or rollback is paused.",
-        [(name, 1) for name, service, _ in rows if service.update in PAUSED_UPDATE_STATES],
-    )
 
 
 def _select_reported_services(
@@ -346,30 +336,8 @@ def collect_job_metrics(view: StoreView) -> Iterator[MetricFamily]:
     )
 
 
-def collect_alert_metrics(view: StoreView) -> Iterator[MetricFamily]:
-    """Yield the firing alerts and the state of each webhook's deliveries."""
-    firing = view.alerts.list_firing()
-    counts = Counter(alert.kind for alert in firing)
-    yield make_family_by_label(
-        GAUGE, "swarm_alerts", "Firing alerts, by kind.", "kind", ((kind.value, counts[kind]) for kind in AlertKind)
-    )
-    # Two alerts have the same labels if their objects had the same name, and a series must not be repeated.
-    labels = {
-        f"{format_label('kind', alert.kind)},{format_label('name', alert.name)}": 1
-        for alert in islice(firing, REPORTED_ALERTS_MAX)
-    }
-    yield make_labeled_family(GAUGE, "swarm_alert_firing", "1 for each firing alert.", list(labels.items()))
-    yield make_family_by_label(
-        GAUGE,
-        "swarm_webhook_consecutive_failures",
-        "Number of failed attempts to deliver alerts to a webhook since its last delivery.",
-        "webhook",
-        ((webhook.name, webhook.failures) for webhook in view.alerts.list_webhooks()),
-    )
-
-
 def collect_volume_metrics(view: StoreView, now: Instant) -> Iterator[MetricFamily]:
-    """Yield the metrics of replicated volumes and of blocked volumes. A volume is blocked if no task may start using it."""
+    """Yield the metrics of replicated volumes and of volumes with diverged data."""
     volumes = [volume for volume in view.volumes.all() if not volume.is_unlisted]
     replicated = list(
         islice(
@@ -377,12 +345,7 @@ def collect_volume_metrics(view: StoreView, now: Instant) -> Iterator[MetricFami
             REPORTED_VOLUMES_MAX,
         )
     )
-    blocked = list(
-        islice(
-            ((volume.name, problem) for volume in volumes if (problem := find_volume_problem(view, volume))),
-            REPORTED_VOLUMES_MAX,
-        )
-    )
+    diverged = islice((volume.name for volume in volumes if find_conflicts(volume)), REPORTED_VOLUMES_MAX)
     yield make_family_by_label(
         GAUGE,
         "swarm_volume_replicas_desired",
@@ -415,15 +378,8 @@ def collect_volume_metrics(view: StoreView, now: Instant) -> Iterator[MetricFami
     )
     yield make_family_by_label(
         GAUGE,
-        "swarm_volume_blocked",
-        "Set to 1 for each volume that blocks new tasks because its data is missing, stale or unconfirmed.",
-        "volume",
-        ((name, 1) for name, _ in blocked),
-    )
-    yield make_family_by_label(
-        GAUGE,
         "swarm_volume_conflict",
         "1 for each blocked volume that has diverged data on several nodes.",
         "volume",
-        ((name, 1) for name, problem in blocked if problem.is_conflict),
+        ((name, 1) for name in diverged),
     )

@@ -11,6 +11,7 @@ import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from importlib.resources import files
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -31,13 +32,15 @@ from swarm.classes import frozen
 from swarm.executors.capabilities import PullsImages
 from swarm.http.routes import NOT_FOUND, Route
 from swarm.http.values import JSON_CONTENT_TYPE, HandlerResult, HttpRequest, Response
-from swarm.plan.progress.tally import TaskTally
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Request
 from swarm.runtime.ref import Ref
 from swarm.runtime.turn import Turn
 from swarm.wire.messages.node import NodeStatusView
+
+if TYPE_CHECKING:
+    from swarm.actors.web.leader_metrics import LeaderMetrics
 
 log = logging.getLogger(__name__)
 
@@ -93,7 +96,7 @@ class MetricsCollector(Actor):
         self._watched_manager: ManagerContext | None = None
         """The manager context whose store is being watched."""
         self._counting = trio.CancelScope()
-        self._tally: TaskTally | None = None
+        self._leader_metrics: LeaderMetrics | None = None
         self._counted = trio.Event()
 
     @handles(CollectMetrics)
@@ -128,14 +131,8 @@ class MetricsCollector(Actor):
             collected += families.collect_manager_metrics(status, node.meters, usage)
         if manager is None or status.leader != node.node_id:
             self._stop_counting_tasks()
-        elif (tally := await self._get_task_counts(manager)) is not None:
-            from swarm.actors.web import backup_families  # it needs the planners, which workers do not load
-
-            collected += families.collect_cluster_metrics(manager.view(), tally, node.meters, len(manager.aside))
-            collected += families.collect_usage_metrics(manager.view(), manager.usages)
-            collected += families.collect_volume_metrics(manager.view(), manager.clock.now())
-            collected += backup_families.collect_backup_metrics(manager.view(), manager.clock.now())
-            collected += ingress_families.collect_certificate_metrics(manager.view())
+        elif (leader_metrics := await self._get_leader_metrics(manager)) is not None:
+            collected += await leader_metrics.collect(manager, node.meters)
         return tuple(collected)
 
     def _measure_queues(self) -> Mapping[str, int]:
@@ -155,19 +152,19 @@ class MetricsCollector(Actor):
             self._delay.observe(trio.current_time() - due)
         self._is_measuring_loop_delay = False
 
-    async def _get_task_counts(self, manager: ManagerContext) -> TaskTally | None:
-        """Return the leader's task counts, or None if the initial count takes too long."""
+    async def _get_leader_metrics(self, manager: ManagerContext) -> LeaderMetrics | None:
+        """Return the leader's tracked metrics, or None if the initial count takes too long."""
         if self._watched_manager is not manager:
             self._stop_counting_tasks()
             self._watched_manager, self._counting = manager, self.job(self._maintain_task_counts, manager)
         with trio.move_on_after(INITIAL_COUNT_TIMEOUT_S):
             await self._counted.wait()
-        return self._tally
+        return self._leader_metrics
 
     def _stop_counting_tasks(self) -> None:
         """Stop counting and discard the counts, after an idle timeout or when this manager is no longer the leader."""
         self._counting.cancel()
-        self._watched_manager = self._tally = None
+        self._watched_manager = self._leader_metrics = None
         self._counted = trio.Event()
 
     async def _maintain_task_counts(self, manager: ManagerContext) -> None:
@@ -181,16 +178,18 @@ class MetricsCollector(Actor):
         self._stop_counting_tasks()
 
     async def _count_tasks_and_watch_store(self, manager: ManagerContext) -> None:
+        from swarm.actors.web.leader_metrics import LeaderMetrics  # `manager_code.py` has loaded it
+
         async with manager.store.stream(WatchStore(), window=STORE_WATCH_WINDOW) as store_changes:
-            view, tally = (await store_changes.receive()).view, TaskTally()
-            for _ in tally.build(view):
+            view = (await store_changes.receive()).view
+            tracked = LeaderMetrics(view, manager.clock.now())
+            for _ in tracked.tally.build(view):
                 await trio.lowlevel.checkpoint()
-            self._tally = tally
+            self._leader_metrics = tracked
             self._counted.set()
             while (until := self._last_request_at + IDLE_TIMEOUT_S) > trio.current_time():
                 with trio.move_on_at(until):
-                    batch = await store_changes.receive()
-                    tally.apply(batch.events, batch.index)
+                    tracked.apply(await store_changes.receive())
 
 
 class MetricsHandlers:

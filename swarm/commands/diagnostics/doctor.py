@@ -18,13 +18,15 @@ from swarm.model.node_versions import describe_version, iter_outdated_nodes
 from swarm.model.objects import Node
 from swarm.model.states import Role
 from swarm.model.store.node_names import build_node_names
+from swarm.plan.conditions.catalog import describe_alert
+from swarm.plan.conditions.phrases import RESTART_COMMAND
 from swarm.plan.doctor.facts import Check, Finding, TimedNodeFacts
 from swarm.plan.doctor.leaderless import UnreachableManager, diagnose_without_leader
 from swarm.plan.doctor.node_findings import ExaminedNode, NodeBaseline
 from swarm.plan.doctor.pairs import ALL_PAIRS_NODES_MAX
-from swarm.plan.doctor.phrases import RESTART_COMMAND
 from swarm.ports.clock import wall_seconds
 from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.wire.messages.alerts import ListAlerts
 from swarm.wire.messages.control import GetCluster, ListNodes
 from swarm.wire.messages.doctor import ExaminationProgress, ExamineCluster, ExamineNode
 from swarm.wire.messages.node import GetNodeStatus
@@ -46,7 +48,7 @@ def run_doctor(context: Context, node: str, all_pairs: bool, images: bool = Fals
         output.note(f"no leader is reachable, so only this manager was examined: {error.text}")
         result = local_result
     if not node:
-        result = evolve(result, findings=_correct_version_findings(context, result.findings))
+        result = evolve(result, findings=_correct_older_leader_findings(context, result.findings))
     if context.json:
         counts = {"nodes": result.nodes, "pairs_tried": result.pairs_tried, "pairs": result.pairs}
         counts |= {"ports_tried": result.ports_tried, "names_tried": result.names_tried}
@@ -72,20 +74,31 @@ def _run_examination(context: Context, request: ExamineCluster) -> ExaminationPr
         display.show("")
 
 
-def _correct_version_findings(context: Context, findings: tuple[Finding, ...]) -> tuple[Finding, ...]:
-    """Return the findings, adding or correcting the version checks for daemons that run version 0.1.0.
+def _list_alert_findings(context: Context) -> list[Finding]:
+    """Return a finding for each firing alert, which an older leader's examination does not cover."""
+    try:
+        alerts = context.ask_or_raise(ListAlerts(), LOCAL_DAEMON_TIMEOUT_S).alerts
+    except SwarmError:
+        return []  # the leader is too old to have alerts, or has just been lost
+    return [Finding(it.check, it.text, it.remedy) for it in map(describe_alert, alerts)]
+
+
+def _correct_older_leader_findings(context: Context, findings: tuple[Finding, ...]) -> tuple[Finding, ...]:
+    """Return the findings, adding the firing alerts and correcting the version checks if the leader is older.
 
     An early leader compares each node's version number with its own. It therefore reports the upgraded nodes instead
     of the outdated ones, and cannot tell apart the builds that are called 0.1.0.
     """
     try:
         status = context.ask_or_raise(GetNodeStatus(), LOCAL_DAEMON_TIMEOUT_S)
-        if status.version == swarm.__version__ and status.leader == status.node_id:
-            return findings
         views = context.ask_or_raise(ListNodes(stale=True), LOCAL_DAEMON_TIMEOUT_S)
     except SwarmError:
         return findings  # The examination itself succeeded, so its findings are still worth showing.
     names = build_node_names(view.node for view in views)
+    if any(view.leader and view.node.description.version < Feature.CONDITIONS for view in views):
+        findings = (*findings, *_list_alert_findings(context))
+    if status.version == swarm.__version__ and status.leader == status.node_id:
+        return findings
     corrected: dict[str, Finding] = {}
     if any(view.leader and view.node.description.version <= Feature.RELEASES for view in views):
         findings = tuple(finding for finding in findings if finding.check != Check.VERSION)

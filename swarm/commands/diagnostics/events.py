@@ -8,7 +8,6 @@ import shlex
 import subprocess
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
-from enum import StrEnum
 
 from attrs import evolve
 
@@ -17,10 +16,10 @@ from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_usage_error, fail, report_usage_errors
 from swarm.commands.common.listing import apply_filters
 from swarm.commands.common.parse import parse_duration_s
-from swarm.model.alerts import AlertKind
 from swarm.model.ids import Instant
 from swarm.plan.backups.events import BackupAction
 from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
+from swarm.plan.conditions.catalog import list_alert_kinds
 from swarm.plan.ingress.certificate_events import CertificateAction
 from swarm.plan.volumes.events import VolumeAction
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
@@ -46,9 +45,9 @@ FILTER_KEYS: Mapping[str, Callable[[ClusterEvent], Iterable[str]]] = {
     "by": lambda event: (event.by,),
 }
 """The keys that `--filter` accepts, each with a function that returns an event's values."""
-FILTER_CHOICES: Mapping[str, Sequence[StrEnum]] = {
+FILTER_CHOICES: Mapping[str, Sequence[str]] = {
     "type": [*EventSubject],
-    "action": [*dict.fromkeys([*EventAction, *VolumeAction, *CertificateAction, *BackupAction, *AlertKind])],
+    "action": [*dict.fromkeys([*EventAction, *VolumeAction, *CertificateAction, *BackupAction, *list_alert_kinds()])],
 }
 """The allowed values for each filter key that accepts only a fixed set of values."""
 

@@ -15,6 +15,7 @@ from swarm.commands.common.output import format_count
 from swarm.commands.top.columns import COLUMN_GAP, COLUMNS, TopList, compute_widths, fit_text
 from swarm.commands.top.state import TopState
 from swarm.commands.ui.rows import Tone
+from swarm.model.reports.conditions import SubjectType
 
 RESET, BOLD, DIM, REVERSE = "\x1b[0m", "\x1b[1m", "\x1b[2m", "\x1b[7m"
 TONE_COLORS = {
@@ -194,12 +195,15 @@ class Screen:
             return self._colorize(fit_text(f" NOT LIVE, {self.status}", width), Tone.BAD)
         outages = sorted(row.name for row in picture.services.values() if row.is_outage)
         texts = [f"DOWN: {', '.join(outages)}"] if outages else []
-        tone = Tone.BAD if outages else Tone.WAITING
+        tone = Tone.BAD if any(row.tone is Tone.BAD for row in picture.services.values()) else Tone.WAITING
         groups: dict[str, Iterable[Any]] = {
             "node": picture.nodes.values(),
             "service": (row for row in picture.services.values() if not row.is_outage),
             "volume": picture.volumes.values(),
-            "backup": picture.list_backups(),
+            # Only an older leader reports the problems of backups in their rows alone.
+            "backup": ()
+            if any(it.subject == SubjectType.BACKUP for it in picture.alerts.values())
+            else picture.list_backups(),
             "alert": picture.alerts.values(),
         }
         for noun, candidates in groups.items():

@@ -6,7 +6,7 @@ from collections import deque
 
 from attrs import define, field
 
-from swarm.commands.ui.older_leaders import OlderLeaderAdapter
+from swarm.commands.ui.live_rows import LiveRows
 from swarm.commands.ui.rows import (
     AlertRow,
     EventRow,
@@ -14,13 +14,10 @@ from swarm.commands.ui.rows import (
     ServiceRow,
     TaskRow,
     Tone,
-    build_alert_rows,
     build_event_row,
-    build_node_row,
-    build_service_rows,
     build_task_row,
 )
-from swarm.commands.ui.storage_rows import BackupRow, VolumeRow, build_repository_row, build_volume_row
+from swarm.commands.ui.storage_rows import BackupRow, VolumeRow, build_repository_row
 from swarm.model.usage import TaskUsage
 from swarm.wire.messages.overview import ClusterChanges
 
@@ -45,25 +42,26 @@ class TopState:
     """True once the initial state has been received completely."""
     version: int = 0
     """A counter that increases with each stream item."""
-    _adapter: OlderLeaderAdapter = field(factory=OlderLeaderAdapter)
+    _rows: LiveRows = field(factory=LiveRows)
 
     def apply_changes(self, item: ClusterChanges) -> None:
-        item = self._adapter.adapt(item)
+        changes = self._rows.apply(item)
+        item = changes.item
         known_until = 0.0
         if item.begins:
             self.services, self.tasks, self.nodes, self.is_whole = {}, {}, {}, False
             self.volumes, self.repositories, self.alerts = {}, {}, {}
         if not self.is_whole and self.events:
             known_until = self.events[-1].at  # After a reconnect, earlier events are sent again.
-        self.services |= {row.id: row for row in build_service_rows(item)}
+        self.services |= {row.id: row for row in changes.services}
         self.tasks |= {view.task.id: build_task_row(view) for view in item.tasks}
-        self.nodes |= {view.node.id: build_node_row(view) for view in item.nodes}
-        self.volumes |= {row.id: row for row in map(build_volume_row, item.volumes)}
+        self.nodes |= {row.id: row for row in changes.nodes}
+        self.volumes |= {row.id: row for row in changes.volumes}
         self.repositories |= {row.id: row for row in map(build_repository_row, item.repositories)}
-        self.alerts |= {row.id: row for row in build_alert_rows(item.alerts)}
+        self.alerts |= {row.id: row for row in changes.alerts}
         self.events.extend(build_event_row(event) for event in item.events if event.at > known_until)
         self.usages |= {usage.task_id: usage for usage in item.usages}
-        for id in item.gone:
+        for id in changes.gone:
             self.usages.pop(id, None)
             for rows in (self.services, self.tasks, self.nodes, self.volumes, self.repositories, self.alerts):
                 rows.pop(id, None)

@@ -6,25 +6,25 @@ severity.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Any, TypeAlias
 
-from attrs import asdict, evolve, fields
+from attrs import evolve, fields
 
 from swarm.classes import frozen
 from swarm.commands.common.output import format_size
 from swarm.commands.services.tasks import NODE_DOWN_TEXT, format_cpu, format_published_ports
 from swarm.commands.tables import format_mode, format_ports, format_workload
-from swarm.commands.ui.storage_rows import build_repository_row, build_volume_row
 from swarm.commands.ui.tones import Tone as Tone
-from swarm.model.alerts import Alert, AlertKind
-from swarm.model.cron.runs import RunState
+from swarm.commands.ui.tones import choose_state, list_problem_texts
+from swarm.model.alerts import AlertKind
 from swarm.model.image import format_image_name
 from swarm.model.labels import STACK_LABEL
+from swarm.model.reports.conditions import Condition, ObjectHealth, SubjectType
+from swarm.model.specs import Global, Replicated
 from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult
 from swarm.model.states import (
     ACTIVE_UPDATE_STATES,
-    PAUSED_UPDATE_STATES,
     Availability,
     NodeState,
     Role,
@@ -38,7 +38,7 @@ from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
 from swarm.plan.ingress.certificate_events import CertificateAction
 from swarm.plan.volumes.events import VolumeAction
 from swarm.wire.messages.control import NodeView, ServiceExplanation, ServiceView, SlotExplanation, TaskView
-from swarm.wire.messages.overview import SILENCE_TIMEOUT_S, STORAGE_ID_PREFIX, ClusterChanges, ReleaseSummary
+from swarm.wire.messages.overview import STORAGE_ID_PREFIX, ReleaseSummary
 
 MANAGER_LAG_ENTRIES_MAX = 1_000
 """The number of log entries that a manager may lag behind before it is reported as slow."""
@@ -155,7 +155,7 @@ class EventRow:
 
 @frozen
 class AlertRow:
-    """The row for a firing alert whose problem is not already visible in another row of the page."""
+    """The row for the problems of an object other than a listed node, service or volume."""
 
     id: str
     name: str
@@ -164,31 +164,20 @@ class AlertRow:
     note: str
     view: str
     """The name of the page's tab that lists the object that the alert is about."""
+    subject: str
 
 
 DisplayRow: TypeAlias = ServiceRow | ReleaseRow | TaskRow | NodeRow | EventRow | AlertRow
 
 
-def build_service_rows(changes: ClusterChanges) -> list[ServiceRow]:
-    return [
-        build_service_row(view, is_failing=view.service.id in changes.failing, is_down=view.service.id in changes.down)
-        for view in changes.services
-    ]
-
-
-def build_service_row(view: ServiceView, *, is_failing: bool = False, is_down: bool = False) -> ServiceRow:
-    """Build the row for a service. `is_failing` is set if its tasks fail repeatedly, and `is_down` if the leader reports
-    an outage.
-    """
+def build_service_row(view: ServiceView, conditions: Sequence[Condition] = ()) -> ServiceRow:
     service = view.service
     status = service.update_status
     update = UpdateState.UNKNOWN if status is None else status.state
-    tone, state = _classify_service(view, update, is_failing=is_failing)
-    # The counts alone miss a global service whose nodes are all down, since it then has no desired tasks. They are
-    # still needed for older leaders, which report no outages.
-    is_outage = is_down or (not _is_job(view) and not view.running and view.desired > view.completed)
-    if is_outage:
-        tone, state = Tone.BAD, f"down, {state}" if tone in (Tone.BAD, Tone.BUSY) else "down"
+    tone, state = choose_state(conditions, *_describe_service_activity(view, update))
+    is_outage = not view.running and any(it.kind == AlertKind.SERVICE_DOWN for it in conditions)
+    if is_outage and tone is Tone.BUSY:
+        tone = Tone.WAITING  # even an expected outage is listed first
     return ServiceRow(
         id=service.id,
         name=service.spec.name,
@@ -201,7 +190,7 @@ def build_service_row(view: ServiceView, *, is_failing: bool = False, is_down: b
         revision=service.revision,
         update="" if status is None else status.message or _format_enum(update),
         update_total=status.total if status is not None and update in ACTIVE_UPDATE_STATES else 0,
-        note=view.set_aside,
+        note=view.set_aside or "; ".join(list_problem_texts(conditions)),
         runs=format_workload(service.spec, COMMAND_LENGTH_MAX),
         ports=format_ports(service.spec),
         changed_at=service.updated_at or service.created_at,
@@ -212,33 +201,20 @@ def build_service_row(view: ServiceView, *, is_failing: bool = False, is_down: b
     )
 
 
-def _is_job(view: ServiceView) -> bool:
-    return format_mode(view.service.spec.mode).endswith("-job")
-
-
-def _classify_service(view: ServiceView, update: UpdateState, *, is_failing: bool) -> tuple[Tone, str]:
-    is_job = _is_job(view)
+def _describe_service_activity(view: ServiceView, update: UpdateState) -> tuple[Tone, str]:
     if view.set_aside:
         return Tone.BAD, "quarantined"
-    if update in PAUSED_UPDATE_STATES:
-        return Tone.BAD, "update paused" if update is UpdateState.PAUSED else "rollback paused"
     if update in ACTIVE_UPDATE_STATES:
         return Tone.BUSY, "updating" if update is UpdateState.UPDATING else "rolling back"
-    if is_failing and view.desired:
-        return Tone.BAD, "keeps failing"
-    last_run = next((run for run in reversed(view.service.runs) if run.number), None)
-    # After a stack rollback, the failed run belongs to a spec that has been replaced.
-    if is_job and last_run is not None and last_run.state is RunState.FAILED and not view.service.is_run_waived:
-        return Tone.BAD, f"run {last_run.number} failed"
-    missing = view.desired - view.running - (0 if is_job else view.completed)
-    if missing > 0:
-        return Tone.WAITING, f"{missing} missing"
-    if not view.running and (view.completed or not view.desired):
-        schedule = view.service.spec.schedule
-        if schedule is not None:
-            return Tone.IDLE, "schedule paused" if schedule.is_paused else "scheduled"
-        return Tone.IDLE, "completed" if view.completed else "stopped"
-    return (Tone.BUSY, "working") if is_job else (Tone.GOOD, "running")
+    if view.running:
+        return (
+            (Tone.GOOD, "running")
+            if isinstance(view.service.spec.mode, Replicated | Global)
+            else (Tone.BUSY, "working")
+        )
+    if (schedule := view.service.spec.schedule) is not None:
+        return Tone.IDLE, "schedule paused" if schedule.is_paused else "scheduled"
+    return Tone.IDLE, "completed" if view.completed else "stopped"
 
 
 _RELEASE_PHASE_TEXTS = {
@@ -323,13 +299,12 @@ def build_task_row(view: TaskView) -> TaskRow:
     return evolve(row, tone=Tone.WAITING, state="unknown", note=NODE_DOWN_TEXT) if view.is_node_down else row
 
 
-def build_node_row(view: NodeView) -> NodeRow:
+def build_node_row(view: NodeView, conditions: Sequence[Condition] = ()) -> NodeRow:
     node = view.node
     description, resources = node.description, node.description.resources
-    tone, state = _classify_node(view)
-    notes = [node.status.message if node.status.state is not NodeState.READY else ""]
+    tone, state = choose_state(conditions, *_describe_node_activity(view))
+    notes = list_problem_texts(conditions)
     notes += [f"{kind} is not responding" for kind in description.silent]
-    notes += [f"serves no routes: {description.proxy_error}"] if description.proxy_error else []
     notes += [f"{view.lag} log entries behind"] if view.lag >= MANAGER_LAG_ENTRIES_MAX else []
     return NodeRow(
         id=node.id,
@@ -346,10 +321,10 @@ def build_node_row(view: NodeView) -> NodeRow:
     )
 
 
-def _classify_node(view: NodeView) -> tuple[Tone, str]:
+def _describe_node_activity(view: NodeView) -> tuple[Tone, str]:
     node = view.node
     if node.status.state is not NodeState.READY:
-        return (Tone.BAD if node.status.state is NodeState.DOWN else Tone.WAITING), _format_enum(node.status.state)
+        return Tone.WAITING, _format_enum(node.status.state)
     if node.role is Role.MANAGER and view.reachable is False:
         return Tone.BAD, "manager unreachable"
     if node.spec.availability is Availability.ACTIVE:
@@ -411,20 +386,19 @@ def build_event_row(event: ClusterEvent) -> EventRow:
     )
 
 
-_ALERT_STYLES: dict[str, tuple[Tone, str, str]] = {
-    AlertKind.DISK_LOW: (Tone.WAITING, "disk nearly full", "nodes"),
-    AlertKind.INGRESS_DOWN: (Tone.BAD, "serves no routes", "nodes"),
-    AlertKind.RUN_MISSED: (Tone.WAITING, "missed a run", "services"),
-    AlertKind.RENEWAL_FAILED: (Tone.WAITING, "certificate renewal fails", "routes"),
-    AlertKind.CERTIFICATE_EXPIRING: (Tone.BAD, "certificate needs renewal", "routes"),
+_VIEWS_BY_SUBJECT: dict[str, str] = {
+    SubjectType.NODE: "nodes",
+    SubjectType.VOLUME: "volumes",
+    SubjectType.HOST: "routes",
+    SubjectType.BACKUP: "backups",
 }
-"""The severity, state text and tab for each kind of alert that gets a row. Other kinds show in their object's row."""
 
 
-def build_alert_rows(alerts: Iterable[Alert]) -> list[AlertRow]:
-    """Build the rows for the alerts about problems that no other row shows."""
-    styled = ((alert, _ALERT_STYLES[alert.kind]) for alert in alerts if alert.kind in _ALERT_STYLES)
-    return [AlertRow(alert.id, alert.name, tone, state, alert.text, view) for alert, (tone, state, view) in styled]
+def build_alert_row(id: str, health: ObjectHealth) -> AlertRow:
+    tone, state = choose_state(health.conditions)
+    name = f"backup of {health.name}" if health.subject == SubjectType.BACKUP else health.name
+    note = "; ".join(dict.fromkeys(list_problem_texts(health.conditions)))
+    return AlertRow(id, name, tone, state, note, _VIEWS_BY_SUBJECT.get(health.subject, "services"), health.subject)
 
 
 def build_usage_document(usage: TaskUsage) -> dict[str, Any]:
@@ -445,27 +419,6 @@ def _format_enum(state: Any) -> str:
 def row_to_dict(row: DisplayRow) -> dict[str, Any]:
     """Convert a row to a dict of its fields, for the page."""
     return {field.name: getattr(row, field.name) for field in fields(type(row))}
-
-
-def build_changes_document(changes: ClusterChanges) -> dict[str, Any]:
-    """Convert an item of the leader's stream to the JSON object that the page expects."""
-    return {
-        "nodes": [row_to_dict(build_node_row(view)) for view in changes.nodes],
-        "services": [row_to_dict(row) for row in build_service_rows(changes)],
-        "tasks": [row_to_dict(build_task_row(view)) for view in changes.tasks],
-        "releases": [row_to_dict(build_release_row(summary)) for summary in changes.releases],
-        "events": [row_to_dict(build_event_row(event)) for event in changes.events],
-        "usages": [build_usage_document(usage) for usage in changes.usages],
-        "volumes": [asdict(build_volume_row(summary)) for summary in changes.volumes],
-        "repositories": [asdict(build_repository_row(summary)) for summary in changes.repositories],
-        "alerts": [row_to_dict(row) for row in build_alert_rows(changes.alerts)],
-        "is_extended": changes.is_extended,
-        "silence_timeout_s": SILENCE_TIMEOUT_S,
-        "gone": changes.gone,
-        "begins": changes.begins,
-        "more": changes.more,
-        "now": changes.now,
-    }
 
 
 def group_explanations(explanation: ServiceExplanation) -> dict[str, Any]:

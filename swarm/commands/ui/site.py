@@ -22,9 +22,9 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.commands.ui.daemon import DaemonConnection, describe_interruption
 from swarm.commands.ui.guard import SECURITY_HEADERS, check_request
-from swarm.commands.ui.older_leaders import OlderLeaderAdapter
+from swarm.commands.ui.live_rows import LiveRows, build_changes_document
 from swarm.commands.ui.route_rows import build_routes_document
-from swarm.commands.ui.rows import build_changes_document, group_explanations
+from swarm.commands.ui.rows import group_explanations
 from swarm.http.routes import Route, Routes
 from swarm.http.values import (
     ConnectionTakeover,
@@ -117,8 +117,8 @@ class UiRequestHandler:
             return HttpRejection(503, error.text)
 
     async def _handle_changes(self, request: HttpRequest) -> HandlerResult:
-        adapter = OlderLeaderAdapter()
-        return self._stream_json(WatchCluster(), lambda item: build_changes_document(adapter.adapt(item)))
+        rows = LiveRows()
+        return self._stream_json(WatchCluster(), lambda item: build_changes_document(rows.apply(item)))
 
     async def _handle_placement_explanation(self, request: HttpRequest) -> HandlerResult:
         link = await self._daemon.get_link()

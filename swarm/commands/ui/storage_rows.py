@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from swarm.classes import frozen
 from swarm.commands.backups.settings import format_schedule
-from swarm.commands.common.output import format_count, format_size
-from swarm.commands.ui.tones import Tone
+from swarm.commands.common.output import format_size
+from swarm.commands.ui.tones import Tone, choose_state, list_problem_texts
 from swarm.model.backups.targets import CLUSTER_REPOSITORY
+from swarm.model.reports.conditions import Condition
 from swarm.model.reports.views import BackupStatus
 from swarm.model.rules.backup_policies import format_retention
 from swarm.plan.backups.health import BackupProblemKind
@@ -61,13 +64,12 @@ class VolumeRow:
     created_at: float
 
 
-def build_volume_row(summary: VolumeSummary) -> VolumeRow:
+def build_volume_row(summary: VolumeSummary, conditions: Sequence[Condition] = ()) -> VolumeRow:
     """Build the row for a volume. Its state describes the data and the replicas; the backups have rows of their own."""
     view, volume = summary.view, summary.view.volume
-    tone, state, explanation = _classify_volume(summary)
-    # A volume that is unusable cannot be replicated either, so the replication error would only repeat the cause.
-    replication_error = "" if tone is Tone.BAD else view.trouble
-    problems = tuple(dict.fromkeys(filter(None, (view.problem, view.remedy, explanation, replication_error))))
+    activity = (Tone.BUSY, "moving") if view.move else (Tone.GOOD, "in use") if view.services else (Tone.IDLE, "unused")
+    tone, state = choose_state(conditions, *activity)
+    problems = (*list_problem_texts(conditions), *([f"moving {view.move}"] if view.move else []))
     return VolumeRow(
         id=STORAGE_ID_PREFIX + volume.name,
         name=volume.name,
@@ -83,31 +85,6 @@ def build_volume_row(summary: VolumeSummary) -> VolumeRow:
         problems=problems,
         created_at=volume.created_at,
     )
-
-
-def _classify_volume(summary: VolumeSummary) -> tuple[Tone, str, str]:
-    """Return a volume's severity, its state text, and an explanation if the volume's own status gives none."""
-    view, volume = summary.view, summary.view.volume
-    if volume.copies.recovery is not None:
-        return Tone.BAD, "failing over", volume.copies.recovery.error or "a replica is replacing the lost primary"
-    if lost := [it.hostname or it.node_id for it in volume.homes if it.node_id in summary.lost_nodes]:
-        return Tone.BAD, "node down", f"the cluster has lost {', '.join(lost)}"
-    if view.problem:
-        return Tone.BAD, "blocked", ""
-    if view.made is not None:
-        failures = (view.made.trouble, *(claim.trouble for claim in view.made.claims))
-        if failure := next(filter(None, failures), None):
-            return Tone.BAD, "plugin error", failure.text
-    if view.move:
-        return Tone.BUSY, "moving", f"moving {view.move}"
-    if summary.is_replica_overdue:
-        return Tone.WAITING, "replica overdue", view.trouble or "the newest replica has missed a replication round"
-    missing = summary.desired_replicas - sum(it.node_id not in summary.lost_nodes for it in volume.copies.kept)
-    if missing > 0 and volume.copies.round is not None and not view.trouble:
-        return Tone.BUSY, "replicating", ""
-    if missing > 0:
-        return Tone.WAITING, f"{format_count(missing, 'replica')} missing", ""
-    return (Tone.GOOD, "in use", "") if view.services else (Tone.IDLE, "unused", "")
 
 
 def build_repository_row(summary: RepositorySummary) -> BackupRow:

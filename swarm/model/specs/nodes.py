@@ -172,7 +172,7 @@ class NodeDescription:
     registered with, has a protocol version below 9. It is only displayed, so older managers may safely drop it.
     """
     low_disks: Shown[tuple[DiskSpace, ...]] = ()
-    """The disks that are nearly full, each as measured when it crossed the threshold (see `plan/alerts/disks.py`)."""
+    """The disks that are nearly full, each as measured when it crossed the threshold (see `plan/conditions/disks.py`)."""
     proxy_error: Shown[str] = ""
     """The reason why the node serves no routes although it is an ingress node, such as `port 80 is in use`."""
     closed_ports: Shown[tuple[tuple[str, int], ...]] = ()

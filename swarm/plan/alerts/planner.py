@@ -1,4 +1,4 @@
-"""Fires and resolves alerts by applying grace periods and hysteresis to the results of `conditions.py`.
+"""Fires and resolves alerts by applying grace periods and hysteresis to the results of `plan/conditions`.
 
     healthy --a problem lasts for its grace period--> firing --health lasts for its hold period--> resolved
 
@@ -17,25 +17,19 @@ from itertools import count
 from attrs import define, evolve, field
 
 from swarm.model.alerts import Alert, AlertKind
-from swarm.model.certificates import HostCertificate, to_wildcard
 from swarm.model.changes import Change, Create, Delete, Kind, Update
 from swarm.model.events import Event
 from swarm.model.features import Feature
 from swarm.model.hidden import redact_mount_passwords
-from swarm.model.ids import IdGenerator, Instant, NodeId
-from swarm.model.objects import Cluster, Node, Service, Task, Volume
-from swarm.model.stacks import Release, Stack
-from swarm.model.states import NodeState
+from swarm.model.ids import IdGenerator, Instant
+from swarm.model.objects import Task
+from swarm.model.reports.conditions import SubjectType
 from swarm.model.store.view import StoreView
-from swarm.plan.alerts.backups import (
-    ALL_BACKUPS_KEY,
-    BACKUP_CONDITIONS,
-    BACKUP_SCOPE,
-    expand_backup_scope,
-    list_backup_scopes,
-)
-from swarm.plan.alerts.conditions import CONDITIONS, Evaluation, Healthy, Problem
 from swarm.plan.base import Plan
+from swarm.plan.conditions.catalog import ObjectKey, evaluate_alert, get_rule, list_alert_kinds, list_objects
+from swarm.plan.conditions.changes import SCOPE_PREFIX, expand_scope, list_affected_objects
+from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, Rule
+from swarm.plan.conditions.subjects import format_object_name
 from swarm.plan.quarantine import working_on
 
 RESOLVED_ALERTS_MAX = 1_000
@@ -52,13 +46,6 @@ TAKEOVER_DELAY_S = 10.0
 """Seconds for which a new leader observes a result before it acts on a resumed timer. The store may be out of date until
 the nodes have found the leader.
 """
-_ALL_CONDITIONS = {**CONDITIONS, **BACKUP_CONDITIONS}
-_NODE_TASKS = "node-tasks"
-"""The prefix of a key that stands for all services that have a task on a node."""
-_ALL_PROXIES = "all-proxies/"
-"""The key that stands for the `ingress-down` conditions of all nodes."""
-_ALL_CERTIFICATES = "all-certificates/"
-"""The key that stands for the conditions of all certificates."""
 
 
 @define
@@ -84,20 +71,14 @@ class AlertsMemory:
 
 
 class AlertsPlanner:
-    """The `alert-conditions` planner. Its keys have the form `KIND/OBJECT_ID`."""
+    """The `alert-conditions` planner. Its keys have the form `KIND/OBJECT_ID`, or `SUBJECT/SCOPE`."""
 
     name = "alert-conditions"
     slice_keys = 100
 
     def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[AlertsMemory, Iterable[str]]:
         """Return the initial memory and the keys of all objects, including removed ones that still have a firing alert."""
-        objects = (*view.nodes(), *view.services(), *view.stacks.all(), *view.volumes.all(), *view.certificates.all())
-        keys = [key for object in objects for key in _list_object_keys(object)]
-        keys += [
-            f"{alert.kind}/{alert.object_id}" for alert in view.alerts.list_firing() if alert.kind in _ALL_CONDITIONS
-        ]
-        keys += [ALL_BACKUPS_KEY] if view.backups.list_targets() else []
-        return AlertsMemory(quarantined_ids=frozenset(quarantined_ids)), keys
+        return AlertsMemory(quarantined_ids=frozenset(quarantined_ids)), list(_list_keys(list_objects(view)))
 
     def dirty(self, event: Event, memory: AlertsMemory) -> Iterable[str]:
         """Return the keys of the conditions whose result the event may change."""
@@ -110,12 +91,7 @@ class AlertsPlanner:
             # A global service needs no running task until it gets its first task.
             is_relevant = _is_up(event.before) != _is_up(event.after) or (event.before is None and not object.slot)
             return (key,) if is_relevant else ()
-        keys = _list_object_keys(object)
-        if isinstance(object, Node) and _is_down(event.before) != _is_down(event.after):
-            return (*keys, f"{_NODE_TASKS}/{object.id}")
-        keys += (*_list_dependent_ingress_keys(event), *list_backup_scopes(event))
-        # A job that has just lost its schedule may still have a firing alert.
-        return (*keys, *_list_object_keys(event.before)) if isinstance(object, Service) else keys
+        return tuple(_list_keys(list_affected_objects(event)))
 
     def plan(
         self, view: StoreView, keys: Collection[str], memory: AlertsMemory, now: Instant, ids: IdGenerator
@@ -129,23 +105,14 @@ class AlertsPlanner:
             memory.started_at = now
         for key in keys:
             kind, _, id = key.partition("/")
-            if kind == _NODE_TASKS:
-                tasks = (task for task in view.tasks_of_node(NodeId(id)) if task.is_on_node)
-                again |= {f"{AlertKind.SERVICE_DOWN}/{task.service_id}": None for task in tasks}
-                continue
-            if key == _ALL_PROXIES:
-                again |= {f"{AlertKind.INGRESS_DOWN}/{node.id}": None for node in view.nodes()}
-                continue
-            if key == _ALL_CERTIFICATES:
-                again |= {it: None for certificate in view.certificates.all() for it in _list_object_keys(certificate)}
-                continue
-            if kind == BACKUP_SCOPE:
-                again |= dict.fromkeys(expand_backup_scope(view, id))
+            if id.startswith(SCOPE_PREFIX):
+                subject = SubjectType(kind)
+                again |= dict.fromkeys(_list_keys((subject, it) for it in expand_scope(view, subject, id)))
                 continue
             if id in memory.quarantined_ids:
                 continue
             with working_on(id):
-                result = _ALL_CONDITIONS[kind](view, id, now)
+                result = evaluate_alert(view, kind, id, now)
             if isinstance(result, Healthy) and result.running_task_id:
                 memory.running_task_ids[key] = result.running_task_id
             else:
@@ -158,21 +125,32 @@ class AlertsPlanner:
             if due_at is not None and due_at <= now:
                 due_at = None
                 if isinstance(result, Problem):
-                    name = sanitize_alert_text(result.name, ALERT_NAME_BYTES_MAX)
-                    # The text leaves the cluster without passing the filter for users' replies.
-                    text = sanitize_alert_text(redact_mount_passwords(result.text))
-                    fired = Alert(ids.new(), kind, id, name, text, now, next(numbers), occurrence=result.occurrence)
-                    changes.append(Create(fired))
+                    changes += _fire_alert(view, get_rule(kind), id, result, now, ids, numbers)
                 elif isinstance(result, Healthy) and alert is not None:
                     changes.append(_resolve_alert(alert, result.resolution, now, next(numbers)))
             recheck_at = Instant(now + RECHECK_INTERVAL_S) if key in memory.timers else None
             expires_at = result.expires_at if isinstance(result, Healthy) else None
             if times := [time for time in (due_at, recheck_at, expires_at) if time is not None]:
                 wake[key] = min(times)
-        # An older manager would halt on an alert. The timers stay expired, so the next recheck tries again.
+        # An older manager would halt on an alert.
         if not changes or not view.versions.supports(Feature.ALERTS):
             return Plan(memory, (), wake, tuple(again))
         return Plan(memory, ((*changes, *_prune_resolved_alerts(view)),), wake, tuple(again))
+
+
+def _fire_alert(
+    view: StoreView, rule: Rule, id: str, problem: Problem, now: Instant, ids: IdGenerator, numbers: Iterator[int]
+) -> Iterator[Create]:
+    """Yield the new alert, unless a manager is too old for it. The timer then stays expired until a later recheck."""
+    if rule.alert is None or not view.versions.supports(rule.alert):
+        return
+    name = sanitize_alert_text(format_object_name(view, rule.subject.type, id), ALERT_NAME_BYTES_MAX)
+    # The text leaves the cluster without passing the filter for users' replies.
+    text = sanitize_alert_text(redact_mount_passwords(problem.text))
+    subject = rule.subject.type.value if view.versions.supports(Feature.CONDITIONS) else ""
+    yield Create(
+        Alert(ids.new(), rule.kind, id, name, text, now, next(numbers), occurrence=problem.occurrence, subject=subject)
+    )
 
 
 def _resolve_alert(alert: Alert, resolution: str, now: Instant, number: int) -> Update:
@@ -217,59 +195,16 @@ def _choose_timer_start(memory: AlertsMemory, since: Instant | None, period_s: f
     return Instant(min(now, max(since, now + TAKEOVER_DELAY_S - period_s)))
 
 
-def _list_object_keys(object: object) -> tuple[str, ...]:
-    """Return the keys of the conditions that apply to a stored object."""
-    match object:
-        case Node(id=id):
-            return f"{AlertKind.NODE_DOWN}/{id}", f"{AlertKind.DISK_LOW}/{id}", f"{AlertKind.INGRESS_DOWN}/{id}"
-        case Service(id=id) if object.spec.schedule is not None:
-            return f"{AlertKind.RUN_FAILED}/{id}", f"{AlertKind.RUN_MISSED}/{id}"
-        case Service(id=id):
-            return (f"{AlertKind.SERVICE_DOWN}/{id}",)
-        case Stack(name=name) | Release(stack=name):
-            return (f"{AlertKind.RELEASE_FAILED}/{name}",)
-        case Volume():
-            return (f"{AlertKind.COPY_OVERDUE}/{object.id}",)
-        case HostCertificate(host=host):
-            return _list_certificate_keys(host)
-    return ()
-
-
-def _list_certificate_keys(host: str) -> tuple[str, ...]:
-    return f"{AlertKind.RENEWAL_FAILED}/{host}", f"{AlertKind.CERTIFICATE_EXPIRING}/{host}"
-
-
-def _list_dependent_ingress_keys(event: Event) -> tuple[str, ...]:
-    """Return the keys of the ingress and certificate conditions that the event affects indirectly.
-
-    A change to a service's routes, to the ingress settings or to a custom certificate can change the conditions of
-    nodes and of other certificates.
-    """
-    before, after = event.before, event.after
-    match event.object:
-        case Service():
-            old, new = (it.spec.routes if isinstance(it, Service) else () for it in (before, after))
-            changed = {(route.host, route.has_tls) for route in old} ^ {(route.host, route.has_tls) for route in new}
-            names = sorted({name for host, _ in changed for name in (host, to_wildcard(host))})
-            keys = [key for name in names for key in _list_certificate_keys(name)]
-            return (*keys, _ALL_PROXIES) if bool(old) != bool(new) else tuple(keys)
-        case Cluster() if isinstance(before, Cluster) and isinstance(after, Cluster):
-            return (_ALL_PROXIES,) if before.settings.ingress != after.settings.ingress else ()
-        case HostCertificate(host=host) if any(
-            isinstance(it, HostCertificate) and it.is_custom for it in (before, after)
-        ):
-            # A custom wildcard overrides automatic certificates, and a host's own custom certificate overrides the
-            # wildcard.
-            return (_ALL_CERTIFICATES,) if host.startswith("*.") else _list_certificate_keys(to_wildcard(host))
-    return ()
+def _list_keys(objects: Iterable[ObjectKey]) -> Iterator[str]:
+    """Yield the key of each alert that the objects can have, and one key for each scope."""
+    for subject, id in objects:
+        yield from (
+            f"{kind}/{id}" for kind in ([subject] if id.startswith(SCOPE_PREFIX) else list_alert_kinds(subject))
+        )
 
 
 def _is_up(task: object) -> bool:
     return isinstance(task, Task) and task.is_up
-
-
-def _is_down(node: object) -> bool:
-    return isinstance(node, Node) and node.status.state is NodeState.DOWN
 
 
 def _prune_resolved_alerts(view: StoreView) -> Iterator[Delete]:

@@ -27,6 +27,7 @@ _OBJECT_TYPES: Final[Mapping[str, str]] = {
     AlertKind.BACKUP_CHECK_FAILED: "backup",
     AlertKind.BACKUP_MAINTENANCE_FAILED: "backup",
 }
+"""The object types of the alerts that were stored without `Alert.subject`."""
 
 
 @frozen
@@ -58,7 +59,10 @@ class AlertTransition:
     @property
     def attributes(self) -> dict[str, str]:
         """The attributes of the transition's cluster event, by which `--filter node=` and `--filter service=` find it."""
-        return {"kind": self.alert.kind, _OBJECT_TYPES.get(self.alert.kind, "object"): self.alert.name}
+        return {
+            "kind": self.alert.kind,
+            self.alert.subject or _OBJECT_TYPES.get(self.alert.kind, "object"): self.alert.name,
+        }
 
 
 def list_transitions(alert: Alert) -> Iterator[AlertTransition]:

@@ -10,9 +10,9 @@ from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster
 from swarm.model.states import NodeState, Role
+from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, UNLOCK_COMMAND, quote_for_shell
 from swarm.plan.doctor.facts import Check, Finding, TimedNodeFacts
 from swarm.plan.doctor.node_findings import ExaminedNode
-from swarm.plan.doctor.phrases import DISK_LOAD_COMMAND, UNLOCK_COMMAND, quote_for_shell
 from swarm.plan.formatting import format_list
 from swarm.plan.nodes.root_rotation import has_rotated_certificate
 

@@ -15,10 +15,10 @@ from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, MESH_MTU, TU
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeId
 from swarm.model.states import Role
+from swarm.plan.conditions.phrases import quote_for_shell, truncate_node_text
 from swarm.plan.doctor.facts import Check, ConnectivityFacts, Finding, TimedNodeFacts
 from swarm.plan.doctor.firewall_remedies import build_allow_commands, build_firewalld_trust_command
 from swarm.plan.doctor.node_findings import ExaminedNode
-from swarm.plan.doctor.phrases import quote_for_shell, truncate_node_text
 from swarm.plan.formatting import format_list
 
 CONNECTION_REFUSED_TEXT = "refused"

@@ -10,48 +10,12 @@ from swarm.classes import frozen
 from swarm.model.features import ungated
 from swarm.model.ids import Instant, NodeId, NodeNumber
 from swarm.model.objects import NEVER
+from swarm.model.reports.conditions import Check as Check
+from swarm.model.specs import DiskSpace
 from swarm.model.visibility import Redacted, Shown
 
 READY_STATE = "ready"
 """The state that a node reports when it is not waiting for anything."""
-
-
-class Check(StrEnum):
-    """The names of the doctor's checks. They are stable, because scripts read them."""
-
-    CLOCK = "clock"
-    CERTIFICATE = "certificate"
-    VERSION = "version"
-    STATE = "state"
-    NOTE = "note"
-    DISK_ROOM = "disk-room"
-    DISK_FILES = "disk-files"
-    DISK_SPEED = "disk-speed"
-    KERNEL_TABLE = "kernel-table"
-    KERNEL_SETTING = "kernel-setting"
-    WATCHDOG = "watchdog"
-    RUNTIME = "runtime"
-    PROGRAM = "program"
-    OFFER = "offer"
-    PUBLISHED_PORT = "published-port"
-    ADDRESS = "address"
-    MANAGERS = "managers"
-    MANAGER_BEHIND = "manager-behind"
-    ROOT = "root"
-    MANAGER_PORT = "manager-port"
-    TRANSFER_PORT = "transfer-port"
-    TUNNEL = "tunnel"
-    PACKETS = "packets"
-    PACKET_SIZE = "packet-size"
-    NAME = "name"
-    IMAGE = "image"
-    LOG = "log"
-    VOLUME = "volume"
-    SERVICE = "service"
-    ACCESS = "access"
-    INGRESS = "ingress"
-    ROUTE = "route"
-    BACKUP = "backup"
 
 
 @frozen
@@ -190,6 +154,11 @@ class MachineFacts:
     """The one-minute load average per CPU."""
     installed_version: str = ""
     """The version of swarm that the daemon would run after a restart, or empty if it is unknown."""
+
+    @property
+    def disk(self) -> DiskSpace:
+        """The space on the file system that holds the state directory."""
+        return DiskSpace(self.directory, self.size_bytes, self.free_bytes, self.files, self.free_files)
 
 
 @frozen

@@ -11,7 +11,7 @@ from ipaddress import IPv4Network, IPv6Address, IPv6Network, collapse_addresses,
 from typing import TypeVar
 
 from swarm.model.objects import Node
-from swarm.plan.doctor.phrases import quote_for_shell
+from swarm.plan.conditions.phrases import quote_for_shell
 from swarm.plan.networks.directory import get_node_address
 
 N = TypeVar("N", IPv4Network, IPv6Network)

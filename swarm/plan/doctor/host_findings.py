@@ -6,15 +6,10 @@ import re
 from collections.abc import Iterator
 
 from swarm.classes import frozen
+from swarm.plan.conditions.disks import lacks_inodes, lacks_space
+from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, RESTART_COMMAND, quote_for_shell
 from swarm.plan.doctor.facts import Check, Finding, KernelTable, KernelTableName, MachineFacts
-from swarm.plan.doctor.phrases import DISK_LOAD_COMMAND, RESTART_COMMAND, quote_for_shell
 
-FREE_DISK_BYTES_MIN = 1_000_000_000
-"""The minimum free disk space, in bytes. The doctor reports a disk with less, as does the `SwarmDiskFull` alert rule.
-On a small disk, the threshold is lowered to 10% of its size.
-"""
-FREE_SPACE_RATIO_MIN = 0.1
-FREE_INODE_RATIO_MIN = 0.05
 DISK_FLUSH_MAX_S = 0.1
 """The longest acceptable disk flush, in seconds. Every cluster change waits for one flush on a majority of managers.
 Good disks take 1 to 10 ms.
@@ -100,10 +95,10 @@ def check_host(facts: MachineFacts, node: str, *, is_manager: bool, uses_network
         yield make_finding(
             Check.DISK_ROOM, f"{disk} is not writable: {facts.disk_problem}", f"dmesg | tail -n 20; {largest}"
         )
-    elif facts.free_bytes < min(FREE_DISK_BYTES_MIN, FREE_SPACE_RATIO_MIN * facts.size_bytes):
+    elif lacks_space(facts.disk):
         free_text = f"{facts.free_bytes / 2**20:,.0f} MiB of {facts.size_bytes / 2**20:,.0f} MiB free"
         yield make_finding(Check.DISK_ROOM, f"{disk} is almost full: {free_text}", largest)
-    if facts.files and facts.free_files < FREE_INODE_RATIO_MIN * facts.files:
+    if lacks_inodes(facts.disk):
         text = f"{disk} is running out of inodes: it can hold only {facts.free_files:,} more files"
         yield make_finding(Check.DISK_FILES, text, f"df -i {path}")
     if is_manager and facts.flush_s > DISK_FLUSH_MAX_S:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from swarm.classes import frozen
+from swarm.plan.conditions.phrases import LOCKED_MESSAGE, START_COMMAND, UNLOCK_COMMAND
 from swarm.plan.doctor.facts import Check, Finding
 from swarm.plan.doctor.node_findings import ExaminedNode, NodeBaseline, check_node
-from swarm.plan.doctor.phrases import LOCKED_MESSAGE, START_COMMAND, UNLOCK_COMMAND
 
 
 @frozen

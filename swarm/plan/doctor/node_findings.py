@@ -16,9 +16,7 @@ from swarm.model.node_offers import SETUP_REASONS, iter_missing_features
 from swarm.model.node_versions import describe_pending_restart, make_version_key
 from swarm.model.objects import Node
 from swarm.model.states import Role
-from swarm.plan.doctor.facts import READY_STATE, Check, ExaminationFailure, Finding, TimedNodeFacts
-from swarm.plan.doctor.host_findings import check_host
-from swarm.plan.doctor.phrases import (
+from swarm.plan.conditions.phrases import (
     LOCKED_MESSAGE,
     RESTART_COMMAND,
     START_COMMAND,
@@ -26,6 +24,8 @@ from swarm.plan.doctor.phrases import (
     quote_for_shell,
     truncate_node_text,
 )
+from swarm.plan.doctor.facts import READY_STATE, Check, ExaminationFailure, Finding, TimedNodeFacts
+from swarm.plan.doctor.host_findings import check_host
 from swarm.plan.nodes.runtimes import format_unresponsive_runtime_note
 from swarm.plan.published_ports.relay_targets import UNREACHABLE_REASON
 

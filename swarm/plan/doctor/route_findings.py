@@ -6,23 +6,23 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 
 from swarm.model.reports.routes import ProblemKind, RouteProblem, RouteStatus, Severity
+from swarm.plan.conditions.phrases import LOG_COMMAND, RESTART_COMMAND, quote_for_shell
 from swarm.plan.doctor.facts import Check, Finding
-from swarm.plan.doctor.phrases import RESTART_COMMAND, quote_for_shell
 from swarm.plan.formatting import pluralize
-from swarm.plan.ingress.node_health import OLD_NODE_MESSAGE, IngressHealth
-from swarm.plan.published_ports.relay_targets import UNREACHABLE_REASON
+from swarm.plan.ingress.node_health import IngressHealth
 
 FINDINGS_PER_KIND_MAX = 20
 """The maximum number of findings for one kind and severity of problem. A lost DNS zone can affect a thousand hosts."""
-_INSTALL_COMMAND = "apt-get install haproxy"
-_LOG_COMMAND = "journalctl -u swarm -n 50"
 _SUGGESTION_SEVERITIES = (Severity.PENDING, Severity.NOTE)
 
 
 def check_routes(health: IngressHealth, routes: Iterable[RouteStatus]) -> Iterator[Finding]:
     """Yield one finding for each distinct problem. `routes` must be all routes of the cluster."""
     for problem in health.problems:
-        yield _make_finding(Check.INGRESS, problem, _suggest_node_command(problem))
+        if problem.kind != ProblemKind.NODE_FAILED:  # that is the `ingress-down` condition
+            yield _make_finding(
+                Check.INGRESS, problem, RESTART_COMMAND if problem.node else "swarm cluster inspect; swarm node ls"
+            )
     node_kinds = (ProblemKind.NODE_FAILED, ProblemKind.PROXY_OUTDATED)
     seen, counts = set(health.problems), Counter[tuple[str, str]]()
     for route in routes:
@@ -43,24 +43,12 @@ def _make_finding(check: Check, problem: RouteProblem, remedy: str) -> Finding:
     return Finding(check, problem.text, remedy, problem.node, on=problem.node, is_suggestion=is_suggestion)
 
 
-def _suggest_node_command(problem: RouteProblem) -> str:
-    if not problem.node:
-        return "swarm cluster inspect; swarm node ls"
-    if problem.kind == ProblemKind.PROXY_OUTDATED:
-        return RESTART_COMMAND
-    if OLD_NODE_MESSAGE in problem.text:
-        return f"swarm --version; {RESTART_COMMAND}"
-    if _INSTALL_COMMAND in problem.text:
-        return _INSTALL_COMMAND
-    return "ss -ltnp" if "in use" in problem.text else _LOG_COMMAND
-
-
 def _suggest_route_command(route: RouteStatus, problem: RouteProblem) -> str:
     service, host = quote_for_shell(route.service), quote_for_shell(route.host)
     if problem.kind == ProblemKind.HIDDEN_PORT_REFUSED:
-        return "swarm status; ip route" if UNREACHABLE_REASON in problem.text else "ss -ltnp"
+        return "swarm status; ss -ltnp; ip route"
     if problem.node:
-        return _LOG_COMMAND
+        return LOG_COMMAND
     match problem.kind:
         case ProblemKind.NO_DNS:
             return f"getent ahosts {host}"

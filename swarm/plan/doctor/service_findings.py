@@ -15,10 +15,10 @@ from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Task
 from swarm.model.states import TaskState
+from swarm.plan.conditions.phrases import quote_for_shell, truncate_node_text
 from swarm.plan.doctor.facts import Check, Finding, ProbeEndpoint, ServiceDnsName, ServiceFacts
 from swarm.plan.doctor.firewall_remedies import build_allow_commands
 from swarm.plan.doctor.node_findings import ExaminedNode
-from swarm.plan.doctor.phrases import quote_for_shell, truncate_node_text
 from swarm.plan.formatting import format_list
 
 PROBED_PORTS_MAX = 100

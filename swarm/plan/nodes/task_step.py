@@ -87,7 +87,14 @@ def advance_status(status: TaskStatus, new_state: TaskState, now: Instant) -> Ta
     assert new_state >= status.state, f"a task's state must not go back from {status.state.name} to {new_state.name}"
     return _set_timestamp_if_changed(
         status,
-        evolve(status, state=new_state, message=_STATUS_MESSAGES.get(new_state, ""), error="", writer_conflict=None),
+        evolve(
+            status,
+            state=new_state,
+            message=_STATUS_MESSAGES.get(new_state, ""),
+            error="",
+            writer_conflict=None,
+            is_volume_error=False,
+        ),
         now,
     )
 
@@ -148,28 +155,32 @@ def mark_failed(status: TaskStatus, error: str, now: Instant, code: int | None =
     return _set_timestamp_if_changed(status, evolve(_make_failure_status(status, error), exit_code=code, pid=0), now)
 
 
-def mark_retrying(status: TaskStatus, error: str, now: Instant) -> TaskStatus:
+def mark_retrying(status: TaskStatus, error: str, now: Instant, *, is_volume_error: bool = False) -> TaskStatus:
     """Return the status after a step failed and will be retried. The state is unchanged, and the error explains the delay."""
-    return _set_timestamp_if_changed(status, evolve(status, error=error, writer_conflict=None), now)
+    return _set_timestamp_if_changed(
+        status, evolve(status, error=error, writer_conflict=None, is_volume_error=is_volume_error), now
+    )
 
 
 def mark_waiting_for_writer(status: TaskStatus, text: str, conflict: WriterConflict | None, now: Instant) -> TaskStatus:
     """Return the status of a task that waits for another writer. Without a conflict, the wait is short and no error."""
     message, error = (_STATUS_MESSAGES[TaskState.STARTING], text) if conflict else (text, "")
     return _set_timestamp_if_changed(
-        status, evolve(status, message=message, error=error, writer_conflict=conflict), now
+        status, evolve(status, message=message, error=error, writer_conflict=conflict, is_volume_error=False), now
     )
 
 
 def clear_retry_error(status: TaskStatus, now: Instant) -> TaskStatus:
     """Return the status after a successful retry, with the error set by `mark_retrying` cleared. The state is unchanged."""
-    return _set_timestamp_if_changed(status, evolve(status, error="", writer_conflict=None), now)
+    return _set_timestamp_if_changed(status, evolve(status, error="", writer_conflict=None, is_volume_error=False), now)
 
 
 def _make_failure_status(status: TaskStatus, error: str) -> TaskStatus:
     if status.state < TaskState.STARTING:
         return evolve(status, state=TaskState.REJECTED, message="cannot run here", error=error)
-    return evolve(status, state=TaskState.FAILED, message="failed", error=error, writer_conflict=None)
+    return evolve(
+        status, state=TaskState.FAILED, message="failed", error=error, writer_conflict=None, is_volume_error=False
+    )
 
 
 def _set_timestamp_if_changed(old_status: TaskStatus, new_status: TaskStatus, now: Instant) -> TaskStatus:

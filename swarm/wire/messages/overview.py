@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from typing import Annotated
 
+from attrs import field
+
 from swarm.classes import frozen
 from swarm.model.alerts import Alert
+from swarm.model.features import ungated
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import NEVER
+from swarm.model.reports.conditions import ObjectHealth
 from swarm.model.reports.views import BackupStatus, VolumeView
 from swarm.model.stacks import Release
 from swarm.model.usage import TaskUsage
@@ -93,6 +97,12 @@ class ClusterChanges:
     """The status of the cluster-state and image backups in each backup target. Only admins receive this field."""
     alerts: Shown[tuple[Alert, ...]] = ()
     """The alerts that are firing."""
+    has_conditions: Shown[bool] = field(
+        default=False, metadata=ungated("an older client classifies the objects itself")
+    )
+    """Whether this leader sends `conditions`, which replace `failing`, `down` and `alerts`. Set in the first item."""
+    conditions: Shown[tuple[ObjectHealth, ...]] = field(default=(), metadata=ungated("they are only displayed"))
+    """The objects whose conditions have changed."""
 
 
 @wire_message("control.cluster.watch", to="control", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)

@@ -22,6 +22,7 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import Availability, PublishMode, Role
+from swarm.plan.conditions.rules import RECOVERY_HOLD_S
 from swarm.plan.doctor.facts import Check, KernelTable, KernelTableName, MachineFacts
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -363,6 +364,8 @@ def test_manager_waiting_for_its_unlock_key_is_reported_as_locked() -> None:
         for name in (first, second):
             await world.key_keepers.unlock_manager(world.nodes[name])
         await world.converge(60)
+        assert summarize_findings(await examine(world, leader.name)) == {(first, Check.STATE)}, "its alert still fires"
+        await trio.sleep(RECOVERY_HOLD_S + 15)
         assert (await examine(world, leader.name)).findings == ()
 
     assert run_world("doctor and the locked", story).violations == []

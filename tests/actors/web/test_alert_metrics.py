@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from swarm.actors.web.condition_families import collect_alert_metrics
 from swarm.actors.web.exposition import render_metrics
-from swarm.actors.web.families import collect_alert_metrics
 from swarm.model.alerts import Alert, Webhook
 from swarm.model.ids import Instant
 from swarm.model.store.store import Store

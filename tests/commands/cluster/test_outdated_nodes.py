@@ -16,10 +16,12 @@ from swarm.commands.cluster.nodes import list_nodes
 from swarm.commands.common.context import Context
 from swarm.commands.diagnostics.doctor import run_doctor
 from swarm.commands.tables import format_node_notes
-from swarm.model.ids import NodeId
+from swarm.model.alerts import Alert
+from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node
 from swarm.model.specs import NodeDescription
 from swarm.plan.doctor.facts import Check, Finding
+from swarm.wire.messages.alerts import AlertList, ListAlerts
 from swarm.wire.messages.control import ListNodes, NodeView
 from swarm.wire.messages.doctor import ExaminationProgress
 
@@ -40,8 +42,11 @@ class FakeDaemon(Context):
     version: str = swarm.__version__
     views: tuple[NodeView, ...] = ()
     findings: tuple[Finding, ...] = ()
+    alerts: tuple[Alert, ...] = ()
 
     def ask_or_raise(self, request: Any, timeout_s: float) -> Any:
+        if isinstance(request, ListAlerts):
+            return AlertList(self.alerts)
         status = SimpleNamespace(node_id="n1", hostname="n1", leader="n0", version=self.version)
         return self.views if isinstance(request, ListNodes) else status
 
@@ -108,3 +113,12 @@ def test_doctor_reports_an_early_leader_instead_of_the_upgraded_node(capsys: pyt
             "this node runs protocol 6, but n1 runs protocol 12: install that version here, then restart the daemon",
         ),
     ]
+
+
+@pytest.mark.parametrize(("protocol", "count"), [(12, 1), (13, 0)])
+def test_doctor_adds_the_alerts_that_an_older_leader_omits(
+    protocol: int, count: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    alert = Alert("a", "release-failed", "shop", "shop", "it failed", Instant(1), 1)
+    daemon = FakeDaemon("s", "json", views=tuple(make_views(("0.2.0", protocol))), alerts=(alert,))
+    assert read_findings(daemon, capsys) == [("", "alert release-failed is firing: it failed")] * count

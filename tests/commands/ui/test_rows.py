@@ -7,15 +7,15 @@ import json
 import pytest
 from attrs import evolve
 
+from swarm.commands.ui.live_rows import LiveRows, build_changes_document
 from swarm.commands.ui.rows import (
     EXPLANATION_GROUPS_MAX,
     TASK_NAMES_SHOWN_MAX,
+    NodeRow,
+    ServiceRow,
     Tone,
-    build_changes_document,
     build_event_row,
-    build_node_row,
     build_release_row,
-    build_service_row,
     build_task_row,
     group_explanations,
 )
@@ -37,6 +37,15 @@ READY = NodeView(
     Node(NodeId("n"), role=Role.MANAGER, description=NodeDescription("a"), status=NodeStatus(NodeState.READY)),
     reachable=True,
 )
+
+
+def build_service_row(view: ServiceView, *, is_failing: bool = False) -> ServiceRow:
+    """Return the row for a service from a leader that sends no conditions."""
+    return LiveRows().apply(ClusterChanges(services=(view,), failing=("s",) if is_failing else ())).services[0]
+
+
+def build_node_row(view: NodeView) -> NodeRow:
+    return LiveRows().apply(ClusterChanges((view,))).nodes[0]
 
 
 def make_updating_service(state: UpdateState) -> ServiceView:
@@ -162,7 +171,7 @@ def test_node_row_state_and_tone() -> None:
 
 def test_page_changes_are_json_serializable() -> None:
     item = ClusterChanges((READY,), (SERVICE,), (TASK,), ("gone",), begins=True, now=Instant(1.0))
-    found = json.loads(json.dumps(build_changes_document(item)))
+    found = json.loads(json.dumps(build_changes_document(LiveRows().apply(item))))
     assert [found[kind][0]["name"] for kind in ("nodes", "services", "tasks")] == ["a", "web", "web.1"]
     assert (found["gone"], found["begins"], found["more"]) == (["gone"], True, False)
 

@@ -19,11 +19,14 @@ from swarm.model.specs import CronSchedule, DiskSpace, Global, ReplicatedJob, Re
 from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult, Stack
 from swarm.model.states import Availability, NodeState, RestartCondition, TaskState
 from swarm.model.store.store import Store
-from swarm.plan.alerts import conditions, planner
-from swarm.plan.alerts.conditions import Healthy, Problem, evaluate_copies, evaluate_failed_run, evaluate_missed_run
-from swarm.plan.alerts.disks import describe_low_disk, select_low_disks
+from swarm.plan.alerts import planner
 from swarm.plan.alerts.planner import AlertsMemory, AlertsPlanner
 from swarm.plan.cluster_events import build_events, reconstruct_events
+from swarm.plan.conditions.catalog import evaluate_alert
+from swarm.plan.conditions.disks import describe_low_disk, select_low_disks
+from swarm.plan.conditions.rules import Healthy, Problem
+from swarm.plan.conditions.services import SERVICE_STARTUP_GRACE_S
+from swarm.plan.conditions.volumes import FIRST_COPY_GRACE_S
 from swarm.plan.cron.history import SCHEDULE_STOPPED_SKIP_REASON
 from swarm.plan.stacks import history
 from tests.plan.volumes.replication_world import make_replicating_world
@@ -176,6 +179,7 @@ def test_routine_operations_raise_no_alert() -> None:
         world.declare(spec("web", version=version))
         world.pass_time(1)
         world.new_leader()
+    world.pass_time(40)  # a crash during the monitor period would pause the update
     world.report(world.running()[0].id, TaskState.FAILED)
     world.pass_time(HOUR)
     world.scale(0)
@@ -189,7 +193,7 @@ def test_slow_first_start_gets_the_longer_grace_period() -> None:
     world = make_world("a")
     world.silent.add(NodeId("a"))
     world.create(spec())
-    world.pass_time(conditions.SERVICE_STARTUP_GRACE_S - 1)
+    world.pass_time(SERVICE_STARTUP_GRACE_S - 1)
     assert list_alerts(world) == []
     world.pass_time(2)
     assert list_alerts(world) == ["service-down web"]
@@ -296,9 +300,9 @@ def test_manual_failures_and_paused_schedules_are_not_problems() -> None:
     store.load(
         [Service(ServiceId("a"), job, runs=runs), Service(ServiceId("b"), paused, runs=(JobRun(0, RunState.SKIPPED),))]
     )
-    assert evaluate_failed_run(store, "a", Instant(2)) is None
-    assert isinstance(evaluate_missed_run(store, "a", Instant(2)), Healthy)
-    assert isinstance(evaluate_missed_run(store, "b", Instant(2)), Healthy)
+    assert evaluate_alert(store, "run-failed", "a", Instant(2)) is None
+    assert isinstance(evaluate_alert(store, "run-missed", "a", Instant(2)), Healthy)
+    assert isinstance(evaluate_alert(store, "run-missed", "b", Instant(2)), Healthy)
 
 
 def test_each_failed_release_is_reported_until_one_succeeds() -> None:
@@ -360,19 +364,19 @@ def test_copy_is_overdue_after_two_intervals_and_five_minutes() -> None:
     overdue_at = Instant(copied_at + 2 * 300 + 300)
     plan = AlertsPlanner().plan(world.store, ["copy-overdue/data"], AlertsMemory(), world.now, CountingIds())
     assert (plan.groups, plan.wake) == ((), {"copy-overdue/data": overdue_at})
-    problem = evaluate_copies(world.store, "data", overdue_at)
+    problem = evaluate_alert(world.store, "copy-overdue", "data", overdue_at)
     assert isinstance(problem, Problem) and problem.text.startswith("the newest copy of volume data is 15")
     assert "copy-overdue/data" in AlertsPlanner().start(world.store)[1]
-    assert isinstance(evaluate_copies(world.store, "removed", overdue_at), Healthy)
+    assert isinstance(evaluate_alert(world.store, "copy-overdue", "removed", overdue_at), Healthy)
 
 
 def test_volume_that_cannot_be_copied_is_a_problem() -> None:
     world, _, other = make_replicating_world()
     world.lose(other)
     world.pass_time(1)
-    problem = evaluate_copies(world.store, "data", world.now)
+    problem = evaluate_alert(world.store, "copy-overdue", "data", world.now)
     assert isinstance(problem, Problem) and problem.text.startswith("volume data has no copy: no other node")
-    assert (problem.grace_s, problem.since) == (conditions.FIRST_COPY_GRACE_S, world.volume().created_at)
+    assert (problem.grace_s, problem.since) == (FIRST_COPY_GRACE_S, world.volume().created_at)
 
 
 def test_low_disk_report_changes_only_when_a_threshold_is_crossed() -> None:

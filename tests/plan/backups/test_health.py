@@ -15,17 +15,18 @@ from swarm.model.ids import Instant
 from swarm.model.objects import Volume
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import MountType, Role
-from swarm.plan.alerts.backups import BACKUP_GRACE_S
 from swarm.plan.alerts.planner import AlertsPlanner
 from swarm.plan.backups.health import assess_all_backups
-from swarm.plan.doctor.backup_findings import check_backups, check_restic, check_slot_backups, check_unprotected_volumes
+from swarm.plan.conditions.backups import BACKUP_GRACE_S, assess_slot_backups
 from swarm.plan.doctor.facts import ExaminationFailure, MachineFacts, NodeFacts, TimedNodeFacts
 from swarm.plan.doctor.node_findings import ExaminedNode
+from swarm.plan.doctor.restic_findings import check_restic
 from swarm.plan.requests.backup_status import add_backup_statuses
 from swarm.plan.requests.backup_views import build_target_view
 from swarm.plan.requests.volumes import list_volume_views
 from swarm.plan.volumes.first_use import UnmarkedVolumes
 from tests.plan.backups.world import BackupWorld
+from tests.plan.conditions.findings import list_findings
 from tests.plan.volumes.world import World
 
 HOUR, DAY = 3600.0, 86400.0
@@ -62,7 +63,7 @@ class HealthWorld(BackupWorld):
         return sorted(f"{alert.kind} {alert.name}" for alert in self.store.alerts.list_firing())
 
     def list_findings(self):
-        return [it for health in assess_all_backups(self.store, self.now) for it in check_backups(self.store, health)]
+        return [it for it in list_findings(self, "backup") if not it.is_suggestion]
 
 
 def make_service(*volumes: str, replicas: int = 1) -> ServiceSpec:
@@ -253,22 +254,22 @@ def test_missing_restic_is_a_finding_only_where_it_would_run() -> None:
 
 def test_slot_without_a_policy_is_a_suggestion_if_another_slot_has_one() -> None:
     world = HealthWorld(make_service("data-{{.Task.Slot}}", replicas=2))
-    assert list(check_slot_backups(world.store, world.service("db"))) == []
+    assert list(assess_slot_backups(world.store, world.service("db"), world.now)) == []
     world.set_policy("data-1")
-    (finding,) = check_slot_backups(world.store, world.service("db"))
+    (finding,) = list_findings(world, "backup")
     assert (finding.remedy, finding.is_suggestion) == ("swarm volume update data-2 --backup offsite", True)
 
 
 @pytest.mark.parametrize("remedy", ["a policy in the group", "no target"])
 def test_volumes_without_backups_are_named_while_a_target_exists(remedy: str) -> None:
     world = HealthWorld(make_service("a", "b"))
-    (finding,) = check_unprotected_volumes(world.store)
+    (finding,) = list_findings(world, "backup")
     assert finding.is_suggestion and finding.text.endswith(": a, b")
     if remedy == "no target":
         world.commit(Delete(Kind.BACKUP_TARGET, "offsite"))
     else:
         world.set_policy("b")
-    assert list(check_unprotected_volumes(world.store)) == []
+    assert list_findings(world, "backup") == []
 
 
 def test_volume_view_reports_the_backups_of_its_group() -> None:

@@ -11,6 +11,7 @@ from swarm.model.node_offers import NOT_ROOT_REASON, add_plugin_status
 from swarm.model.objects import Node, NodeStatus
 from swarm.model.specs import NodeDescription
 from swarm.model.states import NodeState, Role
+from swarm.plan.conditions.phrases import NODE_TEXT_CHARS_MAX
 from swarm.plan.doctor.facts import Check, ExaminationFailure, Finding, NodeFacts, TimedNodeFacts
 from swarm.plan.doctor.node_findings import (
     FINDINGS_PER_NODE_MAX,
@@ -21,7 +22,6 @@ from swarm.plan.doctor.node_findings import (
     find_newest_version,
     mark_locked_managers,
 )
-from swarm.plan.doctor.phrases import NODE_TEXT_CHARS_MAX
 from swarm.plan.nodes.runtimes import format_unresponsive_runtime_note
 from swarm.plan.published_ports.relay_targets import UNREACHABLE_REASON
 

@@ -13,7 +13,7 @@ from swarm.model.specs import ContainerSpec, Mount, Placement, Replicated, Servi
 from swarm.model.states import MountType
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import DataMount, DataMountKind
-from swarm.plan.doctor.volume_findings import check_second_servers
+from tests.plan.conditions.findings import list_findings
 from tests.plan.volumes.world import World
 
 SERVER = ContainerSpec("postgres:17", mounts=(Mount("/d", "/srv/db", MountType.BIND),))
@@ -48,6 +48,6 @@ def test_findings(containers: list[ContainerSpec], nodes: str, content: str, cou
             task.node_id, DataMountKind.BIND, "/srv/db", name, task.slot, "/d", DirectoryContent(content)
         )
         world.commit(Create(evolve(record, service_id=task.service_id, is_in_use=True)))
-    findings = [finding for name in names for finding in check_second_servers(world.store, world.service(name))]
+    findings = list_findings(world, "volume")
     assert len(findings) == count
     assert all("s0.1 and s1.1" in finding.text and not finding.is_suggestion for finding in findings)

@@ -7,13 +7,15 @@ from attrs import evolve
 
 from swarm.model.specs import ReplicatedJob, RestartPolicy, UpdateConfig
 from swarm.model.states import NodeState, RestartCondition, TaskState, UpdateState
-from swarm.plan.doctor.service_health import TASK_START_GRACE_S, check_service_health
+from swarm.plan.conditions.jobs import assess_last_run
+from swarm.plan.conditions.services import TASK_START_GRACE_S
 from swarm.plan.scheduler.planner import Scheduler
+from tests.plan.conditions.findings import list_findings
 from tests.plan.world import World, planners, spec
 
 
 def list_texts(world: World, *, later_s: float = 0.0) -> list[str]:
-    return [finding.text for finding in check_service_health(world.store, world.service(), world.now + later_s)]
+    return [finding.text for finding in list_findings(world, "service", later_s=later_s)]
 
 
 def test_starting_service_is_reported_only_after_the_grace_period() -> None:
@@ -21,7 +23,7 @@ def test_starting_service_is_reported_only_after_the_grace_period() -> None:
     world.create(spec(replicas=2))
     world.settle()
     assert list_texts(world) == []
-    assert list_texts(world, later_s=TASK_START_GRACE_S) == ["service web has 0 of 2 tasks running"]
+    assert list_texts(world, later_s=TASK_START_GRACE_S) == ["service web has no running task"]
     world.run()
     assert list_texts(world, later_s=TASK_START_GRACE_S) == []
 
@@ -33,7 +35,7 @@ def test_slow_pull_or_first_health_check_is_only_a_suggestion(state: TaskState) 
     world.settle()
     world.report(world.tasks()[0].id, state)
     assert list_texts(world) == []
-    (finding,) = check_service_health(world.store, world.service(), world.now + 300)
+    (finding,) = list_findings(world, "service", later_s=300)
     assert (finding.text, finding.is_suggestion) == ("service web has 1 task still starting", True)
 
 
@@ -42,7 +44,7 @@ def test_task_on_a_down_node_counts_as_missing() -> None:
     world.create(spec())
     world.run()
     world.set_node("a", state=NodeState.DOWN)
-    assert list_texts(world) == ["service web has 0 of 1 task running"]
+    assert list_texts(world) == ["service web has no running task: node a is down"]
 
 
 def test_crash_loop_is_reported() -> None:
@@ -50,7 +52,10 @@ def test_crash_loop_is_reported() -> None:
     world.broken.add("1")
     world.create(spec())
     world.pass_time(30)
-    assert list_texts(world) == ["service web has 0 of 1 task running and keeps failing"]
+    assert [it.partition(":")[0] for it in list_texts(world)] == [
+        "service web has no running task",
+        "service web keeps failing",
+    ]
 
 
 def test_paused_update_is_reported_but_a_running_one_is_not() -> None:
@@ -62,8 +67,7 @@ def test_paused_update_is_reported_but_a_running_one_is_not() -> None:
     assert world.update_state() is UpdateState.UPDATING and list_texts(world, later_s=TASK_START_GRACE_S) == []
     world.broken.add("2")
     world.run()
-    (text,) = list_texts(world)
-    assert text.endswith("has a paused update")
+    assert any(text.startswith("service web: update paused") for text in list_texts(world))
     world.scale(0)
     world.run()
     assert world.update_state() is UpdateState.PAUSED and list_texts(world) == []
@@ -76,7 +80,7 @@ def test_failed_job_is_a_suggestion() -> None:
     assert list_texts(world) == []
     world.broken.add("1")
     world.run()
-    (finding,) = check_service_health(world.store, world.service(), world.now)
+    (finding,) = list_findings(world, "service")
     assert (finding.text, finding.is_suggestion) == ("run 1 of job web failed", True)
     rolled_back = evolve(world.service(), waived_iteration=world.service().job_iteration)
-    assert check_service_health(world.store, rolled_back, world.now) == []
+    assert [*assess_last_run(world.store, rolled_back, world.now)] == []

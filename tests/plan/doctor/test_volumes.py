@@ -7,11 +7,13 @@ from attrs import evolve
 
 from swarm.model.changes import Update
 from swarm.model.ids import NodeId
+from swarm.model.specs import Placement
 from swarm.model.states import Availability, TaskState, VolumeMovePhase
+from swarm.plan.conditions.task_volumes import VOLUME_WAIT_GRACE_S
 from swarm.plan.doctor.facts import Finding
-from swarm.plan.doctor.volume_findings import VOLUME_WAIT_GRACE_S, check_volume, check_waiting_tasks
 from swarm.plan.volumes.failover import apply_failover_report, apply_quarantine_report
 from swarm.plan.volumes.migration import apply_copy_pass_report
+from tests.plan.conditions.findings import list_findings
 from tests.plan.volumes.csi import world as drivers
 from tests.plan.volumes.replication_world import ReplicationWorld, make_replicating_world
 from tests.plan.volumes.world import database
@@ -19,11 +21,7 @@ from tests.plan.world import World
 
 
 def findings(world: World) -> list[Finding]:
-    view = world.store
-    own = {one.id: check_volume(view, one, world.now) for one in (*view.volumes.all(), *view.volumes.of_drivers.all())}
-    troubled = {name for name, found in own.items() if found}
-    waits = [check_waiting_tasks(view, service, troubled, world.now) for service in view.services()]
-    return [finding for found in (*own.values(), *waits) for finding in found]
+    return list_findings(world, "volume")
 
 
 def problems(world: World) -> list[str]:
@@ -95,7 +93,8 @@ def test_lost_or_removed_primary_node_is_reported(is_removed: bool, text: str) -
     world.add_node("w2")
     world.remove_node("w1") if is_removed else world.lose("w1")
     world.pass_time(10)
-    (found,) = problems(world)
+    lost, found = problems(world)
+    assert lost == "volume data is on w1, which the cluster has lost"
     assert found.startswith(f"db.1 is waiting: volume data is on w1, which {text}")
 
 
@@ -144,7 +143,7 @@ def test_failed_failover_and_failed_quarantine_are_reported() -> None:
     world.fence(home)
     world.pass_time(60)
     recovery = world.volume().copies.recovery
-    assert recovery is not None and findings(world) == []
+    assert recovery is not None and problems(world) == []
     world.commit_all(apply_failover_report(world.store, recovery.moment, NodeId(other), world.now, "read-only"))
     assert problems(world) == [f"volume data is lost, and failover to its copy on {other} failed: read-only"]
     world.go_on()
@@ -160,3 +159,19 @@ def test_failed_unmount_is_reported() -> None:
     volume = world.volume()
     world.commit(Update(evolve(volume, claims=(evolve(volume.claims[0], error="target is busy"),))))
     assert problems(world) == ["volume data is on w1: target is busy"]
+
+
+@pytest.mark.parametrize("error", ["cannot pull offen/docker-volume-backup", "cannot pull postgres"])
+def test_error_that_only_mentions_a_volume_is_no_wait_for_one(error: str) -> None:
+    world = ReplicationWorld("w1")
+    world.create(database())
+    world.settle()
+    world.report(world.live("db")[0].id, TaskState.PREPARING, error=error)
+    assert [(it.check, it.is_suggestion) for it in list_findings(world, "volume", "service")] == [("service", False)]
+
+
+def test_unmet_constraint_is_no_wait_for_a_volume() -> None:
+    world, spec = ReplicationWorld("w1"), database()
+    world.create(evolve(spec, task=evolve(spec.task, placement=Placement(constraints=("node.labels.volume==ssd",)))))
+    world.run()
+    assert [it.check for it in list_findings(world, "volume", "service")] == ["service"]

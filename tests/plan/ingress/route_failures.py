@@ -24,6 +24,7 @@ from swarm.plan.ingress.proxy_state import SKIPPED_ROUTE_REASON
 from swarm.plan.ingress.status import RouteAssessor, list_routed_services
 from swarm.plan.published_ports.relay_targets import UNREACHABLE_REASON
 from swarm.plan.slices import run_to_completion
+from tests.plan.conditions.findings import list_findings
 from tests.plan.world import World, planners, spec
 
 DAY = 86_400.0
@@ -90,7 +91,14 @@ class RouteWorld(World):
         return run_to_completion(self.make_assessor().assess_services(services or list_routed_services(self.store)))
 
     def list_findings(self) -> list[Finding]:
-        return list(check_routes(self.make_assessor().health, self.list_routes()))
+        return list(
+            dict.fromkeys(
+                [
+                    *list_findings(self, "ingress", "route"),
+                    *check_routes(self.make_assessor().health, self.list_routes()),
+                ]
+            )
+        )
 
     def watch_routes(self, patience_s: float = 30.0) -> Iterator[RouteProgress]:
         """Yield the progress of the routes of `shop` once a second, until the wait is over."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -39,7 +40,6 @@ from swarm.model.specs import (
 )
 from swarm.model.states import FileKind, NetworkMode, Role, TaskState
 from swarm.plan.access.requirements import find_revoked_option
-from swarm.plan.doctor.access_findings import find_excess_privileges
 from swarm.plan.requests import services as service_requests
 from swarm.plan.requests.authorization import authorize_changes
 from swarm.plan.requests.volumes import set_replication_rule
@@ -50,6 +50,7 @@ from swarm.wire.messages.exec import RunExec
 from swarm.wire.messages.networks import CreateNetwork
 from swarm.wire.messages.secrets import CreateFile, InspectFile
 from swarm.wire.messages.volumes import SetVolumeReplication
+from tests.plan.conditions.findings import list_findings
 from tests.plan.members import RAFT_MEMBER
 from tests.plan.requests.deployers import ADMIN, ANNA, BIND, DEPLOYER, Cluster, build
 from tests.plan.requests.world import NOW
@@ -427,7 +428,7 @@ def store_unchecked(cluster, author, spec):
 
 
 def examine(cluster):
-    return [*find_excess_privileges(cluster.store, cluster.store.get_service_by_name("shop_web"))]
+    return list_findings(SimpleNamespace(store=cluster.store, now=0.0), "access")
 
 
 HIDDEN_BIND = Mount("/h", "shop_a", driver_options={"type": "tmpfs", "device": "/srv", "o": '{{"bind"}}'})

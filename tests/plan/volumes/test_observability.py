@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
+from swarm.actors.web.condition_families import collect_condition_metrics
 from swarm.actors.web.exposition import render_metrics
 from swarm.actors.web.families import collect_volume_metrics
 from swarm.docker_api.event_json import convert_events
@@ -14,6 +15,7 @@ from swarm.model.changes import Change, Create, Update
 from swarm.model.features import VERSION
 from swarm.model.ids import Instant, NodeId, Version
 from swarm.model.objects import Network, Node, NodeStatus
+from swarm.model.reports.conditions import SubjectType
 from swarm.model.specs import NodeDescription
 from swarm.model.states import NodeState, VolumeMovePhase, VolumeReportState
 from swarm.model.store.store import Store
@@ -35,13 +37,15 @@ from swarm.model.volumes.replicas import (
     VolumeFailover,
     VolumeReplica,
 )
-from swarm.plan.doctor.volume_findings import ABORTED_MOVE_REPORT_S, check_volume
+from swarm.plan.conditions.catalog import assess_object
+from swarm.plan.conditions.volumes import ABORTED_MOVE_REPORT_S
 from swarm.plan.journal import START_POSITION, Journal, set_volume_timestamps
 from swarm.plan.requests.volume_directories import promote_directory
 from swarm.plan.volumes.failover import apply_failover_report
 from swarm.plan.volumes.migration import cancel_move, plan_move_step
 from swarm.plan.volumes.reconcile import apply_directory_report, reconcile_volume
 from swarm.wire.messages.volumes import PromoteDirectory
+from tests.plan.conditions.findings import list_findings
 from tests.plan.world import CountingIds
 
 W1, W2, W3 = NodeId("w1"), NodeId("w2"), NodeId("w3")
@@ -118,10 +122,13 @@ class Cluster:
         return [f"{event.action}: {event.text}" for event in found]
 
     def list_findings(self, *, suggestions: bool = False) -> list[str]:
-        return [one.text for one in check_volume(self.store, self.volume, self.now) if one.is_suggestion == suggestions]
+        return [one.text for one in list_findings(self, "volume") if one.is_suggestion == suggestions]
 
     def scrape(self) -> dict[str, float]:
-        lines = render_metrics(list(collect_volume_metrics(self.store, self.now)), openmetrics=False).splitlines()
+        _, *by_kind = collect_condition_metrics([assess_object(self.store, (SubjectType.VOLUME, "data"), self.now)[0]])
+        lines = render_metrics(
+            [*collect_volume_metrics(self.store, self.now), *by_kind], openmetrics=False
+        ).splitlines()
         samples = [line.split('{volume="data"} ') for line in lines if not line.startswith("#")]
         return {name.removeprefix("swarm_volume_"): float(value) for name, value in samples}
 
@@ -210,7 +217,7 @@ def test_a_completed_move_leaves_data_to_prune(cluster: Cluster) -> None:
     cluster.commit(*plan_move_step(cluster.store, cluster.volume, cluster.now).changes)
     cluster.report(W2, make_directory("primary", continue_generation(CURRENT, "next")))
     assert cluster.take_events() == ["move: moved from w1 to w2"]
-    (finding,) = check_volume(cluster.store, cluster.volume, cluster.now)
+    (finding,) = list_findings(cluster, "volume")
     assert (finding.text, finding.remedy) == ("volume data has 1 GiB of obsolete data on w1", "swarm volume prune data")
     assert finding.is_suggestion
 
@@ -261,15 +268,15 @@ def test_missing_replicas_are_a_finding_unless_one_is_being_added(cluster: Clust
 
 def test_stale_replica_and_abandoned_round_are_findings(cluster: Cluster) -> None:
     cluster.replicate()
-    cluster.wait(420)
+    cluster.wait(419)
     assert cluster.list_findings() == []
-    cluster.wait(60)
+    cluster.wait(61)
     cluster.update(
         copies=evolve(cluster.volume.copies, failure=ReplicationFailure("the pause took too long", cluster.now))
     )
     assert cluster.list_findings() == [
         "volume data had a failed copy attempt 0 s ago: the pause took too long",
-        "volume data should be copied every 60 s, but its copy on w2 is 8 min old",
+        "the newest copy of volume data is 8 min old: the pause took too long",
     ]
 
 

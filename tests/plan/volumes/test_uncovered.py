@@ -13,7 +13,7 @@ from swarm.model.states import Availability
 from swarm.model.volumes.archives import ArchiveAction, VolumeArchiveSpec
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.plan.backups.sources import Blocked, check_readiness
-from swarm.plan.doctor.volume_findings import check_misplaced_data
+from swarm.plan.conditions.task_volumes import assess_misplaced_data
 from swarm.plan.progress.progress import compute_service_progress
 from swarm.plan.requests.volume_archives import choose_archive_node
 from swarm.plan.slices import run_to_completion
@@ -63,7 +63,7 @@ def test_operations_agree_on_what_a_volume_lacks(layout, outcomes):
     refuses_export = is_refused(choose_archive_node, store, "data", VolumeArchiveSpec(ArchiveAction.EXPORT))
     assert isinstance(readiness, Blocked) == refuses_export == ("no-backup" in outcomes)
     notes = run_to_completion(compute_service_progress(store, service.id, world.now)).notes
-    assert len(notes) == len(check_misplaced_data(store, service)) == outcomes.count("warns")
+    assert len(notes) == len([*assess_misplaced_data(store, service, world.now)]) == outcomes.count("warns")
     assert is_refused(world.move, "w2") == ("stays" in outcomes)
     world.change_node(availability=Availability.DRAIN)
     assert world.where() == world.homes() == ["w1" if "stays" in outcomes else "w2"]

@@ -31,7 +31,7 @@ from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.data_paths import list_written_paths
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.plan.autoscale import ScaleDecision, ScaleHistory
-from swarm.plan.doctor.volume_findings import check_second_servers
+from swarm.plan.conditions.task_volumes import assess_second_servers
 from swarm.plan.requests.one_off import check_one_off_command
 from swarm.plan.requests.service_specs import normalize_service_spec
 from swarm.plan.requests.services import rollback_service
@@ -326,7 +326,7 @@ def test_declared_writer_may_have_a_sidecar() -> None:
 @pytest.mark.parametrize("mount", [BIND, ANONYMOUS, None])
 def test_doctor_reports_a_database_that_its_first_deploy_forked(mount: Mount | None) -> None:
     def examine(world: World) -> list[str]:
-        return [finding.text for finding in check_second_servers(world.store, world.service("db"))]
+        return [finding.text for finding in assess_second_servers(world.store, world.service("db"), world.now)]
 
     world = run(server(mount, 2))
     (text,) = examine(world)

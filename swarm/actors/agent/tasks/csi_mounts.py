@@ -20,9 +20,10 @@ from attrs import evolve
 
 from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.agent.tasks.csi_calls import CsiControllerCalls, describe_csi_plugin, mask_secrets, mount, unmount
+from swarm.actors.agent.tasks.volume_gate import VolumeNotReady
 from swarm.backoff import compute_backoff_delay_s
 from swarm.csi.errors import CsiCallError
-from swarm.executors.base import ExecutorError, TemporaryError, Workload
+from swarm.executors.base import ExecutorError, Workload
 from swarm.model.ids import TaskId
 from swarm.model.specs import ContainerSpec, CsiPluginDescription, Mount
 from swarm.model.states import MountType
@@ -214,7 +215,7 @@ class CsiMounter:
                     await mount(self._drivers, task, paths)
         except CsiCallError as error:
             text = mask_secrets(error.text, task.secrets.values())
-            raise TemporaryError(
+            raise VolumeNotReady(
                 f"cannot mount volume {task.volume.id}: {task.volume.spec.driver} returned {error.code}: {text}"
             ) from None
         return task.volume, paths
@@ -224,7 +225,7 @@ class CsiMounter:
             # The volume may have been unmounted while the task waited for another one, and the subpath must not be
             # created on the node's own disk.
             if paths.data not in self._drivers.list_mount_points():
-                raise TemporaryError(f"waiting for volume {volume.id} to be mounted again")
+                raise VolumeNotReady(f"waiting for volume {volume.id} to be mounted again")
             try:
                 return await self._drivers.mount_subpath(paths, task_mount.subpath, not task_mount.read_only)
             except OSError as error:
@@ -241,13 +242,13 @@ class CsiMounter:
         try:
             text = await self.ask(api.ConfirmVolume(name, task_id))
         except SwarmError as error:
-            raise TemporaryError(
+            raise VolumeNotReady(
                 f"waiting for a manager to confirm that volume {name} is attached: {error.text}"
             ) from None
         # Look the volume up again, since new instructions may have arrived during the request.
         attachment = self._find_attachment(volume_use)
         if text or attachment is None:
-            raise TemporaryError(text or f"waiting for volume {name} to be attached to this node")
+            raise VolumeNotReady(text or f"waiting for volume {name} to be attached to this node")
         return attachment
 
     def _find_attachment(self, volume_use: VolumeUse) -> api.CsiAssignment | None:

@@ -27,7 +27,7 @@ from swarm.actors.agent.tasks.operations import (
     compute_next_status,
 )
 from swarm.actors.agent.tasks.prefetch import prefetch_image
-from swarm.actors.agent.tasks.volume_gate import NotAdmitted
+from swarm.actors.agent.tasks.volume_gate import NotAdmitted, VolumeNotReady
 from swarm.backoff import compute_backoff_delay_s
 from swarm.classes import frozen
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
@@ -261,7 +261,12 @@ class TaskActor(Actor):
             if not self._is_waiting_for_volume:
                 await self._ports.agent.tell(RuntimeFailed())
             if operation.step is not None:
-                self.status = mark_retrying(self.status, str(outcome), self._ports.clock.now())
+                self.status = mark_retrying(
+                    self.status,
+                    str(outcome),
+                    self._ports.clock.now(),
+                    is_volume_error=isinstance(outcome, VolumeNotReady),
+                )
         else:
             self._retries = 0
             if operation.step is None:

@@ -9,7 +9,11 @@ from typing import Protocol
 from swarm.executors.base import TemporaryError, Workload
 
 
-class NotAdmitted(TemporaryError):
+class VolumeNotReady(TemporaryError):
+    """The error raised when a task must wait for a local or CSI volume. The message gives the reason."""
+
+
+class NotAdmitted(VolumeNotReady):
     """The error raised when a task must wait for one of its local volumes. The message gives the reason."""
 
 

@@ -12,12 +12,15 @@ from typing import TypeAlias
 
 from attrs import evolve
 
+from swarm.actors.control.conditions import assess_or_fall_back
 from swarm.actors.control.views import build_service_view, build_task_views
 from swarm.model.ids import Instant, NodeId, RevisionNumber
 from swarm.model.objects import Service, Task
+from swarm.model.reports.conditions import Level, SubjectType
 from swarm.model.specs import Global, GlobalJob, ReplicatedJob
 from swarm.model.states import NodeState, TaskState, UpdateState
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.mounts import expand_volume_names, find_csi_mounts, find_local_volumes
 from swarm.plan.cron.explain import describe_job_runs
 from swarm.plan.formatting import format_list
 from swarm.plan.progress.waits import describe_startup_step
@@ -33,14 +36,12 @@ from swarm.plan.services.restart import describe_restart_delay
 from swarm.plan.usage import UsageTracker, describe_metric_failures
 from swarm.plan.volumes.explain import find_volume_loss
 from swarm.plan.volumes.second_servers import describe_second_server
-from swarm.plan.volumes.uncovered import list_misplaced_data_warnings
 from swarm.wire.messages.control import ServiceExplanation, SlotExplanation, TaskView
 
 NODE_LINES_MAX = 20
 """The maximum number of output lines about nodes that cannot run a task, chosen to fit on a screen. The nodes that come
 closest to qualifying are listed first.
 """
-_REPORTED_UPDATE_STATES = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_STARTED)
 
 ExplanationCache: TypeAlias = "dict[tuple[RevisionNumber, NodeId], PendingExplanation | None]"
 
@@ -68,6 +69,7 @@ def explain_service_tasks(
         (
             *([quarantine_message] if quarantine_message else []),
             *describe_job_runs(view, service, now),
+            *_describe_conditions(view, service, shown_tasks, now),
             *_collect_service_notes(view, service, shown_tasks),
         ),
     )
@@ -78,16 +80,25 @@ def _find_newest_per_slot(service: Service, tasks: Iterable[Task]) -> list[Task]
     return list({service.spec.format_task_suffix(task.slot, task.node_id): task for task in tasks}.values())
 
 
+def _describe_conditions(view: StoreView, service: Service, tasks: Iterable[Task], now: Instant) -> list[str]:
+    """Describe the conditions of the service and of its tasks' volumes. The tasks' own lines cover pending ones."""
+    spec = service.spec
+    slots = [task.slot for task in tasks] if find_local_volumes(spec) else []
+    names = {*find_csi_mounts(spec), *(name for slot in slots for name in expand_volume_names(spec, service.id, slot))}
+    keys = [(SubjectType.SERVICE, service.id), *((SubjectType.VOLUME, name) for name in sorted(names))]
+    conditions = (it for key in keys for it in assess_or_fall_back(view, key, now)[0].conditions)
+    return [it.text for it in conditions if it.level != Level.PENDING]
+
+
 def _collect_service_notes(view: StoreView, service: Service, shown_tasks: Iterable[Task]) -> Iterator[str]:
     status, mode = service.update_status, service.spec.mode
-    if status is not None and status.state in _REPORTED_UPDATE_STATES:
+    if status is not None and status.state is UpdateState.ROLLBACK_STARTED:
         yield status.message
     if status is not None and status.waits_for:
         yield f"the update replaces no task while it is waiting for {status.waits_for}"
     if isinstance(mode, ReplicatedJob) and mode.max_concurrent == 0 and mode.total_completions:
         yield "no tasks will start: --max-concurrent is 0"
     yield from describe_unserved_ports(view, service.spec)
-    yield from list_misplaced_data_warnings(view, service)
     # Between its runs, a job is not supposed to have tasks.
     if isinstance(mode, Global | GlobalJob) and service.active_iterations:
         yield from _explain_missing_tasks(view, service, {task.node_id for task in shown_tasks})

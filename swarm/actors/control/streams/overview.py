@@ -14,6 +14,7 @@ from itertools import chain
 import trio
 from attrs import define, evolve, field
 
+from swarm.actors.control.conditions import ConditionTracker
 from swarm.actors.control.requests import READ_TIMEOUT_S
 from swarm.actors.control.streams.progress import IDLE_TO_WORK_RATIO, serve_store_watch
 from swarm.actors.control.streams.storage import StorageTracker
@@ -32,12 +33,14 @@ from swarm.model.changes import Kind
 from swarm.model.events import Event
 from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Task
+from swarm.model.reports.conditions import ObjectHealth
 from swarm.model.stacks import Release
 from swarm.model.states import NodeState
 from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
-from swarm.plan.alerts.conditions import Problem, evaluate_service
 from swarm.plan.cluster_events import EVENT_KINDS
+from swarm.plan.conditions.rules import Problem
+from swarm.plan.conditions.services import assess_outage
 from swarm.plan.journal import START_POSITION, Journal
 from swarm.plan.progress.counts import REPEATED_FAILURE_WINDOW_S, is_failing_repeatedly
 from swarm.plan.usage import ALL_SERVICES, UsageTracker
@@ -161,6 +164,7 @@ def build_change_items(
             tuple(build_task_view_with_fallback(view, obj) for _, obj in objects if isinstance(obj, Task)),
             gone=tuple(id for id, obj in objects if obj is None),
             begins=is_initial and not start,
+            has_conditions=is_initial and not start,
             more=end < len(ids),
             failing=tuple(id for id, obj in objects if isinstance(obj, Service) and _is_failing(view, obj, now)),
             releases=tuple(_summarize_release(view, obj) for _, obj in objects if isinstance(obj, Release)),
@@ -170,6 +174,21 @@ def build_change_items(
             alerts=tuple(obj for _, obj in objects if isinstance(obj, Alert)),
         )
         start = max(1, end)
+
+
+def add_conditions(
+    items: Iterable[ClusterChanges], slices: Iterator[tuple[ObjectHealth, ...]]
+) -> Iterator[ClusterChanges]:
+    """Yield the items of an update, with the first slice of changed conditions in the last one, and an item for each
+    further slice.
+    """
+    for item in items:
+        if not item.more:
+            item = evolve(item, conditions=next(slices))
+            for objects in slices:
+                yield evolve(item, more=True)
+                item = ClusterChanges(now=item.now, is_extended=True, conditions=objects)
+        yield item
 
 
 def _build_service_view(view: StoreView, service: Service, quarantine: QuarantineRegistry) -> ServiceView:
@@ -195,7 +214,7 @@ def _is_failing(view: StoreView, service: Service, now: Instant) -> bool:
 
 def _is_down(view: StoreView, service: Service, now: Instant) -> bool:
     return render_or_fall_back(
-        service.id, lambda: isinstance(evaluate_service(view, service.id, now), Problem), lambda reason: False
+        service.id, lambda: isinstance(assess_outage(view, service, now), Problem), lambda reason: False
     )
 
 
@@ -241,6 +260,7 @@ async def follow_cluster(
         view, begins = (await inlet.receive()).view, True
         touched, storage, unseen = DirtyIds.from_view(view), StorageTracker(), _NonStoreChangeTracker(quarantine)
         storage.mark_all(view)
+        conditions = ConditionTracker(view, clock.now())
         sent_until, measured, next_poll_at = START_POSITION, 0.0, 0.0
 
         async def receive_commit() -> None:
@@ -249,6 +269,7 @@ async def follow_cluster(
             view = committed.view
             touched.add(view, committed.events)
             storage.mark_events(view, committed.events)
+            conditions.mark_events(committed.events)
 
         while True:
             status = await raft.ask(GetRaftStatus(), timeout_s=READ_TIMEOUT_S)
@@ -269,18 +290,19 @@ async def follow_cluster(
             if is_poll := started_at >= next_poll_at:
                 next_poll_at = started_at + POLL_INTERVAL_S
                 storage.mark_next_sweep()
-            if is_poll or touched or storage.is_dirty or events or used:
+                conditions.mark_due(view, clock.now())
+            if is_poll or touched or storage.is_dirty or conditions.is_dirty or events or used:
                 items = build_change_items(view, touched, status, quarantine, clock.now(), is_initial=begins)
                 if storage.is_dirty:
                     items = chain((evolve(it, more=True) for it in items), storage.build_items(view, clock.now()))
-                for item in items:
+                for item in add_conditions(items, conditions.refresh(view, clock.now())):
                     unseen.record_sent(item)
                     await sink.send(item if item.more else evolve(item, events=tuple(events), usages=used))
                 touched, begins = DirtyIds(), False
                 # The pause grows with the time just spent, to limit the load on the leader.
                 pause_s = max(BATCH_INTERVAL_S, IDLE_TO_WORK_RATIO * (clock.monotonic() - started_at))
                 await _batch_commits(receive_commit, pause_s, clock, sink)
-            if not touched and not storage.is_dirty:
+            if not (touched or storage.is_dirty or conditions.is_dirty):
                 with trio.move_on_after(POLL_INTERVAL_S):
                     await receive_commit()
 

@@ -27,6 +27,8 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.mounts import find_csi_mounts, find_local_volumes
 from swarm.plan.backups.health import TARGET_REPOSITORIES
+from swarm.plan.conditions.rules import Problem
+from swarm.plan.conditions.volumes import assess_newest_copy
 from swarm.plan.requests.backup_status import add_volume_backup_statuses, build_repository_status
 from swarm.plan.requests.volumes import find_volume_view
 from swarm.plan.volumes.replica_health import assess_replicas
@@ -144,7 +146,7 @@ def _summarize(view: StoreView, name: str, now: Instant) -> Summary | None:
     else:
         summary = VolumeSummary(add_volume_backup_statuses(view, find_volume_view(view, name), now))
         if (health := assess_replicas(view, volume)) is not None:
-            is_overdue = bool(health.available) and now - health.available[0].at > health.stale_after_s
+            is_overdue = bool(health.available) and isinstance(assess_newest_copy(view, volume, now), Problem)
             summary = evolve(summary, desired_replicas=health.rule.count, is_replica_overdue=is_overdue)
     lost = [id for id in _list_node_ids(summary) if id and _is_down(view.node(id))]
     return evolve(summary, lost_nodes=tuple(lost))

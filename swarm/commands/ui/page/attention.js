@@ -32,14 +32,16 @@ export function listAttention(cluster) {
     formatOne: (row) => `${row.name} is down`, formatMany: (rows) => `${formatNames(rows)} are down`, filter: "! down",
   });
   add("nodes", listProblems("nodes"));
-  add("stacks", releases.filter(isProblem));
+  // Only an older leader reports the problems of stacks and backups in their rows alone.
+  const subjects = new Set([...cluster.alerts.values()].map((row) => row.subject));
+  if (!subjects.has("stack")) add("stacks", releases.filter(isProblem));
   add("services", services.filter(isProblem));
   add("volumes", listProblems("volumes"), { formatOne: (row) => `volume ${row.name}: ${row.state}`, formatMany: (rows) => `${rows.length} volumes need attention` });
-  add("backups", listProblems("backups"), { formatOne: (row) => `backup of ${row.name}: ${row.state}`, formatMany: (rows) => `${rows.length} backups need attention` });
+  if (!subjects.has("backup")) add("backups", listProblems("backups"), { formatOne: (row) => `backup of ${row.name}: ${row.state}`, formatMany: (rows) => `${rows.length} backups need attention` });
   const alerts = new Map();
   for (const alert of cluster.alerts.values()) alerts.set(alert.state, [...(alerts.get(alert.state) ?? []), alert]);
   for (const [state, rows] of alerts)
-    entries.push({ text: `${formatNames(rows)}: ${state}`, note: rows[0].note, tone: rows[0].tone, address: `#${rows[0].view}`, filter: rows.length === 1 ? rows[0].name : "" });
+    entries.push({ text: `${formatNames(rows)}: ${state}`, note: rows[0].note, tone: rows[0].tone, address: `#${rows[0].view}`, filter: rows.length === 1 && !["backup", "cluster"].includes(rows[0].subject) ? rows[0].name : "" });
   add("stacks", releases.filter((row) => row.tone === "busy"), { formatMany: (rows) => `${rows.length} stacks are being deployed`, filter: "" });
   add("services", services.filter((row) => row.update_total), { formatMany: (rows) => `${rows.length} services are being updated`, filter: "" });
   return entries;

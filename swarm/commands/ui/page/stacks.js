@@ -20,9 +20,10 @@ export function buildStackRows(services, releases) {
       Object.assign(stack, { release, tone: release.tone, state: release.state, note: release.error, by: release.by, changed_at: release.at, runs });
     }
     // A successful release does not make a stack healthy: its services may have failed since.
-    const outages = stack.services.filter((service) => service.is_outage).length;
+    const outages = stack.services.filter((service) => service.is_outage);
     const isCalm = !stack.tone || stack.tone === "good" || stack.tone === "idle";
-    if (outages) Object.assign(stack, { is_outage: true, tone: "bad", state: `${counted(outages, "service")} down` });
+    const hasFailed = [stack, ...outages].some((row) => row.tone === "bad");
+    if (outages.length) Object.assign(stack, { is_outage: true, tone: hasFailed ? "bad" : "waiting", state: `${counted(outages.length, "service")} down` });
     else if (isCalm && stack.services.some(isProblem)) Object.assign(stack, { tone: "waiting", state: "degraded" });
   }
   return stacks;

@@ -7,12 +7,13 @@ from typing import Any
 
 from attrs import evolve
 
-from swarm.actors.control.streams.overview import DirtyIds, build_change_items
+from swarm.actors.control.conditions import ConditionTracker
+from swarm.actors.control.streams.overview import DirtyIds, add_conditions, build_change_items
 from swarm.actors.control.streams.storage import SUMMARIES_PER_SWEEP, StorageTracker
 from swarm.actors.control.user_replies import filter_object
 from swarm.actors.quarantine import QuarantineRegistry
 from swarm.commands.top.state import TopState
-from swarm.commands.ui.rows import Tone, build_service_rows
+from swarm.commands.ui.rows import Tone
 from swarm.model.changes import Create, Delete, Kind
 from swarm.model.events import Event
 from swarm.model.objects import Volume
@@ -36,11 +37,13 @@ class Subscriber:
         self.world, self.tracker, self.state = world, StorageTracker(), TopState()
         self.dirty = DirtyIds.from_view(world.store)
         self.tracker.mark_all(world.store)
+        self.conditions = ConditionTracker(world.store, world.now)
         listener = world.rehearsal.listener
 
         def mark(events: Sequence[Event]) -> None:
             self.dirty.add(world.store, events)
             self.tracker.mark_events(world.store, events)
+            self.conditions.mark_events(events)
             if listener is not None:
                 listener(events)
 
@@ -49,9 +52,13 @@ class Subscriber:
     def read(self, *, sweeps: bool = False) -> list[ClusterChanges]:
         if sweeps:
             self.tracker.mark_next_sweep()
+            self.conditions.mark_due(self.world.store, self.world.now)
         store, now = self.world.store, self.world.now
-        items = [*build_change_items(store, self.dirty, None, QuarantineRegistry(), now)]
+        items = [
+            *build_change_items(store, self.dirty, None, QuarantineRegistry(), now, is_initial=not self.state.version)
+        ]
         items += self.tracker.build_items(store, now)
+        items[-1:] = add_conditions(items[-1:], self.conditions.refresh(store, now))
         self.dirty = DirtyIds()
         for item in items:
             self.state.apply_changes(item)
@@ -94,18 +101,18 @@ def test_streamed_volumes_equal_those_of_volume_ls() -> None:
 def test_volume_row_follows_its_replica_and_its_nodes() -> None:
     world, primary, other = make_replicating_world()
     subscriber = Subscriber(world)
-    assert subscriber.read_volume() == (Tone.BUSY, "replicating")
+    assert subscriber.read_volume() == (Tone.BUSY, "copying")
     world.keep()
     world.tell_copies()
     assert subscriber.read_volume() == (Tone.GOOD, "in use")
     world.set_node(other, state=NodeState.DOWN)
-    assert subscriber.read_volume() == (Tone.WAITING, "1 replica missing")
+    assert subscriber.read_volume() == (Tone.WAITING, "copy missing")
     assert [(it.node, it.is_lost) for it in subscriber.state.volumes["storage:data"].replicas] == [(other, True)]
     world.set_node(other, state=NodeState.READY)
     world.rehearsal.now += DAY
-    assert subscriber.read_volume(sweeps=True) == (Tone.WAITING, "replica overdue")
+    assert subscriber.read_volume(sweeps=True) == (Tone.WAITING, "copy overdue")
     world.set_node(primary, state=NodeState.DOWN)
-    assert subscriber.read_volume() == (Tone.BAD, "node down")
+    assert subscriber.read_volume() == (Tone.BAD, "node down, copy overdue")
 
 
 def test_only_changed_volumes_are_sent_and_a_sweep_is_bounded() -> None:
@@ -135,7 +142,8 @@ def test_global_service_whose_only_node_is_down_is_an_outage() -> None:
         world.create(each)
     world.pass_time(10)
     subscriber = Subscriber(world)
-    assert not any(row.is_outage for item in subscriber.read() for row in build_service_rows(item))
+    subscriber.read()
+    assert not any(row.is_outage for row in subscriber.state.services.values())
     world.set_node("a", state=NodeState.DOWN)
     world.pass_time(300)
     subscriber.read()

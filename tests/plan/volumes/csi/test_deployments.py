@@ -23,12 +23,12 @@ from swarm.model.specs import (
 from swarm.model.states import Availability, CsiVolumePhase, MountType, NodeState, TaskState, VolumeScope, VolumeSharing
 from swarm.model.versions import compute_message_version, compute_spec_version, compute_transaction_version
 from swarm.model.volumes.csi import CsiVolume, may_initialize_mount
-from swarm.plan.doctor.volume_findings import check_volume, check_waiting_tasks
 from swarm.plan.scheduler.explain import explain_pending_task
 from swarm.plan.volumes.csi.node_affinity import format_volume_status
 from swarm.plan.volumes.csi.planner import CsiVolumesPlanner
 from swarm.plan.volumes.csi.steps import RESTART_HOLD_S
 from swarm.wire.messages.csi_volumes import CreateCsiVolume
+from tests.plan.conditions.findings import list_findings
 from tests.plan.volumes.csi.world import DRIVER, World, database
 from tests.plan.world import list_remaining_changes
 
@@ -46,9 +46,7 @@ def delete_volume(world: World) -> None:
 
 
 def list_doctor_texts(world: World) -> list[str]:
-    findings = check_volume(world.store, world.volume(), world.now)
-    for service in world.store.services():
-        findings += check_waiting_tasks(world.store, service, ["data"] if findings else [], world.now)
+    findings = list_findings(world, "volume")
     return [finding.text for finding in findings if not finding.is_suggestion]
 
 

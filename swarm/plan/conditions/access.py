@@ -9,30 +9,33 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.model.access.privileges import Requirement
-from swarm.model.ids import is_id
+from swarm.model.ids import Instant, is_id
 from swarm.model.objects import Revision, Service
+from swarm.model.reports.conditions import Check, Level
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, User, UserRole, owns_name
 from swarm.plan.access.requirements import find_requirements
 from swarm.plan.access.revisions import find_refused_requirements
-from swarm.plan.doctor.facts import Check, Finding
-from swarm.plan.doctor.phrases import quote_for_shell
+from swarm.plan.conditions.phrases import quote_for_shell
+from swarm.plan.conditions.rules import Problem, condition
+from swarm.plan.conditions.subjects import SERVICE
 from swarm.plan.formatting import format_list
 
 
-def find_excess_privileges(view: StoreView, service: Service) -> Iterator[Finding]:
-    """Yield a finding if the service still has a setting that its deployer is no longer allowed to add."""
-    finding: Finding | None = None
+@condition("excess-privileges", SERVICE, Check.ACCESS)
+def assess_privileges(view: StoreView, service: Service, now: Instant) -> Iterator[Problem]:
+    """Yield a problem if the service still has a setting that its deployer is no longer allowed to add."""
+    problem: Problem | None = None
     former: ServiceSpec | None = None
     for revision in view.revisions_of(service.id):
         if revision.author.startswith(USER_PREFIX) and not _is_admin(view, revision.author):
-            finding = _check_revision_privileges(view, service, revision, former) or finding
+            problem = _check_revision_privileges(view, service, revision, former) or problem
         elif former is not None and _is_admin_forced_update(revision, former):
-            finding = None
+            problem = None
         former = revision.spec
-    if finding is not None:
-        yield finding
+    if problem is not None:
+        yield problem
 
 
 def _find_user(view: StoreView, author: str) -> User | None:
@@ -57,7 +60,7 @@ def _is_admin_forced_update(revision: Revision, previous_spec: ServiceSpec) -> b
 
 def _check_revision_privileges(
     view: StoreView, service: Service, revision: Revision, previous_spec: ServiceSpec | None
-) -> Finding | None:
+) -> Problem | None:
     if revision.spec.confinement is not None:
         return None  # it passed the current checks
     name, user = service.spec.name, _find_user(view, revision.author)
@@ -78,12 +81,12 @@ def _check_revision_privileges(
     )
     remedy = f"swarm svc inspect {quote_for_shell(name)}\nswarm svc update {quote_for_shell(name)} --force"
     is_urgent = is_deployer and any(item.is_root_equivalent for item in refused)
-    return Finding(Check.ACCESS, text, remedy, is_suggestion=not is_urgent)
+    return Problem(Level.WARNING if is_urgent else Level.SUGGESTION, "excess privileges", text, remedy)
 
 
 def _describe_requirement(requirement: Requirement) -> str:
-    """Describe a requirement for use in a finding. The name of another stack's secret is omitted, because users with
-    read-only access can see findings.
+    """Describe a requirement for use in a problem. The name of another stack's secret is omitted, because users with
+    read-only access can see problems.
     """
     if requirement.privilege is None:
         return f"{requirement.option} names another stack's object"

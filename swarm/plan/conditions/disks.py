@@ -24,17 +24,21 @@ def select_low_disks(measured: Iterable[DiskSpace], reported: Iterable[DiskSpace
     low = []
     for disk in measured:
         factor = RECOVERY_FACTOR if disk.path in previous else 1.0
-        if _lacks_space(disk, factor) or disk.free_inodes < factor * FREE_INODE_RATIO_MIN * disk.inodes:
+        if lacks_space(disk, factor) or lacks_inodes(disk, factor):
             low.append(previous.get(disk.path, disk))
     return tuple(low)
 
 
 def describe_low_disk(disk: DiskSpace) -> str:
     """Describe what a nearly full disk is short of: space, or else inodes."""
-    if _lacks_space(disk, 1.0):
+    if lacks_space(disk):
         return f"{disk.path} has {disk.free_bytes / 2**20:,.0f} MiB of {disk.size_bytes / 2**20:,.0f} MiB free"
     return f"{disk.path} has {disk.free_inodes:,} of {disk.inodes:,} inodes free"
 
 
-def _lacks_space(disk: DiskSpace, factor: float) -> bool:
+def lacks_inodes(disk: DiskSpace, factor: float = 1.0) -> bool:
+    return disk.free_inodes < factor * FREE_INODE_RATIO_MIN * disk.inodes
+
+
+def lacks_space(disk: DiskSpace, factor: float = 1.0) -> bool:
     return disk.free_bytes < factor * min(FREE_SPACE_RATIO_MIN * disk.size_bytes, FREE_BYTES_SUFFICIENT)

@@ -1,4 +1,4 @@
-"""Provides the phrases, commands and quoting helpers that several findings share."""
+"""Provides the phrases, commands and quoting helpers that conditions and the findings of `swarm doctor` share."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ PATH_MAX = 4096
 """The maximum length of a path on Linux."""
 START_COMMAND = "systemctl start swarm || swarm up --detach"
 """The command that starts a node. The fallback is for nodes that were started by hand."""
+LOG_COMMAND = "journalctl -u swarm -n 50"
 DISK_LOAD_COMMAND = "command -v iostat || apt-get install sysstat; iostat -x 1 5"
 RESTART_COMMAND = f"swarm stop && {{ {START_COMMAND}; }}"
 

@@ -1,0 +1,124 @@
+"""Declares the conditions of backups, and of volumes that have none. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.model.cluster import Cluster
+from swarm.model.features import Feature
+from swarm.model.ids import Instant
+from swarm.model.objects import Service
+from swarm.model.reports.conditions import Check, Level
+from swarm.model.store.view import StoreView
+from swarm.model.volumes.mounts import expand_volume_names
+from swarm.plan.backups.groups import find_backup_groups, list_backup_groups
+from swarm.plan.backups.health import BackupHealth, BackupProblemKind
+from swarm.plan.backups.schedule import has_data
+from swarm.plan.conditions.phrases import quote_for_shell
+from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, condition
+from swarm.plan.conditions.subjects import BACKUPS, CLUSTER, SERVICE
+from swarm.plan.formatting import LISTED_NAMES_MAX, format_list
+from swarm.plan.volumes.colocation import find_consumer_services
+
+BACKUP_GRACE_S = 600.0
+"""Seconds for which a backup problem must last before its alert fires. This leaves time for a retry, and for catching
+up after an outage of the whole cluster.
+"""
+MAINTENANCE_GRACE_S = 3600.0
+"""The grace period for failed checks and maintenance. The lock of a killed restic blocks them for half an hour."""
+
+
+@condition("backup-failed", BACKUPS, Check.BACKUP, alert=Feature.ALERTS)
+def assess_last_attempt(view: StoreView, health: BackupHealth, now: Instant) -> Evaluation:
+    """Report backups whose latest attempt failed."""
+    return _find_problem(view, health, BackupProblemKind.FAILED, BACKUP_GRACE_S) or Healthy("backups no longer fail")
+
+
+@condition("backup-overdue", BACKUPS, Check.BACKUP, alert=Feature.ALERTS)
+def assess_schedule(view: StoreView, health: BackupHealth, now: Instant) -> Evaluation:
+    """Report a scheduled backup that is missing."""
+    if problem := _find_problem(view, health, BackupProblemKind.OVERDUE, BACKUP_GRACE_S):
+        return problem
+    # A running upload extends the deadline, but only a complete backup may resolve the alert.
+    alert = view.alerts.get_firing("backup-overdue", health.name)
+    if alert is not None and health.is_uploading and (health.latest is None or health.latest.at < alert.fired_at):
+        return None
+    return Healthy("no backup is overdue anymore", expires_at=health.overdue_at)
+
+
+@condition("backup-check-failed", BACKUPS, Check.BACKUP, alert=Feature.ALERTS)
+def assess_checks(view: StoreView, health: BackupHealth, now: Instant) -> Evaluation:
+    """Report backups that cannot be read back."""
+    problem = _find_problem(view, health, BackupProblemKind.CHECK_FAILED, MAINTENANCE_GRACE_S)
+    return problem or Healthy("checks no longer fail")
+
+
+@condition("backup-maintenance-failed", BACKUPS, Check.BACKUP, alert=Feature.ALERTS)
+def assess_maintenance(view: StoreView, health: BackupHealth, now: Instant) -> Evaluation:
+    """Report old backups that cannot be listed or deleted."""
+    problem = _find_problem(view, health, BackupProblemKind.MAINTENANCE_FAILED, MAINTENANCE_GRACE_S)
+    return problem or Healthy("maintenance no longer fails")
+
+
+def _find_problem(view: StoreView, health: BackupHealth, kind: BackupProblemKind, grace_s: float) -> Problem | None:
+    problem, target = health.find_problem(kind), view.backups.get_target(health.target)
+    if problem is None:
+        return None
+    text = problem.text
+    if target is not None and target.connection.url.startswith("/") and len(view.nodes()) > 1:
+        text += f" (target {target.name} is a directory, so every node needs the same shared storage at that path)"
+    remedy = f"swarm volume inspect {quote_for_shell(health.name)}" if health.volumes else ""
+    # Failed maintenance only wastes space. Every other problem may mean that data is unprotected.
+    level = Level.WARNING if kind is BackupProblemKind.MAINTENANCE_FAILED else Level.ERROR
+    return Problem(level, kind.replace("-", " "), text, remedy, grace_s=grace_s, since=problem.since)
+
+
+@condition("slots-unprotected", SERVICE, Check.BACKUP)
+def assess_slot_backups(view: StoreView, service: Service, now: Instant) -> Iterator[Problem]:
+    """Report a service that has a volume for each slot, if only some of these volumes are backed up.
+
+    A policy that is set by hand applies to only one of the existing slots. That may be intended, as for the replicas of
+    a database.
+    """
+    if not view.backups.list_targets():
+        return
+    targets_by_source: dict[str, str] = {}
+    unprotected: dict[str, dict[str, None]] = {}
+    for slot in sorted(view.slots_of_service(service.id)):
+        for name, source in expand_volume_names(service.spec, service.id, slot).items():
+            volume = view.volumes.get_by_name(name)
+            if name == source or volume is None or not has_data(volume):
+                continue
+            if groups := find_backup_groups(view, volume):
+                targets_by_source.setdefault(source, groups[0].target)
+            else:
+                unprotected.setdefault(source, {})[name] = None
+    for source, names in unprotected.items():
+        if target := targets_by_source.get(source):
+            text = f"only some slots of service {service.spec.name} are backed up; these volumes are not: {format_list([*names])}"
+            commands = [f"swarm volume update {quote_for_shell(it)} --backup {quote_for_shell(target)}" for it in names]
+            yield Problem(Level.SUGGESTION, "not backed up", text, "\n".join(commands[:LISTED_NAMES_MAX]))
+
+
+@condition("volumes-unprotected", CLUSTER, Check.BACKUP)
+def assess_unprotected_volumes(view: StoreView, cluster: Cluster, now: Instant) -> Iterator[Problem]:
+    """Report the volumes in use that have no backups, if the cluster has a target to write to.
+
+    Adding a target backs up only the cluster's state, which is easy to mistake for a backup of everything.
+    """
+    target = next((it.name for it in view.backups.list_targets() if not it.is_read_only), None)
+    if target is None:
+        return
+    covered = {name for group in list_backup_groups(view) for name in group.names}
+    # `slots-unprotected` reports the slots of a service whose other slots are backed up.
+    partly_covered = {service.id for service in find_consumer_services(view, *covered)}
+    names = sorted(
+        volume.name
+        for volume in view.volumes.all()
+        if volume.name not in covered and has_data(volume)
+        if any(service.id not in partly_covered for service in find_consumer_services(view, volume.name))
+    )
+    if names:
+        commands = [f"swarm volume update {quote_for_shell(it)} --backup {quote_for_shell(target)}" for it in names]
+        text = f"the cluster has a backup target, but these volumes are not backed up: {format_list(names)}"
+        yield Problem(Level.SUGGESTION, "not backed up", text, "\n".join(commands[:LISTED_NAMES_MAX]))

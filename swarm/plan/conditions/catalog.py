@@ -1,0 +1,99 @@
+"""Evaluates all conditions of an object, for everything that displays them. Pure."""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+from attrs import evolve
+
+from swarm.model.alerts import Alert
+from swarm.model.ids import Instant
+from swarm.model.reports.conditions import Check, Condition, Level, ObjectHealth, SubjectType
+from swarm.model.store.node_names import format_node_name
+from swarm.model.store.view import StoreView
+from swarm.plan.conditions import access, backups, certificates, jobs, nodes, services, stacks, task_volumes, volumes  # noqa: F401
+from swarm.plan.conditions.phrases import quote_for_shell
+from swarm.plan.conditions.rules import RULES, Evaluation, Healthy, Problem, Rule
+from swarm.plan.conditions.subjects import CLUSTER_ID, SUBJECTS, format_object_name
+from swarm.plan.formatting import format_span
+
+ObjectKey: TypeAlias = tuple[SubjectType, str]
+"""The type and the ID of an object."""
+_LEVEL_ORDER: dict[str, int] = {level: index for index, level in enumerate(Level)}
+_CLUSTER_KEY: ObjectKey = (SubjectType.CLUSTER, CLUSTER_ID)
+
+
+def list_alert_kinds(subject: SubjectType | None = None) -> list[str]:
+    """Return the kinds of the conditions that raise alerts: all of them, or those of one type of object."""
+    return [kind for kind, rule in RULES.items() if rule.alert and subject in (None, rule.subject.type)]
+
+
+def get_rule(kind: str) -> Rule:
+    return RULES[kind]
+
+
+def get_alert_object(alert: Alert) -> ObjectKey:
+    """Return the object that an alert is about. An alert of a kind that a later release added belongs to the cluster."""
+    return (RULES[alert.kind].subject.type, alert.object_id) if alert.kind in RULES else _CLUSTER_KEY
+
+
+def list_objects(view: StoreView, subject: SubjectType | None = None) -> list[ObjectKey]:
+    """Return all objects, or those of one type, including removed ones that still have a firing alert."""
+    keys = [(it.type, id) for it in SUBJECTS if subject in (None, it.type) for id in it.list_ids(view)]
+    keys += [key for key in map(get_alert_object, view.alerts.list_firing()) if subject in (None, key[0])]
+    return list(dict.fromkeys(keys))
+
+
+def evaluate_alert(view: StoreView, kind: str, id: str, now: Instant) -> Evaluation:
+    """Return the result of one condition that decides its alert for one object."""
+    rule = RULES[kind]
+    return rule.evaluate(view, rule.subject.find(view, id, now), now)[0]
+
+
+def assess_object(view: StoreView, key: ObjectKey, now: Instant) -> tuple[ObjectHealth, Instant | None]:
+    """Return an object's conditions, and the time at which another one will be met if the store does not change.
+
+    Each firing alert has a condition that needs attention, even while the alert only waits for a recovery to last.
+    """
+    type, id = key
+    name = format_object_name(view, type, id)
+    conditions: list[Condition] = []
+    expiries: list[Instant] = []
+    for subject in (it for it in SUBJECTS if it.type is type):
+        object = subject.find(view, id, now)
+        for rule in (it for it in RULES.values() if it.subject is subject):
+            alert = view.alerts.get_firing(rule.kind, id)
+            for result in rule.evaluate(view, object, now):
+                if isinstance(result, Problem):
+                    conditions.append(_describe_problem(view, rule, name, result, is_firing=alert is not None))
+                elif alert is not None:
+                    conditions.append(
+                        evolve(describe_alert(alert, result), check=rule.check, remedy=_format_command(rule, name))
+                    )
+                if isinstance(result, Healthy) and result.expires_at is not None:
+                    expiries.append(result.expires_at)
+    if key == _CLUSTER_KEY:
+        conditions += [describe_alert(it) for it in view.alerts.list_firing() if it.kind not in RULES]
+    conditions.sort(key=lambda it: _LEVEL_ORDER[it.level])
+    return ObjectHealth(type, id, name, tuple(conditions)), min(expiries, default=None)
+
+
+def _describe_problem(view: StoreView, rule: Rule, name: str, problem: Problem, *, is_firing: bool) -> Condition:
+    level = Level.WARNING if is_firing and problem.level is not Level.ERROR else problem.level
+    remedy = problem.remedy or _format_command(rule, name)
+    names = tuple(sorted({format_node_name(view, id) for id in problem.nodes if id}))
+    return Condition(rule.kind, level, problem.label, problem.text, remedy, rule.check, names)
+
+
+def _format_command(rule: Rule, name: str) -> str:
+    return rule.subject.command.format(quote_for_shell(name))
+
+
+def describe_alert(alert: Alert, recovery: Healthy | None = None) -> Condition:
+    """Return the condition for a firing alert whose problem has ended, or cannot be evaluated."""
+    label, text = "alert firing", f"alert {alert.kind} is firing: {alert.text}"
+    if recovery is not None:
+        label = "recovering"
+        text = f"alert {alert.kind} for {alert.name} is still firing: {recovery.resolution}"
+        text += f", which must last for {format_span(recovery.hold_s)}" if recovery.hold_s else ""
+    return Condition(alert.kind, Level.WARNING, label, text, "swarm alert status", Check.ALERT)

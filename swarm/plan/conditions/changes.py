@@ -1,0 +1,101 @@
+"""Finds the objects whose conditions a change to the store may affect, so that only those are evaluated again. Pure.
+
+Planners see an event without the store. A *scope* therefore stands for a set of objects until `expand_scope` lists them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.model.backups.operations import BackupOperation
+from swarm.model.backups.repositories import Backup, BackupRepository
+from swarm.model.backups.targets import BackupTarget
+from swarm.model.certificates import HostCertificate, to_wildcard
+from swarm.model.cluster import Cluster
+from swarm.model.events import Event
+from swarm.model.ids import NodeId
+from swarm.model.objects import Node, Service, Task
+from swarm.model.reports.conditions import SubjectType
+from swarm.model.stacks import Release, Stack
+from swarm.model.states import NodeState
+from swarm.model.store.view import StoreView
+from swarm.model.volumes.csi import CsiVolume
+from swarm.model.volumes.local import Volume
+from swarm.model.volumes.mounts import find_local_volumes
+from swarm.plan.backups.schedule import has_data
+from swarm.plan.conditions.catalog import ObjectKey, list_objects
+from swarm.plan.conditions.subjects import CLUSTER_ID
+
+SCOPE_PREFIX = "@"
+"""The prefix of an ID that is a scope. By itself, it stands for all objects of a type. No object's ID starts with it."""
+
+
+def list_affected_objects(event: Event) -> Iterator[ObjectKey]:
+    """Yield the objects and the scopes whose conditions the event may change."""
+    match event.object:
+        case Task(service_id=service_id):
+            yield SubjectType.SERVICE, service_id
+        case Node() as node:
+            yield from _list_affected_by_node(event, node)
+        case Service() as service:
+            yield from _list_affected_by_service(event, service)
+        case Stack(name=name) | Release(stack=name):
+            yield SubjectType.STACK, name
+        case CsiVolume(id=name):
+            yield SubjectType.VOLUME, name
+        case Volume(id=name):
+            yield SubjectType.VOLUME, name
+            # Replication rounds change none of these.
+            if event.alters(Volume, lambda it: (it.backup, it.is_unlisted, has_data(it))):
+                yield SubjectType.BACKUP, SCOPE_PREFIX
+        case BackupRepository(id=id) | Backup(repository=id) | BackupOperation(repository=id):
+            yield SubjectType.BACKUP, SCOPE_PREFIX + id
+        case BackupTarget():
+            yield SubjectType.BACKUP, SCOPE_PREFIX
+        case HostCertificate(host=host):
+            yield SubjectType.HOST, host
+            # A custom wildcard overrides automatic certificates, and a host's own custom one overrides the wildcard.
+            if any(isinstance(it, HostCertificate) and it.is_custom for it in (event.before, event.after)):
+                yield SubjectType.HOST, SCOPE_PREFIX if host.startswith("*.") else to_wildcard(host)
+        case Cluster():
+            yield SubjectType.CLUSTER, CLUSTER_ID
+            if event.alters(Cluster, lambda it: it.settings.ingress):
+                yield SubjectType.NODE, SCOPE_PREFIX
+
+
+def _list_affected_by_node(event: Event, node: Node) -> Iterator[ObjectKey]:
+    yield SubjectType.NODE, node.id
+    if event.before is None:
+        return
+    if event.alters(Node, lambda it: it.status.state is NodeState.DOWN):
+        yield SubjectType.SERVICE, SCOPE_PREFIX + node.id
+    if event.alters(Node, lambda it: (it.status.state is NodeState.DOWN, it.volume_report, it.description.version)):
+        yield SubjectType.VOLUME, SCOPE_PREFIX + node.id
+
+
+def _list_affected_by_service(event: Event, service: Service) -> Iterator[ObjectKey]:
+    yield SubjectType.SERVICE, service.id
+    specs = [it.spec if isinstance(it, Service) else None for it in (event.before, event.after)]
+    old, new = ({(route.host, route.has_tls) for route in spec.routes} if spec else set() for spec in specs)
+    for name in sorted({name for host, _ in old ^ new for name in (host, to_wildcard(host))}):
+        yield SubjectType.HOST, name
+    if bool(old) != bool(new):
+        yield SubjectType.NODE, SCOPE_PREFIX
+    # A service's mounts and slots decide which volumes are backed up together.
+    if any(find_local_volumes(spec) for spec in specs if spec) and specs[0] != specs[1]:
+        yield SubjectType.BACKUP, SCOPE_PREFIX
+
+
+def expand_scope(view: StoreView, subject: SubjectType, scope: str) -> list[str]:
+    """Return the IDs in a scope: the services or volumes on a node, the backups in a repository, or all of a type."""
+    id = scope.removeprefix(SCOPE_PREFIX)
+    if id and subject is SubjectType.SERVICE:
+        return [task.service_id for task in view.tasks_of_node(NodeId(id)) if task.is_on_node]
+    if id and subject is SubjectType.VOLUME:
+        return [
+            it.id for it in view.volumes.all() if id in it.nodes or any(copy.node_id == id for copy in it.copies.kept)
+        ]
+    if subject is SubjectType.BACKUP and (repository := view.backups.get_repository(id)) is not None:
+        # Any of the volumes may be the one that names the group. The others have nothing to report.
+        return list(repository.volumes) or [repository.id]
+    return [object_id for _, object_id in list_objects(view, subject)]

@@ -1,0 +1,80 @@
+"""Declares the conditions of nodes. Pure."""
+
+from __future__ import annotations
+
+from swarm.model.features import Feature
+from swarm.model.ids import NEVER, Instant
+from swarm.model.objects import Node
+from swarm.model.reports.conditions import Check, Level
+from swarm.model.states import NodeState
+from swarm.model.store.node_names import format_node_name
+from swarm.model.store.route_checks import get_ingress_settings
+from swarm.model.store.view import StoreView
+from swarm.plan.conditions.disks import describe_low_disk
+from swarm.plan.conditions.phrases import (
+    LOG_COMMAND,
+    RESTART_COMMAND,
+    START_COMMAND,
+    quote_for_shell,
+    truncate_node_text,
+)
+from swarm.plan.conditions.rules import RECOVERY_HOLD_S, Evaluation, Healthy, Problem, append_reason, condition
+from swarm.plan.conditions.subjects import NODE
+from swarm.plan.ingress.node_health import describe_proxy_failure, is_selected_for_ingress
+
+NODE_GRACE_S = 20.0
+"""Seconds for which a DOWN node must have been unreachable, including the time for which it was DISCONNECTED."""
+DISCONNECTED_GRACE_S = 120.0
+"""Seconds after which a DISCONNECTED node is reported. Such a node is normally marked DOWN much earlier, but each new
+leader restarts that deadline.
+"""
+DISK_GRACE_S = 60.0
+INGRESS_GRACE_S = 60.0
+"""Seconds for which an ingress node may fail to serve routes before the alert fires. Restarting its proxy or upgrading
+its daemon takes less time.
+"""
+
+
+@condition("node-down", NODE, Check.STATE, alert=Feature.ALERTS)
+def assess_reachability(view: StoreView, node: Node, now: Instant) -> Evaluation:
+    """Report a node that is down or disconnected."""
+    status = node.status
+    if status.state is NodeState.READY:
+        return Healthy("the node is ready again", RECOVERY_HOLD_S, since=status.since)
+    if not status.state.is_unreachable:
+        return None
+    state, is_down = status.state.name.lower(), status.state is NodeState.DOWN
+    level, grace_s = (Level.ERROR, NODE_GRACE_S) if is_down else (Level.WARNING, DISCONNECTED_GRACE_S)
+    text = append_reason(f"node {format_node_name(view, node.id)} is {state}", status.message)
+    return Problem(level, state, text, f"swarm status || {START_COMMAND}", grace_s=grace_s, since=status.since)
+
+
+@condition("disk-low", NODE, Check.DISK_ROOM, alert=Feature.ALERTS)
+def assess_disks(view: StoreView, node: Node, now: Instant) -> Evaluation:
+    """Report a node that has a nearly full disk."""
+    disks = node.description.low_disks
+    if not disks:
+        return Healthy("the disk has enough free space again", RECOVERY_HOLD_S)
+    details = truncate_node_text("; ".join(map(describe_low_disk, disks)))
+    text = f"a disk of node {format_node_name(view, node.id)} is nearly full: {details}"
+    path = quote_for_shell(disks[0].path)
+    # The report has no timestamp, so a new leader assumes that the grace period is over.
+    return Problem(
+        Level.WARNING, "disk nearly full", text, f"df -h {path}; df -i {path}", grace_s=DISK_GRACE_S, since=NEVER
+    )
+
+
+@condition("ingress-down", NODE, Check.INGRESS, alert=Feature.ALERTS)
+def assess_proxy(view: StoreView, node: Node, now: Instant) -> Evaluation:
+    """Report a node that should serve routes and does not. `node-down` covers an unreachable node."""
+    if not view.routes.has_routes or not is_selected_for_ingress(get_ingress_settings(view), node):
+        return Healthy("the node no longer needs to serve routes")
+    if node.status.state.is_unreachable:
+        return None
+    if not (text := describe_proxy_failure(view, node)):
+        return Healthy("the node serves routes again", RECOVERY_HOLD_S)
+    remedy = f"command -v haproxy || apt-get install haproxy\nss -ltnp; {LOG_COMMAND}"
+    if node.description.version < Feature.ROUTES:
+        remedy = f"swarm --version; {RESTART_COMMAND}"
+    # The report has no timestamp, so a new leader assumes that the grace period is over.
+    return Problem(Level.ERROR, "serves no routes", text, remedy, grace_s=INGRESS_GRACE_S, since=NEVER)

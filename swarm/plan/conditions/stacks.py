@@ -1,0 +1,34 @@
+"""Declares the conditions of stacks. Pure."""
+
+from __future__ import annotations
+
+from swarm.model.features import Feature
+from swarm.model.ids import Instant
+from swarm.model.reports.conditions import Check, Level
+from swarm.model.stacks import ReleaseKind, ReleasePhase, ReleaseResult, Stack
+from swarm.model.store.view import StoreView
+from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, condition
+from swarm.plan.conditions.subjects import STACK
+
+
+@condition("release-failed", STACK, Check.STACK, alert=Feature.ALERTS)
+def assess_releases(view: StoreView, stack: Stack, now: Instant) -> Evaluation:
+    """Report a stack whose last deploy or rollback failed, even if the stack has returned to the release before it."""
+    releases = [
+        it for it in view.stacks.list_releases(stack.name) if it.kind in (ReleaseKind.DEPLOY, ReleaseKind.ROLLBACK)
+    ]
+    # `stack rm` deletes the history, but keeps the stack object while a volume or a secret is named after it.
+    if not releases:
+        return Healthy("the stack was removed")
+    for release in reversed(releases):
+        # The error of a canceled release is only the reason for the cancellation, unless the release had already failed.
+        if release.result is ReleaseResult.CANCELED and release.phase is not ReleasePhase.ROLLBACK:
+            continue
+        if release.error:
+            text = f"release {release.number} of stack {stack.name} failed: {release.error}"
+            is_undone = release.result is ReleaseResult.ROLLED_BACK
+            level, label = (Level.WARNING, "rolled back") if is_undone else (Level.ERROR, "release failed")
+            return Problem(level, label, text, occurrence=release.number)
+        if release.result is ReleaseResult.SUCCEEDED:
+            return Healthy(f"release {release.number} succeeded")
+    return None
