@@ -5,6 +5,7 @@ Every command runs against a `SampleDaemon` whose strings all contain control ch
 
 from __future__ import annotations
 
+import io
 import json
 from contextlib import suppress
 from functools import cache
@@ -16,6 +17,7 @@ from typer.main import get_command
 
 from swarm.cli import app
 from swarm.commands.common import completion, output
+from swarm.commands.common.confirmation import ScriptPolicy, confirm
 from swarm.commands.common.context import Context
 from swarm.commands.common.listing import Listing, show_list
 from swarm.commands.common.progress import print_log_tail
@@ -105,3 +107,10 @@ def test_last_output_of_a_failed_task_is_escaped(
 
 def test_completion_offers_no_forged_name() -> None:
     assert completion.stacks(click.Context(build_root_command()), "") == []
+
+
+def test_question_is_escaped(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.setattr("sys.stdin", io.StringIO("y\n"))
+    confirm((), f"Remove {TEXT}?", in_script=ScriptPolicy.READ_ANSWER)
+    err = capsys.readouterr().err
+    assert "forged" in err and err.isprintable()

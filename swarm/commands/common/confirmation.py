@@ -47,7 +47,7 @@ def confirm(
         return
     if in_script is ScriptPolicy.REFUSE:
         require_terminal()
-    if not typer.confirm(question, err=True):
+    if not typer.confirm(output.sanitize(question), err=True):
         exit_with_error("nothing was changed")
 
 
