@@ -6,12 +6,20 @@ from collections.abc import Sequence
 from functools import partial
 
 from swarm.commands.common import listing, output
-from swarm.commands.common.context import Context, ExitCode, exit_with_error, exit_with_usage_error
+from swarm.commands.common.context import Context, exit_with_usage_error
 from swarm.commands.common.input import SECRET_BYTES_MAX, describe_read_error, read_at_most
 from swarm.commands.common.listing import Listing
-from swarm.commands.common.progress import WaitOptions
+from swarm.commands.common.progress import (
+    Done,
+    Failed,
+    Goal,
+    Pending,
+    Status,
+    WaitOptions,
+    poll,
+    wait_for,
+)
 from swarm.model.ingress.names import normalize_host
-from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.wire.messages.certificates import (
     CertificateView,
     ListCertificates,
@@ -21,7 +29,6 @@ from swarm.wire.messages.certificates import (
 )
 
 RENEWAL_WAIT_S = 120.0
-POLL_INTERVAL_S = 0.25
 
 
 def list_certificates(context: Context, now: float) -> None:
@@ -98,28 +105,19 @@ def renew_certificate(context: Context, host: str, wait: WaitOptions) -> None:
     """Request a certificate, and wait for the outcome unless the command is detached. Exit with 1 if the order fails."""
     certificate = context.ask(RenewCertificate(normalize_host(host)))
     if not wait.detach:
-        if not context.quiet:
-            output.note(f"ordering a certificate for {certificate.host}")
-        certificate = _wait_for_order(
-            context, certificate, RENEWAL_WAIT_S if wait.timeout_s is None else wait.timeout_s
-        )
+        certificate = _wait_for_order(context, certificate.host, wait.apply_default_timeout(RENEWAL_WAIT_S))
     context.show(certificate, [certificate.host])
 
 
-def _wait_for_order(context: Context, certificate: CertificateView, timeout_s: float) -> CertificateView:
-    deadline, host = monotonic_seconds() + timeout_s, certificate.host
-    while certificate.is_ordering:
-        if monotonic_seconds() > deadline:
-            exit_with_error(
-                f"the order for {host} is still in progress",
-                ExitCode.NOT_CONVERGED,
-                hint="follow it with `swarm cert ls`",
-            )
-        sleep_blocking(POLL_INTERVAL_S)
-        found = context.ask(ListCertificates((host,)))
+def _wait_for_order(context: Context, host: str, wait: WaitOptions) -> CertificateView:
+    def describe(found: Sequence[CertificateView]) -> Status:
         if not found:
-            exit_with_error(f"the order for {host} was dropped, because its route or certificate has changed")
-        certificate = found[0]
-    if certificate.failing_since:
-        exit_with_error(f"no certificate was issued for {host}: {_describe_problem(certificate)}")
-    return certificate
+            return Failed(f"the order for {host} was dropped, because its route or certificate has changed")
+        if found[0].is_ordering:
+            return Pending(f"ordering a certificate for {host}")
+        if found[0].failing_since:
+            return Failed(f"no certificate was issued for {host}: {_describe_problem(found[0])}")
+        return Done()
+
+    goal = Goal(f"the order for {host}", "run `swarm cert ls` to see the certificate's state")
+    return wait_for(poll(context, lambda ask: ask(ListCertificates((host,)))), describe, wait, goal)[0]

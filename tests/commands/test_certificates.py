@@ -8,6 +8,7 @@ import pytest
 from attrs import evolve, field, frozen
 
 from swarm.commands import certificates
+from swarm.commands.common import progress
 from swarm.commands.common.context import Context, ExitCode
 from swarm.commands.common.progress import WaitOptions
 from swarm.model.ids import NEVER, Instant
@@ -23,15 +24,15 @@ FAILED = evolve(ORDERING, is_ordering=False, problem="the CA says: no", failing_
 class Leader(Context):
     listings: list[tuple[CertificateView, ...]] = field(factory=list)
 
-    def ask(self, request: Any, timeout_s: float = 0) -> Any:
+    def ask_or_raise(self, request: Any, timeout_s: float = 0) -> Any:
         return ORDERING if isinstance(request, RenewCertificate) else self.listings.pop(0)
 
 
 @pytest.fixture(autouse=True)
 def virtual_time(monkeypatch: pytest.MonkeyPatch) -> None:
     delays: list[float] = []
-    monkeypatch.setattr(certificates, "sleep_blocking", delays.append)
-    monkeypatch.setattr(certificates, "monotonic_seconds", lambda: sum(delays))
+    monkeypatch.setattr(progress, "sleep_blocking", delays.append)
+    monkeypatch.setattr(progress, "monotonic_seconds", lambda: sum(delays))
 
 
 @pytest.mark.parametrize("detach", [False, True])
@@ -46,7 +47,7 @@ def test_renew_waits_for_the_certificate_unless_detached(detach: bool, capsys: p
     [
         ((FAILED,), ExitCode.FAILED, "the CA says: no"),
         ((), ExitCode.FAILED, "was dropped"),
-        ((ORDERING,), ExitCode.NOT_CONVERGED, "still in progress"),
+        ((ORDERING,), ExitCode.NOT_CONVERGED, "has not finished after"),
     ],
 )
 def test_renew_reports_why_there_is_no_certificate(

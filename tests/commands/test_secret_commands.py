@@ -11,9 +11,9 @@ import pytest
 from attrs import evolve, field, frozen
 
 from swarm.commands import secrets
-from swarm.commands.common import progress
 from swarm.commands.common.context import Context
 from swarm.commands.common.progress import WaitOptions
+from swarm.commands.services import waiting
 from swarm.model.ids import FileNumber, ServiceId
 from swarm.model.objects import Service
 from swarm.model.specs import ProcessSpec, ServiceSpec, TaskSpec
@@ -169,7 +169,7 @@ def test_update_reports_the_version_and_affected_services(
 def test_failed_service_update_does_not_hide_other_services(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(progress, "print_log_tail", lambda context, task: None)
+    monkeypatch.setattr(waiting, "print_log_tail", lambda context, task: None)
     written = UpdateFileResult(VIEW, True, (service("a"), service("b")))
     with pytest.raises(SystemExit) as end:
         secrets.update(Daemon("", written=written, failing=("a",)), SECRET, "key", None, ["x=y"], [], WaitOptions())

@@ -8,7 +8,15 @@ from typing import Any, cast
 import pytest
 
 from swarm.commands.common import progress
-from swarm.commands.common.progress import RESUBSCRIBE_ATTEMPTS_MAX, ProgressDisplay, WaitOptions
+from swarm.commands.common.progress import (
+    RESUBSCRIBE_ATTEMPTS_MAX,
+    Done,
+    Goal,
+    Pending,
+    WaitOptions,
+    stream,
+    wait_for,
+)
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 
@@ -37,8 +45,6 @@ def test_long_wait_survives_many_leaders_and_reports_each_outage_once(
     clock = [0.0]
     monkeypatch.setattr(progress, "RESUBSCRIBE_DELAY_S", 0)
     monkeypatch.setattr(progress, "monotonic_seconds", lambda: clock[0])
-    items = progress.iter_progress(
-        cast("Any", FlappingDaemon(clock, leaders=5)), cast("Any", None), WaitOptions(), ProgressDisplay(quiet=True)
-    )
-    assert list(items) == [4, 3, 2, 1, 0]
+    source = stream(cast("Any", FlappingDaemon(clock, leaders=5)), cast("Any", None))
+    assert wait_for(source, lambda left: Pending() if left else Done(), WaitOptions(), Goal("the test")) == 0
     assert capsys.readouterr().err.count("; retrying") == 5

@@ -244,7 +244,6 @@ def local_samples(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
         (archives, "_upload", lambda *_, **__: None),
         (drill, "_list_port_probes", lambda *_: [port]),
         (drill.MonitoredPort, "try_request", lambda _: True),
-        (drill, "sleep_blocking", lambda _: None),
         (rebalance, "_wait_for_move", lambda *_: None),
         (recover, "_is_resumable", lambda *_: True),
         (stack, "wait_for_service", lambda *_, **__: None),

@@ -18,17 +18,24 @@ from swarm.commands.common.confirmation import ScriptPolicy, confirm, require_te
 from swarm.commands.common.context import (
     DAEMON_REQUEST_TIMEOUT_S,
     Context,
-    ExitCode,
     exit_with_error,
     exit_with_usage_error,
     report_usage_errors,
 )
-from swarm.commands.common.progress import ProgressDisplay, WaitOptions, exit_after_interrupt, iter_progress
+from swarm.commands.common.progress import (
+    Done,
+    Goal,
+    Pending,
+    Status,
+    WaitOptions,
+    stream,
+    wait_for,
+)
 from swarm.commands.diagnostics.events import parse_instant
-from swarm.model.backups.operations import BackupOperation, OperationPhase
+from swarm.model.backups.operations import OperationPhase
 from swarm.plan.volumes.swap import SwapPreview
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.backup_jobs import FollowBackupOperation
+from swarm.wire.messages.backup_jobs import FollowBackupOperation, OperationStatus
 from swarm.wire.messages.volume_restores import (
     CancelRestore,
     ConfirmRestore,
@@ -66,10 +73,7 @@ def restore(context: Context, name: str, options: RestoreOptions, wait: WaitOpti
     if wait.detach:
         context.show(view, [destination], lambda: output.note(f"the restore is queued; {hint}"))
         return
-    try:
-        _follow_restore(context, name, view.operation.id, wait, OperationPhase.DONE, is_new=bool(options.new_name))
-    except KeyboardInterrupt:
-        exit_after_interrupt(f"the restore of {name} continues", hint)
+    _follow_restore(context, name, view.operation.id, wait, OperationPhase.DONE, hint, is_new=bool(options.new_name))
     view = context.ask(InspectRestore(view.operation.id))
     context.show(view, view.operation.destinations, lambda: output.print_lines(_describe_result(view)))
 
@@ -134,31 +138,29 @@ def _cancel_download(context: Context, name: str, operation_id: str) -> None:
 
 
 def _follow_restore(
-    context: Context, name: str, operation_id: str, wait: WaitOptions, goal: OperationPhase, *, is_new: bool = False
+    context: Context,
+    name: str,
+    operation_id: str,
+    wait: WaitOptions,
+    until: OperationPhase,
+    hint: str = "",
+    *,
+    is_new: bool = False,
 ) -> None:
-    """Show the restore's progress until it reaches the phase `goal`. Exit if it fails, is stuck or times out.
+    """Show the restore's progress until it reaches the phase `until`. Exit if it fails, is stuck or times out.
 
     `is_new` is true for `volume restore --as`, which creates new volumes and so stops no task.
     """
-    display, text = ProgressDisplay(wait.quiet), "no status yet"
-    operation: BackupOperation | None = None
-    try:
-        try:
-            for status in iter_progress(context, FollowBackupOperation(operation_id), wait, display):
-                operation, text = status.operation, format_operation_progress(status)
-                if is_new and operation.phase is OperationPhase.SWAPPING:
-                    text = "creating the new volume"
-                display.show(f"restore of {name}: {text}")
-                if operation.phase is goal or operation.is_finished or operation.error:
-                    break
-        finally:
-            display.end()
-    except TimeoutError:
-        exit_with_error(
-            f"the restore of {name} has not finished after {wait.timeout_s:g} s: {text}", ExitCode.NOT_CONVERGED
-        )
-    if operation is None or not (operation.phase is goal or operation.is_finished or operation.error):
-        exit_with_error(f"the restore of {name} was canceled before it finished")
+
+    def describe(status: OperationStatus) -> Status:
+        operation = status.operation
+        is_creating = is_new and operation.phase is OperationPhase.SWAPPING
+        text = "creating the new volume" if is_creating else format_operation_progress(status)
+        return Done(text) if operation.phase is until or operation.is_finished or operation.error else Pending(text)
+
+    # Ctrl-C cancels a download that has not been confirmed.
+    goal = Goal(f"the restore of {name}", hint, f"restore of {name}: ", survives_interrupt=until is OperationPhase.DONE)
+    operation = wait_for(stream(context, FollowBackupOperation(operation_id)), describe, wait, goal).operation
     if operation.phase is OperationPhase.SWAPPING:
         hint = f"the node keeps trying, and the services wait for it; see `swarm volume inspect {name}`"
         exit_with_error(f"the restore of {name} is stuck: {operation.error}", hint=hint)

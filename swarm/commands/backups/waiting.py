@@ -8,8 +8,16 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, ExitCode, exit_with_error
-from swarm.commands.common.progress import ProgressDisplay, WaitOptions, exit_after_interrupt, iter_progress
+from swarm.commands.common.context import Context, ExitCode
+from swarm.commands.common.progress import (
+    Done,
+    Goal,
+    Pending,
+    Status,
+    WaitOptions,
+    stream,
+    wait_for,
+)
 from swarm.model.backups.operations import BackupOperation, OperationPhase
 from swarm.wire.messages.backup_jobs import FollowBackupOperation, OperationStatus
 
@@ -54,26 +62,13 @@ def follow_operation(
     `label` names the operation, as in `backup of pgdata`. `hint` tells the user how to find the result if the wait ends
     early. Exit with NOT_CONVERGED after Ctrl-C or the timeout.
     """
-    display, text = ProgressDisplay(wait.quiet), "no status yet"
-    try:
-        for status in iter_progress(context, FollowBackupOperation(operation_id), wait, display):
-            text = format_operation_progress(status)
-            display.show(f"{label}: {text}")
-            if status.operation.is_finished or status.operation.phase in until:
-                break
-        else:
-            display.end()
-            exit_with_error(f"the {label} was canceled before it finished", hint=hint)
-    except TimeoutError:
-        display.end()
-        exit_with_error(
-            f"the {label} has not finished after {wait.timeout_s:g} s: {text}", ExitCode.NOT_CONVERGED, hint
-        )
-    except KeyboardInterrupt:
-        display.end()
-        exit_after_interrupt(f"the {label} continues", hint)
-    display.end()
-    return status
+
+    def describe(status: OperationStatus) -> Status:
+        text = format_operation_progress(status)
+        return Done(text) if status.operation.is_finished or status.operation.phase in until else Pending(text)
+
+    goal = Goal(f"the {label}", hint, prefix=f"{label}: ")
+    return wait_for(stream(context, FollowBackupOperation(operation_id)), describe, wait, goal)
 
 
 def format_operation_progress(status: OperationStatus) -> str:

@@ -11,12 +11,18 @@ from swarm.commands.common import output
 from swarm.commands.common.context import (
     DAEMON_REQUEST_TIMEOUT_S,
     Context,
-    ExitCode,
-    exit_with_error,
     exit_with_usage_error,
     parse_duration_flag,
 )
-from swarm.commands.common.progress import ProgressDisplay, WaitOptions, exit_after_interrupt, iter_progress
+from swarm.commands.common.progress import (
+    Done,
+    Goal,
+    Pending,
+    Status,
+    WaitOptions,
+    stream,
+    wait_for,
+)
 from swarm.model.states import NodeState
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.roots import GetRoot, RootView, RotateRoot, RotationView, UnrotatedNode, WatchRoot
@@ -63,7 +69,8 @@ def rotate_root(
     if view.rotation is None:
         output.note(f"this certificate is already the cluster's root CA; its key is {_describe_key_location(view)}")
     elif not wait.detach:
-        view = _wait_for_rotation(context, wait)
+        goal = Goal("the root rotation", "run `swarm ca show` to list the nodes that are still pending")
+        view = wait_for(stream(context, WatchRoot()), _describe_rotation, wait, goal)
         output.note(
             "the join tokens have also changed: run `swarm token worker` or `swarm token manager` to see the new tokens"
         )
@@ -88,31 +95,10 @@ def _get_newest_fingerprint(view: RootView) -> str:
     return view.fingerprint if view.rotation is None else view.rotation.fingerprint
 
 
-def _wait_for_rotation(context: Context, wait: WaitOptions) -> RootView:
-    display, last = ProgressDisplay(wait.quiet), None
-    try:
-        for last in iter_progress(context, WatchRoot(), wait, display):
-            display.show(
-                "all nodes have moved to the new root" if last.rotation is None else describe_progress(last.rotation)
-            )
-            if last.rotation is None:
-                display.end()
-                return last
-    except TimeoutError:
-        display.end()
-        progress_note = "" if last is None or last.rotation is None else f": {describe_progress(last.rotation)}"
-        exit_with_error(
-            f"the root rotation did not finish within {wait.timeout_s:g} s{progress_note}",
-            ExitCode.NOT_CONVERGED,
-            _PROGRESS_HINT,
-        )
-    except KeyboardInterrupt:
-        display.end()
-        exit_after_interrupt("the root rotation continues", _PROGRESS_HINT)
-    raise AssertionError("the stream must not end before the root rotation is complete")
-
-
-_PROGRESS_HINT = "run `swarm ca show` to list the nodes that are still pending"
+def _describe_rotation(view: RootView) -> Status:
+    if view.rotation is None:
+        return Done("all nodes have moved to the new root")
+    return Pending(describe_progress(view.rotation))
 
 
 def describe_progress(rotation: RotationView) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from getpass import getpass
 from typing import TYPE_CHECKING
 
@@ -15,7 +16,15 @@ from swarm.commands.common.context import (
     is_unreachable,
     read_secret,
 )
-from swarm.ports.clock import monotonic_seconds, sleep_blocking
+from swarm.commands.common.progress import (
+    Done,
+    Goal,
+    Pending,
+    Status,
+    WaitOptions,
+    poll_locally,
+    try_wait_for,
+)
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.locks import GetUnlockKey, UnlockNode
 from swarm.wire.messages.node import GetNodeStatus
@@ -100,15 +109,16 @@ def unlock(context: Context, source: str | None) -> None:
 
 def _wait_until_ready(context: Context) -> str:
     """Wait up to `READY_TIMEOUT_S` for the manager to become ready, and return its last state."""
-    state, end = "the daemon is not responding; see the daemon's log", monotonic_seconds() + READY_TIMEOUT_S
-    while monotonic_seconds() < end:
-        try:
+    state = "the daemon is not responding; see the daemon's log"
+
+    def check() -> Status:
+        nonlocal state
+        with suppress(SwarmError):  # The daemon reopens its socket after it is unlocked, which is not an outage.
             status = context.ask_or_raise(GetNodeStatus(), POLL_INTERVAL_S * 10)
-        except SwarmError:  # The daemon reopens its socket after it is unlocked.
-            pass
-        else:
             state = state if status.is_locked else status.state
-            if state == READY_STATE:
-                break
-        sleep_blocking(POLL_INTERVAL_S)
+        return Done() if state == READY_STATE else Pending()
+
+    wait = WaitOptions(timeout_s=READY_TIMEOUT_S, quiet=context.quiet)
+    goal = Goal("the start of this manager", "run `swarm status` to check whether it is ready")
+    try_wait_for(poll_locally(check, POLL_INTERVAL_S), lambda status: status, wait, goal)
     return state

@@ -159,7 +159,7 @@ def set_availability(
         context, names, lambda spec: evolve(spec, availability=availability, stops_stuck=stop_pinned_tasks)
     )
     if availability is Availability.DRAIN and not wait.detach:
-        from swarm.commands.common.progress import wait_for_drain
+        from swarm.commands.cluster.drain import wait_for_drain
 
         wait = wait.start_timer()
         for view in drained:

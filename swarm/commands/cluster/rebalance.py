@@ -4,22 +4,48 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error
 from swarm.commands.common.output import format_count
-from swarm.commands.common.progress import WaitOptions, wait_for_service
+from swarm.commands.common.progress import (
+    Ask,
+    Done,
+    Failed,
+    Goal,
+    Pending,
+    Status,
+    WaitOptions,
+    ask_or_none,
+    poll,
+    try_wait_for,
+)
+from swarm.commands.services.waiting import (
+    wait_for_service,
+)
+from swarm.model.objects import Service, Task
 from swarm.model.states import TaskState
 from swarm.plan.rebalance import TaskMove
 from swarm.plan.services.moves import is_marked_for_rebalance
-from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.wire.messages.control import GetService, GetTask, ListTasks
 from swarm.wire.messages.rebalance import CancelTaskMove, PlanRebalance, StartTaskMove
 
-POLL_INTERVAL_S = 0.5
 MOVE_TIMEOUT_S = 600.0
 """Seconds allowed for moving one task. Pulling a large image takes minutes."""
 BALANCED_MESSAGE = "every task is where the scheduler would place it"
 _FAILED_STATES = (TaskState.FAILED, TaskState.REJECTED)
+
+
+@frozen
+class _MoveState:
+    service: Service
+    old_task: Task | None
+    """None once the task has been replaced."""
+    replacements: tuple[Task, ...] = ()
+
+    @property
+    def failed_replacement(self) -> Task | None:
+        return next((task for task in self.replacements if task.status.state in _FAILED_STATES), None)
 
 
 def rebalance(context: Context, service: str, plan_only: bool, wait: WaitOptions) -> None:
@@ -32,6 +58,7 @@ def rebalance(context: Context, service: str, plan_only: bool, wait: WaitOptions
         context.show(moves, [move.task_id for move in moves], lambda: _print_plan(rows))
         return
     done: list[TaskMove] = []
+    # This request is never retried: if only its reply was lost, a second one would move two tasks at once.
     while (move := context.ask(StartTaskMove(service))) is not None:
         output.note(f"{move.task_name} moves from {move.source} to {move.target}: {move.why}")
         _wait_for_move(context, move, wait)
@@ -51,32 +78,36 @@ def _wait_for_move(context: Context, move: TaskMove, wait: WaitOptions) -> None:
     """Wait until a moved task's replacement is running and the service is stable. If the replacement fails, keep the
     old task and exit with an error.
     """
-    until = monotonic_seconds() + (wait.timeout_s or MOVE_TIMEOUT_S)
-    while True:
-        view = context.ask(GetTask(move.task_id))
-        if not view.task.is_live:
-            wait_for_service(context, context.ask(GetService(move.service_id)).service, wait)
-            return
-        if not is_marked_for_rebalance(view.task):
-            reason = view.task.reason.text if view.task.reason is not None else "no better node is available now"
-            exit_with_error(f"{move.task_name} stays on {move.source}: {reason}", ExitCode.FAILED)
-        others = [view for view in context.ask(ListTasks(service=move.service_id)) if view.task.one_off is None]
-        newer = [
-            other.task
-            for other in others
-            if other.task.slot == view.task.slot and other.task.created_at > view.task.created_at
-        ]
-        failed = next((task for task in newer if task.status.state in _FAILED_STATES), None)
-        is_late = monotonic_seconds() > until
-        if failed is not None or is_late:
-            reason = (
-                f"the replacement task failed: {failed.status.error}"
-                if failed
-                else "the replacement task did not start in time"
-            )
-            context.ask(CancelTaskMove(move.task_id, reason))
-            exit_with_error(
-                f"{move.task_name} stays on {move.source}: {reason}",
-                ExitCode.NOT_CONVERGED if is_late else ExitCode.FAILED,
-            )
-        sleep_blocking(POLL_INTERVAL_S)
+    stays = f"{move.task_name} stays on {move.source}"
+
+    def describe(state: _MoveState) -> Status:
+        if (old := state.old_task) is not None and not is_marked_for_rebalance(old):
+            return Failed(f"{stays}: {old.reason.text if old.reason else 'no better node is available now'}")
+        if old is None or state.failed_replacement:
+            return Done()
+        step = state.replacements[-1].status.state.name.lower() if state.replacements else "not created yet"
+        return Pending(f"{move.task_name}: waiting for its replacement, which is {step}")
+
+    goal = Goal(f"the move of {move.task_name}", "run `swarm rebalance --plan` to see the remaining moves")
+    source = poll(context, lambda ask: _fetch_move_state(ask, move))
+    result = try_wait_for(source, describe, wait.apply_default_timeout(MOVE_TIMEOUT_S), goal)
+    if result.has_timed_out:
+        reason, code = "the replacement task did not start in time", ExitCode.NOT_CONVERGED
+    elif failed := (state := result.get_or_exit()).failed_replacement:
+        reason, code = f"the replacement task failed: {failed.status.error}", ExitCode.FAILED
+    else:
+        wait_for_service(context, state.service, wait)
+        return
+    context.ask(CancelTaskMove(move.task_id, reason))
+    exit_with_error(f"{stays}: {reason}", code)
+
+
+def _fetch_move_state(ask: Ask, move: TaskMove) -> _MoveState:
+    service = ask(GetService(move.service_id)).service
+    found = ask_or_none(ask, GetTask(move.task_id))  # A short task history may no longer have it.
+    if found is None or not (old := found.task).is_live:
+        return _MoveState(service, None)
+    tasks = [view.task for view in ask(ListTasks(service=move.service_id)) if view.task.one_off is None]
+    return _MoveState(
+        service, old, tuple([it for it in tasks if it.slot == old.slot and it.created_at > old.created_at])
+    )

@@ -10,12 +10,21 @@ from attrs import evolve
 from swarm.commands.common import output
 from swarm.commands.common.confirmation import ScriptPolicy, confirm
 from swarm.commands.common.context import (
-    DAEMON_REQUEST_TIMEOUT_S,
     Context,
     exit_with_usage_error,
     fail,
     is_unreachable,
     parse_duration_flag,
+)
+from swarm.commands.common.progress import (
+    Ask,
+    Done,
+    Goal,
+    Pending,
+    Status,
+    WaitOptions,
+    poll,
+    try_wait_for,
 )
 from swarm.commands.diagnostics import what_if
 from swarm.model.ids import NodeId
@@ -24,7 +33,6 @@ from swarm.model.states import NodeState, PortProtocol, PublishMode, Role
 from swarm.model.store.node_names import build_node_names
 from swarm.plan.drills import DrillReport
 from swarm.plan.nodes.manager_addresses import map_manager_addresses
-from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.ports.network.port_monitor import MonitoredPort, monitor_ports
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.addresses import split_address
@@ -132,18 +140,26 @@ def _wait_for_report(context: Context, id: str, seconds: float, name: str) -> Dr
     """Wait until the frozen node has resumed, and return the drill report. The local daemon may itself be frozen during
     the wait.
     """
-    give_up_at = monotonic_seconds() + seconds + REPORT_TIMEOUT_S
     output.note(f"{name} is frozen; it resumes automatically in {seconds:.0f} s, even if this command exits")
-    while True:
-        sleep_blocking(POLL_INTERVAL_S)
+
+    def fetch(ask: Ask) -> DrillReport | SwarmError:
         try:
-            report = context.ask_or_raise(GetDrill(id), DAEMON_REQUEST_TIMEOUT_S)
+            return ask(GetDrill(id))
         except SwarmError as error:
-            if monotonic_seconds() >= give_up_at or not (is_unreachable(error) or error.code is ErrorCode.PRECONDITION):
-                fail(error)
-            continue
-        if report.is_over or monotonic_seconds() >= give_up_at:
-            return report
+            if not (is_unreachable(error) or error.code is ErrorCode.PRECONDITION):
+                raise
+            return error  # An outage is expected, and may last for the whole drill.
+
+    def describe(state: DrillReport | SwarmError) -> Status:
+        return Done() if isinstance(state, DrillReport) and state.is_over else Pending()
+
+    wait = WaitOptions(timeout_s=seconds + REPORT_TIMEOUT_S, quiet=context.quiet)
+    goal = Goal(f"the drill on {name}", "run `swarm node ls` to see when the node is back")
+    result = try_wait_for(poll(context, fetch, POLL_INTERVAL_S), describe, wait, goal)
+    last = result.state if result.has_timed_out and result.state is not None else result.get_or_exit()
+    if isinstance(last, SwarmError):
+        fail(last)
+    return last
 
 
 def _format_report(report: DrillReport, ports: Sequence[MonitoredPort]) -> Iterator[str]:

@@ -7,8 +7,16 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from swarm.commands.common.progress import (
+    Done,
+    Goal,
+    Pending,
+    Status,
+    WaitOptions,
+    poll_locally,
+    try_wait_for,
+)
 from swarm.docker_api.swarm_import import DockerSwarmState, is_docker_task_live
-from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 ENGINE_TIMEOUT_S = 30
@@ -52,15 +60,14 @@ class SourceSwarm:
         return lambda: self._update_service(id, same)
 
     def _wait_until_stopped(self, id: str, timeout_s: float) -> None:
-        until_s = monotonic_seconds() + timeout_s
+        def describe(tasks: list[Any]) -> Status:
+            return Pending() if any(map(is_docker_task_live, tasks)) else Done()
+
+        goal = Goal("the shutdown of the service's tasks in the Docker Swarm", survives_interrupt=False)
         with self._open_engine_client() as client:
-            while any(map(is_docker_task_live, client.tasks({"service": id}))):
-                if monotonic_seconds() > until_s:
-                    raise SwarmError(
-                        ErrorCode.TIMEOUT,
-                        f"the service's tasks in the Docker Swarm have not stopped after {timeout_s:g} s",
-                    )
-                sleep_blocking(POLL_INTERVAL_S)
+            source = poll_locally(lambda: client.tasks({"service": id}), POLL_INTERVAL_S)
+            if not try_wait_for(source, describe, WaitOptions(timeout_s=timeout_s), goal).is_done:
+                raise SwarmError(ErrorCode.TIMEOUT, f"{goal.subject} has not finished after {timeout_s:g} s")
 
     def _update_service(self, id: str, changes: dict[str, Any]) -> None:
         with self._open_engine_client() as client:

@@ -12,10 +12,20 @@ from typing import Any
 from swarm.commands.common import listing, output
 from swarm.commands.common.context import Context, ExitCode, exit_on_error, exit_with_error, exit_with_usage_error
 from swarm.commands.common.listing import Listing
-from swarm.commands.common.progress import ProgressDisplay, WaitOptions
+from swarm.commands.common.progress import (
+    Ask,
+    Done,
+    Failed,
+    Goal,
+    Pending,
+    Status,
+    WaitOptions,
+    poll,
+    wait_for,
+)
 from swarm.commands.services.image_digests import offer_image, uses_login
 from swarm.model.image import SHORT_DIGEST_LENGTH
-from swarm.ports.clock import sleep_blocking
+from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.images import (
     ImageView,
     ListImages,
@@ -57,7 +67,7 @@ def push(context: Context, images: Sequence[str], nodes: Sequence[str], wait: Wa
     context.show([*offered], offered)
     output.flush_stdout()
     if not wait.detach:
-        _wait_for_distribution(context, offered, target_nodes, wait.start_timer())
+        _wait_for_distribution(context, offered, target_nodes, wait)
 
 
 def _share_image(context: Context, name: str) -> str:
@@ -115,30 +125,43 @@ def _wait_for_distribution(
     context: Context, images: dict[str, str], target_nodes: dict[str, tuple[str, ...]], wait: WaitOptions
 ) -> None:
     """Wait until all target nodes have the images. If a node fails to fetch an image, print the reason and exit."""
-    display = ProgressDisplay(wait.quiet)
-    while True:
-        views = {view.digest: view for view in context.ask(ListImages()) if view.digest in images}
-        missing = {
-            digest: [*set(names) - set(_get_image_nodes(views, digest))] for digest, names in target_nodes.items()
-        }
-        texts = [
+    was_interrupted = False
+
+    def fetch(ask: Ask) -> Status:
+        nonlocal was_interrupted
+        must_resume, was_interrupted = was_interrupted, True
+        views = {view.digest: view for view in ask(ListImages()) if view.digest in images}
+        missing = {it: sorted(set(names) - set(_get_image_nodes(views, it))) for it, names in target_nodes.items()}
+        if must_resume:
+            _resume_distribution(ask, missing)
+        was_interrupted = False
+        text = "; ".join(
             f"{images[digest]}: on {len(names) - len(missing[digest])} of {output.format_count(len(names), 'node')}"
             for digest, names in target_nodes.items()
-        ]
-        display.show("; ".join(texts))
-        if not any(missing.values()):
-            display.end()
-            return
-        troubles = [text for digest in missing for text in (views[digest].trouble if digest in views else ())]
-        if troubles or wait.get_remaining_s() == 0:
-            display.end()
-            for text in troubles:
-                output.note(f"error: {text}")
-            names = ", ".join(sorted({name for nodes in missing.values() for name in nodes}))
-            exit_with_error(
-                f"some images are still missing on {names}", ExitCode.FAILED if troubles else ExitCode.NOT_CONVERGED
-            )
-        sleep_blocking(POLL_INTERVAL_S)
+        )
+        if not (waiting := ", ".join(sorted({name for names in missing.values() for name in names}))):
+            return Done(text)
+        # Errors from before the transfers were resumed may be due to the outage.
+        if not must_resume and (troubles := [trouble for view in views.values() for trouble in view.trouble]):
+            return Failed("; ".join([*troubles, f"some images are still missing on {waiting}"]))
+        return Pending(f"{text}; waiting for {waiting}")
+
+    goal = Goal(f"the push of {', '.join(images.values())}", "run `swarm image ls` to see which nodes have an image")
+    wait_for(poll(context, fetch, POLL_INTERVAL_S), lambda status: status, wait, goal)
+
+
+def _resume_distribution(ask: Ask, missing_nodes: dict[str, list[str]]) -> None:
+    """Tell the nodes again to fetch their missing images, because a restarted daemon forgets its transfers. This is
+    safe to repeat, since images are addressed by their content.
+    """
+    try:
+        for digest, names in missing_nodes.items():
+            if names:
+                ask(SpreadImage(digest, tuple(names)))
+    except SwarmError as error:
+        if error.code in (ErrorCode.PRECONDITION, ErrorCode.NOT_FOUND):  # A node has not reconnected yet.
+            raise SwarmError(ErrorCode.UNAVAILABLE, error.text) from None
+        raise
 
 
 def _get_image_nodes(views: dict[str, ImageView], digest: str) -> Iterable[str]:

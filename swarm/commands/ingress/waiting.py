@@ -9,7 +9,15 @@ from contextlib import suppress
 
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error
-from swarm.commands.common.progress import ProgressDisplay, WaitOptions, exit_after_interrupt, iter_progress
+from swarm.commands.common.progress import (
+    Done,
+    Goal,
+    Pending,
+    Status,
+    WaitOptions,
+    stream,
+    try_wait_for,
+)
 from swarm.model.objects import Service
 from swarm.model.reports.routes import RouteProblem, RouteProgress, Severity
 from swarm.runtime.errors import SwarmError
@@ -20,6 +28,7 @@ DETACHED_TIMEOUT_S = 3.0
 service.
 """
 _STATUS_HINT = "see `swarm route ls`"
+_GOAL = Goal("the update of the routes", "run `swarm route ls` to see the state of the routes", prefix="waiting: ")
 _FAILURE_HINT = (
     f"the change was applied, and the cluster keeps trying; {_STATUS_HINT}, or wait longer with --timeout 10m"
 )
@@ -43,33 +52,25 @@ def wait_for_routes(
         if may_be_first:
             _print_terms_without_waiting(context, request)
         return
-    display = ProgressDisplay(wait.quiet)
-    last, has_timed_out = RouteProgress(waits_for="the state of the routes is not known yet"), False
-    try:
-        for last in iter_progress(context, request, wait, display):
-            if last.failure or not last.waits_for:
-                break
-            display.show(f"waiting: {last.waits_for}")
-    except TimeoutError:
-        has_timed_out = True
-    except KeyboardInterrupt:
-        display.end()
-        exit_after_interrupt("the change was applied", "run `swarm route ls` to see the state of the routes")
-    display.end()
+    result = try_wait_for(stream(context, request), _describe_routes, wait, _GOAL)
+    last = result.state or RouteProgress()
     if last.terms and may_be_first:
         output.note(f"note: {last.terms}")
     print_route_problems([it for it in last.problems if it.text != last.failure], last.omitted_problems, _STATUS_HINT)
     if last.failure:
         exit_with_error(last.failure, ExitCode.FAILED, _FAILURE_HINT)
-    if has_timed_out and not last.is_serving:
-        text = f"not converged after {wait.timeout_s:g} s: {last.waits_for}"
-        exit_with_error(text, ExitCode.NOT_CONVERGED, f"{_STATUS_HINT}; the cluster keeps trying")
+    if not (result.has_timed_out and last.is_serving):
+        result.get_or_exit("not converged", f"{_STATUS_HINT}; the cluster keeps trying")
     if not wait.quiet:
         # Addresses go to stderr because stdout holds the service's ID or a JSON document, which scripts read.
         if last.omitted_urls:
             output.note(f"note: `swarm route ls` lists {output.format_count(last.omitted_urls, 'more route')}")
         for url in last.urls:
             output.note(url)
+
+
+def _describe_routes(progress: RouteProgress) -> Status:
+    return Done() if progress.failure or not progress.waits_for else Pending(progress.waits_for)
 
 
 def _print_terms_without_waiting(context: Context, request: WatchRoutes) -> None:

@@ -21,6 +21,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from swarm.commands.common.progress import (
+    Done,
+    Goal,
+    Pending,
+    WaitOptions,
+    poll_locally,
+    try_wait_for,
+)
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.ports.network.free_ports import free_port, is_port_free
 
@@ -129,10 +137,11 @@ class Demo:
     def wait_until(self, description: str, condition: Callable[[], bool]) -> float:
         """Wait until `condition` returns True, and return the elapsed seconds."""
         started_at = monotonic_seconds()
-        while not condition():
-            if monotonic_seconds() - started_at > STEP_TIMEOUT_S:
-                raise DemoFailed(f"timed out after {STEP_TIMEOUT_S:g} s waiting until {description}")
-            sleep_blocking(0.1)
+        wait, goal = WaitOptions(timeout_s=STEP_TIMEOUT_S, quiet=True), Goal("the demo", survives_interrupt=False)
+        if not try_wait_for(
+            poll_locally(condition, 0.1), lambda is_met: Done() if is_met else Pending(), wait, goal
+        ).is_done:
+            raise DemoFailed(f"timed out after {STEP_TIMEOUT_S:g} s waiting until {description}")
         return monotonic_seconds() - started_at
 
 

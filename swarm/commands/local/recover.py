@@ -18,7 +18,16 @@ from swarm.commands.backups.waiting import follow_operation
 from swarm.commands.common import output
 from swarm.commands.common.confirmation import confirm
 from swarm.commands.common.context import Context, ExitCode, exit_on_error, exit_with_error, report_usage_errors
-from swarm.commands.common.progress import ProgressDisplay, WaitOptions, exit_after_interrupt
+from swarm.commands.common.progress import (
+    Done,
+    Goal,
+    Pending,
+    ProgressDisplay,
+    Status,
+    WaitOptions,
+    poll,
+    try_wait_for,
+)
 from swarm.commands.diagnostics.events import parse_instant
 from swarm.commands.local import backup, daemon
 from swarm.commands.local.options import StartOptions, build_node_config, validate_options
@@ -30,7 +39,7 @@ from swarm.model.ids import NEVER, Instant
 from swarm.plan.backups.lost_cluster import RecoveryOptions
 from swarm.plan.backups.schedule import is_misdated
 from swarm.ports.backups.restic import ResticError, ResticErrorKind
-from swarm.ports.clock import monotonic_seconds, sleep_blocking
+from swarm.ports.clock import monotonic_seconds
 from swarm.ports.storage import disk
 from swarm.ports.storage.foreign_files import check_no_foreign_files
 from swarm.ports.storage.paths import NODE_FILE, RECOVERY_FILE, format_state_dir_flag
@@ -41,7 +50,6 @@ from swarm.wire.messages.recovery import GetRecoveryStatus
 if TYPE_CHECKING:
     from swarm.actors.backups.cluster_backup import StoredClusterBackup
 
-POLL_INTERVAL_S = 0.25
 STALL_TIMEOUT_S = 30.0
 """Seconds for which the command keeps waiting while all remaining images and volumes are blocked. A new node needs a
 few seconds to send its first reports.
@@ -103,10 +111,7 @@ def recover(context: Context, options: StartOptions, flags: RecoverFlags, now: f
     if flags.detach:
         output.note(f"the images and volumes are being restored; {RESUME_HINT}, without --detach")
         return
-    try:
-        status = _wait_for_recovery(context)
-    except KeyboardInterrupt:
-        exit_after_interrupt("the recovery continues", RESUME_HINT)
+    status = _wait_for_recovery(context)
     _print_items(context, status.items)
     _print_next_steps(status.items, flags)
     if unfinished := _list_unfinished(status):
@@ -210,24 +215,26 @@ def _is_daemon_running(context: Context) -> bool:
 def _wait_for_recovery(context: Context) -> RecoveryStatus:
     """Show the progress until everything with a backup is restored or the recovery stalls. Return the last status."""
     display, left, progressed_at_s = ProgressDisplay(context.quiet), -1, 0.0
-    while True:
-        status = context.ask(GetRecoveryStatus(), REQUEST_TIMEOUT_S)
+    wait = WaitOptions(quiet=context.quiet)
+
+    def describe(status: RecoveryStatus) -> Status:
+        nonlocal left, progressed_at_s
         unfinished = _list_unfinished(status)
         if unfinished and status.operation_id:
             display.end()
-            display.reset()
             # The result is ignored: the cluster retries a failed restore, and the next status includes the error.
             phases = (OperationPhase.DOWNLOADED, OperationPhase.SWAPPING)
             label = f"restore of {status.operation_subject}"
-            follow_operation(context, status.operation_id, label, WaitOptions(quiet=context.quiet), RESUME_HINT, phases)
-            continue
+            follow_operation(context, status.operation_id, label, wait, RESUME_HINT, phases)
+            return Pending()
         if len(unfinished) != left or not all(item.reason for item in unfinished):
             left, progressed_at_s = len(unfinished), monotonic_seconds()
         if not unfinished or monotonic_seconds() > progressed_at_s + STALL_TIMEOUT_S:
-            display.end()
-            return status
-        display.show(_describe_item(min(unfinished, key=lambda item: bool(item.reason))))
-        sleep_blocking(POLL_INTERVAL_S)
+            return Done()
+        return Pending(_describe_item(min(unfinished, key=lambda item: bool(item.reason))))
+
+    source = poll(context, lambda ask: ask(GetRecoveryStatus()))
+    return try_wait_for(source, describe, wait, Goal("the recovery", RESUME_HINT), display).get_or_exit()
 
 
 def _list_unfinished(status: RecoveryStatus) -> list[RecoveryItem]:

@@ -20,13 +20,22 @@ from swarm.commands.common.context import (
     exit_with_error,
     fail,
 )
-from swarm.ports.clock import monotonic_seconds, sleep_blocking
+from swarm.commands.common.progress import (
+    Done,
+    Goal,
+    Pending,
+    Status,
+    WaitOptions,
+    poll_locally,
+    wait_for,
+)
 from swarm.ports.storage.files import is_state_dir_in_use
 from swarm.runtime.errors import SwarmError
 from swarm.wire.client import LocalClient, NoDaemon
 from swarm.wire.messages.node import CheckLeave, GetNodeStatus, LeaveCluster, StopNode
 
 STOP_TIMEOUT_S = 60.0
+POLL_INTERVAL_S = 0.02
 LEAVE_CHECK_TIMEOUT_S = 3.0
 """Seconds to wait for the safety check that produces warnings before a node leaves. The timeout is short because a node
 must be able to leave while its managers are down.
@@ -104,14 +113,13 @@ def _is_on_standby(context: Context) -> bool:
 
 
 def _wait_for_exit(socket: str, pid: int, is_done: Callable[[], bool] = lambda: False) -> None:
-    end = monotonic_seconds() + STOP_TIMEOUT_S
-    while monotonic_seconds() < end:
+    def check() -> Status:
         # If the PID is not visible from here, watch whether the state directory is still in use.
-        if not (_is_running(pid) if pid else is_state_dir_in_use(Path(socket).parent)) or is_done():
-            return
-        sleep_blocking(0.02)
-    pid_note = f" (process {pid})" if pid else ""
-    exit_with_error(f"the daemon{pid_note} has not exited after {STOP_TIMEOUT_S:g} s", ExitCode.NOT_CONVERGED)
+        is_running = _is_running(pid) if pid else is_state_dir_in_use(Path(socket).parent)
+        return Pending() if is_running and not is_done() else Done()
+
+    goal = Goal("the shutdown of the daemon" + (f" (process {pid})" if pid else ""), "see the daemon's log")
+    wait_for(poll_locally(check, POLL_INTERVAL_S), lambda status: status, WaitOptions(timeout_s=STOP_TIMEOUT_S), goal)
 
 
 def _is_running(pid: int) -> bool:

@@ -2,25 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, ExitCode, exit_with_error, fail
-from swarm.commands.common.progress import WaitOptions, exit_after_interrupt
+from swarm.commands.common.context import Context, ExitCode, exit_with_error
+from swarm.commands.common.progress import (
+    Done,
+    Goal,
+    Pending,
+    Status,
+    WaitOptions,
+    bind_ask,
+    stream,
+    wait_for,
+)
 from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.ids import TaskId
 from swarm.model.objects import Service
 from swarm.model.specs import GlobalJob, ReplicatedJob
 from swarm.plan.cluster_events import EventSubject
-from swarm.ports.clock import sleep_blocking
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.log_lines import RETRYABLE_ERROR_CODES
 from swarm.wire.messages.control import GetService, ListNodes, ListTasks
 from swarm.wire.messages.cron_runs import StartJobRun
 from swarm.wire.messages.events import FollowEvents
-
-RETRY_DELAY_S = 0.5
-"""Seconds to wait before resubscribing to events after a leader change."""
 
 
 def start_run(context: Context, name_or_id: str, wait: WaitOptions) -> None:
@@ -38,7 +43,12 @@ def start_run(context: Context, name_or_id: str, wait: WaitOptions) -> None:
 def wait_for_run_result(context: Context, job: Service, number: int, wait: WaitOptions) -> None:
     """Wait until a job run has finished. Exit with an error unless it has completed."""
     name = job.spec.name
-    run = _wait_for_run(context, job, number, wait.start_timer())
+    goal = Goal(f"run {number} of {name}", f"use `swarm svc runs {name}` to see the result")
+
+    def describe(run: JobRun) -> Status:
+        return Pending(f"{goal.subject} is {run.state}") if run.is_open else Done()
+
+    run = wait_for(partial(_watch_run, context, job, number), describe, wait, goal)
     if run.state is not RunState.COMPLETED:
         outcome = run.note or str(run.state)
         exit_with_error(
@@ -50,39 +60,18 @@ def wait_for_run_result(context: Context, job: Service, number: int, wait: WaitO
         output.note(f"run {number} of {name} completed")
 
 
-def _wait_for_run(context: Context, service: Service, run_number: int, wait: WaitOptions) -> JobRun:
-    """Wait until a job run has finished, and return the run. Its state is checked whenever the event stream is opened,
-    and after every event for the job.
-    """
-    name = service.spec.name
+def _watch_run(
+    context: Context, job: Service, number: int, wait: WaitOptions, idle: Callable[[], None]
+) -> Iterator[JobRun]:
+    """Yield a run's state when the event stream opens, and after every event for the job."""
     # Waiting for the output of other services' failed tasks would only delay the job's events.
-    request = FollowEvents(after_index=service.version, with_output=False)
-    while True:
-        has_news = True
-        try:
-            for seen in context.stream(request, timeout_s=wait.get_remaining_s()):
-                has_news |= any(event.subject == EventSubject.JOB and event.id == service.id for event in seen.events)
-                if has_news and (run := _find_finished_run(context, service, run_number)) is not None:
-                    return run
-                has_news = False
-        except SwarmError as error:
-            if error.code is ErrorCode.TIMEOUT and wait.get_remaining_s() == 0.0:
-                text = f"run {run_number} of {name} has not finished after {wait.timeout_s:g} s"
-                exit_with_error(
-                    text, ExitCode.NOT_CONVERGED, f"the run continues; use `swarm svc runs {name}` to see the result"
-                )
-            if error.code not in RETRYABLE_ERROR_CODES:
-                fail(error)
-            sleep_blocking(RETRY_DELAY_S)
-        except KeyboardInterrupt:
-            exit_after_interrupt(
-                f"run {run_number} of {name} continues", f"use `swarm svc runs {name}` to see the result"
-            )
-
-
-def _find_finished_run(context: Context, service: Service, run_number: int) -> JobRun | None:
-    runs = context.ask(GetService(service.id)).service.runs
-    return next((run for run in runs if run.number == run_number and not run.is_open), None)
+    events = stream(context, FollowEvents(after_index=job.version, with_output=False))
+    ask = bind_ask(context, wait)
+    for index, seen in enumerate(events(wait, idle)):
+        if index == 0 or any(event.subject == EventSubject.JOB and event.id == job.id for event in seen.events):
+            yield from (run for run in ask(GetService(job.id)).service.runs if run.number == number)
+        idle()
+    raise SwarmError(ErrorCode.UNAVAILABLE, "the event stream ended")
 
 
 def list_runs(context: Context, name_or_id: str) -> None:

@@ -18,7 +18,9 @@ from swarm.commands.common.context import (
     report_usage_errors,
 )
 from swarm.commands.common.losses import fetch_effects, list_effects, omit_shown
-from swarm.commands.common.progress import WaitOptions, wait_for_service, wait_for_services
+from swarm.commands.common.progress import (
+    WaitOptions,
+)
 from swarm.commands.services.changes import (
     confirm_large_scale_up,
     print_route_changes,
@@ -27,6 +29,10 @@ from swarm.commands.services.changes import (
 from swarm.commands.services.cron_runs import wait_for_run_result
 from swarm.commands.services.file_flags import load_file_flags
 from swarm.commands.services.spec import build_scaled_spec, build_updated_spec
+from swarm.commands.services.waiting import (
+    wait_for_service,
+    wait_for_services,
+)
 from swarm.model.ids import RevisionNumber
 from swarm.model.objects import Service
 from swarm.model.specs import Route, ServiceSpec

@@ -14,17 +14,23 @@ from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, Exi
 from swarm.commands.common.listing import Listing
 from swarm.commands.common.losses import list_effects, omit_shown
 from swarm.commands.common.progress import (
+    Done,
+    Goal,
+    Pending,
     ProgressDisplay,
+    Status,
     WaitOptions,
-    exit_after_interrupt,
+    stream,
+    try_wait_for,
+)
+from swarm.commands.ingress.waiting import wait_for_routes
+from swarm.commands.services.waiting import (
     fetch_placement_advice,
     format_service_progress,
-    iter_progress,
     print_log_tail,
     wait_for_service,
     wait_for_services,
 )
-from swarm.commands.ingress.waiting import wait_for_routes
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.stack_fragments import batch_declaration
@@ -216,58 +222,50 @@ def _wait_for_services(
 
 def _wait_for_start(context: Context, request: WatchRelease) -> None:
     """Wait until the steps that need not wait are applied, so that a script's next command finds the new services."""
-    try:
-        for progress in context.stream(request, timeout_s=DETACH_WAIT_S):
-            if progress.release.result is ReleaseResult.FAILED and progress.release.phase is ReleasePhase.PREPARE:
-                _exit_with_release_error(context, progress)
-            if progress.text and not context.quiet:
-                output.note(
-                    f"note: release {request.number} of {request.name} has changed no service yet: {progress.text}; "
-                    f"run `swarm stack history {request.name}` to see its result"
-                )
-            if progress.has_started:
-                return
-    except SwarmError:
-        pass  # The release is stored, and continues regardless.
+    goal = _build_goal(request)
+
+    def describe(progress: ReleaseProgress) -> Status:
+        if progress.release.result is ReleaseResult.FAILED and progress.release.phase is ReleasePhase.PREPARE:
+            _exit_with_release_error(context, progress)
+        if progress.text and not context.quiet:
+            output.note(f"note: {goal.subject} has changed no service yet: {progress.text}; {goal.hint}")
+        return Done() if progress.has_started else Pending()
+
+    # The result is ignored: the release is stored, and continues regardless.
+    try_wait_for(stream(context, request), describe, WaitOptions(timeout_s=DETACH_WAIT_S, quiet=context.quiet), goal)
+
+
+def _build_goal(request: WatchRelease) -> Goal:
+    name = request.name
+    return Goal(f"release {request.number} of {name}", f"run `swarm stack history {name}` to see its result")
 
 
 def _follow_release(context: Context, request: WatchRelease, wait: WaitOptions) -> None:
     """Show a release's progress until it ends. Exit with an error unless it succeeds."""
-    label, history = f"release {request.number} of {request.name}", f"swarm stack history {request.name}"
-    display, shown, converged = ProgressDisplay(wait.quiet), "", set[str]()
-    last: ReleaseProgress | None = None
-    is_rolling_back = False
-    try:
-        for last in iter_progress(context, request, wait, display):
-            if last.release.phase is ReleasePhase.ROLLBACK and not is_rolling_back:
+    display, converged, is_rolling_back = ProgressDisplay(wait.quiet), set[str](), False
+
+    def describe(progress: ReleaseProgress) -> Status:
+        nonlocal is_rolling_back
+        if progress.release.phase is ReleasePhase.ROLLBACK and not is_rolling_back:
+            display.end()
+            print_log_tail(context, progress.release.failed_task)
+            output.note(f"{progress.release.error}; rolling back to release {progress.release.restores}")
+            is_rolling_back = True
+            converged.clear()
+        # Each service gets a line of its own when it has converged. The first unfinished one has the progress line.
+        for step in progress.services:
+            if step.progress.converged and step.name not in converged:
+                converged.add(step.name)
+                display.show(format_service_progress(step.name, step.progress, False))
                 display.end()
-                display.reset()
-                print_log_tail(context, last.release.failed_task)
-                output.note(f"{last.release.error}; rolling back to release {last.release.restores}")
-                is_rolling_back, converged = True, set()
-            # Each service gets a line of its own when it has converged. The first unfinished one has the progress line.
-            for step in last.services:
-                if step.progress.converged and step.name not in converged:
-                    converged.add(step.name)
-                    display.show(format_service_progress(step.name, step.progress, False))
-                    display.end()
-                    display.reset()
-            if last.release.is_running and (text := _format_release_progress(last)):
-                shown = text
-                display.show(text)
-    except TimeoutError:
-        display.end()
-        waiting = [step for step in (last.services if last else ()) if not step.progress.converged]
-        for step in waiting[:1]:
-            print_log_tail(context, step.progress.failed_task)
-        advice = f"see `swarm svc why {waiting[0].name}`" if waiting else f"see `{history}`"
-        text = f"not converged after {wait.timeout_s:g} s: {shown or f'{label} has not finished'}"
-        exit_with_error(text, ExitCode.NOT_CONVERGED, f"{advice}; the cluster keeps trying")
-    except KeyboardInterrupt:
-        display.end()
-        exit_after_interrupt(f"{label} continues", f"run `{history}` to see its result")
-    display.end()
-    assert last is not None, "a progress stream must deliver at least one report"
+        return Pending(_format_release_progress(progress)) if progress.release.is_running else Done()
+
+    result = try_wait_for(stream(context, request), describe, wait, _build_goal(request), display)
+    waiting = [step for step in (result.state.services if result.state else ()) if not step.progress.converged]
+    if result.has_timed_out and waiting:
+        print_log_tail(context, waiting[0].progress.failed_task)
+    command = f"swarm svc why {waiting[0].name}" if waiting else f"swarm stack history {request.name}"
+    last = result.get_or_exit("not converged" if waiting else "", f"see `{command}`; the cluster keeps trying")
     output.warn(dict.fromkeys(note for step in last.services for note in step.progress.notes))
     if last.release.result is not ReleaseResult.SUCCEEDED:
         _exit_with_release_error(context, last)

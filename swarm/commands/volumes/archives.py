@@ -171,7 +171,6 @@ class _ArchiveSession:
                 self.show(item.notice)
             elif item.is_error:
                 self._display.end()
-                self._display.reset()
                 output.note(item.data.decode(errors="replace").rstrip("\n"))
             else:
                 return item

@@ -14,16 +14,26 @@ from swarm.commands.common.confirmation import ScriptPolicy, confirm
 from swarm.commands.common.context import (
     DAEMON_REQUEST_TIMEOUT_S,
     Context,
-    ExitCode,
+    exit_on_error,
     exit_with_error,
-    fail,
 )
 from swarm.commands.common.losses import fetch_preview
-from swarm.commands.common.progress import ProgressDisplay, WaitOptions, exit_after_interrupt
+from swarm.commands.common.progress import (
+    Ask,
+    Done,
+    Failed,
+    Goal,
+    Pending,
+    Status,
+    WaitOptions,
+    ask_or_none,
+    bind_ask,
+    poll,
+    wait_for,
+)
 from swarm.model.states import NodeState
 from swarm.model.volumes.markers import DirectoryRole
 from swarm.plan.nodes.fencing import is_fenced
-from swarm.ports.clock import sleep_blocking
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
 from swarm.wire.messages.control import GetNode
@@ -40,16 +50,10 @@ from swarm.wire.messages.volumes import (
 
 R = TypeVar("R")
 
-POLL_INTERVAL_S = 0.5
-"""Seconds between polls for the progress of a move, a promotion or a deletion."""
 DELETION_PENDING = "pending"
 """The value of `DirectoryView.deletion` while the node has not yet deleted the directory or rejected the deletion."""
 INCLUDED_IN_PRIMARY_RELATION = "included"
 """The value of `DirectoryView.relation` for a directory whose writes are all contained in the primary."""
-
-
-class _NodeOperationFailed(Exception):
-    """Raised when a node could not perform a promotion or a deletion."""
 
 
 def fetch_directories(context: Context, view: VolumeView) -> tuple[DirectoryView, ...] | None:
@@ -251,20 +255,19 @@ def _iter_unfenced_warnings(context: Context, view: VolumeView) -> Iterator[str]
 
 def wait_for_promotions(context: Context, names: Sequence[str], wait: WaitOptions, operation: str) -> None:
     """Show progress until the volumes have their new primary directories. Exit if that fails or takes too long."""
-    _poll_until_done(lambda: _describe_pending_promotions(context, names), wait, operation, names[0])
+    _wait_for_nodes(context, lambda ask: _check_promotions(ask, names), wait, operation, names[0])
 
 
-def _describe_pending_promotions(context: Context, names: Sequence[str]) -> str:
-    """Return a description of what the promotion is waiting for, or an empty string once the promotion is complete."""
+def _check_promotions(ask: Ask, names: Sequence[str]) -> Status:
     for name in names:
-        for primary in context.ask(InspectVolume(name)).volume.homes:
+        for primary in ask(InspectVolume(name)).volume.homes:
             if primary.promotion is not None and primary.promotion.error:
-                raise _NodeOperationFailed(
-                    f"cannot promote volume {name} on {primary.hostname}: {primary.promotion.error}"
-                )
+                return Failed(f"cannot promote volume {name} on {primary.hostname}: {primary.promotion.error}")
             if primary.promotion is not None:
-                return f"{name}: waiting for the old tasks to stop and for {primary.hostname} to mark the new primary directory"
-    return ""
+                return Pending(
+                    f"{name}: waiting for the old tasks to stop and for {primary.hostname} to mark the new primary directory"
+                )
+    return Done()
 
 
 def prune(context: Context, name: str, ids: Sequence[str], wait: WaitOptions, *, is_confirmed: bool) -> None:
@@ -295,7 +298,7 @@ def prune(context: Context, name: str, ids: Sequence[str], wait: WaitOptions, *,
     # Repeat the request as it was. Naming the listed directories would force their deletion even if one was written to since.
     doomed = context.ask(PruneDirectories(name, tuple(ids)))
     if not wait.detach:
-        _poll_until_done(lambda: _describe_pending_deletions(context, name, doomed), wait, "the deletion", name)
+        _wait_for_nodes(context, lambda ask: _check_deletions(ask, name, doomed), wait, "the deletion", name)
     verb = "deleting" if wait.detach else "deleted"
     context.show(
         doomed,
@@ -319,60 +322,34 @@ def _format_total_size(directories: Sequence[DirectoryView]) -> str:
     )
 
 
-def _describe_pending_deletions(context: Context, name: str, directories: Sequence[DirectoryView]) -> str:
-    """Return a description of what the deletion is waiting for, or an empty string once the deletion is complete."""
+def _check_deletions(ask: Ask, name: str, directories: Sequence[DirectoryView]) -> Status:
     # Listing directories makes the nodes measure them, so poll the stored volume for as long as it has the answer.
-    view = _send_request_or_none(context, InspectVolume(name))
+    view = ask_or_none(ask, InspectVolume(name))
     pending = set() if view is None else {deletion.node_id for deletion in view.volume.deletions if not deletion.error}
     waiting = [directory for directory in directories if directory.node_id in pending]
     if not waiting:
         requested = {(directory.id, directory.token) for directory in directories}
-        listed = _send_request_or_none(context, ListVolumeDirectories(name)) or ()
+        listed = ask_or_none(ask, ListVolumeDirectories(name)) or ()
         remaining = [directory for directory in listed if (directory.id, directory.token) in requested]
         waiting = [directory for directory in remaining if directory.deletion == DELETION_PENDING]
         if remaining and not waiting:
-            raise _NodeOperationFailed(
+            return Failed(
                 "; ".join(
                     f"{directory.id} was not deleted: {directory.deletion or 'the request was dropped'}"
                     for directory in remaining
                 )
             )
-    return (
-        f"{name}: waiting for {', '.join(sorted({directory.node for directory in waiting}))} to delete the directories"
-        if waiting
-        else ""
-    )
+    nodes = ", ".join(sorted({directory.node for directory in waiting}))
+    return Pending(f"{name}: waiting for {nodes} to delete the directories") if waiting else Done()
 
 
 def _send_request_or_none(context: Context, request: Request[R]) -> R | None:
-    try:
-        return context.ask_or_raise(request, DAEMON_REQUEST_TIMEOUT_S)
-    except SwarmError as error:
-        if error.code is not ErrorCode.NOT_FOUND:
-            fail(error)
-        return None
+    with exit_on_error():
+        return ask_or_none(bind_ask(context, WaitOptions()), request)
 
 
-def _poll_until_done(check: Callable[[], str], wait: WaitOptions, operation: str, name: str) -> None:
-    """Poll `check` and display the progress text that it returns, until it returns an empty string. `check` raises
-    `_NodeOperationFailed` if the operation cannot succeed.
-    """
-    wait, display, hint = (
-        wait.start_timer(),
-        ProgressDisplay(wait.quiet),
-        f"run `swarm volume inspect {name}` to see the volume's state",
-    )
-    try:
-        try:
-            while (text := check()) and wait.get_remaining_s() != 0:
-                display.show(text)
-                display.remind()
-                sleep_blocking(POLL_INTERVAL_S)
-        finally:
-            display.end()
-    except _NodeOperationFailed as error:
-        exit_with_error(str(error), hint=hint)
-    except KeyboardInterrupt:
-        exit_after_interrupt(f"{operation} continues", hint)
-    if text:
-        exit_with_error(f"{operation} is not complete after {wait.timeout_s:g} s: {text}", ExitCode.NOT_CONVERGED, hint)
+def _wait_for_nodes(
+    context: Context, check: Callable[[Ask], Status], wait: WaitOptions, operation: str, name: str
+) -> None:
+    goal = Goal(operation, f"run `swarm volume inspect {name}` to see the volume's state")
+    wait_for(poll(context, check), lambda status: status, wait, goal)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from swarm.classes import frozen
@@ -10,7 +10,6 @@ from swarm.commands.common import listing, output
 from swarm.commands.common.confirmation import confirm
 from swarm.commands.common.context import (
     Context,
-    ExitCode,
     exit_with_error,
     exit_with_usage_error,
     parse_choice_flag,
@@ -18,15 +17,24 @@ from swarm.commands.common.context import (
 )
 from swarm.commands.common.listing import Listing
 from swarm.commands.common.losses import fetch_effects
-from swarm.commands.common.progress import WaitOptions
+from swarm.commands.common.progress import (
+    Ask,
+    Done,
+    Goal,
+    Pending,
+    Status,
+    WaitOptions,
+    poll,
+    try_wait_for,
+    wait_for,
+)
 from swarm.commands.volumes import csi
 from swarm.commands.volumes.backup_status import build_backup_fields, format_backup_column
-from swarm.commands.volumes.directories import POLL_INTERVAL_S, fetch_directories, format_directories
+from swarm.commands.volumes.directories import fetch_directories, format_directories
 from swarm.model.ids import NodeId
 from swarm.model.specs import Replicated
 from swarm.model.volumes.local import Volume, VolumeMoveFailure
 from swarm.model.volumes.replicas import FailoverPolicy
-from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.wire.messages.control import ListServices
 from swarm.wire.messages.losses import (
     PreviewVolumeRetention,
@@ -254,12 +262,14 @@ def move(context: Context, name: str, node: str, wait: WaitOptions) -> None:
     """Move a volume and its data to `node`, and wait until the volume's services are running there. Fail if the volume
     ends up on any other node.
     """
+    running = {} if wait.detach else _count_running_tasks(context.ask)
     view = context.ask(MoveVolume(name, node))
     target = _find_move_target(view.volume)
     if target is not None and not wait.detach:
-        wait, running = wait.start_timer(), _count_running_tasks(context, view.services)
+        wait, running = wait.start_timer(), {it: running[it] for it in view.services if it in running}
         view = _wait_for_move(context, view, node, target, wait)
-        _wait_for_restart(context, running, wait)
+        if running:
+            _wait_for_restart(context, running, wait)
     context.show(view, [name], lambda: output.print_lines([f"{name} is on {', '.join(view.homes)}"]))
 
 
@@ -275,47 +285,44 @@ def _find_move_target(volume: Volume) -> NodeId | None:
 
 
 def _wait_for_move(context: Context, view: VolumeView, node: str, target: NodeId, wait: WaitOptions) -> VolumeView:
-    name, earlier_failure, last_step = view.volume.name, view.volume.move_failure, ""
-    hint = f"run `swarm volume inspect {name}` to see the progress"
-    # A drain may start the next attempt between two polls, so a new failure stops the wait even if a move is in progress.
-    while _find_move_target(view.volume) == target and view.volume.move_failure in (None, earlier_failure):
+    name, earlier_failure = view.volume.name, view.volume.move_failure
+
+    def describe(view: VolumeView) -> Status:
+        # A drain may start the next attempt between two polls, so a new failure stops the wait even if a move is in progress.
+        if _find_move_target(view.volume) != target or view.volume.move_failure not in (None, earlier_failure):
+            return Done()
         step = view.move or f"to {node}: {_describe_primary_switch(view.volume)}"
-        if step != last_step and not context.quiet:
-            output.note(f"{name} is moving {step}")
-            last_step = step
-        if wait.get_remaining_s() == 0:
-            exit_with_error(f"{name} is still moving {step}", ExitCode.NOT_CONVERGED, hint)
-        sleep_blocking(POLL_INTERVAL_S)
-        view = context.ask(InspectVolume(name))
+        return Pending(f"{name} is moving {step}")
+
+    goal = Goal(f"the move of {name}", f"run `swarm volume inspect {name}` to see the progress")
+    view = wait_for(poll(context, lambda ask: ask(InspectVolume(name))), describe, wait, goal)
     if target not in view.volume.nodes:
         reason = _explain_failed_move(view, earlier_failure)
         exit_with_error(f"the move of {name} to {node} {reason}", hint=f"{name} is on {', '.join(view.homes)}")
     return view
 
 
-def _count_running_tasks(context: Context, services: Collection[str]) -> dict[str, int]:
-    """Return the number of running tasks of each of these services, except jobs."""
-    views = context.ask(ListServices()) if services else ()
-    specs = [(view.service.spec, view.running) for view in views]
-    return {
-        spec.name: running for spec, running in specs if spec.name in services and isinstance(spec.mode, Replicated)
-    }
+def _count_running_tasks(ask: Ask) -> dict[str, int]:
+    """Return the number of running tasks of each replicated service."""
+    views = ask(ListServices())
+    return {view.service.spec.name: view.running for view in views if isinstance(view.service.spec.mode, Replicated)}
 
 
 def _wait_for_restart(context: Context, previous_counts: Mapping[str, int], wait: WaitOptions) -> None:
     """Wait briefly for the services that were running before a volume move to restart. The move counts as successful
     even if they are slow to start.
     """
-    until_s = monotonic_seconds() + RESTART_TIMEOUT_S
-    while starting := [
-        name for name, count in _count_running_tasks(context, previous_counts).items() if count < previous_counts[name]
-    ]:
-        if wait.get_remaining_s() == 0 or monotonic_seconds() >= until_s:
-            output.note(
-                f"{', '.join(starting)} is still starting; run `swarm svc why {starting[0]}` to see the progress"
-            )
-            return
-        sleep_blocking(POLL_INTERVAL_S)
+
+    def list_starting(ask: Ask) -> list[str]:
+        return [name for name, count in _count_running_tasks(ask).items() if count < previous_counts.get(name, 0)]
+
+    remaining_s = wait.get_remaining_s()
+    limit_s = RESTART_TIMEOUT_S if remaining_s is None else min(remaining_s, RESTART_TIMEOUT_S)
+    goal = Goal(f"the restart of {', '.join(previous_counts)}", "run `swarm svc ls` to see the progress")
+    brief = WaitOptions(timeout_s=limit_s, quiet=wait.quiet)
+    result = try_wait_for(poll(context, list_starting), lambda names: Pending() if names else Done(), brief, goal)
+    if starting := result.state:
+        output.note(f"{', '.join(starting)} is still starting; run `swarm svc why {starting[0]}` to see the progress")
 
 
 def _explain_failed_move(view: VolumeView, earlier_failure: VolumeMoveFailure | None) -> str:

@@ -9,6 +9,7 @@ from typing import Any, cast
 import pytest
 from attrs import evolve
 
+from swarm.commands.cluster.drain import wait_for_drain
 from swarm.commands.common import progress
 from swarm.commands.common.context import Context, ExitCode
 from swarm.commands.common.progress import (
@@ -16,10 +17,8 @@ from swarm.commands.common.progress import (
     STALL_GRACE_S,
     ProgressDisplay,
     WaitOptions,
-    wait_for_drain,
-    wait_for_service,
-    wait_for_services,
 )
+from swarm.commands.services.waiting import wait_for_service, wait_for_services
 from swarm.executors.base import Stream
 from swarm.model.ids import Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service
@@ -165,6 +164,16 @@ def test_unchanged_status_is_repeated_as_a_periodic_reminder(capsys: pytest.Capt
         "b: 2 tasks still here (after 30 s)",
         "b: drained",
     ]
+
+
+def test_wait_without_progress_names_its_goal_after_a_moment(capsys: pytest.CaptureFixture[str]) -> None:
+    clock = Clock()
+    display = ProgressDisplay(quiet=False, clock=clock)
+    display.remind("waiting for the drill")
+    assert not capsys.readouterr().err
+    clock.now_s += progress.SILENCE_S_MAX
+    display.remind("waiting for the drill")
+    assert capsys.readouterr().err == "waiting for the drill\n"
 
 
 def test_running_countdown_is_printed_only_as_a_reminder(capsys: pytest.CaptureFixture[str]) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from swarm.commands.common import progress
 from swarm.commands.common.context import Context
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.images import images
@@ -36,7 +37,7 @@ class Cluster(Context):
     def stream(self, request: Any, timeout_s: float | None = None, idle: Any = None) -> Iterator[Any]:
         yield OfferProgress("", DIGEST, 10)
 
-    def ask(self, request: Any, timeout_s: float = 0) -> Any:
+    def ask_or_raise(self, request: Any, timeout_s: float = 0) -> Any:
         if isinstance(request, SpreadImage):
             return ("m1", "w1", "w2")
         assert isinstance(request, ListImages)
@@ -61,7 +62,7 @@ def test_push_waits_for_all_nodes_or_fails_with_a_nodes_error(
 ) -> None:
     monkeypatch.setitem(globals(), "HAVE", iter([("m1",), ("m1", "w1"), ("m1", "w1", "w2")]))
     monkeypatch.setitem(globals(), "TROUBLE", trouble)
-    monkeypatch.setattr(images, "sleep_blocking", lambda seconds: None)
+    monkeypatch.setattr(progress, "sleep_blocking", lambda seconds: None)
     try:
         images.push(Cluster(""), ["app"], (), WaitOptions())
         ended = None

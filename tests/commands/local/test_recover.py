@@ -15,6 +15,7 @@ from typer.testing import CliRunner
 from swarm.actors.backups.cluster_backup import CLUSTER_FILE_NAME, StoredClusterBackup, read_cluster_backup
 from swarm.ca import backup
 from swarm.cli import app
+from swarm.commands.common import progress
 from swarm.commands.common.context import Context
 from swarm.commands.local import recover
 from swarm.model.backups.recovery import RecoveryItem, RecoveryState, RecoveryStatus
@@ -93,9 +94,9 @@ def resume_with(state: Path, monkeypatch, *statuses: RecoveryStatus):
     begin_recovery(state)
     replies, times = itertools.chain(statuses, itertools.repeat(statuses[-1])), [0.0]
     monkeypatch.setattr(recover, "_is_daemon_running", lambda _: True)
-    monkeypatch.setattr(Context, "ask", lambda *_: next(replies))
+    monkeypatch.setattr(Context, "ask_or_raise", lambda *_: next(replies))
     monkeypatch.setattr(recover, "monotonic_seconds", lambda: times[-1])
-    monkeypatch.setattr(recover, "sleep_blocking", lambda _: times.append(times[-1] + 10))
+    monkeypatch.setattr(progress, "sleep_blocking", lambda _: times.append(times[-1] + 10))
     return run_recover(state, URL)
 
 

@@ -152,6 +152,8 @@ class Cluster(Context):
 
     def stream(self, request: Any, timeout_s: float | None = None, idle: Any = None) -> Iterator[Any]:
         yield ServiceProgress(request.id, "replicated", 1, 1, converged=True, removed=request.id not in self.services)
+        # Only a wait for a removal reads on. Unlike a real leader, this one gives a recreated service its old ID.
+        yield ServiceProgress(request.id, "", 0, 0, converged=True, removed=True)
 
 
 @pytest.fixture

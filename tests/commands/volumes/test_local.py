@@ -12,6 +12,7 @@ import typer
 from attrs import evolve, field, frozen
 
 from swarm.commands.backups.restore import RestoreOptions
+from swarm.commands.common import progress
 from swarm.commands.common.context import Context
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.volumes import directories, local
@@ -115,8 +116,7 @@ def get_exit_code(command: Callable[[], None]) -> object:
 
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (local, directories):
-        monkeypatch.setattr(module, "POLL_INTERVAL_S", 0)
+    monkeypatch.setattr(progress, "sleep_blocking", lambda seconds: None)
 
 
 def test_inspect_shows_problem_aborted_move_max_age_and_directories(capsys: Capture) -> None:
@@ -286,7 +286,7 @@ def test_promote_lists_the_choices_for_an_unknown_directory(capsys: Capture) -> 
 def test_promote_reports_a_refusal_or_a_timeout(error: str, code: int, capsys: Capture) -> None:
     leader = make_leader({InspectVolume: [make_view("w2", VolumePromotion(PromotionSource.DIRECTORY, error=error))]})
     assert get_exit_code(lambda: promote(leader, wait=WaitOptions(timeout_s=0.01))) == code
-    assert (error or "not complete after") in capsys.readouterr().err
+    assert (error or "has not finished after") in capsys.readouterr().err
 
 
 def test_prune_previews_and_waits_until_the_directory_is_gone(capsys: Capture) -> None:
