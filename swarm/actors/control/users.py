@@ -34,6 +34,7 @@ from swarm.model.objects import Cluster
 from swarm.model.rules import validate
 from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
+from swarm.model.text.list_flags import describe_removed_items
 from swarm.model.text.quote import quote_input
 from swarm.model.users import AccessToken, CredentialUse, Quota, User, UserRole, find_user_name_problem, is_in_stack
 from swarm.plan.access.credential_usage import apply_use, apply_uses, select_uses_to_store
@@ -42,7 +43,7 @@ from swarm.plan.nodes.manager_addresses import list_manager_addresses
 from swarm.plan.ownership import resolve_user
 from swarm.plan.quotas import compute_user_usage
 from swarm.plan.requests.lookup import require_cluster
-from swarm.plan.requests.refusals import LOGIN_REVOKED_MESSAGE
+from swarm.plan.requests.refusals import LOGIN_REVOKED_MESSAGE, format_quota_limits
 from swarm.plan.user_logins import accept_login, needs_invitation, revoke_credentials
 from swarm.ports.entropy import Entropy
 from swarm.runtime.actor import handles
@@ -117,6 +118,8 @@ class UsersApi(OperatorApiActor):
                 user, token = issue_login_token(cluster, user, now + request.expires_s, self._manager.entropy)
             group = _build_user_transaction(cluster, user)
             warnings = tuple(describe_stack_overlaps(view, user, request.stacks or ()))
+            if not request.is_new:
+                warnings += tuple(describe_lost_settings(require_user(cluster.people, user.name), user))
             address = self._manager.get_advertise_address()
             return group, lambda after: Invitation(describe_user(after, user, now), token, address, warnings)
 
@@ -335,6 +338,20 @@ def _apply_quota(user: User, quota: Quota | None) -> User:
     if not all(most is None or 0 <= most <= QUOTA_VALUE_MAX for most in astuple(quota)):
         raise SwarmError(ErrorCode.INVALID, f"each quota limit must be between 0 and {QUOTA_VALUE_MAX}")
     return evolve(user, quota=quota)
+
+
+def describe_lost_settings(before: User, after: User) -> Iterator[str]:
+    """Yield warnings that name the stacks and the quota limits that an update has removed."""
+    stacks, limits = {*map(str.casefold, after.stacks)}, format_quota_limits(after.quota)
+    lost = {
+        "--stack": [stack for stack in before.stacks if stack.casefold() not in stacks],
+        "--quota": [text for key, text in format_quota_limits(before.quota).items() if key not in limits],
+    }
+    for flag, items in lost.items():
+        if after.access is UserRole.DEPLOYER:
+            yield from describe_removed_items(flag, items, ())
+        elif items:
+            yield f"{flag} applies only to deployers; removed: {', '.join(items)}"
 
 
 def describe_stack_overlaps(view: StoreView, user: User, stacks: Sequence[str]) -> Iterator[str]:

@@ -33,6 +33,7 @@ from swarm.model.objects import Node
 from swarm.model.placement.constraints import find_label_problem
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Availability, NodeState, Role
+from swarm.model.text.list_flags import describe_removed_items
 from swarm.wire.messages.control import (
     FenceNode,
     GetNode,
@@ -233,12 +234,14 @@ def update(
     if not (added or label_rm or availability or role) and refuses is None:
         exit_with_usage_error("nothing to change: specify --label-add, --label-rm, --availability, --role or --refuse")
     warn_about_labels(added)
+    warnings: list[str] = []
 
     def change_spec(spec: NodeSpec) -> NodeSpec:
         missing = [key for key in label_rm if key not in spec.labels]
         if missing:
             exit_with_error(f"node {name} has no label {missing[0]!r}")
         labels = {key: value for key, value in spec.labels.items() if key not in label_rm} | added
+        warnings[:] = [] if refuses is None else describe_removed_items("--refuse", spec.refuses, refuses)
         return evolve(
             spec,
             labels=labels,
@@ -248,6 +251,7 @@ def update(
         )
 
     node = update_node_spec(context, name, change_spec)
+    output.warn(warnings)
     context.show(node, [node.node.id], lambda: output.print_lines([_get_display_name(node.node)]))
 
 

@@ -14,6 +14,7 @@ from swarm.commands.common.context import Context, exit_with_usage_error, parse_
 from swarm.model.addresses.subnets import CUSTOM_POOL_PREFIX, VXLAN_PORT
 from swarm.model.objects import Cluster
 from swarm.model.specs import ClusterSettings
+from swarm.model.text.list_flags import describe_removed_items
 from swarm.wire.messages.control import GetCluster, UpdateClusterSettings
 
 DEFAULT_REPLACE_AFTER = "default"
@@ -59,13 +60,20 @@ def update(context: Context, flag_values: dict[str, Any]) -> None:
     values = {name: _parse_setting_value(name, value) for name, value in flag_values.items()}
     with report_usage_errors():
         values["ingress"] = parse_ingress_flags(flag_values)
+    warnings: list[str] = []
 
     def build_request() -> UpdateClusterSettings:
         stored = context.ask(GetCluster())
-        return UpdateClusterSettings(stored.version, apply_changes(stored.settings, values), supports_routes=True)
+        settings = apply_changes(stored.settings, values)
+        old, new = stored.settings.ingress, settings.ingress
+        warnings[:] = [
+            *describe_removed_items("--trusted-proxies", old.trusted_proxies, new.trusted_proxies),
+            *describe_removed_items("--ingress-constraint", old.constraints, new.constraints),
+        ]
+        return UpdateClusterSettings(stored.version, settings, supports_routes=True)
 
     cluster = context.update_with_retry(build_request)
-    output.warn(list_ingress_warnings(values["ingress"]))
+    output.warn([*warnings, *list_ingress_warnings(values["ingress"])])
     if values.get("autolock"):
         output.note(AUTOLOCK_NOTICE.format(""))
     context.show(cluster, [cluster.id])

@@ -29,7 +29,12 @@ from swarm.plan.ownership import resolve_user
 from swarm.plan.quotas import describe_quota_excess, find_missing_limits
 from swarm.plan.requests.in_use import find_current_consumers
 from swarm.plan.requests.lookup import find_service
-from swarm.plan.requests.refusals import LOGIN_REVOKED_MESSAGE, refuse_requirements, require_name_ownership
+from swarm.plan.requests.refusals import (
+    LOGIN_REVOKED_MESSAGE,
+    refuse_requirements,
+    require_name_ownership,
+    suggest_quota_change,
+)
 from swarm.plan.requests.routes import admit_routes
 
 
@@ -170,7 +175,7 @@ def _authorize_revision(view: StoreView, user: User, revision: Revision) -> None
 
 
 def _check_quota(view: StoreView, user: User, spec: ServiceSpec, old_spec: ServiceSpec | None) -> None:
-    quota_hint = f"an admin can change the quota with `swarm user update {user.name} --quota`"
+    quota_hint = suggest_quota_change(user)
     if missing_limits := find_missing_limits(view, user, spec, old_spec):
         text = f"{user.name} has a quota for {' and '.join(missing_limits)}, so service {spec.name} must set a resource limit"
         flags = " ".join(f"--limit-{resource} AMOUNT" for resource in missing_limits)

@@ -20,6 +20,7 @@ from swarm.model.volumes.mounts import expand_volume_names
 from swarm.plan.quotas import describe_one_off_quota_excess, find_missing_limits
 from swarm.plan.requests.authorization import find_author
 from swarm.plan.requests.lookup import find_node, find_service, find_task
+from swarm.plan.requests.refusals import suggest_quota_change
 from swarm.plan.scheduler.one_off_exclusion import describe_one_off_task
 from swarm.plan.volumes.writer_checks import check_one_off_writer
 
@@ -142,7 +143,7 @@ def _check_quota(view: StoreView, user: User | None, service: Service) -> None:
     if user is None or user.access is UserRole.ADMIN:
         return
     spec, name = service.spec, service.spec.name
-    hint = f"an admin can change the quota with `swarm user update {user.name} --quota`"
+    hint = suggest_quota_change(user)
     if missing := find_missing_limits(view, user, build_one_off_spec(spec), None):
         text = f"{user.name} has a quota for {' and '.join(missing)}, so service {name} must set a resource limit"
         raise SwarmError(ErrorCode.DENIED, text, {"hint": hint})

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from swarm.model.access.privileges import Requirement
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.text.quote import quote_input
-from swarm.model.users import User, is_granted, owns_name, owns_stack
+from swarm.model.users import Quota, User, is_granted, owns_name, owns_stack
 
 LISTED_REFUSALS_MAX = 5
 LOGIN_REVOKED_MESSAGE = (
@@ -67,7 +67,27 @@ def _suggest_remedies(user: User, requirement: Requirement, service: str) -> lis
             f"an admin can add the setting with `swarm svc update {service}`; you may then keep that setting in later deploys"
         )
     if requirement.privilege is None:
-        hints.append(f"an admin can add a stack with `swarm user update {user.name} --stack`")
+        flags = " ".join(f"--stack {stack}" for stack in (*user.stacks, "NAME"))  # the flags replace the list
+        hints.append(f"an admin can add a stack with `swarm user update {user.name} {flags}`")
     else:
         hints.append(f"an admin can grant all host privileges with `swarm user update {user.name} --allow-power`")
     return hints
+
+
+def suggest_quota_change(user: User) -> str:
+    """Return the hint for a refusal because of a quota. It repeats every limit, since `--quota` replaces them all."""
+    limits = ",".join(format_quota_limits(user.quota).values())
+    return f"an admin can change the quota by editing the limits in `swarm user update {user.name} --quota {limits}`"
+
+
+def format_quota_limits(quota: Quota | None) -> dict[str, str]:
+    """Return each limit of a quota by its key, exactly as `--quota` takes it, such as `memory=8G`."""
+    quota, limits = quota or Quota(), {}
+    if quota.nano_cpus is not None:
+        limits["cpu"] = f"{quota.nano_cpus / 1e9:.9f}".rstrip("0").rstrip(".")
+    if (size := quota.memory_bytes) is not None:
+        units = (("G", 1 << 30), ("M", 1 << 20), ("", 1))
+        limits["memory"] = next(f"{size // factor}{unit}" for unit, factor in units if size % factor == 0)
+    if quota.tasks is not None:
+        limits["tasks"] = str(quota.tasks)
+    return {key: f"{key}={value}" for key, value in limits.items()}

@@ -265,9 +265,7 @@ def _suggest_remedy(
         case Filter.VOLUMES:
             return _suggest_volume_remedy(demand.need.stay, host), 50
         case Filter.REFUSED:
-            if set(list_refused_privileges(demand.need, node)) & set(node.description.refuses):
-                return f"start node {host} again with `swarm up --refuse none`", 10
-            return f"run `swarm node update {host} --refuse none`", 10
+            return _suggest_privilege_remedy(set(list_refused_privileges(demand.need, node)), node, host), 10
         case Filter.DEVICES:
             return _suggest_device_remedy(list_missing_devices(demand.need, node.description), host), 10
         case Filter.GPUS:
@@ -331,6 +329,15 @@ def _suggest_network_remedy(requirements: NodeRequirements, node: Node, host: st
     if requirements.needs_tunnels and TUNNEL_PLUGIN not in node.description.plugins:
         return f"install wireguard-tools and nftables on node {host}, as root, and restart the node's daemon", 8
     return "create a larger network with `swarm network create --subnet SUBNET NAME`, and attach the service to it", 6
+
+
+def _suggest_privilege_remedy(needed: set[str], node: Node, host: str) -> str:
+    """Return the command that permits the needed privileges. `--refuse` replaces the list, so it repeats the others."""
+    is_local = not needed.isdisjoint(node.description.refuses)
+    kept = ",".join(sorted(set(node.description.refuses if is_local else node.spec.refuses) - needed)) or "none"
+    if is_local:
+        return f"start node {host} again with `swarm up --refuse {kept}`"
+    return f"run `swarm node update {host} --refuse {kept}`"
 
 
 def _suggest_mesh_remedy(node: Node, spec: ServiceSpec, host: str) -> tuple[str, int]:

@@ -372,16 +372,17 @@ def remedies(world: World, spec: ServiceSpec, stay: VolumeAffinity | None = None
     return [each.remedy for each in node.obstacles]
 
 
-def test_remedy_for_a_refusal_depends_on_where_it_was_configured() -> None:
+@pytest.mark.parametrize(("others", "kept"), [((), "none"), (("binds", "devices"), "binds,devices")])
+def test_remedy_for_a_refusal_depends_on_where_it_was_configured(others: tuple[str, ...], kept: str) -> None:
     world, privileged = World(), container(isolation=Isolation(privileged=True))
     node = world.store.node(world.node("n1"))
     assert node is not None and remedies(world, privileged) == []
-    world.apply(Update(evolve(node, spec=evolve(node.spec, refuses=("privileged",)))))
-    assert remedies(world, privileged) == ["run `swarm node update n1 --refuse none`"]
+    world.apply(Update(evolve(node, spec=evolve(node.spec, refuses=("privileged", *others)))))
+    assert remedies(world, privileged) == [f"run `swarm node update n1 --refuse {kept}`"]
     node = world.store.node(node.id)
     assert node is not None
-    world.apply(Update(evolve(node, description=evolve(node.description, refuses=("privileged",)))))
-    assert remedies(world, privileged) == ["start node n1 again with `swarm up --refuse none`"]
+    world.apply(Update(evolve(node, description=evolve(node.description, refuses=("privileged", *others)))))
+    assert remedies(world, privileged) == [f"start node n1 again with `swarm up --refuse {kept}`"]
 
 
 def test_missing_device_suggests_connecting_it() -> None:
