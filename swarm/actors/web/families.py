@@ -27,8 +27,10 @@ from swarm.actors.web.exposition import (
 )
 from swarm.model.cron.runs import RunState
 from swarm.model.ids import Instant, ServiceId
+from swarm.model.specs import DiskSpace
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, NodeState, TaskState
 from swarm.model.store.view import StoreView
+from swarm.plan.conditions.disks import lacks_space
 from swarm.plan.progress.tally import ServiceTally, TaskTally
 from swarm.plan.usage import UsageTracker
 from swarm.plan.volumes.directories import find_conflicts
@@ -79,6 +81,8 @@ def collect_node_metrics(
     yield make_gauge(
         "swarm_state_free_bytes", "Free space on the disk that holds the state directory.", usage.free_bytes, BYTES_UNIT
     )
+    is_low = lacks_space(DiskSpace("", usage.size_bytes, usage.free_bytes))
+    yield make_gauge("swarm_state_disk_low", "Whether the disk that holds the state directory is nearly full.", is_low)
     yield make_counter("process_cpu_seconds", "CPU time used by the daemon.", usage.cpu_s, SECONDS_UNIT)
     yield make_gauge(
         "process_resident_memory_bytes", "Resident memory used by the daemon.", usage.resident_bytes, BYTES_UNIT

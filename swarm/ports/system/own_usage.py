@@ -33,6 +33,8 @@ class DaemonUsage:
     """The size of the Raft log, including its snapshots."""
     free_bytes: int = 0
     """The free disk space available to this user."""
+    size_bytes: int = 0
+    """The size of the disk that holds the state directory."""
 
 
 def measure_own_usage(root: Path) -> DaemonUsage:
@@ -47,6 +49,7 @@ def measure_own_usage(root: Path) -> DaemonUsage:
         started_at=_read_start_time(),
         log_bytes=_sum_file_sizes(root / "raft"),
         free_bytes=disk.f_bavail * disk.f_frsize,
+        size_bytes=disk.f_blocks * disk.f_frsize,
     )
 
 

@@ -219,7 +219,7 @@ groups:
           description: "The reason: swarm alert ls"
 
       - alert: SwarmDiskFull
-        expr: swarm_state_free_bytes < 1e9
+        expr: swarm_state_free_bytes < 1e9 unless swarm_state_disk_low == 0
         for: 5m
         labels: {severity: critical}
         annotations:
