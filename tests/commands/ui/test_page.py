@@ -256,7 +256,7 @@ async def check_storage_views(daemon: FakeUiDaemon, page: Page) -> None:
     alert = Alert("alert", AlertKind.RENEWAL_FAILED, EVIL, EVIL, EVIL, Instant(990.0), 1)
     await daemon.change(ClusterChanges(volumes=(volume,), alerts=(alert,), is_extended=True))
     for key, cells in (
-        ("6", [EVIL, "blocked", EVIL, "no replica", "never (failed)", EVIL, EVIL]),
+        ("6", [EVIL, "blocked", EVIL, "no copy", "never (failed)", EVIL, EVIL]),
         ("7", [EVIL, "failed", EVIL, "never", "", "", EVIL]),
     ):
         await page.press(key)

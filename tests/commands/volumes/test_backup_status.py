@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
 from attrs import evolve
 
+from swarm.commands.backups.settings import format_schedule
 from swarm.commands.volumes import local
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.backups.repositories import Backup
@@ -40,7 +42,7 @@ def test_list_has_a_backup_column_only_if_a_volume_is_backed_up(capsys: Capture)
 def test_inspect_shows_the_policy_the_last_backup_and_the_problem(capsys: Capture) -> None:
     local.inspect(make_leader({InspectVolume: [VIEW]}), ["data"], NOW)
     lines = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
-    start = lines.index("Backups: to offsite at 'H 3 * * *', keeping 5,7d,4w,6m")
+    start = lines.index("Backups: to offsite daily between 03:00 and 03:59 UTC, keeping 5,7d,4w,6m")
     assert lines[start + 1 : start + 6] == [
         "Together with: wal",
         "Last backup: 1a2b3c4d, 31 hours old, 2 KiB",
@@ -48,3 +50,19 @@ def test_inspect_shows_the_policy_the_last_backup_and_the_problem(capsys: Captur
         f"Backup problem: {PROBLEM}",
         "Last backup: none; a backup is running",
     ]
+
+
+@pytest.mark.parametrize(
+    ("schedule", "text"),
+    [
+        ("", "only on request"),
+        ("H * * * *", "hourly"),
+        ("@daily", "daily at 00:00 UTC"),
+        ("5 4 * * 7", "every Sunday at 04:05 UTC"),
+        ("H 5 * * H", "weekly between 05:00 and 05:59 UTC"),
+        ("0 * * * 1", "on the schedule '0 * * * 1'"),
+        ("0 */6 * * *", "on the schedule '0 */6 * * *'"),
+    ],
+)
+def test_common_schedules_are_described_in_words(schedule: str, text: str) -> None:
+    assert format_schedule(schedule) == text

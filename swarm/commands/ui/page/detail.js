@@ -127,7 +127,7 @@ export class Detail {
   volumes(row) {
     this.#part("head", "", [row.state, row.problems], () => [el("p", {}, state(row, row.state)), ...row.problems.map(buildProblem)]);
     this.#facts({
-      Node: row.nodes, Replicas: formatReplicas(row, this.cluster), Desired: row.desired_replicas ? counted(row.desired_replicas, "replica") : "",
+      Node: row.nodes, Copies: formatReplicas(row, this.cluster), Desired: row.desired_replicas ? `${row.desired_replicas} ${row.desired_replicas === 1 ? "copy" : "copies"}` : "",
       Driver: row.driver, Created: row.created_at ? `${age(this.cluster.now, row.created_at)} ago` : "",
     });
     const services = row.services.map((name) => this.cluster.at("services", name)).filter(Boolean);
@@ -150,7 +150,7 @@ export class Detail {
   #listVolumes(volumes) {
     const describe = (volume) => {
       const backups = volume.backups.map((backup) => `Backup to ${backup.target}: ${formatLastSuccess(backup, this.cluster)}${isProblem(backup) ? ` (${backup.state})` : ""}.`);
-      return [volume.replicas.length ? `Replica on ${formatReplicas(volume, this.cluster)}.` : "No replica.", ...(backups.length ? backups : ["Not backed up."])].join(" ");
+      return [volume.replicas.length ? `Copy on ${formatReplicas(volume, this.cluster)}.` : "No copy.", ...(backups.length ? backups : ["Not backed up."])].join(" ");
     };
     this.#listRows("volumes", volumes.length ? "Volumes" : "", "volumes", volumes.map((volume) => [volume, volume.name, volume.nodes, describe(volume)]));
   }

@@ -101,7 +101,7 @@ export const VIEWS = {
       plain("name", "Name", 1),
       state(),
       { key: "node", label: "Node", place: 3, text: (row) => row.nodes },
-      { key: "replicas", label: "Replicas", place: 4, text: formatReplicas, order: (row) => -(row.replicas[0]?.at ?? 0) },
+      { key: "replicas", label: "Copies", place: 4, text: formatReplicas, order: (row) => -(row.replicas[0]?.at ?? 0) },
       { key: "backup", label: "Last backup", text: formatVolumeBackups, order: (row) => -(row.backups[0]?.succeeded_at ?? 0) },
       { key: "services", label: "Services", text: (row) => row.services.join(", ") },
       plain("note", "Problem"),
@@ -123,7 +123,7 @@ export const VIEWS = {
 
 /** Return the nodes and ages of a volume's replicas: `w2, 3 min old`. */
 export function formatReplicas(row, cluster) {
-  return row.replicas.map(({ node, at, is_lost }) => `${node}${is_lost ? " (down)" : ""}, ${age(cluster.now, at)} old`).join("; ") || "no replica";
+  return row.replicas.map(({ node, at, is_lost }) => `${node}${is_lost ? " (down)" : ""}, ${age(cluster.now, at)} old`).join("; ") || "no copy";
 }
 
 /** Return the age of the latest backup: `3 h ago`. */
