@@ -12,7 +12,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from swarm.commands.ui import rows as row_builders
+from swarm.commands.ui import live_rows as row_builders
 from swarm.commands.ui.daemon import DaemonConnection
 from swarm.commands.ui.site import UiRequestHandler
 from swarm.executors.base import Stream
