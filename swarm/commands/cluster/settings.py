@@ -30,10 +30,14 @@ def inspect(context: Context, now: float) -> None:
 
 
 def _build_fields(cluster: Cluster, now: float) -> Iterable[tuple[str, str]]:
-    settings = cluster.settings
-    replace = settings.replace_after_s
     yield "ID", cluster.id
     yield "Created", f"{output.format_age(now, cluster.created_at)} ago"
+    yield from _build_setting_fields(cluster.settings)
+    yield "Removed nodes", str(len(cluster.removed_nodes))
+
+
+def _build_setting_fields(settings: ClusterSettings) -> Iterable[tuple[str, str]]:
+    replace = settings.replace_after_s
     yield "Task history limit", "all" if settings.task_history_limit < 0 else str(settings.task_history_limit)
     yield "Revision history limit", str(settings.revision_history_limit)
     yield "Heartbeat period", f"{settings.heartbeat_period_s:g} s"
@@ -50,11 +54,10 @@ def _build_fields(cluster: Cluster, now: float) -> Iterable[tuple[str, str]]:
     yield "Managers", "locked: each manager needs the unlock key after a restart" if settings.autolock else "not locked"
     yield "Rebalance", "auto: tasks move to newly available nodes" if settings.rebalances else "off"
     yield from build_ingress_fields(settings.ingress)
-    yield "Removed nodes", str(len(cluster.removed_nodes))
 
 
 def update(context: Context, flag_values: dict[str, Any]) -> None:
-    """Apply the given changes, and show the result."""
+    """Apply the given changes. Print the cluster's ID on stdout, and what changed on stderr."""
     if not flag_values:
         exit_with_usage_error("nothing to change: run `swarm cluster update --help` to list the settings")
     values = {name: _parse_setting_value(name, value) for name, value in flag_values.items()}
@@ -62,8 +65,12 @@ def update(context: Context, flag_values: dict[str, Any]) -> None:
         values["ingress"] = parse_ingress_flags(flag_values)
     warnings: list[str] = []
 
+    previous = ClusterSettings()
+
     def build_request() -> UpdateClusterSettings:
+        nonlocal previous
         stored = context.ask(GetCluster())
+        previous = stored.settings
         settings = apply_changes(stored.settings, values)
         old, new = stored.settings.ingress, settings.ingress
         warnings[:] = [
@@ -73,10 +80,26 @@ def update(context: Context, flag_values: dict[str, Any]) -> None:
         return UpdateClusterSettings(stored.version, settings, supports_routes=True)
 
     cluster = context.update_with_retry(build_request)
+    if not context.quiet:
+        for line in _describe_changes(previous, cluster.settings):
+            output.note(line)
     output.warn([*warnings, *list_ingress_warnings(values["ingress"])])
     if values.get("autolock"):
         output.note(AUTOLOCK_NOTICE.format(""))
     context.show(cluster, [cluster.id])
+
+
+def _describe_changes(old: ClusterSettings, new: ClusterSettings) -> list[str]:
+    """Return a line for each changed setting, in the words of `swarm cluster inspect`."""
+    before, after = dict(_build_setting_fields(old)), dict(_build_setting_fields(new))
+    lines = [
+        f"{name}: {before.get(name, 'none')} -> {after.get(name, 'none')}"
+        for name in before | after
+        if before.get(name) != after.get(name)
+    ]
+    if old.ingress.acme_root != new.ingress.acme_root and before.get("ACME root") == after.get("ACME root"):
+        lines.append("ACME root: replaced")  # Its field only counts the certificates.
+    return lines or ["nothing changed: the cluster already has these settings"]
 
 
 def _parse_setting_value(name: str, value: Any) -> Any:
