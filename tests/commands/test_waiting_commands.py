@@ -73,7 +73,7 @@ REMOVAL = evolve(SERVICE, done=override(CONVERGED, removed=True))
 RELEASE = Wait(
     "WatchRelease",
     "pulling images",
-    override(ReleaseProgress(Release(NAME, 1), text="pulling images")),
+    override(ReleaseProgress(Release(NAME, 1), text="pulling images", has_started=True)),
     override(ReleaseProgress(Release(NAME, 1, result=ReleaseResult.SUCCEEDED))),
 )
 BACKUP = Wait(
@@ -257,6 +257,13 @@ def test_timeout_also_ends_a_wait_during_an_outage(line, run):
 def test_rebalance_cancels_its_move_after_a_timeout_but_not_after_ctrl_c(run):
     assert run("rebalance", "timeout", "--timeout 3s").changes == {"StartTaskMove": 1, "CancelTaskMove": 1}
     assert run("rebalance", "interrupt").changes == {"StartTaskMove": 1}
+
+
+@pytest.mark.parametrize("line", [line for line in WAITS if not line.startswith(("drill", "stack rm"))])
+def test_detached_command_does_not_wait_or_says_why_it_must(line, run):
+    result = run(line, "nothing", "-d")
+    assert result.code == ExitCode.DONE, result.err
+    assert bool(result.took_s) == ("--detach has no effect" in result.err) == (line == "rebalance")
 
 
 def test_push_resumes_the_transfers_that_a_restart_has_ended(run, monkeypatch):

@@ -57,6 +57,11 @@ def rebalance(context: Context, service: str, plan_only: bool, wait: WaitOptions
         rows = [(move.task_name, move.source, move.target, move.why) for move in moves]
         context.show(moves, [move.task_id for move in moves], lambda: _print_plan(rows))
         return
+    if wait.detach:
+        output.note(
+            "note: --detach has no effect, because this command starts each move after the previous one; "
+            "`swarm cluster update --rebalance auto` moves tasks in the background"
+        )
     done: list[TaskMove] = []
     # This request is never retried: if only its reply was lost, a second one would move two tasks at once.
     while (move := context.ask(StartTaskMove(service))) is not None:

@@ -80,11 +80,15 @@ def _share_image(context: Context, name: str) -> str:
         return upload_image(context, require_local_image(name))
 
 
-def push_over_ssh(target: str, images: Sequence[str], nodes: Sequence[str]) -> None:
+def push_over_ssh(target: str, images: Sequence[str], nodes: Sequence[str], wait: WaitOptions) -> None:
     """Send local images over SSH to a manager, which distributes them to the nodes. No local node is required."""
     if target.startswith("-"):
         exit_with_usage_error(f"--over {target}: expected USER@HOST")
     receiving = ["swarm", "image", "receive", *(word for name in nodes for word in ("--node", name))]
+    if wait.detach:
+        receiving.append("--detach")
+    if wait.timeout_s is not None:
+        receiving += ["--timeout", f"{wait.timeout_s:.12g}s"]
     try:
         with subprocess.Popen(["docker", "save", "--", *images], stdout=subprocess.PIPE) as saving:
             done = subprocess.run(["ssh", "-C", target, shlex.join(receiving)], stdin=saving.stdout, check=False)

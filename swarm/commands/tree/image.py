@@ -52,7 +52,7 @@ def push(
     from swarm.commands.images import images as commands
 
     if over:
-        commands.push_over_ssh(over, images, node or ())
+        commands.push_over_ssh(over, images, node or (), wait)
     else:
         commands.push(context, images, node or (), wait)
 

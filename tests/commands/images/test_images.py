@@ -24,11 +24,13 @@ def test_push_over_ssh_pipes_images_unchanged_and_quotes_arguments(
         (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
         (tmp_path / name).chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
-    images.push_over_ssh("root@m1", ["app:1", "web"], ["w1", "w;2"])
+    images.push_over_ssh("root@m1", ["app:1", "web"], ["w1", "w;2"], WaitOptions())
     assert capfd.readouterr().out.splitlines() == [
         "-C root@m1 swarm image receive --node w1 --node 'w;2'",
         "save -- app:1 web",
     ]
+    images.push_over_ssh("root@m1", ["web"], [], WaitOptions(detach=True, timeout_s=90))
+    assert "swarm image receive --detach --timeout 90s" in capfd.readouterr().out
 
 
 class Cluster(Context):
