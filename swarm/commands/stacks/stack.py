@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from typing import Any
 
 from swarm.commands.common import listing, output
@@ -33,6 +34,7 @@ from swarm.commands.stacks.sources import (
     read_file,
     read_process_environment,
 )
+from swarm.model.objects import Service
 from swarm.model.states import FileKind
 from swarm.plan.stacks.steps import group_by_start_order
 from swarm.runtime.errors import SwarmError
@@ -145,19 +147,12 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions, *, is_conf
     if [name for name in inventories if _remove_releases(context, name, keeps_history=True)]:
         everything = fetch_inventory(context)
         inventories = {name: everything.filter_by_stack(name) for name in inventories}
-    remaining = {
-        view.service.spec.name: view.service for inventory in inventories.values() for view in inventory.services
-    }
-    backed_up = fetch_volumes_with_policy(context, remaining.values())
-    covered = fetch_covered_volumes(context, remaining.values())
-    wait = wait.start_timer()
+    services = [view.service for inventory in inventories.values() for view in inventory.services]
+    backed_up = fetch_volumes_with_policy(context, services)
+    covered = fetch_covered_volumes(context, services)
     try:
-        for group in reversed(group_by_start_order([service.spec for service in remaining.values()])):
-            for service in [context.ask(RemoveService(remaining.pop(name).id)) for name in group]:
-                wait_for_service(context, service, wait, is_removal=True)
+        _remove_services(context, services, wait, any(it.networks or it.files for it in inventories.values()))
     except SystemExit:
-        for service in remaining.values():  # The wait failed; remove the rest without ordering rather than not at all.
-            context.ask(RemoveService(service.id))
         report_ended_backups(context, covered)
         output.note(
             f"hint: run `swarm stack rm {' '.join(names)}` again to remove the remaining networks, secrets and configs"
@@ -179,6 +174,24 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions, *, is_conf
         )
     removed_names = list(inventories)
     context.show(removed_names, removed_names)
+
+
+def _remove_services(context: Context, services: Sequence[Service], wait: WaitOptions, has_other_objects: bool) -> None:
+    """Remove services in reverse start order, or all at once with `--detach`.
+
+    Even a detached command waits if it has other objects to remove, because they are in use until the tasks have exited.
+    """
+    remaining, wait = {service.spec.name: service for service in services}, wait.start_timer()
+    groups = list(reversed(group_by_start_order([service.spec for service in services])))
+    try:
+        for group in [list(chain(*groups))] if wait.detach else groups:
+            for service in [context.ask(RemoveService(remaining.pop(name).id)) for name in group]:
+                if has_other_objects or not wait.detach:
+                    wait_for_service(context, service, wait, is_removal=True)
+    except SystemExit:
+        for service in remaining.values():  # The wait failed; remove the rest without ordering rather than not at all.
+            context.ask(RemoveService(service.id))
+        raise
 
 
 def _describe_removal(context: Context, name: str, inventory: ClusterInventory) -> Iterator[str]:

@@ -200,13 +200,21 @@ def rm(
     names: Annotated[
         list[str], typer.Argument(metavar="NAME...", help="Stack names", autocompletion=completion.stacks)
     ],
+    is_detached: Annotated[
+        bool,
+        typer.Option(
+            "--detach",
+            "-d",
+            help="Stop all services at once, and wait only if networks, secrets or configs remain to be removed",
+        ),
+    ] = False,
     timeout: Timeout = None,
     yes: Yes = False,
 ) -> None:
     """Remove stacks with their networks, secrets and configs; volumes are kept."""
     from swarm.commands.stacks import stack
 
-    stack.remove(context, names, build_wait_options(False, timeout, context.quiet), is_confirmed=yes)
+    stack.remove(context, names, build_wait_options(is_detached, timeout, context.quiet), is_confirmed=yes)
 
 
 @app.command("export")

@@ -466,6 +466,18 @@ def test_services_are_removed_in_reverse_start_order(cluster: Cluster, capsys: p
     assert removed == ["id-s_web", "id-s_migrate", "id-s_db"]
 
 
+@pytest.mark.parametrize("has_network", [False, True])
+def test_detached_stack_rm_waits_only_to_remove_other_objects(has_network, cluster, monkeypatch, capsys):
+    deploy(cluster, ORDERED, capsys)
+    if not has_network:
+        cluster.networks.clear()
+    left_at_each_wait = []
+    monkeypatch.setattr(stack, "wait_for_service", lambda *_, **__: left_at_each_wait.append(len(cluster.services)))
+    stack.remove(cluster, ["s"], WaitOptions(detach=True))
+    assert left_at_each_wait == ([0, 0, 0] if has_network else [])
+    assert not (cluster.services or cluster.networks)
+
+
 def test_interrupted_stack_rm_still_removes_the_remaining_services(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
