@@ -20,8 +20,8 @@ from swarm.commands.common import completion, output
 from swarm.commands.common.confirmation import ScriptPolicy, confirm
 from swarm.commands.common.context import Context
 from swarm.commands.common.listing import Listing, show_list
-from swarm.commands.common.progress import print_log_tail
 from swarm.commands.compose.export import dump_compose_yaml
+from swarm.commands.services.waiting import print_log_tail
 from swarm.model.ids import TaskId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ServiceSpec
