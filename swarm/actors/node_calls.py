@@ -2,7 +2,8 @@
 
 A worker is linked only to the manager that it dialed, which need not be the leader. A request takes the direct link if
 there is one. Otherwise each of the other managers is asked in turn to relay it over its own link, so a route has at
-most two hops. A request that may have taken effect is never repeated, unless it is idempotent.
+most two hops. A request that may have taken effect is never repeated, unless it is idempotent. So that a hung
+manager cannot use up the only attempt, a harmless probe first finds a manager that reaches the node.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import trio
 from swarm.actors.context import ManagerContext
 from swarm.classes import frozen
 from swarm.model.ids import NodeId
+from swarm.model.logs import LogOptions
 from swarm.model.states import NodeState
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request, Subscribe
@@ -36,6 +38,8 @@ R = TypeVar("R")
 
 CONCURRENT_NODES_MAX = 50
 """The number of nodes that are queried concurrently. A healthy node replies within 0.1 s."""
+PROBE_TIMEOUT_S = 10.0
+"""Seconds to wait for any manager to reach the node, after which the managers are tried in their usual order."""
 OUTCOME_UNKNOWN_CODES = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.TIMEOUT, ErrorCode.ACTOR_DIED})
 """The errors after which a request may or may not have taken effect."""
 _FROM_NODE_DETAIL = "from_node"
@@ -197,7 +201,10 @@ async def _try_routes(
             raise
     failure: SwarmError = NodeNotConnected()
     message = rule.wrap(node_id, request)
-    for relay in () if is_last_hop else links.list_manager_actors(get_declaration(message).to):
+    managers = [] if is_last_hop else links.list_manager_actors(get_declaration(message).to)
+    if len(managers) > 1 and not rule.is_idempotent:
+        managers.insert(0, managers.pop(await _probe_managers(links, node_id)))
+    for relay in managers:
         try:
             return await send(relay, message)
         except SwarmError as error:
@@ -206,6 +213,29 @@ async def _try_routes(
             if error.code is not ErrorCode.NOT_FOUND:  # this manager may be the one with the link
                 failure = error
     raise failure
+
+
+async def _probe_managers(links: NodeLinks, node_id: NodeId) -> int:
+    """Return the index in `list_manager_actors` of the first manager to reach the node, or 0 if none does.
+
+    The probe reads the logs of no tasks, because that has no effect and every version relays it.
+    """
+    message, found = relays.RelayLogs(node_id, ReadLogs((), LogOptions())), 0
+    managers = links.list_manager_actors(get_declaration(message).to)
+
+    async def probe(index: int) -> None:
+        nonlocal found
+        with suppress(SwarmError):
+            async with managers[index].stream(message, window=1) as lines:
+                await anext(aiter(lines), None)
+            found = index
+            scope.cancel()
+
+    with trio.move_on_after(PROBE_TIMEOUT_S) as scope:
+        async with trio.open_nursery() as nursery:
+            for index in range(len(managers)):
+                nursery.start_soon(probe, index)
+    return found
 
 
 def _may_try_next_manager(error: SwarmError, rule: RelayRule) -> bool:

@@ -14,19 +14,20 @@ from swarm.actors.manager.relay import NodeRelay
 from swarm.actors.node_calls import RELAY_RULES, NodeNotConnected, RelayRule, ask_node, stream_node, unwrap_request
 from swarm.ca.identity import PeerRole
 from swarm.executors.base import LogOptions
-from swarm.model.ids import NodeId
+from swarm.model.ids import NodeId, NodeNumber, TaskId
 from swarm.runtime import open_scope
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.codec import get_declaration
 from swarm.wire.messages.data_mounts import DeleteAnonymousVolume
 from swarm.wire.messages.doctor import ExamineNode, ProbeConnectivity, ProbeServices
 from swarm.wire.messages.node import ReadLogs
-from swarm.wire.messages.relays import RelayRequest
+from swarm.wire.messages.relays import RelayLogs, RelayRequest
 from swarm.wire.messages.traffic import NodeLogPage, ReadNodeLog
 from swarm.wire.messages.volume_moves import MeasureDirectories
 from swarm.wire.registry import MANAGERS, At, list_declarations
 
 NODE = NodeId("w1")
+PROBE = ReadLogs((), LogOptions())
 READ, WRITE = MeasureDirectories("data", wants_sizes=False), DeleteAnonymousVolume("data")
 
 
@@ -60,6 +61,9 @@ class FakePeer:
 
     @asynccontextmanager
     async def stream(self, request: object, *, window: int) -> AsyncIterator[AsyncIterator[Any]]:
+        if request in (PROBE, RelayLogs(NODE, PROBE)):  # a failed probe leaves the managers in the order given
+            raise NodeNotConnected
+
         async def iter_items() -> AsyncIterator[Any]:
             if self.reply is not None:
                 yield self.reply
@@ -111,12 +115,12 @@ async def test_stream_changes_its_route_only_before_the_first_item() -> None:
         items.append(item)
 
     with pytest.raises(SwarmError):
-        await stream_node(FakeLinks({}, peers), NODE, ReadLogs((), LogOptions()), consume, window=1)
+        await stream_node(FakeLinks({}, peers), NODE, ReadLogs((TaskId("t"),), LogOptions()), consume, window=1)
     assert items == ["line"]
 
 
 @pytest.mark.parametrize(
-    "message", [READ, WRITE, ExamineNode(), ProbeServices(images=("a",)), ProbeConnectivity(1, ())]
+    "message", [READ, WRITE, ExamineNode(), ProbeServices(images=("a",)), ProbeConnectivity(NodeNumber(1), ())]
 )
 async def test_relay_delivers_the_same_request_and_only_over_its_own_links(message: Any) -> None:
     node, third = FakePeer(), FakePeer()

@@ -188,3 +188,17 @@ def test_request_with_an_effect_is_not_repeated_after_a_lost_reply(
 
     assert_no_violations("relays", story)
     assert len(receivers) == 1
+
+
+@pytest.mark.parametrize("use_feature", [run_exec, upload_image, prune_volume])
+def test_hung_manager_does_not_fail_a_request_that_another_manager_can_relay(
+    use_feature: Callable[[World], Awaitable[None]],
+) -> None:
+    async def story(world: World) -> None:
+        (unrelated,) = set(MANAGERS) - {"m1", await boot_with_distant_worker(world)}
+        world.pause(unrelated)
+        await use_feature(world)
+        assert unrelated in list_linked_nodes(world, "m1"), "the request waited for the link to close"
+        world.resume(unrelated)
+
+    assert_no_violations("relays", story)
