@@ -20,6 +20,7 @@ from swarm.commands.common.progress import (
     wait_for,
 )
 from swarm.model.ingress.names import normalize_host
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.wire.messages.certificates import (
     CertificateView,
     ListCertificates,
@@ -62,7 +63,7 @@ def _format_relative_time(instant: float, now: float) -> str:
 
 
 def _describe_problem(certificate: CertificateView) -> str:
-    if not certificate.next_attempt_at or "checking every" in certificate.problem:
+    if not certificate.next_attempt_at or ReleasedPhrase.ADDRESS_POLLED in certificate.problem:
         return certificate.problem
     return f"{certificate.problem}; next attempt at {output.format_time(certificate.next_attempt_at)}"
 

@@ -160,7 +160,7 @@ def sanitize_record(record: AuditRecord) -> AuditRecord:
     """
     most = REJECTED_OBJECTS_MAX if record.retention is Retention.REJECTIONS else RECORD_OBJECTS_MAX
     omitted = len(record.objects) - most
-    detail = record.detail if omitted <= 0 else f"{omitted} more objects; {record.detail}".removesuffix("; ")
+    detail = record.detail if omitted <= 0 else "; ".join(filter(None, (f"{omitted} more objects", record.detail)))
     return evolve(
         record,
         author=_sanitize_text(record.author),

@@ -13,12 +13,13 @@ from attrs import evolve
 
 from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.specs import NodeDescription
 
-NOT_ROOT_REASON = "the node does not run as root"
-ENGINE_OWN_NETWORK_REASON = "the Docker Engine has its own network, like a rootless engine or one in a virtual machine"
-ENGINE_REMOTE_REASON = "the Docker Engine may run on another machine"
-ENGINE_PODMAN_REASON = "Podman removes a network's bridge when no container is attached, unlike Docker Engine"
+NOT_ROOT_REASON = ReleasedPhrase.NOT_ROOT.value
+ENGINE_OWN_NETWORK_REASON = ReleasedPhrase.ENGINE_OWN_NETWORK.value
+ENGINE_REMOTE_REASON = ReleasedPhrase.ENGINE_REMOTE.value
+ENGINE_PODMAN_REASON = ReleasedPhrase.ENGINE_PODMAN.value
 SETUP_REASONS = frozenset({NOT_ROOT_REASON, ENGINE_OWN_NETWORK_REASON, ENGINE_REMOTE_REASON, ENGINE_PODMAN_REASON})
 """The reasons for a missing feature that result from the node's intended configuration. Any other reason indicates a fault.
 """

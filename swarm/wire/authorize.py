@@ -10,14 +10,11 @@ from __future__ import annotations
 from collections.abc import Container
 
 from swarm.ca.identity import Peer, PeerRole
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.registry import At, WireMessage
 
-NODE_REMOVED_MESSAGE = (
-    "this node was removed from the cluster; `swarm leave --force` stops its tasks and erases its state, so "
-    "that the node can join "
-    "again with a token"
-)
+NODE_REMOVED_MESSAGE = ReleasedPhrase.NODE_REMOVED.value
 """The error that `swarm status` shows on a removed node. The text does not mention a specific request, because all
 requests from such a node are rejected.
 """
@@ -27,6 +24,10 @@ CERTIFICATE_REPLACED_MESSAGE = (
     "this certificate was replaced when the manager's disk was locked, so the node must be running from an old copy "
     "of the disk; run `swarm leave --force` to erase that copy, then join again with a token"
 )
+
+
+class LocalOnlyError(SwarmError):
+    """A user has sent, through a login, a message that only the node's local socket accepts."""
 
 
 def authorize_sender(
@@ -68,7 +69,7 @@ def authorize_sender(
         if declaration.at is not At.NODE:
             return caller  # the router checks the user's permissions next
         hint = "run `swarm context use local` to switch back to the local node"
-        raise SwarmError(ErrorCode.DENIED, LOCAL_ONLY_MESSAGE, {"hint": hint})
+        raise LocalOnlyError(ErrorCode.DENIED, LOCAL_ONLY_MESSAGE, {"hint": hint})
     allowed = ", ".join(sorted(role.value for role in declaration.roles))
     raise _make_denied_error(declaration, caller, f"the message may only be sent by: {allowed}")
 

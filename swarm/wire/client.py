@@ -18,6 +18,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, Self, TypeVar, cast
 
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.ports.clock import monotonic_seconds
 from swarm.ports.storage.default_paths import CONTEXT_SCHEME
 from swarm.ports.storage.paths import format_start_advice
@@ -232,7 +233,7 @@ class LocalClient:
         self.close()
         reason_suffix = f": {error.strerror}" if error is not None and error.strerror else ""
         text = (
-            f"the daemon at {self.path} closed the connection{reason_suffix}; the request may have taken effect: check before "
+            f"the daemon at {self.path} closed the connection{reason_suffix}; {ReleasedPhrase.OUTCOME_UNKNOWN}: check before "
             "repeating it"
         )
         return SwarmError(ErrorCode.UNAVAILABLE, text)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.runtime.errors import ActorCrashed, ActorDied, AskTimeout, ErrorCode, SwarmError, WouldDeadlock
 
-OUTCOME_UNKNOWN_MESSAGE = "the request may have taken effect: check before repeating it"
+OUTCOME_UNKNOWN_MESSAGE = f"{ReleasedPhrase.OUTCOME_UNKNOWN}: check before repeating it"
 
 
 def error_from_wire(code: str, text: str, details: dict[str, str]) -> SwarmError:

@@ -20,12 +20,13 @@ from typing import Protocol
 import trio
 
 from swarm.ca.identity import LOCAL, Peer
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.ports.network.net import DialError, Transport, TransportClosed
 from swarm.ports.system.login_user import get_login_name
 from swarm.wire.mux.frames import FrameError, add_length_prefix, pop_prefixed_message
 
 LOCAL_SOCKET_DESCRIPTION = "the local socket"
-LOCAL_SOCKET_USER_PREFIX = "the local socket of "
+LOCAL_SOCKET_USER_PREFIX = ReleasedPhrase.LOCAL_SOCKET_USER.value
 """The text that precedes the login name in the remote address of a local client. The address appears in the service
 history.
 """

@@ -11,7 +11,7 @@ from swarm.actors.backups.volume_backup_job import back_up_volumes
 from swarm.actors.backups.volume_restore_job import restore_volumes
 from swarm.model.backups.operations import OperationKind
 from swarm.plan.backups.operations import RESTORE_KINDS
-from swarm.ports.backups.restic import NOT_INSTALLED_MESSAGE, ResticError, ResticErrorKind
+from swarm.ports.backups.restic import ResticError, ResticErrorKind
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.backup_jobs import BackupJob, BackupJobResult
 
@@ -31,10 +31,7 @@ async def run_job(job: BackupJob, tools: JobTools) -> BackupJobResult:
     try:
         return await function(job, tools)
     except ResticError as error:
-        if error.kind is ResticErrorKind.NOT_INSTALLED:
-            is_restic = str(error) == NOT_INSTALLED_MESSAGE  # otherwise a program that restic needs, such as ssh
-            return _build_failure(job, tools, "apt-get install restic" if is_restic else str(error))
-        if error.kind in (ResticErrorKind.INCOMPLETE, ResticErrorKind.KILLED):
+        if error.kind in (ResticErrorKind.NOT_INSTALLED, ResticErrorKind.INCOMPLETE, ResticErrorKind.KILLED):
             return _build_failure(job, tools, str(error))  # the node is at fault, not the target
         return BackupJobResult(f"{job.target or job.access.connection.url} says: {error}")
     except SwarmError as error:

@@ -13,6 +13,7 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.ids import NodeId, RaftId
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.runtime.message import Message, Request, Subscribe
 from swarm.runtime.ref import Ref
 from swarm.wire.messages.node import MemberView
@@ -21,7 +22,7 @@ from swarm.wire.messages.raft import RaftPeer
 if TYPE_CHECKING:
     from swarm.raft.recovery import RecoveryConditions
 
-NO_QUORUM_TEXT = "too few managers can reach each other"
+NO_QUORUM_TEXT = ReleasedPhrase.NO_QUORUM.value
 """The text that every "no leader" error contains. A starting node uses it to show a milder message at first."""
 
 

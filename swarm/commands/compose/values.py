@@ -34,6 +34,8 @@ class ComposeDiagnostics:
     """The problems and warnings of a file, in the order in which they were found."""
 
     problems: list[str] = field(factory=list)
+    refused: list[ComposeValue] = field(factory=list, repr=False, eq=False)
+    """The values that have a problem."""
     _warned: dict[tuple[str, str, str], list[ComposeValue]] = field(factory=dict)
     """The locations of each warning, by file, key and message."""
 
@@ -70,12 +72,13 @@ class ComposeValue:
     def refuse(self, reason: str) -> None:
         """Record an error, which makes the file unusable."""
         self.findings.problems.append(self.format_message(reason))
+        self.findings.refused.append(self)
 
     @property
     def is_refused(self) -> bool:
         """True if an error was recorded for this value or a part of it. The parsed result is then only a placeholder."""
-        beginnings = tuple([f"{self.line}: {self.path}{mark}" for mark in ":.["])
-        return any(problem.startswith(beginnings) for problem in self.findings.problems)
+        paths = (it.path for it in self.findings.refused if it.line == self.line)
+        return any(path == self.path or path.startswith((f"{self.path}.", f"{self.path}[")) for path in paths)
 
     def warn(self, text: str) -> None:
         """Record a warning about this value. A warning means that the file is usable but may not behave as the user

@@ -13,6 +13,7 @@ from swarm.commands.common.context import Context, exit_with_error, exit_with_us
 from swarm.commands.common.listing import Listing
 from swarm.model.image import find_image_problem
 from swarm.model.image import get_registry_host as get_image_registry_host
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.states import FileKind
 from swarm.plan.images.registry_credentials import (
     DOCKER_HUB,
@@ -62,7 +63,7 @@ def _store_renewable_login(context: Context, host: str, login: RegistryLogin) ->
     try:
         context.ask_or_raise(CreateRegistryLogin(host, login.username, login.command), COMMAND_TIMEOUT_S)
     except SwarmError as error:
-        if error.code is not ErrorCode.INVALID or not error.text.startswith("unknown message"):
+        if error.code is not ErrorCode.INVALID or not error.text.startswith(ReleasedPhrase.UNKNOWN_MESSAGE):
             fail(error)
         # An older leader can only run the command of a login that is already stored.
         _store_login(context, host, login)

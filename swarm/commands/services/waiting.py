@@ -22,6 +22,7 @@ from swarm.commands.common.progress import (
 )
 from swarm.model.ids import TaskId
 from swarm.model.objects import Service
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.reports.progress import ServiceProgress, compute_stable_period_s
 from swarm.ports.clock import monotonic_seconds
 from swarm.runtime.errors import SwarmError
@@ -194,8 +195,10 @@ def format_service_progress(name: str, progress: ServiceProgress, is_removal: bo
         return ", ".join([f"{name}: {progress.text}", *progress.blocked[:2]])
     counts = f"{progress.running}/{progress.desired}" if progress.desired else ""
     if progress.converged and counts:
-        return f"{name}: {progress.text}" + (" and stable" if progress.text.endswith("running") else "")
-    has_counts = not counts or progress.text.startswith(f"{progress.running} of {progress.desired} ")
+        return f"{name}: {progress.text}" + (
+            " and stable" if progress.text.endswith(ReleasedPhrase.TASKS_RUNNING) else ""
+        )
+    has_counts = not counts or progress.text.startswith(f"{progress.running} ")
     has_error = progress.last_error in progress.text  # Always true for an empty error.
     failure = "" if has_error else f"the last task {progress.last_error}"
     parts = ["" if has_counts else counts, progress.text, *progress.blocked[:2], failure]

@@ -41,7 +41,7 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
     sources = load_compose_files(files, environment)
     stack = load_stack(name, sources, environment)
     if options.build and should_build(context, plan=options.plan):
-        build_images(stack, [file.name for file in sources], environment)
+        build_images(stack, ["-" if file.is_stdin else file.name for file in sources], environment)
     views = context.ask(ListServices())
     services = [view.service for view in views]
     declaration = pin_images(

@@ -216,7 +216,7 @@ def build_images(stack: Stack, files: Sequence[str], environment: Mapping[str, s
 
     `environment` holds the variables that the files were read with, if they differ from this process's.
     """
-    if "standard input" in files:
+    if "-" in files:
         exit_with_error("--build needs a file: standard input has already been read")
     environment = {
         # A provenance attestation holds the time of the build. With the containerd store, it would give an unchanged

@@ -33,6 +33,7 @@ from swarm.commands.services.waiting import (
 )
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.stack_fragments import batch_declaration
 from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult, ReleaseStep, StepVerb
 from swarm.model.users import UserRole, is_in_stack
@@ -111,8 +112,8 @@ def find_fallback(
 def _is_unsupported(error: SwarmError) -> bool:
     """Return True if a request about releases failed because a node or manager runs an older version."""
     # Older nodes report this only in the text, whose wording differs between their versions.
-    is_unknown = error.code is ErrorCode.INVALID and "message 'stacks." in error.text
-    return is_unknown or (error.code is ErrorCode.PRECONDITION and "an older version of swarm" in error.text)
+    is_unknown = error.code is ErrorCode.INVALID and ReleasedPhrase.UNKNOWN_STACK_MESSAGE in error.text
+    return is_unknown or (error.code is ErrorCode.PRECONDITION and ReleasedPhrase.OLDER_VERSION in error.text)
 
 
 def show_plan(context: Context, result: DeployResult) -> None:

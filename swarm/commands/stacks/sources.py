@@ -65,7 +65,7 @@ def load_compose_files(files: Sequence[str], environment: Mapping[str, str] | No
         try:
             data = read_file(file)
             name, directory = ("standard input", Path.cwd()) if file == "-" else (file, Path(file).absolute().parent)
-            sources.append(ComposeFile(name, decode_compose_file(data), str(directory)))
+            sources.append(ComposeFile(name, decode_compose_file(data), str(directory), is_stdin=file == "-"))
         except (OSError, ValueError) as error:
             exit_with_usage_error(f"{file}: {describe_read_error(error)}")
     return sources

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import trio
 
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.runtime.errors import SwarmError
 from swarm.wire.local_link import DaemonLink, open_daemon_link
 
@@ -39,4 +40,4 @@ class DaemonConnection:
 
 def describe_interruption(error: SwarmError) -> str:
     """Return the error message for an ended stream. Omit its warning about retries, which applies only to writes."""
-    return error.text.partition("; the request may have taken effect")[0]
+    return error.text.partition(f"; {ReleasedPhrase.OUTCOME_UNKNOWN}")[0]

@@ -151,6 +151,7 @@ class EventRow:
     by: str
     note: str
     at: float
+    is_about_task: bool
 
 
 @frozen
@@ -278,9 +279,8 @@ def build_task_row(view: TaskView) -> TaskRow:
     task, status = view.task, view.task.status
     state, reason = _format_enum(status.state), "" if task.reason is None else task.reason.text
     is_waiting = task.is_live and status.state <= TaskState.PENDING
-    if not task.is_live and not status.state.is_terminal:
+    if is_stopping := not task.is_live and not status.state.is_terminal:
         state = "stopping"
-    is_stopping = state == "stopping"
     row = TaskRow(
         id=task.id,
         name=view.name,
@@ -383,6 +383,7 @@ def build_event_row(event: ClusterEvent) -> EventRow:
         by=event.by,
         note="" if event.text == word else event.text or ", ".join(changed),
         at=event.at,
+        is_about_task=event.subject == EventSubject.TASK,
     )
 
 

@@ -6,6 +6,7 @@ from enum import StrEnum
 
 from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.visibility import Redacted, Shown
 
 RUN_HISTORY_MAX = 10
@@ -13,7 +14,7 @@ RUN_HISTORY_MAX = 10
 TIME_LIMIT_MIN_S = 1.0
 """The shortest time limit for a run. Starting a task takes about this long."""
 TIME_LIMIT_MAX_S = 365 * 86_400.0
-TIME_LIMIT_NOTE_PREFIX = "exceeded the time limit"
+TIME_LIMIT_NOTE_PREFIX = ReleasedPhrase.TIME_LIMIT_EXCEEDED.value
 """The beginning of the note of a run that was stopped by its time limit, and of the reason for stopping its tasks."""
 STARTED_BY_SCHEDULE = "schedule"
 """The value of `JobRun.by` for a run that the cron schedule started."""

@@ -80,7 +80,7 @@ def find_operation_event(view: StoreView, before: object, after: BackupOperation
     }
     subject = after.image or ", ".join(repository.volumes)
     if has_failed:
-        names_target = after.error.startswith(f"{repository.target} says: ")
+        names_target = after.error.startswith(f"{repository.target} ")
         text = after.error if names_target else f"target {repository.target}: {after.error}"
     elif action is BackupAction.CHECK:
         text = f"read back a sample from {repository.target}"

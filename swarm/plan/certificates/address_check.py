@@ -15,6 +15,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
 from swarm.classes import frozen
 from swarm.model.certificates import CertificateProblem
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.plan.certificates import problems
 from swarm.plan.certificates.problems import Problem
 
@@ -90,7 +91,7 @@ def evaluate_probes(
     """Return the problem that would keep the CA from validating the host, or None if every tested address returned the
     correct answer to the challenge.
     """
-    checking = f"checking every {CHECK_INTERVAL_S:g} s"
+    checking = f"{ReleasedPhrase.ADDRESS_POLLED} {CHECK_INTERVAL_S:g} s"
     if not results:
         return Problem(CertificateProblem.NO_DNS, f"{host} has no address yet: point it at this cluster; {checking}")
     tested = [result for result in results if result.outcome is not ProbeOutcome.NO_ROUTE] or results

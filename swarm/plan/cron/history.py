@@ -7,6 +7,7 @@ from attrs import evolve
 from swarm.model.cron.runs import STARTED_BY_SCHEDULE, TIME_LIMIT_NOTE_PREFIX, JobRun, RunState
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Service
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.specs import CronSchedule, OverlapPolicy
 from swarm.model.text.durations import format_exact_duration
 from swarm.plan.cron.run_status import JobRunOutcome
@@ -20,7 +21,7 @@ CONCURRENT_RUNS_MAX = 100
 fill the cluster.
 """
 MISSED_DEADLINE_SKIP_REASON = "there was no leader before the deadline"
-SCHEDULE_STOPPED_SKIP_REASON = "the schedule was paused or removed"
+SCHEDULE_STOPPED_SKIP_REASON = ReleasedPhrase.SCHEDULE_STOPPED.value
 LATE_RUN_TOLERANCE_S = 10.0
 """The delay in seconds that is always tolerated when starting a scheduled run, even if the run's deadline is shorter.
 The leader may be busy or newly elected.

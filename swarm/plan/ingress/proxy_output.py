@@ -11,7 +11,6 @@ from swarm.plan.ingress.proxy_state import RouteCounters
 
 VERSION_MIN = (2, 6)
 INSTALL_ADVICE = "apt-get install haproxy (2.6 or newer)"
-START_FAILURE = "HAProxy does not start"
 """The prefix of the message that `explain_start_failure` returns, unless HAProxy failed to bind a port."""
 REASON_LENGTH_MAX = 300
 COUNTER_MODULUS = 1 << 32
@@ -29,6 +28,11 @@ def is_supported_version(output: str) -> bool:
     return match is not None and (int(match[1]), int(match[2])) >= VERSION_MIN
 
 
+def is_bind_failure(output: str) -> bool:
+    """Return True if HAProxy's error output says that it cannot listen on a port."""
+    return _BIND_ERROR_PATTERN.search(output) is not None
+
+
 def explain_start_failure(output: str) -> str:
     """Return the cause of a failed start, or its remedy, given HAProxy's error output."""
     if match := _BIND_ERROR_PATTERN.search(output):
@@ -37,7 +41,7 @@ def explain_start_failure(output: str) -> str:
             return f"no permission to listen on port {port}: run the node as root, or choose --ingress-ports 8080,8443"
         return f"port {port} is in use" if "in use" in reason else f"cannot listen on port {port}: {reason}"
     alert = _ALERT_PATTERN.search(output)
-    return f"{START_FAILURE}: {shorten_reply(alert[1] if alert else output) or 'it gives no reason'}"
+    return f"HAProxy does not start: {shorten_reply(alert[1] if alert else output) or 'it gives no reason'}"
 
 
 def shorten_reply(reply: str) -> str:

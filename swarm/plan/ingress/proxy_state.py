@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from attrs import field
 
 from swarm.classes import frozen
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.specs import RouteProtocol
 
 
@@ -80,7 +81,7 @@ class ProxyState:
     """
 
 
-SKIPPED_ROUTE_REASON = "its version of swarm does not support the host name, a path or a redirect; upgrade the node"
+SKIPPED_ROUTE_REASON = ReleasedPhrase.ROUTE_SKIPPED.value
 """The reason that a proxy reports for a host if it has skipped one of the host's routes as invalid. This happens only
 if a newer leader has accepted the route.
 """

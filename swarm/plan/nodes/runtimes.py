@@ -17,6 +17,7 @@ from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Task
 from swarm.model.placement_reasons import ReasonCode, TaskReason
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.specs import Global, GlobalJob, ServiceSpec
 from swarm.model.states import NodeState, RestartCondition, TaskState
 from swarm.model.store.view import StoreView
@@ -35,7 +36,7 @@ def format_unresponsive_runtime_note(kind: str, reason: str = "") -> str:
     """Format the note with which a node reports an unresponsive runtime. Without `reason`, return the prefix common to
     all such notes.
     """
-    return f"no {kind} tasks can be placed here now: {reason}"
+    return f"no {kind} {ReleasedPhrase.RUNTIME_UNRESPONSIVE}: {reason}"
 
 
 @define

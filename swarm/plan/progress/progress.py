@@ -16,6 +16,7 @@ from attrs import evolve
 
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Service, Task
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.reports.progress import ServiceProgress
 from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.states import (
@@ -290,7 +291,7 @@ def _describe_final_failure(view: StoreView, service: Service, counts: SlotCount
 
 def _format_status(service: Service, is_job_service: bool, counts: SlotCounts) -> str:
     status = service.update_status
-    done, others = "completed" if is_job_service else "running", []
+    done, others = "completed" if is_job_service else ReleasedPhrase.TASKS_RUNNING.value, []
     if status is not None and status.state in ACTIVE_UPDATE_STATES:
         # Tasks that the update has yet to replace also run, but are not counted.
         done = "rolled back" if status.state is UpdateState.ROLLBACK_STARTED else "updated"

@@ -10,16 +10,14 @@ from collections.abc import Mapping
 
 from swarm.model.addresses.published_ports import get_mesh_address, has_mesh_address
 from swarm.model.ids import NodeNumber
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.plan.published_ports.elements import NftMap, NftMapContent
 
 HIDDEN_PROTOCOL = "hidden"
 """The protocol name that replaces `tcp` in the key of a route's hidden port. The relay accepts connections to such a
 port only from its own node.
 """
-UNREACHABLE_REASON = (
-    "a node without root and nft can reach the tasks only over IPv4 and with no router in between; run it as root, or "
-    "exclude it with --ingress-constraint"
-)
+UNREACHABLE_REASON = ReleasedPhrase.TASKS_UNREACHABLE.value
 """The error that a node reports for a hidden port if its relay cannot reach any node that runs the port's tasks."""
 
 

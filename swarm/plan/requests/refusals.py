@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from swarm.model.access.privileges import Requirement
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.labels import STACK_LABEL
 from swarm.model.text.quote import quote_input
 from swarm.model.users import Quota, User, is_granted, owns_name, owns_stack
 
@@ -49,7 +50,8 @@ def refuse_requirements(user: User, unmet: Sequence[Requirement], action: str = 
 
 
 def _describe_requirement(requirement: Requirement) -> str:
-    is_named = requirement.option in requirement.text or not requirement.option.startswith(("--", "the label"))
+    is_setting = requirement.option.startswith("--") or requirement.option.endswith(STACK_LABEL)
+    is_named = requirement.option in requirement.text or not is_setting
     field = "" if is_named else f" in {requirement.option}"
     needs = "" if requirement.privilege is None else f": it needs host privileges ({requirement.privilege.value})"
     return f"{requirement.text}{field}{needs}"

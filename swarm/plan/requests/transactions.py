@@ -10,6 +10,7 @@ from swarm.model.changes import Change, Delete, RefusalCode, Transaction, Transa
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster, Node
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
 from swarm.model.versions import compute_transaction_version
@@ -24,7 +25,7 @@ def require_manager_version(view: StoreView, needed: int) -> None:
     """Raise PRECONDITION if any manager runs a protocol version below `needed`."""
     if older := view.versions.list_older_managers(needed):
         subject_and_verb = f"manager {older[0]} runs" if len(older) == 1 else f"managers {', '.join(older)} run"
-        text = f"{subject_and_verb} an older version of swarm that does not support this change"
+        text = f"{subject_and_verb} {ReleasedPhrase.OLDER_VERSION} that does not support this change"
         hint = "upgrade every manager first; if one is permanently lost, run `swarm node rm --force NAME`"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
 

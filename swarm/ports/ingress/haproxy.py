@@ -26,7 +26,7 @@ from swarm.plan.ingress.access_log import LogChunk
 from swarm.plan.ingress.proxy_certificates import render_bundle
 from swarm.plan.ingress.proxy_config import TEMPLATE_DIGEST, ProxyConfig, render_config
 from swarm.plan.ingress.proxy_map import ProxyMap, plan_map_edits, plan_retirement, render_map
-from swarm.plan.ingress.proxy_output import START_FAILURE, parse_counters, unwrap_counters
+from swarm.plan.ingress.proxy_output import parse_counters, unwrap_counters
 from swarm.plan.ingress.proxy_state import (
     SKIPPED_ROUTE_REASON,
     ProxySettings,
@@ -38,7 +38,7 @@ from swarm.ports import threads
 from swarm.ports.ingress import proxy_process
 from swarm.ports.ingress.location import create_proxy_directory, find_proxy_directory
 from swarm.ports.ingress.log_reader import read_log_chunk
-from swarm.ports.ingress.proxy import ProxyError
+from swarm.ports.ingress.proxy import ProxyConfigError, ProxyError
 from swarm.ports.ingress.proxy_files import ProxyFiles
 from swarm.ports.ingress.proxy_process import ProxyProcess
 from swarm.ports.ingress.runtime_api import RuntimeApi
@@ -261,8 +261,8 @@ class HAProxy:
         try:
             self._process = proxy_process.start_process(*arguments)
             self._pending_hosts = set()
-        except ProxyError as error:
-            if not (self._bundles and str(error).startswith(START_FAILURE)):
+        except ProxyConfigError:
+            if not self._bundles:
                 raise
             # One unusable certificate prevents the start. Start without certificates, and then add them through the
             # runtime API, which rejects only the unusable ones.

@@ -13,6 +13,10 @@ class ProxyError(Exception):
     """The proxy cannot serve routes. The message gives the cause or the remedy, such as `port 80 is in use`."""
 
 
+class ProxyConfigError(ProxyError):
+    """The proxy does not start for a reason other than its ports, such as an unusable certificate."""
+
+
 class Proxy(Protocol):
     """A node's proxy. The caller must not overlap calls of `apply`, `restore` and `stop`."""
 

@@ -22,8 +22,8 @@ from pathlib import Path
 
 from swarm.classes import frozen
 from swarm.plan.ingress.proxy_config import LOG_VARIABLE, SOCKET_VARIABLE, TEMPLATE_DIGEST
-from swarm.plan.ingress.proxy_output import INSTALL_ADVICE, explain_start_failure, is_supported_version
-from swarm.ports.ingress.proxy import ProxyError
+from swarm.plan.ingress.proxy_output import INSTALL_ADVICE, explain_start_failure, is_bind_failure, is_supported_version
+from swarm.ports.ingress.proxy import ProxyConfigError, ProxyError
 from swarm.ports.ingress.proxy_files import CONFIG_FILE
 from swarm.ports.network.tools import find_tool
 from swarm.ports.system import accounts, processes
@@ -158,7 +158,8 @@ def start_process(
     started = [process for process in find_processes(directory) if process.number == number]
     if not started:
         (directory / f"{name}.sock").unlink(missing_ok=True)
-        raise ProxyError(explain_start_failure(result.stdout))
+        error_class = ProxyError if is_bind_failure(result.stdout) else ProxyConfigError
+        raise error_class(explain_start_failure(result.stdout))
     return started[0]
 
 

@@ -29,6 +29,7 @@ from swarm.classes import frozen
 from swarm.http.client import read_body
 from swarm.http.docker_client import EngineError
 from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, json_response
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.volumes.markers import Generation
 from swarm.plan.volumes.node_rules import format_day
 from swarm.ports import threads
@@ -56,7 +57,7 @@ from swarm.wire.addresses import split_address
 
 REPLICATION_URL_PREFIX = "/copies/"
 PAUSE_TOO_LONG_STATUS = 422
-UNKNOWN_TOKEN_TEXT = "no copy of these volumes is made now"
+UNKNOWN_TOKEN_TEXT = ReleasedPhrase.UNKNOWN_TRANSFER_TOKEN.value
 """The error message for an unknown transfer token. Target nodes of all releases match on this text, so it must not change."""
 ORIGIN_ID_BYTES = 8
 FAILOVER_ADVICE = (

@@ -14,6 +14,7 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.ids import ClusterId, FileNumber, NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import Node, Task, TaskStatus
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.specs import ClusterSettings, NodeDescription, ServiceSpec
 from swarm.model.states import FileKind
 from swarm.model.union_tags import union_tag
@@ -23,9 +24,7 @@ from swarm.runtime.message import Request, Subscribe
 from swarm.wire.messages.usage import UsageSamplingTarget
 from swarm.wire.registry import NODES, At, Lane, wire_message
 
-NOT_A_MEMBER_MESSAGE = (
-    "is not a member of this cluster; to add the host again, run `swarm leave --force` on it and rejoin with a token"
-)
+NOT_A_MEMBER_MESSAGE = ReleasedPhrase.NOT_A_MEMBER.value
 """The error message, after the prefix `node ID`, for a node that is not in the store. This happens, for example, if the
 cluster was restored from a backup that was taken before the node joined.
 """

@@ -227,7 +227,7 @@ class AuditTrail:
         author = "" if caller.role == PeerRole.ANONYMOUS.value else format_author(caller, self._node_id)
         source = caller.address or "the daemon"
         if LOCAL_SOCKET_USER_PREFIX in source:  # the author already includes the login
-            source = source.partition(LOCAL_SOCKET_USER_PREFIX)[0] + LOCAL_SOCKET_USER_PREFIX.removesuffix(" of ")
+            source = source.partition(LOCAL_SOCKET_USER_PREFIX)[0] + "the local socket"
         objects = operation.objects
         if operation.action in ("node.stop", "node.leave"):
             objects = (f"node/{self._node_id}",)

@@ -11,6 +11,7 @@ from attrs import evolve
 
 from swarm.backoff import Backoff
 from swarm.ca.identity import PeerRole
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError, find_swarm_error
 from swarm.wire.calls import IncomingCall
 from swarm.wire.mux.frames import OFFER, STREAM, encode_caller
@@ -129,7 +130,7 @@ class LeaderForwarding:
             with scope:
                 await self._relay_call(link, authorized_call, relay, encode_caller(peer, authorized_call.address))
             if scope.cancelled_caught:
-                text = "the leader changed during the request; the request may have taken effect"
+                text = f"the leader changed during the request; {ReleasedPhrase.OUTCOME_UNKNOWN}"
                 raise SwarmError(
                     ErrorCode.UNAVAILABLE, f"{text}: check before repeating it", make_error_details(declared)
                 )

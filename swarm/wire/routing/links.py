@@ -93,11 +93,12 @@ class Links:
             with trio.move_on_at(give_up_at):
                 await connection.up.wait()
         finally:
-            if not connection.up.is_set():
+            has_timed_out = link.is_open and not connection.up.is_set()
+            if has_timed_out:
                 link.close("timed out waiting for Hello")
         if not connection.mux.over and link.is_open:
             return link
-        if link.reason == "timed out waiting for Hello":
+        if has_timed_out:
             raise DialError(
                 f"cannot connect to {address}: the server did not send a Hello message within {timeout_s:g} s"
             )

@@ -25,13 +25,14 @@ import trio
 
 import swarm
 from swarm.ca.identity import ANONYMOUS, Peer, PeerRole
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.net import DialError
 from swarm.runtime.context import localize_chain
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.wire.audit_rules import AuditOperation, AuditScope, describe_request, get_audit_scope
-from swarm.wire.authorize import LOCAL_ONLY_MESSAGE, authorize_sender
+from swarm.wire.authorize import LocalOnlyError, authorize_sender
 from swarm.wire.calls import AnyLink, IncomingCall
 from swarm.wire.codec import decode_message
 from swarm.wire.mux.frames import CALL_KIND_NAMES, TELL, FrameError, decode_caller
@@ -198,7 +199,8 @@ class Router:
         declared = find_declaration_by_tag(opened.tag) or _import_messages_and_find_declaration(opened.tag)
         if declared is None:
             text = (
-                f"unknown message {opened.tag!r} (this node runs swarm {swarm.__version__}): the client's version "
+                f"{ReleasedPhrase.UNKNOWN_MESSAGE} {opened.tag!r} (this node runs swarm {swarm.__version__}): "
+                "the client's version "
                 "is newer"
             )
             hint = (
@@ -279,7 +281,7 @@ class Router:
         Routine traffic from a removed or demoted daemon is not recorded, because the daemon keeps retrying until it
         learns of the change.
         """
-        if error.text == LOCAL_ONLY_MESSAGE and get_audit_scope(declaration.tag) is AuditScope.DENIALS:
+        if isinstance(error, LocalOnlyError) and get_audit_scope(declaration.tag) is AuditScope.DENIALS:
             return  # a command tries some reads on the node first, and then falls back to the user's machine
         is_routine = (
             link.peer.role is PeerRole.MANAGER or link.peer.node_id in self.removed or TELL in declaration.kinds

@@ -176,7 +176,7 @@ async def test_cleanup_runs_on_changes_and_never_races_with_a_new_job(autojump_c
     [
         (
             ResticError(ResticErrorKind.NOT_INSTALLED, NOT_INSTALLED_MESSAGE),
-            "w2 cannot back up pgdata: apt-get install restic",
+            "w2 cannot back up pgdata: restic is not installed: apt-get install restic",
         ),
         (ResticError(ResticErrorKind.OTHER, "Access Denied"), "offsite says: Access Denied"),
         (ResticError(ResticErrorKind.INCOMPLETE, "I/O error"), "w2 cannot back up pgdata: I/O error"),

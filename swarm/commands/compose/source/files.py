@@ -37,6 +37,7 @@ class ComposeFile:
     name: str
     text: str
     directory: str
+    is_stdin: bool = False
 
 
 def load_compose_files(

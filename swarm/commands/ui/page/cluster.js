@@ -62,7 +62,7 @@ export class Cluster {
   #tell(event) {
     const id = `event-${++this.#number}`;
     const row = { ...event, id, number: this.#number, times: 1, first: event.at };
-    if (event.state.startsWith("task ")) {
+    if (event.is_about_task) {
       const same = [event.name, event.state, event.tone === "bad" ? event.note : ""].join("\n");
       const before = this.events.get(this.#folded.get(same));
       if (before && event.at - before.at < FOLDED_S) {
