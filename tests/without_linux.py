@@ -14,6 +14,7 @@ import re
 import selectors
 import ssl
 import sys
+import tempfile
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
@@ -59,7 +60,9 @@ def remove_linux_names() -> None:
         for name in dir(module):
             if re.fullmatch(patterns.replace(" ", "|"), name):
                 delattr(module, name)
+    # These modules looked for the names when they were imported.
     selectors.DefaultSelector = selectors.SelectSelector  # type: ignore[misc, assignment]
+    importlib.reload(tempfile)
 
 
 def hide_linux_interfaces() -> None:
