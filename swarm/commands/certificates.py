@@ -9,16 +9,7 @@ from swarm.commands.common import listing, output
 from swarm.commands.common.context import Context, exit_with_usage_error
 from swarm.commands.common.input import SECRET_BYTES_MAX, describe_read_error, read_at_most
 from swarm.commands.common.listing import Listing
-from swarm.commands.common.progress import (
-    Done,
-    Failed,
-    Goal,
-    Pending,
-    Status,
-    WaitOptions,
-    poll,
-    wait_for,
-)
+from swarm.commands.common.progress import Done, Failed, Goal, Pending, Status, WaitOptions, poll, wait_for
 from swarm.model.ingress.names import normalize_host
 from swarm.model.released_phrases import ReleasedPhrase
 from swarm.wire.messages.certificates import (

@@ -17,12 +17,8 @@ from swarm.commands.common.context import Context, ExitCode, exit_with_error, ex
 from swarm.commands.common.input import describe_read_error
 from swarm.commands.common.listing import Listing
 from swarm.commands.common.parse import parse_pairs
-from swarm.commands.common.progress import (
-    WaitOptions,
-)
-from swarm.commands.services.waiting import (
-    wait_for_services,
-)
+from swarm.commands.common.progress import WaitOptions
+from swarm.commands.services.waiting import wait_for_services
 from swarm.model.ids import FileNumber
 from swarm.model.rules.secret_rules import FILE_BYTES_MAX
 from swarm.model.specs import LATEST_FILE_NUMBER

@@ -22,15 +22,7 @@ from swarm.commands.common.context import (
     exit_with_usage_error,
     report_usage_errors,
 )
-from swarm.commands.common.progress import (
-    Done,
-    Goal,
-    Pending,
-    Status,
-    WaitOptions,
-    stream,
-    wait_for,
-)
+from swarm.commands.common.progress import Done, Goal, Pending, Status, WaitOptions, stream, wait_for
 from swarm.commands.diagnostics.events import parse_instant
 from swarm.model.backups.operations import OperationPhase
 from swarm.plan.volumes.swap import SwapPreview

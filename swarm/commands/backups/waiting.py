@@ -9,15 +9,7 @@ from collections.abc import Callable, Collection, Sequence
 
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode
-from swarm.commands.common.progress import (
-    Done,
-    Goal,
-    Pending,
-    Status,
-    WaitOptions,
-    stream,
-    wait_for,
-)
+from swarm.commands.common.progress import Done, Goal, Pending, Status, WaitOptions, stream, wait_for
 from swarm.model.backups.operations import BackupOperation, OperationPhase
 from swarm.wire.messages.backup_jobs import FollowBackupOperation, OperationStatus
 

@@ -8,21 +8,8 @@ from attrs import evolve
 
 from swarm.commands.cluster.external_ca import parse_external_ca_urls, read_pem
 from swarm.commands.common import output
-from swarm.commands.common.context import (
-    DAEMON_REQUEST_TIMEOUT_S,
-    Context,
-    exit_with_usage_error,
-    parse_duration_flag,
-)
-from swarm.commands.common.progress import (
-    Done,
-    Goal,
-    Pending,
-    Status,
-    WaitOptions,
-    stream,
-    wait_for,
-)
+from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, exit_with_usage_error, parse_duration_flag
+from swarm.commands.common.progress import Done, Goal, Pending, Status, WaitOptions, stream, wait_for
 from swarm.model.states import NodeState
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.roots import GetRoot, RootView, RotateRoot, RotationView, UnrotatedNode, WatchRoot

@@ -6,20 +6,10 @@ from attrs import evolve
 
 from swarm.commands.common import output
 from swarm.commands.common.context import Context
-from swarm.commands.common.progress import (
-    Done,
-    Goal,
-    Pending,
-    Status,
-    WaitOptions,
-    stream,
-    try_wait_for,
-)
+from swarm.commands.common.progress import Done, Goal, Pending, Status, WaitOptions, stream, try_wait_for
 from swarm.model.objects import Node
 from swarm.model.reports.progress import DrainProgress
-from swarm.wire.messages.control import (
-    WatchDrain,
-)
+from swarm.wire.messages.control import WatchDrain
 
 
 def wait_for_drain(context: Context, node: Node, wait: WaitOptions) -> None:

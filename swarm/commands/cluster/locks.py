@@ -16,15 +16,7 @@ from swarm.commands.common.context import (
     is_unreachable,
     read_secret,
 )
-from swarm.commands.common.progress import (
-    Done,
-    Goal,
-    Pending,
-    Status,
-    WaitOptions,
-    poll_locally,
-    try_wait_for,
-)
+from swarm.commands.common.progress import Done, Goal, Pending, Status, WaitOptions, poll_locally, try_wait_for
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.locks import GetUnlockKey, UnlockNode
 from swarm.wire.messages.node import GetNodeStatus

@@ -44,9 +44,7 @@ from swarm.wire.messages.control import (
     RotateTunnelKeys,
     UpdateNode,
 )
-from swarm.wire.messages.losses import (
-    PreviewNodeRemoval,
-)
+from swarm.wire.messages.losses import PreviewNodeRemoval
 from swarm.wire.messages.node import GetNodeStatus
 
 if TYPE_CHECKING:

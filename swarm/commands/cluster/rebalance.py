@@ -20,9 +20,7 @@ from swarm.commands.common.progress import (
     poll,
     try_wait_for,
 )
-from swarm.commands.services.waiting import (
-    wait_for_service,
-)
+from swarm.commands.services.waiting import wait_for_service
 from swarm.model.objects import Service, Task
 from swarm.model.states import TaskState
 from swarm.plan.rebalance import TaskMove

@@ -9,23 +9,8 @@ from attrs import evolve
 
 from swarm.commands.common import output
 from swarm.commands.common.confirmation import ScriptPolicy, confirm
-from swarm.commands.common.context import (
-    Context,
-    exit_with_usage_error,
-    fail,
-    is_unreachable,
-    parse_duration_flag,
-)
-from swarm.commands.common.progress import (
-    Ask,
-    Done,
-    Goal,
-    Pending,
-    Status,
-    WaitOptions,
-    poll,
-    try_wait_for,
-)
+from swarm.commands.common.context import Context, exit_with_usage_error, fail, is_unreachable, parse_duration_flag
+from swarm.commands.common.progress import Ask, Done, Goal, Pending, Status, WaitOptions, poll, try_wait_for
 from swarm.commands.diagnostics import what_if
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node

@@ -13,13 +13,9 @@ from typing import Any
 from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_on_error, fail
-from swarm.commands.common.progress import (
-    WaitOptions,
-)
+from swarm.commands.common.progress import WaitOptions
 from swarm.commands.docker.source_swarm import ENGINE_TIMEOUT_S, SourceSwarm
-from swarm.commands.services.waiting import (
-    wait_for_service,
-)
+from swarm.commands.services.waiting import wait_for_service
 from swarm.docker_api.swarm_import import (
     ImportableService,
     UnimportableService,

@@ -7,15 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from swarm.commands.common.progress import (
-    Done,
-    Goal,
-    Pending,
-    Status,
-    WaitOptions,
-    poll_locally,
-    try_wait_for,
-)
+from swarm.commands.common.progress import Done, Goal, Pending, Status, WaitOptions, poll_locally, try_wait_for
 from swarm.docker_api.swarm_import import DockerSwarmState, is_docker_task_live
 from swarm.runtime.errors import ErrorCode, SwarmError
 

@@ -12,17 +12,7 @@ from typing import Any
 from swarm.commands.common import listing, output
 from swarm.commands.common.context import Context, ExitCode, exit_on_error, exit_with_error, exit_with_usage_error
 from swarm.commands.common.listing import Listing
-from swarm.commands.common.progress import (
-    Ask,
-    Done,
-    Failed,
-    Goal,
-    Pending,
-    Status,
-    WaitOptions,
-    poll,
-    wait_for,
-)
+from swarm.commands.common.progress import Ask, Done, Failed, Goal, Pending, Status, WaitOptions, poll, wait_for
 from swarm.commands.services.image_digests import offer_image, uses_login
 from swarm.model.image import SHORT_DIGEST_LENGTH
 from swarm.runtime.errors import ErrorCode, SwarmError

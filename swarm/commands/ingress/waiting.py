@@ -9,15 +9,7 @@ from contextlib import suppress
 
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error
-from swarm.commands.common.progress import (
-    Done,
-    Goal,
-    Pending,
-    Status,
-    WaitOptions,
-    stream,
-    try_wait_for,
-)
+from swarm.commands.common.progress import Done, Goal, Pending, Status, WaitOptions, stream, try_wait_for
 from swarm.model.objects import Service
 from swarm.model.reports.routes import RouteProblem, RouteProgress, Severity
 from swarm.runtime.errors import SwarmError

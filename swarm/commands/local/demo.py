@@ -21,14 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from swarm.commands.common.progress import (
-    Done,
-    Goal,
-    Pending,
-    WaitOptions,
-    poll_locally,
-    try_wait_for,
-)
+from swarm.commands.common.progress import Done, Goal, Pending, WaitOptions, poll_locally, try_wait_for
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.ports.network.free_ports import free_port, is_port_free
 

@@ -20,15 +20,7 @@ from swarm.commands.common.context import (
     exit_with_error,
     fail,
 )
-from swarm.commands.common.progress import (
-    Done,
-    Goal,
-    Pending,
-    Status,
-    WaitOptions,
-    poll_locally,
-    wait_for,
-)
+from swarm.commands.common.progress import Done, Goal, Pending, Status, WaitOptions, poll_locally, wait_for
 from swarm.ports.storage.files import is_state_dir_in_use
 from swarm.runtime.errors import SwarmError
 from swarm.wire.client import LocalClient, NoDaemon

@@ -8,13 +8,9 @@ from collections.abc import Sequence
 from swarm.commands.common import output
 from swarm.commands.common.confirmation import confirm, is_interactive
 from swarm.commands.common.context import Context
-from swarm.commands.common.progress import (
-    WaitOptions,
-)
+from swarm.commands.common.progress import WaitOptions
 from swarm.commands.ingress.waiting import wait_for_routes
-from swarm.commands.services.waiting import (
-    wait_for_service,
-)
+from swarm.commands.services.waiting import wait_for_service
 from swarm.model.rules.spec_changes import describe_route_changes
 from swarm.model.specs import Replicated, ReplicatedJob, Route, ServiceSpec
 from swarm.model.states import Availability, NodeState

@@ -7,16 +7,7 @@ from functools import partial
 
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error
-from swarm.commands.common.progress import (
-    Done,
-    Goal,
-    Pending,
-    Status,
-    WaitOptions,
-    bind_ask,
-    stream,
-    wait_for,
-)
+from swarm.commands.common.progress import Done, Goal, Pending, Status, WaitOptions, bind_ask, stream, wait_for
 from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.ids import TaskId
 from swarm.model.objects import Service

@@ -11,28 +11,14 @@ from attrs import evolve
 from swarm.commands.common import output
 from swarm.commands.common.backup_coverage import fetch_covered_volumes, report_ended_backups
 from swarm.commands.common.confirmation import confirm, is_interactive
-from swarm.commands.common.context import (
-    DAEMON_REQUEST_TIMEOUT_S,
-    Context,
-    exit_with_usage_error,
-    report_usage_errors,
-)
+from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, exit_with_usage_error, report_usage_errors
 from swarm.commands.common.losses import fetch_effects, list_effects, omit_shown
-from swarm.commands.common.progress import (
-    WaitOptions,
-)
-from swarm.commands.services.changes import (
-    confirm_large_scale_up,
-    print_route_changes,
-    report_and_wait,
-)
+from swarm.commands.common.progress import WaitOptions
+from swarm.commands.services.changes import confirm_large_scale_up, print_route_changes, report_and_wait
 from swarm.commands.services.cron_runs import wait_for_run_result
 from swarm.commands.services.file_flags import load_file_flags
 from swarm.commands.services.spec import build_scaled_spec, build_updated_spec
-from swarm.commands.services.waiting import (
-    wait_for_service,
-    wait_for_services,
-)
+from swarm.commands.services.waiting import wait_for_service, wait_for_services
 from swarm.model.ids import RevisionNumber
 from swarm.model.objects import Service
 from swarm.model.specs import Route, ServiceSpec
@@ -44,10 +30,7 @@ from swarm.wire.messages.control import (
     ServiceWriteResult,
     UpdateService,
 )
-from swarm.wire.messages.losses import (
-    PreviewServiceRemoval,
-    PreviewServiceRollback,
-)
+from swarm.wire.messages.losses import PreviewServiceRemoval, PreviewServiceRollback
 
 
 def update(

@@ -10,27 +10,14 @@ from attrs import evolve
 from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error
-from swarm.commands.common.progress import (
-    STALL_GRACE_S,
-    Done,
-    Goal,
-    Pending,
-    Status,
-    WaitOptions,
-    stream,
-    try_wait_for,
-)
+from swarm.commands.common.progress import STALL_GRACE_S, Done, Goal, Pending, Status, WaitOptions, stream, try_wait_for
 from swarm.model.ids import TaskId
 from swarm.model.objects import Service
 from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.reports.progress import ServiceProgress, compute_stable_period_s
 from swarm.ports.clock import monotonic_seconds
 from swarm.runtime.errors import SwarmError
-from swarm.wire.messages.control import (
-    ExplainService,
-    FollowLogs,
-    WatchService,
-)
+from swarm.wire.messages.control import ExplainService, FollowLogs, WatchService
 
 SHORT_STALL_GRACE_S = 1.0
 """Seconds to keep waiting for a stalled service while other services are still pending. The stalled service may depend

@@ -12,9 +12,7 @@ from swarm.commands.common.confirmation import confirm
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, exit_with_error, fail
 from swarm.commands.common.listing import Listing
 from swarm.commands.common.losses import fetch_effects, fetch_preview
-from swarm.commands.common.progress import (
-    WaitOptions,
-)
+from swarm.commands.common.progress import WaitOptions
 from swarm.commands.compose.export import build_compose_file, dump_compose_yaml, list_omitted_settings
 from swarm.commands.compose.source.files import load_compose_files as read_files
 from swarm.commands.compose.source.paths import resolve_paths
@@ -22,9 +20,7 @@ from swarm.commands.compose.source.printer import STACK_NAME_PLACEHOLDER, escape
 from swarm.commands.compose.source.text import Value
 from swarm.commands.services.service_list import SERVICE_LISTING
 from swarm.commands.services.tasks import print_tasks
-from swarm.commands.services.waiting import (
-    wait_for_service,
-)
+from swarm.commands.services.waiting import wait_for_service
 from swarm.commands.stacks import releases
 from swarm.commands.stacks.inventory import ClusterInventory, fetch_inventory, summarize_stacks
 from swarm.commands.stacks.sources import (
@@ -39,9 +35,7 @@ from swarm.model.states import FileKind
 from swarm.plan.stacks.steps import group_by_start_order
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import ListTasks, RemoveService
-from swarm.wire.messages.losses import (
-    PreviewServiceRemoval,
-)
+from swarm.wire.messages.losses import PreviewServiceRemoval
 from swarm.wire.messages.networks import ListNetworks, RemoveNetworks
 from swarm.wire.messages.secrets import RemoveFiles
 from swarm.wire.messages.stacks import ListReleases, RemoveStack

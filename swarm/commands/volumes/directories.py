@@ -11,12 +11,7 @@ from typing import TypeVar
 
 from swarm.commands.common import output
 from swarm.commands.common.confirmation import ScriptPolicy, confirm
-from swarm.commands.common.context import (
-    DAEMON_REQUEST_TIMEOUT_S,
-    Context,
-    exit_on_error,
-    exit_with_error,
-)
+from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, exit_on_error, exit_with_error
 from swarm.commands.common.losses import fetch_preview
 from swarm.commands.common.progress import (
     Ask,

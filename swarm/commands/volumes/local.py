@@ -17,17 +17,7 @@ from swarm.commands.common.context import (
 )
 from swarm.commands.common.listing import Listing
 from swarm.commands.common.losses import fetch_effects
-from swarm.commands.common.progress import (
-    Ask,
-    Done,
-    Goal,
-    Pending,
-    Status,
-    WaitOptions,
-    poll,
-    try_wait_for,
-    wait_for,
-)
+from swarm.commands.common.progress import Ask, Done, Goal, Pending, Status, WaitOptions, poll, try_wait_for, wait_for
 from swarm.commands.volumes import csi
 from swarm.commands.volumes.backup_status import build_backup_fields, format_backup_column
 from swarm.commands.volumes.directories import fetch_directories, format_directories
@@ -36,9 +26,7 @@ from swarm.model.specs import Replicated
 from swarm.model.volumes.local import Volume, VolumeMoveFailure
 from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.wire.messages.control import ListServices
-from swarm.wire.messages.losses import (
-    PreviewVolumeRetention,
-)
+from swarm.wire.messages.losses import PreviewVolumeRetention
 from swarm.wire.messages.volumes import (
     DirectoryView,
     InspectVolume,
