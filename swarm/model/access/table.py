@@ -81,6 +81,9 @@ def _check_labels(owner: object, labels: Mapping[str, str], context: AccessConte
     """
     if stack := labels.get(STACK_LABEL):
         yield evolve(require_ownership(f"the label {STACK_LABEL}", "stack", stack), is_stack=True)
+        if " " in stack:
+            # `$(swarm stack ls -q)` would split `shop_ pay` into two names. No deployer meets this requirement.
+            yield Requirement(f"the label {STACK_LABEL}", f"a space ({quote_input(stack)})", detail=stack)
 
 
 def _check_secret_or_config(reference: FileReference, name: str, context: AccessContext) -> Iterator[Requirement]:

@@ -213,3 +213,18 @@ def test_no_stack_is_registered_while_a_manager_is_older():
     cluster.apply((Create(Node(NodeId("old"), role=Role.MANAGER, manager=RAFT_MEMBER, description=old)),))
     cluster.deploy(ADMIN, build_member("shop_prod_web", "shop_prod"))
     assert not cluster.store.stacks.all()
+
+
+def test_deployer_may_keep_but_not_add_a_stack_label_with_a_space():
+    cluster, labels = ShopCluster(), {STACK_LABEL: "shop_ pay"}
+    member = build_member("shop_web", "shop_ pay")
+    for message in (CreateNetwork("shop_x", labels=labels), CreateFile(FileKind.SECRET, "shop_x", b"1", labels)):
+        with pytest.raises(SwarmError, match="may not use a space"):
+            authorize_message(cluster.store, cluster.get_user(), message)
+    with pytest.raises(SwarmError, match="may not use a space"):
+        cluster.deploy(DEPLOYER, member)
+    cluster.apply((Create(Stack("shop_ pay")),))  # as if it predates the upgrade
+    cluster.deploy(ADMIN, member)
+    cluster.deploy(DEPLOYER, evolve(member, labels={**labels, "team": "a"}))
+    with pytest.raises(SwarmError, match="may not use a space"):
+        cluster.deploy(DEPLOYER, build_member("shop_web", "shop_ bank"))
