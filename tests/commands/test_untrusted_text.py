@@ -71,14 +71,19 @@ def test_text_stays_text(line: str, monkeypatch: pytest.MonkeyPatch, capsys: pyt
         assert "\nforged" not in out, form
         if line.endswith((" ls", " ps x")) and not line.startswith("context"):
             assert out, form
-            assert form != "-q" or "forged" not in out.split()
 
 
-def test_quiet_listing_prints_one_word_for_each_entry(
+def test_quiet_listing_prints_one_line_for_each_entry(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     run_command("stack ls", "-q", monkeypatch)
-    assert r"x\x1b\x07\x7f\x9b\u202e\u2028\r\nforged\x20forged\nx" in capsys.readouterr().out.split()
+    assert r"x\x1b\x07\x7f\x9b\u202e\u2028\r\nforged forged\nx" in capsys.readouterr().out.splitlines()
+
+
+@pytest.mark.parametrize("name", ["my shop", "größe", r"a\b", "a\xa0b", "本\u3000店", "a\u200cb", "a\u200db"])
+def test_quiet_output_keeps_a_name_that_a_script_can_reuse(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+    Context("", quiet=True).show([name], [name])
+    assert capsys.readouterr().out == f"{name}\n"
 
 
 def test_documents_keep_the_exact_text(capsys: pytest.CaptureFixture[str]) -> None:

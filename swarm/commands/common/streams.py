@@ -12,7 +12,7 @@ import errno
 import os
 import sys
 from collections.abc import Callable, Iterable, Sequence
-from unicodedata import combining, east_asian_width
+from unicodedata import category, combining, east_asian_width
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -82,8 +82,13 @@ def print_lines(lines: Iterable[str]) -> None:
 
 
 def print_names(names: Iterable[str]) -> None:
-    """Print names or IDs for a script, one per line. Spaces are escaped too, because `$(...)` splits at them."""
-    print_lines(name.replace(" ", r"\x20") for name in names)
+    """Print names or IDs for a script, one per line. Scripts reuse them, so all kinds of spaces and joiners are kept."""
+    write("".join(f"{escape_controls(name, _escape_in_name)}\n" for name in names))
+
+
+def _escape_in_name(char: str) -> str:
+    is_text = category(char) == "Zs" or char in "\N{ZERO WIDTH NON-JOINER}\N{ZERO WIDTH JOINER}"
+    return char if is_text else _escape_like_python(char)
 
 
 def _escape_like_python(char: str) -> str:
