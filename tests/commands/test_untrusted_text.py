@@ -68,7 +68,7 @@ def test_text_stays_text(line: str, monkeypatch: pytest.MonkeyPatch, capsys: pyt
         run_command(line, form, monkeypatch)
         out, err = capsys.readouterr()
         assert set(CONTROLS).isdisjoint(out + err), form
-        assert "\nforged" not in out, form
+        assert "\nforged" not in out + err, form
         if line.endswith((" ls", " ps x")) and not line.startswith("context"):
             assert out, form
 

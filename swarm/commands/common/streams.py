@@ -189,8 +189,13 @@ def _get_terminal_width() -> int:
 
 
 def note(text: str) -> None:
-    """Print lines for the user on stderr. A closed stderr does not end the command."""
-    write_stderr("".join(f"{sanitize(line)}\n" for line in text.split("\n")))
+    """Print one message for the user on stderr. A closed stderr does not end the command.
+
+    Lines after the first are indented, so that a line break in a name or an error cannot forge another message.
+    """
+    first, *rest = map(sanitize, text.split("\n"))
+    lines = [first, *(line and f"  {line.removeprefix('  ')}" for line in rest)]
+    write_stderr("".join(f"{line}\n" for line in lines))
 
 
 def write_stderr(text: str) -> None:

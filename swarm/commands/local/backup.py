@@ -112,7 +112,8 @@ def restore(options: StartOptions, file: str, passphrase: str | None, keeps_webh
             f"{', '.join(restored.writable_targets)}. If this is only a rehearsal, use `swarm recover --read-only`"
         )
     output.print_lines([restored.node.node_id])
-    output.note(f"start the node: swarm up --state-dir {shlex.quote(str(config.state_dir))}\n{WORKERS_HINT}")
+    output.note(f"start the node: swarm up --state-dir {shlex.quote(str(config.state_dir))}")
+    output.note(WORKERS_HINT)
 
 
 def warn_about_restored_access(header: backup.BackupHeader, restored: RestoreResult, is_recovery: bool = False) -> None:

@@ -176,7 +176,8 @@ class LazyGroup(FullHelpGroup):
             from swarm.commands.common.streams import note
 
             text, hint = explain_usage_error(error)
-            note(f"error: {text}\nhint: {hint}")
+            note(f"error: {text}")
+            note(f"hint: {hint}")
             code = error.exit_code
         except click.Abort:  # Standard input reached EOF at a prompt.
             code = 1

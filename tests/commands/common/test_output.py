@@ -68,7 +68,7 @@ def test_names_and_errors_cannot_move_the_cursor_or_inject_lines(capsys: pytest.
         "büro       \\x9b\\u202e",
         "Hostname: w1 Role: manager",
     ]
-    assert shown.err == "one\ntwo\\x07\n"
+    assert shown.err == "one\n  two\\x07\n"
 
 
 def test_status_update_of_running_task_does_not_reset_its_age() -> None:
