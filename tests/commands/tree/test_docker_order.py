@@ -9,7 +9,7 @@ from click.testing import Result
 from typer.testing import CliRunner
 
 from swarm.cli import app
-from swarm.commands.services import services
+from swarm.commands.services import create
 from swarm.commands.tree.docker_order import is_unambiguous_image
 
 
@@ -51,7 +51,9 @@ def test_ambiguous_command_is_rejected_with_both_alternatives(
 @pytest.mark.parametrize("words", ["svc create web -- sleep 5", "service create --replicas 2 web -- sleep 5"])
 def test_one_word_before_the_program_is_the_name(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, words: str) -> None:
     sent = []
-    monkeypatch.setattr(services, "create", lambda context, flags, command, *others: sent.append((flags, command)))
+    monkeypatch.setattr(
+        create, "create_service", lambda context, flags, command, *others: sent.append((flags, command))
+    )
     done = invoke_cli(*words.split(), socket=tmp_path / "none")
     assert done.exit_code == 0, done.output
     [(flags, command)] = sent
