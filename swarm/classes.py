@@ -21,8 +21,8 @@ __all__ = ["frozen"]
 def _define_frozen(cls: type | None = None, /, *, eq: bool = True, weakref_slot: bool = True) -> Any:
     if cls is None:
         return partial(_define_frozen, eq=eq, weakref_slot=weakref_slot)
-    if vars(cls).keys() & {"__eq__", "__ne__", "__hash__", "__repr__"}:
-        # attrs decides which methods to generate beside a handwritten one.
+    if issubclass(cls, BaseException) or vars(cls).keys() & {"__eq__", "__ne__", "__hash__", "__repr__"}:
+        # attrs decides which methods to generate for an exception, or beside a handwritten one.
         return attrs.frozen(cls, eq=None if eq else False, weakref_slot=weakref_slot)
     defined: Any = attrs.frozen(cls, eq=False, repr=False, weakref_slot=weakref_slot)
     fields = attrs.fields(defined)

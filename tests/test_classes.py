@@ -55,3 +55,8 @@ def test_instance_is_immutable_and_can_be_copied():
     assert len({spec, pickle.loads(pickle.dumps(spec)), copy.deepcopy(spec), attrs.evolve(spec)}) == 1
     with pytest.raises(attrs.exceptions.FrozenInstanceError):
         spec.image = "other"
+
+
+def test_exception_is_compared_by_identity():
+    error = define(frozen, [{}], Exception)
+    assert error(1) != error(1)
