@@ -11,6 +11,7 @@ from __future__ import annotations
 from ipaddress import IPv4Network, IPv6Network
 from typing import TypeAlias
 
+import attrs
 from attrs import field
 
 from swarm.classes import frozen
@@ -96,7 +97,7 @@ class TaskAddress:
         return (self.address, self.address_ipv6) if self.address_ipv6 else (self.address,)
 
 
-@frozen(weakref_slot=False)
+@attrs.frozen(weakref_slot=False)  # compared in inner loops
 class TaskStatus:
     """The observed state of a task, with details."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, TypeAlias
 
+import attrs
 from attrs import field
 
 from swarm.classes import frozen
@@ -88,7 +89,7 @@ class HealthCheck:
 
 
 @union_tag(1)
-@frozen(weakref_slot=False)
+@attrs.frozen(weakref_slot=False)  # compared in inner loops
 class ProcessSpec:
     """A plain process. `command` is the program, looked up in PATH, and its arguments. Placeholders are expanded."""
 
@@ -146,7 +147,7 @@ class Isolation:
 
 
 @union_tag(2)
-@frozen(weakref_slot=False)
+@attrs.frozen(weakref_slot=False)  # compared in inner loops
 class ContainerSpec:
     """The spec of a container: an image and how to run it. `command` overrides the image's ENTRYPOINT, and `args`
     overrides its CMD.

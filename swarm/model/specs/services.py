@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, TypeAlias
 
+import attrs
 from attrs import field
 
 from swarm.classes import frozen
@@ -40,7 +41,7 @@ class GenericResource:
     items: Shown[tuple[str, ...]] = ()
 
 
-@frozen(weakref_slot=False)
+@attrs.frozen(weakref_slot=False)  # compared in inner loops
 class Resources:
     """An amount of CPU, memory and generic resources, used for reservations, limits and node capacity."""
 
@@ -52,7 +53,7 @@ class Resources:
 NO_RESOURCES = Resources()
 
 
-@frozen(weakref_slot=False)
+@attrs.frozen(weakref_slot=False)  # compared in inner loops
 class ResourceRequirements:
     """A task's limits (0 means none) and reservations."""
 
@@ -123,7 +124,7 @@ STOP_GRACE_S = 10.0
 """The default number of seconds between the stop signal and SIGKILL."""
 
 
-@frozen(weakref_slot=False)
+@attrs.frozen(weakref_slot=False)  # compared in inner loops
 class RestartPolicy:
     """The policy for replacing a task that has exited: on which condition, after what delay and how often."""
 
@@ -181,7 +182,7 @@ class ImagePlatforms:
     """Empty if the registry's answer does not name any."""
 
 
-@frozen(weakref_slot=False)
+@attrs.frozen(weakref_slot=False)  # compared in inner loops
 class Placement:
     """The rules for which nodes a service's tasks may run on, and how they are spread."""
 
@@ -251,7 +252,7 @@ class GlobalJob:
 ServiceMode: TypeAlias = Replicated | Global | ReplicatedJob | GlobalJob
 
 
-@frozen(weakref_slot=False)
+@attrs.frozen(weakref_slot=False)  # compared in inner loops
 class TaskSpec:
     """The template for a service's tasks. When it changes, running tasks have to be replaced."""
 
