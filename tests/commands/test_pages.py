@@ -12,6 +12,7 @@ import pytest
 import typer.main
 
 from swarm.cli import app
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.plan.doctor.facts import Check
 
 ROOT = Path(__file__).parents[2]
@@ -86,6 +87,7 @@ def test_the_examples_are_found() -> None:
 def test_troubleshooting_messages_exist_in_the_source() -> None:
     source = "\n".join(path.read_text() for path in (ROOT / "swarm").rglob("*.py"))
     source = re.sub(r'"\s*\n\s*f?"', "", source)  # join strings that span several lines
+    source = re.sub(r"{ReleasedPhrase\.(\w+)}", lambda match: ReleasedPhrase[match[1]], source)
     symptoms = re.findall(r"^\| (.*?) \| ", (ROOT / "docs/troubleshooting.md").read_text(), re.MULTILINE)
     quotes = [quote for cell in symptoms for quote in re.findall(r"`([^`]+)`", cell)]
     messages = [quote for quote in quotes if " " in quote and not quote.startswith(("swarm ", "svc "))]
