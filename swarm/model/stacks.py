@@ -17,7 +17,7 @@ from swarm.model.backups.policy import Retention
 from swarm.model.cluster_files import list_used_files
 from swarm.model.features import Feature, class_since, since
 from swarm.model.ids import NEVER, FileNumber, Instant, TaskId, Version
-from swarm.model.specs import LATEST_FILE_NUMBER, CsiVolumeSpec, FileReference, Labels, ServiceSpec
+from swarm.model.specs import LATEST_FILE_NUMBER, CsiVolumeSpec, FileReference, Labels, Route, ServiceSpec
 from swarm.model.specs.networks import NetworkSpec
 from swarm.model.states import FileKind
 from swarm.model.union_tags import union_tag
@@ -176,7 +176,7 @@ class StepVerb(StrEnum):
     RUN = "run"
     """Retry a job whose spec is unchanged and whose last run failed."""
     PROPAGATE = "propagate"
-    """Give the new content of a secret or config to the services that the declaration does not list."""
+    """Give the new content of a secret or config, or a shared access rule, to a service that is not declared."""
     WAIT = "wait"
     """Wait for a service that the release does not change."""
 
@@ -273,6 +273,18 @@ def make_release_key(stack: str, number: int) -> str:
     return f"{stack}.{number}"
 
 
+@frozen
+class LastAccessRule:
+    """An `auth` or `allow` rule that a host had when one of a stack's services left it."""
+
+    route: Route
+    """The host and the rule. The secret is not pinned, because this record retains none of its versions."""
+    version: Version
+    """The store version at which the host had the rule."""
+    locked_release: int = 0
+    """The number of the release that must not loosen the rule, or 0."""
+
+
 @class_since(Feature.RELEASES)
 @union_tag("Stack")
 @frozen(weakref_slot=False)
@@ -297,6 +309,10 @@ class Stack:
     """The store version up to which the history covers changes outside a release."""
     services: tuple[str, ...] = ()
     """The names of the services that the history knows of. A name without a service was removed outside a release."""
+    last_rules: tuple[LastAccessRule, ...] = field(default=(), metadata=since(Feature.LAST_ACCESS_RULES))
+    """The rules that a rollback must respect if it routes a host again, oldest first. Revisions cannot tell, because
+    they are deleted with their service.
+    """
 
     @property
     def id(self) -> str:

@@ -84,7 +84,17 @@ def test_docker_client_cannot_open_or_take_a_protected_host() -> None:
         (route,) = (await world.ask("m1", GetService("shop_web"))).service.spec.routes
         assert route.allow == ("10.0.0.0/8",)
         rollback = await world.ask("m1", RollbackService("shop_web", to_revision=RevisionNumber(1)))
-        assert rollback.warnings[0].startswith("`allow` no longer protects a.example")
+        assert rollback.warnings[0].startswith("the current `allow` is kept for a.example")
+
+        web = await docker.get("/services/shop_web")
+        revoked = "a.example:80,allow=10.1.0.0/16,tls=off"
+        await docker.post("/services/shop_web/update", build_body("shop_web", revoked), version=web["Version"]["Index"])
+        await trio.sleep(5)
+        web = await docker.get("/services/shop_web")
+        version = web["Version"]["Index"]
+        reply = await docker.post("/services/shop_web/update", web["Spec"], version=version, rollback="previous")
+        assert reply["Warnings"][0].startswith("the current `allow` is kept")
+        assert "allow=10.1.0.0/16" in (await list_routes(world))[0]
 
     run_on_cluster(story)
 

@@ -228,7 +228,8 @@ class ControlApi(
                 view, request.who, request.to_revision, self._get_author(turn), self._clock.now(), request.message
             )
             spec = next(it.object.spec for it in group if isinstance(it, Update) and isinstance(it.object, Service))
-            warnings = (*warn_about_routes(view, spec), *warn_about_shared_rules(view, spec))
+            _, kept_rules = service_requests.build_restored_spec(view, find_service(view, id), request.to_revision)
+            warnings = (*kept_rules, *warn_about_routes(view, spec), *warn_about_shared_rules(view, spec))
             return group, _prepare_revision_reply(view, id, spec, warnings)
 
         self._serve_write(turn, decide)

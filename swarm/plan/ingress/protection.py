@@ -8,7 +8,7 @@ but keeps routing the host, the removal is deliberate, and the rule ends with a 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import TypeAlias
 
 from attrs import evolve
@@ -62,29 +62,6 @@ def find_lost_rules(view: StoreView, service: Service, routes: Sequence[Route]) 
     return lost
 
 
-def find_remaining_holders(view: StoreView, service: Service, routes: Sequence[Route]) -> set[ServiceId]:
-    """Return the other services whose `auth` or `allow` rule keeps a host protected if the routes of the stored
-    `service` are replaced by `routes`.
-
-    A service is returned if it sets a rule that `service` drops from the same host, and a third service routes that
-    host without setting the rule itself.
-    """
-    holders: set[ServiceId] = set()
-    for key in ACCESS_KEYS if service.spec.routes != routes else ():
-        old, new = ({route.host for route in each if getattr(route, key)} for each in (service.spec.routes, routes))
-        for host in sorted(old - new):
-            others = [use for use in view.routes.list_uses(host) if use.service_id != service.id]
-            protected = {use.service_id for use in others if getattr(use.route, key)}
-            if any(use.service_id not in protected for use in others):
-                holders |= protected
-    return holders
-
-
-def add_rules(spec: ServiceSpec, rules: Iterable[LostRule]) -> ServiceSpec:
-    """Return the spec with each `auth` or `allow` rule in `rules` copied to the spec's routes on the same host."""
-    return replace_rules(spec, {(rule.source.host, rule.key): rule.source for rule in rules})
-
-
 def replace_rules(spec: ServiceSpec, rules: AccessRules) -> ServiceSpec:
     """Return the spec with these rules set on, or removed from, all of its routes on their hosts."""
 
@@ -110,11 +87,15 @@ def is_same_rule(key: str, one: Route | None, other: Route | None) -> bool:
     )
 
 
+def list_rule_keys(spec: ServiceSpec) -> list[RuleKey]:
+    """Return both rules of each host that the spec routes, whether or not it sets them."""
+    return [(host, key) for host in sorted({route.host for route in spec.routes}) for key in ACCESS_KEYS]
+
+
 def list_changed_rules(old_spec: ServiceSpec | None, spec: ServiceSpec) -> list[RuleKey]:
     """Return the rules that `spec` adds, changes or removes on the hosts that it routes."""
     old, new = {} if old_spec is None else map_rules(old_spec), map_rules(spec)
-    rules = [(host, key) for host in sorted({route.host for route in spec.routes}) for key in ACCESS_KEYS]
-    return [rule for rule in rules if not is_same_rule(rule[1], old.get(rule), new.get(rule))]
+    return [rule for rule in list_rule_keys(spec) if not is_same_rule(rule[1], old.get(rule), new.get(rule))]
 
 
 def describe_lost_rules(rules: Sequence[LostRule]) -> list[str]:
@@ -122,6 +103,11 @@ def describe_lost_rules(rules: Sequence[LostRule]) -> list[str]:
     warnings = []
     for key, effect in (("auth", "no login is required"), ("allow", "clients may connect from any address")):
         if hosts := [rule.source.host for rule in rules if rule.key == key]:
-            more = f" and {len(hosts) - _LISTED_HOSTS_MAX} more" if len(hosts) > _LISTED_HOSTS_MAX else ""
-            warnings.append(f"`{key}` no longer protects {', '.join(hosts[:_LISTED_HOSTS_MAX])}{more}: {effect}")
+            warnings.append(f"`{key}` no longer protects {format_hosts(hosts)}: {effect}")
     return warnings
+
+
+def format_hosts(hosts: Sequence[str]) -> str:
+    """Name the first few hosts, and count the others."""
+    more = f" and {len(hosts) - _LISTED_HOSTS_MAX} more" if len(hosts) > _LISTED_HOSTS_MAX else ""
+    return ", ".join(hosts[:_LISTED_HOSTS_MAX]) + more

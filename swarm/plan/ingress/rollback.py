@@ -1,8 +1,7 @@
 """Decides which routes a service has after a rollback to its previous revision. Pure.
 
-A rollback undoes the route changes of the failed revision. It must not undo later route changes, because they may have
-revoked a login or removed a host. A user who may deploy the service could otherwise revert them by making an update
-fail.
+A rollback undoes the route changes of the failed revision. It must not undo later ones, such as the removal of a host,
+or a user who may deploy the service could revert them by making an update fail. For access rules, see `revocations.py`.
 
 An automatic rollback must never be refused because of a host's routes. It therefore keeps the current routes of a host
 if another service has taken over the old route in the meantime, or relies on the current access rules.
@@ -14,12 +13,14 @@ from collections.abc import Collection, Iterable
 
 from attrs import evolve
 
+from swarm.model.cluster_files import make_auth_reference
 from swarm.model.objects import Service
 from swarm.model.specs import Route, ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.plan.ingress.conflicts import find_conflicts
 from swarm.plan.ingress.ownership import HostOwnership, list_claimed_hosts
-from swarm.plan.ingress.protection import find_lost_rules, is_same_rule, list_changed_rules, map_rules
+from swarm.plan.ingress.protection import map_rules
+from swarm.plan.ingress.sites import is_at_least_as_strict
 
 
 def keep_later_route_changes(target: ServiceSpec, failed: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
@@ -37,9 +38,8 @@ def keep_contested_hosts(view: StoreView, service: Service, spec: ServiceSpec) -
     adjusted.
 
     A host keeps the service's current routes if its routes in `spec` would conflict with another service's routes,
-    would violate another stack's ownership, would remove an access rule on which another service relies, or would
-    replace a rule that another service shares. Replacing a shared rule on only one service would force clients to
-    satisfy both the old and the new rule.
+    would violate another stack's ownership, would need a removed secret, or would leave the host to a service with
+    looser access rules.
     """
     if spec.routes == service.spec.routes:
         return spec, []
@@ -47,12 +47,15 @@ def keep_contested_hosts(view: StoreView, service: Service, spec: ServiceSpec) -
     ownership = HostOwnership(view, restored)
     hosts = {conflict.host for conflict in find_conflicts(view, restored)}
     hosts.update(host for host in list_claimed_hosts(service.spec, spec) if ownership.find_foreign_hold(host))
-    hosts.update(rule.source.host for rule in find_lost_rules(view, service, spec.routes) if rule.dependents)
-    current, old = map_rules(service.spec), map_rules(spec)
-    for host, key in current.keys() & old.keys() & set(list_changed_rules(service.spec, spec)):
-        others = [use.route for use in view.routes.list_uses(host) if use.service_id != service.id]
-        if any(is_same_rule(key, route, current[host, key]) for route in others):
-            hosts.add(host)
+    hosts.update(it.host for it in spec.routes if it.auth and not view.files.resolve_reference(make_auth_reference(it)))
+    routed = {route.host for route in spec.routes}
+    for (host, key), route in map_rules(service.spec).items():
+        # Each other service is compared by itself, because the strictest one may be leaving the host too.
+        others = [view.service(use.service_id) for use in view.routes.list_uses(host) if host not in routed]
+        for other in filter(None, others):
+            theirs = [it for it in other.spec.routes if it.host == host]
+            if route is not None and not is_at_least_as_strict(view, key, theirs, [route]):
+                hosts.add(host)
     return keep_current_routes(spec, service.spec, hosts), sorted(hosts)
 
 

@@ -15,6 +15,7 @@ from itertools import groupby
 from attrs import evolve
 
 from swarm.model.cluster_files import make_auth_reference
+from swarm.model.ingress.validation import RANGES_PER_ROUTE_MAX
 from swarm.model.specs import LATEST_FILE_NUMBER, Route
 from swarm.model.states import FileKind
 from swarm.model.store.route_table import RouteUse
@@ -82,20 +83,42 @@ def _build_target(primary: RouteUse, canary: RouteUse | None) -> RouteTarget:
     )
 
 
-def is_at_least_as_strict(view: StoreView, key: str, route: Route, other: Route) -> bool:
-    """Return True if every client that `route` admits is also admitted by `other`.
+def is_at_least_as_strict(view: StoreView, key: str, routes: Sequence[Route], others: Sequence[Route]) -> bool:
+    """Return True if every client that satisfies all `routes` also satisfies all `others`.
 
-    `key` selects the rule to compare, `auth` or `allow`, and both routes must set it. An `auth` secret whose version is
-    not pinned is compared at its latest version.
+    `key` selects the rule to compare, `auth` or `allow`. A secret that is not pinned is compared at its latest version.
     """
-    if key == "auth":
-        route, other = _pin_auth_version(view, route), _pin_auth_version(view, other)
-        return _intersect_logins(view, [route]) == _intersect_logins(view, [route, other])
-    ranges, limits = ([ip_network(text, strict=False) for text in it.allow] for it in (route, other))
-    return all(any(it.overlaps(limit) and it.prefixlen >= limit.prefixlen for limit in limits) for it in ranges)
+    admitted, limits = _list_clients(view, key, routes), _list_clients(view, key, others)
+    if admitted is None or limits is None:
+        return limits is None
+    if key == "auth" or admitted == limits:
+        return set(admitted) <= set(limits)
+    inner, outer = ([ip_network(text, strict=False) for text in it] for it in (admitted, limits))
+    return all(any(it.overlaps(limit) and it.prefixlen >= limit.prefixlen for limit in outer) for it in inner)
 
 
-def _pin_auth_version(view: StoreView, route: Route) -> Route:
+def admits_nobody(view: StoreView, key: str, routes: Sequence[Route]) -> bool:
+    """Return True if no client satisfies the `auth` or `allow` rules of all these routes."""
+    return _list_clients(view, key, routes) == ()
+
+
+def merge_rules(view: StoreView, key: str, routes: Sequence[Route]) -> Route | None:
+    """Return a route whose `auth` or `allow` admits the same clients as all `routes` together, or None if no rule does."""
+    for route in routes:
+        if is_at_least_as_strict(view, key, [route], routes):
+            return route
+    common = _intersect_allow_lists(routes) if key == "allow" else None
+    return evolve(routes[0], allow=common) if common and len(common) <= RANGES_PER_ROUTE_MAX else None
+
+
+def _list_clients(view: StoreView, key: str, routes: Sequence[Route]) -> tuple[str, ...] | None:
+    if key == "allow":
+        return _intersect_allow_lists(routes)
+    return _intersect_logins(view, [pin_auth_version(view, route) for route in routes])
+
+
+def pin_auth_version(view: StoreView, route: Route) -> Route:
+    """Return the route with the latest version of its `auth` secret, unless it names a version."""
     latest = view.files.get_latest(FileKind.SECRET, route.auth) if route.auth_number == LATEST_FILE_NUMBER else None
     return route if latest is None else evolve(route, auth_number=latest.number)
 

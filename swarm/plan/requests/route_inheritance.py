@@ -6,23 +6,34 @@ See `plan/ingress/protection.py` for the reason.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
+
+from attrs import evolve
 
 from swarm.model.changes import Change, Delete, Kind, Transaction, Update
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, ServiceId
 from swarm.model.ingress.syntax import ACCESS_KEYS
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.specs import Route, ServiceSpec
+from swarm.model.stacks import LastAccessRule, Stack
+from swarm.model.states import UpdateState
 from swarm.model.store.view import StoreView
 from swarm.plan.ingress.protection import (
-    LostRule,
-    add_rules,
+    AccessRules,
+    RuleKey,
     describe_lost_rules,
     find_lost_rules,
-    find_remaining_holders,
+    map_rules,
+    replace_rules,
 )
+from swarm.plan.ingress.revocations import describe_kept_rules, find_heirs
 from swarm.plan.requests.routes import WARNINGS_MAX
 from swarm.plan.services.revise import revise_service
+
+LAST_RULES_MAX = 200
+"""The maximum number of a stack's `last_rules`. Every step of a release rewrites them."""
 
 
 def pass_on_access_rules(
@@ -31,7 +42,7 @@ def pass_on_access_rules(
     author: str,
     now: Instant,
     declared: Iterable[ServiceSpec] = (),
-    find_required: Callable[[Service, Sequence[Route]], Iterable[LostRule]] = lambda service, routes: (),
+    is_locked: Callable[[RuleKey], bool] = lambda rule: False,
 ) -> tuple[Transaction, list[str]]:
     """Extend the transaction so that a host keeps its `auth` and `allow` rules when the service that set them stops
     routing it.
@@ -41,44 +52,87 @@ def pass_on_access_rules(
 
     Call this after `authorize_changes`. The author needs no permission to change the inheriting services, because their
     clients notice no change. `declared` holds the specs of a stack release. A service whose declared spec routes the
-    host without a rule does not inherit that rule. `find_required` takes a stored service and its new routes, and
-    returns the rules that must be inherited regardless of that, because an operator has set them.
+    host without a rule does not inherit that rule. A rule that `is_locked` selects, or that a service gives up in a
+    rollback, is inherited regardless, even by a service with a looser one. Raises PRECONDITION if that is impossible.
     """
     route_changes = [*_iter_route_changes(view, transaction)]
-    abandoned = [rule for change in route_changes for rule in find_lost_rules(view, *change) if rule.is_abandoned]
-    holders = {id for change in route_changes for id in find_remaining_holders(view, *change)}
-    required = {(rule.source.host, rule.key): rule for change in route_changes for rule in find_required(*change)}
-    if not abandoned and not holders and not required:
-        return transaction, []
-    exempt = _list_declared_without_rules(declared)
-    inherited: dict[ServiceId, list[LostRule]] = {}
-    ended = []
-    for rule in required.values():
-        for id in rule.dependents:
-            inherited.setdefault(id, []).append(rule)
-    for rule in abandoned:
-        if (rule.source.host, rule.key) in required:
-            continue
-        services = filter(None, map(view.service, rule.dependents))
-        heirs = [service for service in services if (service.spec.name, rule.source.host, rule.key) not in exempt]
-        for service in heirs:
-            inherited.setdefault(service.id, []).append(rule)
-        if not heirs:
-            ended.append(rule)
-    changes: list[Change] = []
-    for service in filter(None, map(view.service, inherited)):
-        rules = inherited[service.id]
-        keys = " and ".join(dict.fromkeys(f"`{rule.key}`" for rule in rules))
-        note = f"inherited {keys} from a service that no longer routes {rules[0].source.host}"
-        # The rollback target stays the same, so that `svc rollback` does not undo the inheritance.
-        spec = add_rules(service.spec, rules)
-        changes += revise_service(view, service, spec, now, author=author, note=note, keeps_previous=True)
+    exempt = _list_declared_without_rules(declared if route_changes else ())
+    inherited: dict[ServiceId, AccessRules] = {}
+    warnings, stacks = [], dict[str, Stack]()
+    for service, routes, is_rollback in route_changes:
+        left = {route.host for route in service.spec.routes} - {route.host for route in routes}
+        locked = [rule for rule in map_rules(service.spec) if rule[0] in left and (is_rollback or is_locked(rule))]
+        heirs, of_service = _choose_heirs(view, service, routes, locked, exempt)
+        warnings += of_service
+        for rule, of_rule in heirs.items():
+            for id, route in of_rule.items():
+                inherited.setdefault(id, {})[rule] = route
+        if left and (stack := view.stacks.get(service.spec.labels.get(STACK_LABEL, ""))):
+            stacks[stack.name] = _record_last_rules(view, stacks.get(stack.name, stack), left, is_locked)
+    changes = [*_revise_heirs(view, inherited, author, now)]
+    changes += [Update(stack) for stack in stacks.values() if stack != view.stacks.get(stack.name)]
     # If two services that set the same rule dropped it concurrently, each request would assume that the other service
     # still protects the host. A no-op update of the service that keeps the rule makes the two transactions conflict, so
     # the store refuses the later one and the leader evaluates that request again.
-    unchanged = holders - inherited.keys() - {service.id for service, _ in route_changes}
+    holders = {id for service, routes, _ in route_changes for id in _find_other_holders(view, service, routes)}
+    unchanged = holders - inherited.keys() - {service.id for service, *_ in route_changes}
     changes += map(Update, filter(None, map(view.service, sorted(unchanged))))
-    return (*transaction, *changes), describe_lost_rules(ended)
+    return (*transaction, *changes), warnings
+
+
+def _choose_heirs(
+    view: StoreView,
+    service: Service,
+    routes: tuple[Route, ...],
+    locked: list[RuleKey],
+    exempt: set[tuple[str, str, str]],
+) -> tuple[dict[RuleKey, dict[ServiceId, Route]], list[str]]:
+    """Return the rules that other services inherit if `service` gets these routes, and warnings."""
+    heirs = {rule: find_heirs(view, service, rule) for rule in locked}
+    ended = []
+    for lost in find_lost_rules(view, service, routes):
+        if lost.is_abandoned and (rule := (lost.source.host, lost.key)) not in heirs:
+            services = filter(None, map(view.service, lost.dependents))
+            heirs[rule] = {it.id: lost.source for it in services if (it.spec.name, *rule) not in exempt}
+            if not heirs[rule]:
+                ended.append(lost)
+    return heirs, [*describe_kept_rules(rule for rule in locked if heirs[rule]), *describe_lost_rules(ended)]
+
+
+def _revise_heirs(
+    view: StoreView, inherited: dict[ServiceId, AccessRules], author: str, now: Instant
+) -> Iterator[Change]:
+    for service in filter(None, map(view.service, inherited)):
+        rules = inherited[service.id]
+        keys = " and ".join(dict.fromkeys(f"`{key}`" for _, key in rules))
+        note = f"inherited {keys} from a service that no longer routes {min(rules)[0]}"
+        spec = replace_rules(service.spec, rules)
+        yield from revise_service(view, service, spec, now, author=author, note=note, keeps_previous=True)
+
+
+def _find_other_holders(view: StoreView, service: Service, routes: tuple[Route, ...]) -> Iterator[ServiceId]:
+    """Yield the services that set a rule which `service` drops, if a third service could be left on that host."""
+    for host, key in map_rules(service.spec).keys() - map_rules(evolve(service.spec, routes=routes)).keys():
+        others = [use for use in view.routes.list_uses(host) if use.service_id != service.id]
+        if len({use.service_id for use in others}) > 1:
+            yield from (use.service_id for use in others if getattr(use.route, key))
+
+
+def _record_last_rules(view: StoreView, stack: Stack, hosts: set[str], is_locked: Callable[[RuleKey], bool]) -> Stack:
+    """Return the stack with the current rules of these hosts in its `last_rules`."""
+    if not view.versions.supports(Feature.LAST_ACCESS_RULES):
+        return stack
+    # A release takes its services off a host one by one, and the last one may not have had the strictest rule.
+    running = view.stacks.get_running_release(stack.name)
+    records = [
+        it for it in stack.last_rules if it.route.host not in hosts or (running and it.version >= running.version)
+    ]
+    for host in sorted(hosts):
+        for key in ACCESS_KEYS:
+            release = stack.release if is_locked((host, key)) else 0
+            values = dict.fromkeys(getattr(use.route, key) for use in view.routes.list_uses(host))
+            records += [LastAccessRule(Route(host, **{key: it}), view.version, release) for it in values if it]
+    return evolve(stack, last_rules=tuple(records[-LAST_RULES_MAX:]))
 
 
 def warn_about_shared_rules(view: StoreView, spec: ServiceSpec) -> list[str]:
@@ -102,18 +156,19 @@ def warn_about_shared_rules(view: StoreView, spec: ServiceSpec) -> list[str]:
     return warnings[:WARNINGS_MAX]
 
 
-def _iter_route_changes(view: StoreView, transaction: Transaction) -> Iterator[tuple[Service, tuple[Route, ...]]]:
-    """Yield each stored service that the transaction updates or removes, with its new routes."""
+def _iter_route_changes(view: StoreView, transaction: Transaction) -> Iterator[tuple[Service, tuple[Route, ...], bool]]:
+    """Yield each stored service whose routes the transaction changes, its new routes, and whether a rollback begins."""
     for change in transaction:
         match change:
             case Update(object=Service() as service):
-                stored, routes = view.service(service.id), service.spec.routes
+                stored, routes, status = view.service(service.id), service.spec.routes, service.update_status
             case Delete(kind=Kind.SERVICE):
-                stored, routes = view.service(ServiceId(change.id)), ()
+                stored, routes, status = view.service(ServiceId(change.id)), (), None
             case _:
                 continue
-        if stored is not None:
-            yield stored, routes
+        if stored is not None and stored.spec.routes != routes:
+            is_rolling_back = status is not None and status.state is UpdateState.ROLLBACK_STARTED
+            yield stored, routes, is_rolling_back and status != stored.update_status
 
 
 def _list_declared_without_rules(specs: Iterable[ServiceSpec]) -> set[tuple[str, str, str]]:

@@ -37,6 +37,7 @@ from swarm.plan.cron.planner import start_manual_run
 from swarm.plan.images.holders import has_cluster_image, is_image_lost
 from swarm.plan.images.platforms import check_image_platform
 from swarm.plan.ingress.hidden_ports import assign_hidden_ports
+from swarm.plan.ingress.revocations import keep_revocations
 from swarm.plan.networks.virtual_ips import allocate_vip_numbers
 from swarm.plan.requests.endpoints import check_virtual_ip_capacity
 from swarm.plan.requests.lookup import find_service
@@ -367,11 +368,7 @@ def rollback_service(
     if not is_job(revision.spec):
         status = UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=now, message="manually requested rollback")
     note = format_revision_note(f"rolled back to revision {number}", message)
-    spec = (
-        build_rollback_spec(view, service, revision)
-        if target_revision is None
-        else restore_settings(revision.spec, service.spec)
-    )
+    spec, _ = build_restored_spec(view, service, target_revision)
     name_or_id = f"revision {number} of service {service.spec.name}"
     # The old spec is checked again: its secrets, networks or ports may have been removed or taken since.
     spec = assign_published_ports(
@@ -393,6 +390,17 @@ def rollback_service(
         starts_run=starts_run,
     )
     return service.id, group
+
+
+def build_restored_spec(
+    view: StoreView, service: Service, target_revision: RevisionNumber | None
+) -> tuple[ServiceSpec, list[str]]:
+    """Return the spec that `rollback_service` restores, and warnings about the access rules that it does not restore."""
+    revision = view.revision(service.id, target_revision or service.previous or service.revision)
+    assert revision is not None, "`rollback_service` refuses a missing revision"
+    if target_revision is None:
+        return keep_revocations(view, build_rollback_spec(view, service, revision))
+    return keep_revocations(view, restore_settings(revision.spec, service.spec))
 
 
 def remove_service(view: StoreView, name_or_id: str) -> tuple[Service, Transaction]:

@@ -34,7 +34,7 @@ from swarm.model.store.references import find_missing_references
 from swarm.model.store.route_checks import find_route_port_conflicts
 from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.ingress.claims import record_route_claims
-from swarm.plan.ingress.protection import describe_lost_rules, find_lost_rules
+from swarm.plan.ingress.revocations import keep_revocations
 from swarm.plan.ingress.rollback import keep_contested_hosts
 from swarm.plan.scheduler.by_tie import must_outlast_placement
 from swarm.plan.services.context import ServiceContext, make_task_reason, shorten_id
@@ -350,11 +350,12 @@ def _apply_failure_action(
 
 def _roll_back(ctx: ServiceContext, target: Revision, failure_text: str) -> Transaction:
     """Restore an earlier revision's spec as a new revision. The failed revision does not become the rollback target."""
-    spec, hosts = keep_contested_hosts(ctx.view, ctx.service, build_rollback_spec(ctx.view, ctx.service, target))
+    spec, warnings = keep_revocations(ctx.view, build_rollback_spec(ctx.view, ctx.service, target))
+    spec, hosts = keep_contested_hosts(ctx.view, ctx.service, spec)
     if hosts:
         more = f" and {len(hosts) - 1} more" if len(hosts) > 1 else ""
         failure_text += f"; the routes of {hosts[0]}{more} were not restored, because that would affect other services"
-    for warning in describe_lost_rules(find_lost_rules(ctx.view, ctx.service, spec.routes)):
+    for warning in warnings:
         failure_text += f"; {warning}"
     transaction = build_next_revision(
         ctx.view,

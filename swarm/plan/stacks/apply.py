@@ -8,13 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import partial
 
 from attrs import evolve, field
 
 from swarm.classes import frozen
 from swarm.model.canonical_form import can_keep_tasks
-from swarm.model.changes import Change, Create, Transaction, Update
+from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Update
 from swarm.model.cluster_files import replace_file_versions
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import IdGenerator, Instant, NodeId
@@ -34,7 +33,7 @@ from swarm.model.stacks import (
 from swarm.model.states import FileKind, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.model.users import UserRole
-from swarm.plan.ingress.protection import describe_lost_rules, find_lost_rules, is_same_rule, map_rules, replace_rules
+from swarm.plan.ingress.protection import is_same_rule, map_rules, replace_rules
 from swarm.plan.ingress.rollback import keep_current_routes
 from swarm.plan.requests import services as service_requests
 from swarm.plan.requests.authorization import authorize_changes, find_author
@@ -50,10 +49,10 @@ from swarm.plan.requests.transactions import check_manager_versions, set_change_
 from swarm.plan.requests.volumes import set_replication_rule
 from swarm.plan.services.job_triggers import does_rollback_start_run
 from swarm.plan.services.revise import revise_service
-from swarm.plan.stacks.access_rules import find_lost_operator_rules, iter_rule_followers
+from swarm.plan.stacks.access_rules import RuleLocks, iter_rule_followers
 from swarm.plan.stacks.inventory import has_same_content
 from swarm.plan.stacks.jobs import is_unscheduled_job, needs_retry, waive_run
-from swarm.plan.stacks.routes import list_departing_routes, list_skippable_hosts
+from swarm.plan.stacks.routes import list_departing_routes, list_leaving_services, list_skippable_hosts
 from swarm.plan.stacks.specs import keep_operational_state
 from swarm.plan.volumes.scaling import check_volume_stays_whole
 from swarm.plan.volumes.spreading import is_protected
@@ -74,6 +73,9 @@ class StepContext:
     @property
     def author(self) -> NodeId:
         return NodeId(self.release.author)
+
+    def read_locks(self, view: StoreView) -> RuleLocks:
+        return RuleLocks(view, self.release, self.now)
 
 
 @frozen
@@ -109,9 +111,8 @@ def build_step_transaction(view: StoreView, ctx: StepContext, step: ReleaseStep)
     has_routes = any(spec.routes for spec in ctx.declaration.services if spec.name == step.name)
     departing = list_departing_routes(view, ctx.release.steps, ctx.declaration) if has_routes else ()
     changes = authorize_changes(view, changes, ctx.author, departing)
-    find_required = partial(find_lost_operator_rules, view, ctx.release, now=ctx.now)
-    intended = _iter_intended_specs(view, ctx)
-    changes, ended_rules = pass_on_access_rules(view, changes, ctx.author, ctx.now, intended, find_required)
+    declared, is_locked = _iter_applied_specs(ctx), ctx.read_locks(view).is_locked
+    changes, ended_rules = pass_on_access_rules(view, changes, ctx.author, ctx.now, declared, is_locked)
     changes, outdated = _revise_rule_followers(view, ctx, step, changes)
     warnings = tuple([warning for warning in warnings if not warning.startswith(outdated)])
     check_manager_versions(view, changes)
@@ -131,7 +132,7 @@ def _revise_rule_followers(
     if step.kind != "service" or step.name not in written:
         return changes, ()
     changed, outdated = written[step.name], []
-    for service, rules in iter_rule_followers(view, ctx.release, ctx.declaration, changed):
+    for service, rules in iter_rule_followers(ctx.read_locks(view), ctx.declaration, changed):
         name = service.spec.name
         # The service may also inherit a rule in this transaction, and can have only one new revision.
         spec = replace_rules(written.get(name, service).spec, rules)
@@ -186,14 +187,9 @@ def build_step_skipping_routes(
         raise
 
 
-def _iter_intended_specs(view: StoreView, ctx: StepContext) -> Iterator[ServiceSpec]:
-    """Yield the specs that the release applies. For a rollback, also yield the current specs of the services that it
-    leaves unchanged.
-    """
+def _iter_applied_specs(ctx: StepContext) -> Iterator[ServiceSpec]:
     changed = {step.name for step in ctx.release.steps if step.kind == "service" and step.verb is not StepVerb.WAIT}
     yield from (spec for spec in ctx.declaration.services if spec.name in changed)
-    if ctx.release.is_restoring:
-        yield from (it.spec for it in view.stacks.list_services(ctx.release.stack) if it.spec.name not in changed)
 
 
 def _require_membership(ctx: StepContext, step: ReleaseStep, labels: Labels) -> None:
@@ -228,6 +224,8 @@ def _build_file_changes(view: StoreView, ctx: StepContext, step: ReleaseStep, fi
     if latest is None or step.verb is StepVerb.CREATE:
         return create_file(view, file, ctx.now)
     _require_membership(ctx, step, latest.labels)
+    if ctx.read_locks(view).must_keep_content(file):
+        return ()
     removed = tuple([label for label in latest.labels if label not in file.labels])
     consumers = tuple([revision.spec.name for revision in view.files.find_name_consumers(file.kind, file.name)])
     update = _FileUpdate(file.kind, file.name, file.data, file.labels, removed, consumers, file.template, file.driver)
@@ -242,6 +240,8 @@ def _build_service_changes(view: StoreView, ctx: StepContext, step: ReleaseStep)
     if service is not None and step.verb is not StepVerb.PROPAGATE:
         _require_membership(ctx, step, service.spec.labels)
     if service is not None and step.verb is StepVerb.REMOVE:
+        if service.spec.routes:  # the version makes the step conflict with a revocation that it has not seen
+            return (Delete(Kind.SERVICE, service.id, service.version),), ()
         return service_requests.remove_service(view, service.id)[1], ()
 
     if step.verb is StepVerb.CREATE:
@@ -252,14 +252,14 @@ def _build_service_changes(view: StoreView, ctx: StepContext, step: ReleaseStep)
         requested = _unpin_outdated_files(view, ctx.release.stack, service.spec)
     else:
         requested = keep_operational_state(_find_declared_spec(ctx, step.name), service.spec)
+    leaving = list_leaving_services(view, ctx.release.steps, ctx.declaration) if requested.routes else ()
+    requested, kept_rules = ctx.read_locks(view).limit_spec(requested, leaving)
     is_automatic_rollback = ctx.release.phase is ReleasePhase.ROLLBACK
     spec, warnings = normalize_service_spec(
         view, requested, service, check_templates=ctx.check_templates, is_automatic_rollback=is_automatic_rollback
     )
-    if is_automatic_rollback:
-        # These warnings become part of the release's error, so advice about the restored spec is left out.
-        lost = [] if service is None else find_lost_rules(view, service, spec.routes)
-        warnings = tuple(describe_lost_rules([rule for rule in lost if not rule.is_abandoned]))
+    # The warnings of an automatic rollback become part of the release's error, so advice about the spec is left out.
+    warnings = (*kept_rules, *(() if is_automatic_rollback else warnings))
     author, message = ctx.author, ctx.release.message
     if service is None:
         _, changes = service_requests.create_service(

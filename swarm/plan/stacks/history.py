@@ -304,7 +304,7 @@ def delete_stack(view: StoreView, name: str) -> Transaction:
         is_in_stack(other, name) for other in _list_unlabeled_names(view)
     ):
         return (*deletions, Delete(Kind.STACK, name, stack.version))
-    emptied = evolve(stack, release=0, applied=(), services=(), recorded_version=view.version)
+    emptied = evolve(stack, release=0, applied=(), services=(), last_rules=(), recorded_version=view.version)
     return (*deletions, Update(emptied)) if releases else ()
 
 

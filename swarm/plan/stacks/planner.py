@@ -44,7 +44,7 @@ from swarm.plan.requests.authorization import add_quota_guards
 from swarm.plan.requests.stack_registration import has_labeled_objects
 from swarm.plan.slices import run_to_completion
 from swarm.plan.stacks import history
-from swarm.plan.stacks.access_rules import keep_concurrent_rules, keep_operator_rules
+from swarm.plan.stacks.access_rules import RuleLocks
 from swarm.plan.stacks.apply import StepContext, build_step_skipping_routes, build_step_transaction
 from swarm.plan.stacks.declarations import load_parts
 from swarm.plan.stacks.handovers import find_old_writer
@@ -242,11 +242,6 @@ def _advance_release(
         return _Outcome(_fail(view, stack, ctx, status.failure))
 
     is_rolling_back = release.phase is ReleasePhase.ROLLBACK
-    if is_rolling_back and status.ready and (target := view.stacks.get_release(stack.name, release.restores)):
-        # An operator may have changed a rule since the rollback was planned.
-        ctx = evolve(ctx, declaration=keep_operator_rules(view, target, ctx.declaration))
-    elif status.ready:
-        ctx = evolve(ctx, declaration=keep_concurrent_rules(view, release, ctx.declaration, now))
     refusal: StepFailure | None = None
     # A rollback gives up a route only as a last resort, because another step may yet remove the obstacle.
     may_skip_routes = is_rolling_back and not status.is_busy
@@ -311,6 +306,9 @@ def _apply_step(view: StoreView, stack: Stack, ctx: StepContext, index: int, *, 
     release, step = ctx.release, ctx.release.steps[index]
     build = build_step_skipping_routes if skips_routes else build_step_transaction
     changes, warnings = build(view, ctx, step)
+    # A transaction may update the stack only once, and the step may have changed its `last_rules`.
+    stack = next((it.object for it in changes if isinstance(it, Update) and isinstance(it.object, Stack)), stack)
+    changes = tuple([change for change in changes if change != Update(stack)])
     transaction = (
         *changes,
         *_enter_phase(release, _get_step_phase(view, step), ctx.now),
@@ -331,11 +329,15 @@ def _record_rollback_warnings(release: Release, warnings: Iterable[str]) -> Tran
 
     The warnings of all other steps were shown when the release was validated.
     """
-    error = release.error
-    for warning in warnings if release.phase is ReleasePhase.ROLLBACK else ():
+    error = _append_warnings(release.error, warnings if release.phase is ReleasePhase.ROLLBACK else ())
+    return () if error == release.error else (Update(evolve(release, error=error)),)
+
+
+def _append_warnings(error: str, warnings: Iterable[str]) -> str:
+    for warning in warnings:
         if warning not in error and len(error) + len(warning) <= 2 * ERROR_LENGTH_MAX:
             error = f"{error}; {warning}"
-    return () if error == release.error else (Update(evolve(release, error=error)),)
+    return error
 
 
 def _get_step_phase(view: StoreView, step: ReleaseStep) -> ReleasePhase:
@@ -393,7 +395,8 @@ def _fail(view: StoreView, stack: Stack, ctx: StepContext, failure: StepFailure)
 
 def _start_rollback(view: StoreView, stack: Stack, ctx: StepContext, target: Release) -> tuple[Transaction, ...]:
     """Replace the release's remaining steps with those that restore `target`."""
-    declaration = build_automatic_rollback(view, stack, ctx.release, target)
+    locks = RuleLocks(view, evolve(ctx.release, phase=ReleasePhase.ROLLBACK), ctx.now)
+    declaration, warnings = locks.limit_declaration(build_automatic_rollback(view, stack, ctx.release, target))
     inventory = run_to_completion(read_inventory(view, declaration, None, ctx.now))
     if ctx.release.phase is not ReleasePhase.ROLLOUT:
         inventory = evolve(inventory, stale={})  # no service has received this release's secrets and configs
@@ -404,6 +407,7 @@ def _start_rollback(view: StoreView, stack: Stack, ctx: StepContext, target: Rel
         ctx.release,
         phase=ReleasePhase.ROLLBACK,
         phase_at=ctx.now,
+        error=_append_warnings(ctx.release.error, warnings),
         restores=target.number,
         rollback_steps=steps,
         parts=part_ids,

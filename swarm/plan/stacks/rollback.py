@@ -28,7 +28,7 @@ from swarm.model.stacks import (
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
 from swarm.plan.images.needs import extract_digest, find_image_replicas
-from swarm.plan.stacks.access_rules import keep_operator_rules, restore_follower_rules
+from swarm.plan.stacks.access_rules import restore_follower_rules, undo_grants
 from swarm.plan.stacks.declarations import load_parts
 from swarm.plan.stacks.history import is_restorable
 from swarm.plan.stacks.inventory import has_same_content
@@ -112,9 +112,8 @@ def build_automatic_rollback(view: StoreView, stack: Stack, release: Release, ta
     - It removes only services that this release, or one that it superseded, has created. A service that an earlier
       failed release added may have been in use for weeks.
     - It does not recreate a service that an operator has removed.
-    - It keeps the `auth` and `allow` rules that an operator has changed since `target`.
     """
-    restored = keep_operator_rules(view, target, build_restored_declaration(view, target))
+    restored = undo_grants(view, release, build_restored_declaration(view, target))
     applied = [release.changes[index] for index in stack.applied]
     earlier = [
         entry

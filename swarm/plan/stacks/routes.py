@@ -21,6 +21,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.users import User, UserRole, owns_name
 from swarm.plan.ingress.conflicts import DepartingRoutes, find_conflicts
 from swarm.plan.ingress.ownership import HostOwnership, list_claimed_hosts
+from swarm.plan.ingress.protection import is_same_rule, list_changed_rules, map_rules
 
 
 def spread_access_rules(declaration: StackDeclaration) -> StackDeclaration:
@@ -46,6 +47,29 @@ def spread_access_rules(declaration: StackDeclaration) -> StackDeclaration:
         return evolve(spec, routes=tuple(map(protect_route, spec.routes)))
 
     return evolve(declaration, services=tuple(map(protect, declaration.services))) if auth or allow else declaration
+
+
+def find_undeclared_followers(declared: Mapping[str, ServiceSpec], stored: Mapping[str, ServiceSpec]) -> set[str]:
+    """Return the stack's services that are not declared, but share an access rule that a declared service replaces."""
+    undeclared = {name: map_rules(spec) for name, spec in stored.items() if name not in declared and spec.routes}
+    followers = set()
+    for name in declared.keys() & stored.keys() if undeclared else ():
+        old, new = map_rules(stored[name]), map_rules(declared[name])
+        for rule in old.keys() & new.keys() & set(list_changed_rules(stored[name], declared[name])):
+            followers |= {it for it, rules in undeclared.items() if is_same_rule(rule[1], rules.get(rule), old[rule])}
+    return followers
+
+
+def list_leaving_services(
+    view: StoreView, steps: Iterable[ReleaseStep], declaration: StackDeclaration
+) -> set[tuple[ServiceId, str]]:
+    """Return a (service ID, host) pair for each host that these release steps take a service off."""
+    kept = {(spec.name, route.host) for spec in declaration.services for route in spec.routes}
+    names = [it.name for it in steps if it.kind == "service" and it.verb in (StepVerb.UPDATE, StepVerb.REMOVE)]
+    services = filter(None, map(view.get_service_by_name, names))
+    return {
+        (it.id, route.host) for it in services for route in it.spec.routes if (it.spec.name, route.host) not in kept
+    }
 
 
 def list_departing_routes(

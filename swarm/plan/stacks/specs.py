@@ -11,12 +11,12 @@ from collections.abc import Collection
 from attrs import evolve
 
 from swarm.model.canonical_form import canonicalize_file_reference, keep_stored_notation
-from swarm.model.cluster_files import list_used_files, replace_file_versions
+from swarm.model.cluster_files import list_used_files, make_auth_reference, replace_file_versions
 from swarm.model.image import format_image_name, to_familiar_name
 from swarm.model.labels import STACK_IMAGE_LABEL
 from swarm.model.objects import make_name_key
 from swarm.model.published_ports import inherit_port_assignments
-from swarm.model.specs import LATEST_FILE_NUMBER, ContainerSpec, FileReference, ServiceSpec
+from swarm.model.specs import LATEST_FILE_NUMBER, ContainerSpec, FileReference, Route, ServiceSpec
 from swarm.model.states import EndpointMode
 from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.services.operational_state import keep_current_replicas as keep_current_replicas
@@ -70,7 +70,15 @@ def keep_file_versions(desired: ServiceSpec, stored: ServiceSpec, stale_files: C
     def keep_version(use: FileReference) -> FileReference:
         return evolve(use, number=versions.get(canonicalize_file_reference(use, desired.task.runtime), use.number))
 
-    return replace_file_versions(desired, keep_version)
+    # After a rollback, the tasks or another host may have an older version of a route's secret, with revoked logins.
+    logins = {(it.host, get_file_key(make_auth_reference(it))): it.auth_number for it in stored.routes if it.auth}
+
+    def keep_logins(route: Route) -> Route:
+        key = get_file_key(make_auth_reference(route))
+        is_kept = route.auth_number == LATEST_FILE_NUMBER and key not in stale_files
+        return evolve(route, auth_number=logins.get((route.host, key), route.auth_number)) if is_kept else route
+
+    return evolve(replace_file_versions(desired, keep_version), routes=tuple(map(keep_logins, desired.routes)))
 
 
 def keep_operational_state(desired: ServiceSpec, stored: ServiceSpec) -> ServiceSpec:

@@ -25,7 +25,7 @@ from swarm.plan.stacks.backups import expand_backup_rules, plan_backup_steps
 from swarm.plan.stacks.handovers import Handover, find_handovers, order_removals
 from swarm.plan.stacks.inventory import Inventory, find_obsolete_services, is_updating
 from swarm.plan.stacks.jobs import find_awaited_names, is_unscheduled_job
-from swarm.plan.stacks.routes import order_route_moves, spread_access_rules
+from swarm.plan.stacks.routes import find_undeclared_followers, order_route_moves, spread_access_rules
 from swarm.plan.stacks.specs import get_file_key, keep_file_versions, keep_operational_state, merge_with_stored_spec
 
 RestoreHiddenFields: TypeAlias = Callable[[ServiceSpec, Service], ServiceSpec]
@@ -86,9 +86,10 @@ def plan_steps(
     ]
     remaining = evolve(inventory, services=tuple(it for it in inventory.services if it.spec.name not in recreated))
     steps += _plan_service_steps(declaration, graph, remaining, len(steps), is_restoring)
+    followers = set() if is_restoring else find_undeclared_followers(declared, stored) - handled
     return (
         *order_route_moves(order_removals(steps, handovers, urgent), declared, stored),
-        *(ReleaseStep(StepVerb.PROPAGATE, "service", name) for name in sorted(outsiders)),
+        *(ReleaseStep(StepVerb.PROPAGATE, "service", name) for name in sorted({*outsiders, *followers})),
         *_plan_replication_steps(declaration, inventory, StepStage.CLEANUP),
         *(step for step in (*backups, *removals) if step.stage is StepStage.CLEANUP),
     )

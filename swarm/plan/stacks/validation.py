@@ -35,6 +35,7 @@ from swarm.plan.requests.stack_registration import has_labeled_objects
 from swarm.plan.requests.transactions import find_commit_error
 from swarm.plan.slices import Slices
 from swarm.plan.stacks import history
+from swarm.plan.stacks.access_rules import RuleLocks
 from swarm.plan.stacks.apply import StepContext, build_step_transaction
 from swarm.plan.stacks.backups import describe_coverage_loss, read_backup_coverage
 from swarm.plan.stacks.conflicts import (
@@ -168,7 +169,8 @@ def propose_rollback(
     """Validate a rollback to the release `number`, or by default to the previous one. See `propose_deploy`."""
     _apply(scratch, catch_up_history(scratch, draft.stack, draft.kind, draft.created_at, ids))
     target = choose_rollback_target(scratch, draft.stack, number)
-    declaration = build_restored_declaration(scratch, target)
+    locks = RuleLocks(scratch, draft, draft.created_at)
+    declaration, kept_rules = locks.limit_declaration(build_restored_declaration(scratch, target))
     inventory = yield from read_inventory(scratch, declaration, None, draft.created_at)
     steps = plan_steps(declaration, inventory, prune=True, is_restoring=True)
     lost_images = tuple(find_lost_images(scratch, target))
@@ -177,7 +179,8 @@ def propose_rollback(
     proposal = yield from _validate(scratch, draft, declaration, inventory, conflicts, checks, ids)
     if lost_images:
         return Proposal(evolve(proposal.result, release=0, problems=(*lost_images, *proposal.result.problems)))
-    return proposal
+    warnings = tuple(dict.fromkeys((*kept_rules, *proposal.result.warnings)))
+    return evolve(proposal, result=evolve(proposal.result, warnings=warnings))
 
 
 def _validate(

@@ -36,7 +36,7 @@ def test_new_version_reaches_the_route_and_replaces_no_task(world: RouteWorld) -
     assert world.get_site("a.test").logins == (hash_login(b"ann:three"),)
     assert world.running_ids() == tasks
     world.roll_back("shop_web")
-    assert world.get_site("a.test").logins == hash_logins(b"ann:one\nbob:two")
+    assert world.get_site("a.test").logins == (hash_login(b"ann:three"),)
 
 
 def test_automatic_rollback_does_not_restore_a_revoked_login(world: RouteWorld) -> None:

@@ -117,7 +117,7 @@ def test_service_outside_the_stack_inherits_the_rules_of_a_pruned_one(world: Rou
 
 
 @pytest.mark.parametrize("has_canary", [True, False])
-def test_automatic_rollback_keeps_the_rules_of_others_and_reports_its_own(world: RouteWorld, has_canary: bool) -> None:
+def test_automatic_rollback_keeps_new_rules_and_says_so(world: RouteWorld, has_canary: bool) -> None:
     world.converge("shop_web", "a.test:80")
     world.broken.add("app:2")
     world.put("shop_web", f"a.test:80,{RULES}", image="app:2", update=ROLLS_BACK)
@@ -126,7 +126,7 @@ def test_automatic_rollback_keeps_the_rules_of_others_and_reports_its_own(world:
     world.pass_time(60)
     revision = world.store.revision(world.service("shop_web").id, world.service("shop_web").revision)
     assert revision is not None and world.images("web") == ["app:1"]
-    assert (is_protected(world), WARNINGS[0] in revision.note) == (has_canary, not has_canary)
+    assert is_protected(world) and "the current `auth` is kept for a.test" in revision.note
 
 
 def test_rollback_keeps_later_rules_after_many_autoscaling_steps(world: RouteWorld) -> None:
@@ -145,14 +145,14 @@ def test_rollback_keeps_later_rules_after_many_autoscaling_steps(world: RouteWor
     assert is_protected(world)
 
 
-def test_failed_release_leaves_no_rule_on_a_service_that_it_did_not_change(world: RouteWorld) -> None:
+def test_failed_release_leaves_its_rules_on_the_host_and_says_so(world: RouteWorld) -> None:
     world.ship(declare(make_spec("shop_api", "a.test/api:80")))
     world.broken.add("app:2")
     migration = make_spec("shop_migrate", image="app:2", mode=ReplicatedJob(), after=(Dependency("shop_admin"),))
     admin = make_spec("shop_admin", f"a.test/admin:80,{RULES}")
     api = make_spec("shop_api", "a.test/api:80", after=(Dependency("shop_migrate", StartCondition.COMPLETED),))
-    assert world.ship(declare(api, admin, migration), FailurePolicy.ROLLBACK).error
-    assert (world.map_paths("a.test"), world.get_site("a.test").logins) == ({"/api": "shop_api"}, None)
+    assert "is kept for a.test" in world.ship(declare(api, admin, migration), FailurePolicy.ROLLBACK).error
+    assert (world.map_paths("a.test"), is_protected(world)) == ({"/api": "shop_api"}, True)
 
 
 def test_request_says_which_other_services_a_rule_covers(world: RouteWorld) -> None:

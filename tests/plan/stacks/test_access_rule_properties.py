@@ -1,94 +1,84 @@
-"""Property test for the access rules of a host that both a release and an operator change."""
+"""Property test for the access rules of a host that releases, rollbacks and an operator change."""
 
 from __future__ import annotations
 
-from hypothesis import assume, example, given, settings
+from contextlib import suppress
+
+from attrs import evolve
+from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from swarm.model.specs import Dependency
-from swarm.model.stacks import ReleaseResult
-from swarm.plan.ingress.logins import hash_logins
-from tests.plan.ingress.admission_world import RouteWorld, make_spec
-from tests.plan.stacks.test_route_rollback import fail_rollout, make_web
-from tests.plan.stacks.world import declare
+from swarm.model.changes import Update
+from swarm.model.errors import SwarmError
+from swarm.model.stacks import FailurePolicy, ReleaseResult
+from tests.plan.ingress.admission_world import ANNA
+from tests.plan.stacks.revocation_world import KINDS, RevocationWorld
+from tests.plan.stacks.world import OPERATOR
 
-ADDRESSES = {"a": "10.0.1.0/24", "b": "10.0.3.0/24", "c": "10.0.5.0/24"}
-"""The address range of each client."""
-GROUPS = ["a", "ab", "ac", "abc"]
-"""The clients that a rule may admit. Every rule admits `a`."""
-AFTER_DB = (Dependency("shop_db"),)
-
-groups = st.sampled_from(GROUPS)
-names = st.sampled_from("xyz")
-layouts = st.dictionaries(names, groups, min_size=1, max_size=2)
+groups = st.sampled_from(["abcd", "abc", "abd", "acd", "ab", "ac", "a"])
+"""The clients that a rule admits. Nobody ever revokes `a`."""
+layouts = st.dictionaries(st.sampled_from("xyz"), groups | st.just(""), max_size=3)
+actions = st.sampled_from(["set", "set", "set", "new leader", "svc rollback", "svc rollback --to", "stack rollback"])
+events = st.lists(st.tuples(st.integers(0, 4), actions, st.integers(0, 2), groups), min_size=2, max_size=6)
+"""For each event: the number of release commits to wait for, the action, the index of its service, and a group."""
 
 
-def format_route(key, name, group):
-    rule = f"auth={group}" if key == "auth" else ",".join(f"allow={ADDRESSES[client]}" for client in group)
-    return f"a.test/{name}:80,{rule}"
+class Story:
+    """Acts on a world, and checks after every commit that no revoked client is admitted."""
+
+    def __init__(self, world: RevocationWorld) -> None:
+        self.world = world
+        self.revoked: set[str] = set()
+        world.checks.append(self.check)
+
+    def check(self, *_: object) -> None:
+        world = self.world
+        assert not self.revoked & set(world.admitted)
+        if world.map_paths("a.test"):
+            assert "a" in world.admitted
+            if world.release.is_restoring or not world.release.is_running:
+                self.revoked = set("abcd") - set(world.admitted)  # the deploy has had its chance to grant access
+
+    def wait(self, commits: int) -> None:
+        world = self.world
+        for _ in range(commits if world.release.is_running else 0):
+            seen = world.store.stacks.get("shop")
+            world.pass_time(30, until=lambda seen=seen: world.store.stacks.get("shop") != seen)
+
+    def act(self, action: str, index: int, group: str) -> None:
+        world = self.world
+        names = [it.spec.name[-1] for it in world.store.stacks.list_services("shop") if it.spec.name[-1] in "xyz"]
+        routed = [path[-1] for path in world.map_paths("a.test")]
+        if action == "new leader":
+            world.new_leader()
+        elif action == "stack rollback":
+            world.roll_back_stack(1 if index else None)
+        elif action != "set" and names:
+            world.roll_back_service(names[index % len(names)], 1 if action.endswith("--to") else None)
+        elif action == "set" and routed:
+            world.format_route("x", group)  # creates the secret, in a commit of its own
+            before, revoked, self.revoked = set(world.admitted), self.revoked, set()
+            world.set_clients(routed[index % len(routed)], group)
+            self.revoked |= (revoked | before) - set(world.admitted)
 
 
-def declare_version(key, version, layout):
-    """Return a stack that is updated in three stages: a database, the services of the host, and `web`."""
-    routed = [make_spec(f"shop_{it}", format_route(key, it, group), after=AFTER_DB) for it, group in layout.items()]
-    web = make_web(version, after=tuple(Dependency(spec.name) for spec in routed))
-    return declare(make_spec("shop_db", image=f"db:{version}"), *routed, web)
-
-
-def list_admitted_clients(world, key):
-    site = world.get_site("a.test")
-    if key == "auth":
-        return {it for it in ADDRESSES if site.logins is None or {*hash_logins(f"{it}:pw".encode())} <= {*site.logins}}
-    return {it for it in ADDRESSES if not site.allow or ADDRESSES[it] in site.allow}
-
-
-def run_until_web_is_updating(world):
-    world.slow.clear()
-    world.pass_time(600, until=lambda: "web:2" in world.images("web"))
-    world.pass_time(5)
-
-
-@settings(deadline=None)
-@given(st.sampled_from(["allow", "auth"]), layouts, layouts, names, groups, st.booleans(), st.booleans())
-@example("allow", {"x": "abc"}, {"y": "abc"}, "y", "ac", False, True)
-@example("auth", {"x": "ac"}, {"z": "ac"}, "x", "a", False, False)
-@example("auth", {"x": "abc", "y": "abc"}, {"x": "abc"}, "y", "ac", True, False)
-def test_release_never_admits_a_client_that_an_operator_has_revoked(key, old, new, name, chosen, is_early, fails):
-    assume(name in old or (name in new and not is_early))
-    world = RouteWorld()
-    for group in GROUPS:
-        world.put_secret(group, "\n".join(f"{client}:pw" for client in group).encode())
-    world.ship(declare_version(key, 1, old))
-    world.slow.add("db:2")
-    assert world.deploy(declare_version(key, 2, new), prune=True).problems == ()
-    world.pass_time(1)
-    if not is_early:
-        run_until_web_is_updating(world)
-
-    before = list_admitted_clients(world, key)
-    world.put(f"shop_{name}", format_route(key, name, chosen), after=AFTER_DB)
-    revoked = before - list_admitted_clients(world, key)
-    if is_early:
-        run_until_web_is_updating(world)
-        assert not revoked & list_admitted_clients(world, key)
-    if fails:
-        fail_rollout(world)
-    else:
-        assert world.finish().result is ReleaseResult.SUCCEEDED
-
-    admitted = list_admitted_clients(world, key)
-    declared = set.intersection(*map(set, (old if fails else new).values()))
-    assert not revoked & admitted
-    assert "a" in admitted and admitted <= declared | set(chosen)
-
-
-def test_rule_that_revokes_nobody_does_not_replace_the_rule_in_the_file():
-    world = RouteWorld()
-    world.ship(declare_version("allow", 1, {"x": "a"}))
-    world.slow.add("db:2")
-    assert world.deploy(declare_version("allow", 2, {"z": "ac"}), prune=True).problems == ()
-    world.pass_time(1)
-    world.put("shop_x", format_route("allow", "x", "ab"), after=AFTER_DB)
-    world.slow.clear()
-    assert world.finish().result is ReleaseResult.SUCCEEDED
-    assert list_admitted_clients(world, "allow") == {"a", "c"}
+@settings(deadline=None, phases=[Phase.generate], report_multiple_bugs=False)  # shrinking would take minutes
+@given(st.sampled_from(KINDS), layouts, layouts, events, st.sampled_from(["", "app:2", "web:2"]), st.data())
+def test_no_revoked_client_regains_access(kind, old, new, events, broken, data):
+    world, author = RevocationWorld(kind), data.draw(st.sampled_from([OPERATOR, ANNA]))
+    cluster, limit = world.store.cluster, data.draw(st.sampled_from([10, 1]))
+    world.commit(Update(evolve(cluster, settings=evolve(cluster.settings, revision_history_limit=limit))))
+    world.ship(world.declare_version(1, **{"x": "abcd", **old}), author=author)
+    world.broken.add(broken)
+    declaration, prune = world.declare_version(2, **new), data.draw(st.booleans())
+    assert world.deploy(declaration, FailurePolicy.ROLLBACK, prune=prune, author=author).problems == ()
+    story = Story(world)
+    for commits, *event in events:
+        story.wait(commits)
+        with suppress(SwarmError):  # a rollback may have no target
+            story.act(*event)
+    release = world.finish()
+    if not any("rollback" in action for _, action, _, _ in events):
+        assert release.result is not ReleaseResult.FAILED or "the same `auth`" in release.error
+    world.roll_back_stack(1)
+    world.finish()

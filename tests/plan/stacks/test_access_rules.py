@@ -37,7 +37,7 @@ def watch_rules(world: RouteWorld) -> list[object]:
 
 
 @pytest.mark.parametrize("key", ["auth", "allow"])
-def test_rule_switches_at_once_in_a_deploy_and_in_a_manual_rollback(key: str) -> None:
+def test_rule_switches_at_once_in_a_deploy_and_stays_in_a_manual_rollback(key: str) -> None:
     world = RouteWorld()
     world.ship(declare_version(1, key), author=ANNA)
     history = watch_rules(world)
@@ -48,7 +48,7 @@ def test_rule_switches_at_once_in_a_deploy_and_in_a_manual_rollback(key: str) ->
     assert world.deploy(declare_version(2, key)).steps == ()
     assert world.roll_back_stack(author=ANNA).problems == ()
     assert world.finish().result is ReleaseResult.SUCCEEDED
-    assert len(history) == 3 and history[0] == history[2]
+    assert len(history) == 2
 
 
 @pytest.mark.parametrize("key", ["auth", "allow"])
@@ -63,12 +63,14 @@ def test_failed_release_locks_nobody_out(key: str, broken: str, policy: FailureP
     release = world.ship(declare_version(2, key, **api_fields), policy, author=ANNA)
     if policy is FailurePolicy.ROLLBACK:
         assert release.result is ReleaseResult.ROLLED_BACK, release.error
-        assert len(history) == 3 and history[0] == history[2]
-        assert world.deploy(declare_version(1, key, **api_fields)).steps == ()
+        assert len(history) == 2
+        assert (world.images("api"), world.images("web")) == (["api:1"], ["web:1"])
+        assert world.ship(declare_version(1, key, **api_fields)).error == ""
+        assert history[2:] == history[:1]
 
 
 @pytest.mark.parametrize("key", ["auth", "allow"])
-def test_failure_before_the_rollout_restores_the_rule_without_replacing_tasks(key: str) -> None:
+def test_failure_before_the_rollout_keeps_the_new_rule_without_replacing_tasks(key: str) -> None:
     world = RouteWorld()
     old, new = declare_version(1, key), declare_version(2, key)
     world.ship(declare(evolve(old.services[1], after=()), files=old.files))
@@ -78,7 +80,7 @@ def test_failure_before_the_rollout_restores_the_rule_without_replacing_tasks(ke
     web = evolve(new.services[1], after=after)
     declaration = declare(new.services[0], job("migrate", "migrate:2", "api"), web, files=new.files)
     assert world.ship(declaration, FailurePolicy.ROLLBACK).result is ReleaseResult.ROLLED_BACK
-    assert len(history) == 3 and history[0] == history[2]
+    assert len(history) == 2
     assert world.running_ids() == tasks
 
 

@@ -120,15 +120,15 @@ def test_rule_follows_its_host_back_to_the_old_service() -> None:
     assert (world.map_paths("a.test"), world.get_site("a.test").allow) == ({"": "shop_web"}, (OFFICE,))
 
 
-def test_rules_of_the_failed_release_are_undone_with_a_warning() -> None:
+def test_revocations_of_the_failed_release_are_kept_with_a_warning() -> None:
     world = RouteWorld()
     world.ship(declare_logins(BOTH, make_spec("shop_web", PROTECTED, image="web:1")))
     world.broken.add("web:2")
     web = make_spec("shop_web", f"{PROTECTED},allow={OFFICE}", image="web:2")
     release = world.ship(declare_logins(ONLY_ANN, web), FailurePolicy.ROLLBACK)
-    assert_logins(world, BOTH)
-    assert world.get_site("a.test").allow == ()
-    assert release.error.endswith("; `allow` no longer protects a.test: clients may connect from any address")
+    assert_logins(world, ONLY_ANN)
+    assert world.get_site("a.test").allow == (OFFICE,)
+    assert "; the current `allow` is kept for a.test" in release.error
 
 
 # --- a service that has rolled itself back -------------------------------------------------------------------------
@@ -141,12 +141,12 @@ def test_route_returns_to_a_service_that_is_rolling_itself_back() -> None:
     assert world.store.get_service_by_name("shop_api") is None
 
 
-def test_rule_is_removed_from_a_service_that_is_rolling_itself_back() -> None:
+def test_rule_stays_on_a_service_that_is_rolling_itself_back() -> None:
     api, world = make_spec("shop_api", "a.test/api:80", after=(Dependency("shop_web"),)), RouteWorld()
     world.ship(declare(make_web(1, "a.test:80"), api))
     start_rollout(world, declare(make_web(2, f"a.test:80,allow={OFFICE}"), api))
     fail_rollout(world)
-    assert world.get_site("a.test").allow == ()
+    assert world.get_site("a.test").allow == (OFFICE,)
 
 
 def test_failure_of_a_services_own_rollback_still_fails_the_stack_rollback() -> None:

@@ -122,7 +122,7 @@ def test_host_is_protected_whichever_service_exists() -> None:
     assert world.get_site("a.test").allow == ("10.0.0.0/8",)
 
 
-def test_new_logins_are_deployed_and_rolled_back_without_replacing_tasks() -> None:
+def test_new_logins_are_deployed_without_replacing_tasks_and_outlast_a_rollback() -> None:
     world = RouteWorld()
     world.ship(declare_protected(b"ann:one"))
     tasks = world.running_ids()
@@ -133,7 +133,7 @@ def test_new_logins_are_deployed_and_rolled_back_without_replacing_tasks() -> No
     assert world.get_site("a.test").logins == (hash_login(b"ann:two"),)
     assert world.roll_back_stack().problems == ()
     world.finish()
-    assert world.get_site("a.test").logins == (hash_login(b"ann:one"),)
+    assert world.get_site("a.test").logins == (hash_login(b"ann:two"),)
     assert world.running_ids() == tasks
 
 

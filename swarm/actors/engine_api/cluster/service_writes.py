@@ -123,8 +123,8 @@ class ServiceWriteHandlers(ClusterHandlers):
         """Roll back to the previous spec. The request body, which holds the current spec, is ignored."""
         if service.previous is None:
             return HttpRejection(400, f"service {service.id} does not have a previous spec")
-        await self._cluster.ask(RollbackService(service.id))
-        return json_response({"Warnings": None})
+        written = await self._cluster.ask(RollbackService(service.id))
+        return json_response({"Warnings": [*written.warnings] or None})
 
     async def _replace_spec(
         self, request: HttpRequest, body: object, index: ObjectIndex, service: Service

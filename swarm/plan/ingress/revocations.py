@@ -1,0 +1,144 @@
+"""Changes a service's routes without admitting a client that the host denies. Pure.
+
+Every rollback is held to this, and so is a release on a host whose rule an operator has set since it began. Rules are
+compared by the clients that they admit, so it does not matter who revoked a client, when, or on which service.
+
+A client must satisfy the rules of all services on a host, so a change can admit one in three ways:
+
+- A service gets another rule. `keep_revocations` accepts it only if it is at least as strict.
+- A service leaves the host. `find_heirs` passes its rule to the services that remain.
+- A host without routes gets one. `keep_revocations` compares its rule with those that the host had last.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable
+
+from attrs import evolve
+
+from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.ids import ServiceId
+from swarm.model.labels import STACK_LABEL
+from swarm.model.objects import Service
+from swarm.model.specs import LATEST_FILE_NUMBER, Route, ServiceSpec
+from swarm.model.store.view import StoreView
+from swarm.plan.ingress.ownership import get_owning_stack
+from swarm.plan.ingress.protection import AccessRules, RuleKey, format_hosts, list_rule_keys, map_rules, replace_rules
+from swarm.plan.ingress.sites import admits_nobody, is_at_least_as_strict, merge_rules, pin_auth_version
+
+
+def keep_revocations(
+    view: StoreView,
+    spec: ServiceSpec,
+    is_locked: Callable[[RuleKey], bool] = lambda rule: True,
+    leaving: Container[tuple[ServiceId, str]] = (),
+) -> tuple[ServiceSpec, list[str]]:
+    """Return the spec with the current rule in place of each one that would admit a denied client, and warnings.
+
+    Only the rules that `is_locked` selects are checked. `leaving` has a (service ID, host) pair for each service that
+    the same release takes off a host.
+    """
+    wanted = map_rules(spec)
+    kept: AccessRules = {}
+    closed = set()
+    for rule in filter(is_locked, list_rule_keys(spec)):
+        (host, key), route = rule, wanted.get(rule)
+        if view.routes.list_uses(host):
+            chosen = _choose_rule(view, spec.name, rule, route, leaving)
+        else:
+            last = [_drop_revoked_logins(view, key, it) for it in _list_last_rules(view, spec, rule)]
+            chosen = route and _drop_revoked_logins(view, key, route)
+            if not is_at_least_as_strict(view, key, [chosen] if chosen else [], last):
+                chosen = merge_rules(view, key, last)
+                closed |= set() if chosen else {host}
+        if chosen is not route and host not in closed:
+            kept[rule] = chosen
+    warnings = describe_kept_rules(kept)
+    if closed:
+        hosts = format_hosts(sorted(closed))
+        warnings.append(f"the routes on {hosts} are left out, because their last access rules differed; add them again")
+        spec = evolve(spec, routes=tuple([route for route in spec.routes if route.host not in closed]))
+    return replace_rules(spec, kept), warnings
+
+
+def _choose_rule(
+    view: StoreView, name: str, rule: RuleKey, wanted: Route | None, leaving: Container[tuple[ServiceId, str]]
+) -> Route | None:
+    """Return the rule for a service on a routed host. With None, the service relies on the other services' rules."""
+    host, key = rule
+    uses = [use for use in view.routes.list_uses(host) if getattr(use.route, key)]
+    own = [use.route for use in uses if use.service_name == name]
+    current = max(own, key=lambda route: route.auth_number, default=None)
+    if wanted is None:
+        return current
+    if own and is_at_least_as_strict(view, key, [wanted], own) and is_at_least_as_strict(view, key, own, [wanted]):
+        return wanted
+    wanted = _drop_revoked_logins(view, key, wanted)
+    # A service that stays on the host goes on enforcing its own rule.
+    replaced = [*own, *(use.route for use in uses if (use.service_id, host) in leaving)]
+    locks_out = bool(uses) and admits_nobody(view, key, [wanted, *(use.route for use in uses)])
+    return wanted if is_at_least_as_strict(view, key, [wanted], replaced) and not locks_out else current
+
+
+def _list_last_rules(view: StoreView, spec: ServiceSpec, rule: RuleKey) -> list[Route]:
+    """Return the routes that had the rule when the stack of `spec` last routed the host."""
+    host, key = rule
+    revisions = [
+        revision
+        for revision in view.routes.find_overlapping_revisions(host)
+        if get_owning_stack(revision.spec) == get_owning_stack(spec)
+        and any(route.host == host for route in revision.spec.routes)
+    ]
+    newest = max(revisions, key=lambda revision: revision.version, default=None)
+    stack = view.stacks.get(spec.labels.get(STACK_LABEL, ""))
+    records = [it for it in (stack.last_rules if stack else ()) if it.route.host == host]
+    is_recorded = newest is None or any(it.version >= newest.version for it in records)
+    routes = [it.route for it in records] if newest is None or is_recorded else newest.spec.routes
+    return [route for route in routes if route.host == host and getattr(route, key)]
+
+
+def _drop_revoked_logins(view: StoreView, key: str, route: Route) -> Route:
+    """Return the route with the latest version of its secret, if its own version has a login that has been removed."""
+    if key != "auth":
+        return route
+    latest = pin_auth_version(view, evolve(route, auth_number=LATEST_FILE_NUMBER))
+    return route if is_at_least_as_strict(view, key, [route], [latest]) else latest
+
+
+def find_heirs(view: StoreView, service: Service, rule: RuleKey) -> dict[ServiceId, Route]:
+    """Return the rules that the host's other services need so that no client is admitted when `service` leaves it.
+
+    Raises PRECONDITION if there are no such rules, as with two secrets of which each lacks a login of the other.
+    """
+    host, key = rule
+    uses = view.routes.list_uses(host)
+    own = [use.route for use in uses if use.service_id == service.id and getattr(use.route, key)]
+    others = [use for use in uses if use.service_id != service.id]
+    if not others or is_at_least_as_strict(view, key, [use.route for use in others], own):
+        return {}
+    heirs = {}
+    for other in filter(None, map(view.service, dict.fromkeys(use.service_id for use in others))):
+        theirs = [route for route in other.spec.routes if route.host == host and getattr(route, key)]
+        # Replacing another stack's secret would hand the control of its logins to this stack.
+        is_foreign = key == "auth" and theirs and get_owning_stack(other.spec) != get_owning_stack(service.spec)
+        if not is_foreign and (merged := merge_rules(view, key, [*theirs, *own])):
+            heirs[other.id] = merged
+    if not heirs:
+        raise SwarmError(
+            ErrorCode.PRECONDITION,
+            f"{host} would admit clients that only service {service.spec.name} denies; "
+            f"first give it and service {others[0].service_name} the same `{key}`",
+        )
+    return heirs
+
+
+def describe_kept_rules(rules: Iterable[RuleKey]) -> list[str]:
+    """Return one warning about the hosts that keep `auth` and one about those that keep `allow`, if there are any."""
+    hosts_by_key: dict[str, list[str]] = {}
+    for host, key in rules:
+        hosts_by_key.setdefault(key, []).append(host)
+    return [
+        f"the current `{key}` is kept for {format_hosts(hosts)}, so that no denied client regains access; "
+        "deploy or update the service to change it"
+        for key, hosts in hosts_by_key.items()
+    ]
