@@ -29,6 +29,7 @@ from swarm.wire.messages.stacks import DeployStack
 from tests.actors.engine_api.clients import Docker, run_on_cluster
 from tests.actors.engine_api.users.laptops import log_in
 from tests.plan.stacks.world import declare, service
+from tests.sim.runner import Setting
 from tests.sim.scenario_helpers import assert_no_violations
 
 ROUTE = "a.example:8000,tls=off"
@@ -165,3 +166,14 @@ def test_deployer_keeps_a_hidden_auth_secret_but_cannot_use_it_elsewhere() -> No
             assert refused.value.code is ErrorCode.DENIED
 
     assert_no_violations("1", story)
+
+
+def test_random_scenarios_revoke_clients_during_releases_and_before_rollbacks() -> None:
+    missing = {"client revoked during a release", "rollback after a revocation"}
+    for seed in range(1, 11):
+        outcome = Setting(1, 1, 1.0, features="releases,routes,revocations", is_brief=True).run(str(seed))
+        assert outcome.violations == [], f"seed {seed}"
+        missing -= set(outcome.probes)
+        if not missing:
+            return
+    pytest.fail(f"no scenario reached {missing}")

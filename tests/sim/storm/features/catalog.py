@@ -19,6 +19,7 @@ from tests.sim.storm.features.one_off import OneOffTasks
 from tests.sim.storm.features.rebalancing import Rebalancing
 from tests.sim.storm.features.registry import Registry
 from tests.sim.storm.features.releases import Releases
+from tests.sim.storm.features.revocations import Revocations
 from tests.sim.storm.features.rollbacks import Rollbacks
 from tests.sim.storm.features.routes import Routes
 from tests.sim.storm.features.schedules import Schedules
@@ -49,6 +50,7 @@ FEATURES: dict[str, type[Feature]] = {
         VolumeBackups,
         OneOffTasks,
         Routes,
+        Revocations,
         Certificates,
         Rollbacks,
         Rebalancing,

@@ -69,7 +69,9 @@ class Releases(Feature):
 
     def before_boot(self) -> None:
         self._version = 0
-        self._declaration = self._draw_declaration(may_break=False)
+        self.complete: Callable[[StackDeclaration], StackDeclaration] = lambda declaration: declaration
+        """A hook with which another feature adds to each declaration."""
+        self._declaration = self.draw_declaration(may_break=False)
         self._changes = 0
         """The number of committed changes that could affect a plan."""
         self._changes_at_release: dict[str, int] = {}
@@ -77,6 +79,7 @@ class Releases(Feature):
         self.world.checkers.on_event.append(self._record_event)
 
     async def after_boot(self) -> None:
+        self._declaration = self.complete(self._declaration)  # it was drawn before the hook could be set
         await self.story.ask_as_admin(_build_deploy(self._declaration))
         await self._wait_for_release()
 
@@ -98,14 +101,14 @@ class Releases(Feature):
     async def heal(self) -> None:
         """Deploy a version that works, as an operator would after a failed release."""
         await self._wait_for_release()
-        request = _build_deploy(self._draw_declaration(may_break=False))
+        request = _build_deploy(self.draw_declaration(may_break=False))
         await self.story.retry(partial(self.story.ask_as_admin, request))
         await self._wait_for_release()
 
     # --- operator actions ------------------------------------------------------------------------------------------
     async def deploy(self) -> None:
         """Deploy a new version, and follow the release as the command does."""
-        self._declaration = self._draw_declaration(may_break=True)
+        self._declaration = self.draw_declaration(may_break=True)
         await self.deploy_again()
 
     async def deploy_again(self) -> None:
@@ -115,7 +118,7 @@ class Releases(Feature):
 
     async def deploy_and_vanish(self) -> None:
         """Upload a new version in two fragments, and disconnect at a random point."""
-        declaration = self._draw_declaration(may_break=True)
+        declaration = self.draw_declaration(may_break=True)
         with trio.move_on_after(self.draw.uniform(0.0, 0.1)):
             upload = await self.story.ask_as_admin(UploadStackFragment(evolve(declaration, services=())))
             await self.story.ask_as_admin(_build_deploy(evolve(declaration, files=()), upload=upload.id))
@@ -162,7 +165,7 @@ class Releases(Feature):
         self.world.checkers.on_event.append(count_commit)
         try:
             with trio.move_on_after(10.0), suppress(SwarmError):
-                self._declaration = self._draw_declaration(may_break=True)
+                self._declaration = self.draw_declaration(may_break=True)
                 await self.story.ask_as_admin(_build_deploy(self._declaration, on_failure=FailurePolicy.ROLLBACK))
                 await is_due.wait()
         finally:
@@ -175,7 +178,7 @@ class Releases(Feature):
                 self.world.start(leader.name)
 
     # --- the stack -------------------------------------------------------------------------------------------------
-    def _draw_declaration(self, *, may_break: bool) -> StackDeclaration:
+    def draw_declaration(self, *, may_break: bool) -> StackDeclaration:
         self._version += 1
         version = str(self._version)
         migration, web = ((version, BROKEN) if may_break and self.draw.one_in(3) else (version,) for _ in range(2))
@@ -191,7 +194,7 @@ class Releases(Feature):
         if self.draw.one_in(3):
             services.append(self._build_spec(WORKER, (version,), Replicated(1), after=after_migration))
         password = StackFile(FileKind.SECRET, SECRET, b"%d" % (self._version // 2), {STACK_LABEL: STACK})
-        return StackDeclaration(STACK, files=(password,), services=tuple(services))
+        return self.complete(StackDeclaration(STACK, files=(password,), services=tuple(services)))
 
     def _build_spec(self, name: str, words: tuple[str, ...], mode: Any, **fields: Any) -> ServiceSpec:
         command = ("work", *words)
