@@ -215,7 +215,7 @@ def busybox_image() -> str:
     """Build the busybox image on this machine's engine and return its name."""
     import docker
 
-    api = docker.APIClient(version="auto")
+    api = docker.from_env().api
     try:
         return build_busybox(api)
     finally:
