@@ -6,7 +6,7 @@ A filter returns the visible part, or the very same object if nothing has to be 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
@@ -72,6 +72,8 @@ _SECRET_MENTION_PATTERN = re.compile(
 
 Any word can be a name, so a daemon's message must put nothing else after "secret". A test checks that.
 """
+_AMBIGUOUS_LABEL_PATTERN = re.compile(rf"(?<=secret )(?:create|update|rm|inspect|name) ['\"]?({_WORD_PATTERN.pattern})")
+"""Matches two words of which either may be the name, as in a plugin's `invalid secret name db_key`."""
 _WITHHELD_DETAILS = "(details are hidden, because they name another stack's secret)"
 _CREDENTIAL_KEY_REGEX = r"(?:pass(?:word|wd|phrase)?2?|secret|token|key)"
 _CREDENTIAL_OPTION_PATTERN = re.compile(rf"(?<![a-z])({_CREDENTIAL_KEY_REGEX}=)(?:[^,]|,,)+", re.IGNORECASE)
@@ -91,10 +93,22 @@ def filter_text(recipient: ReplyRecipient, text: str) -> str:
     return redact_mount_passwords(_redact_secret_names(recipient, text) if "secret" in text else text)
 
 
+def _find_secret_mentions(text: str) -> Iterator[re.Match[str]]:
+    """Yield a match for each labeled name, which is its first group."""
+    name_start = name_end = 0
+    for match in _SECRET_MENTION_PATTERN.finditer(text):
+        if name_start < match.start() < name_end:
+            continue  # the end of a name such as `jwt-secret` is not a label
+        name_start, name_end = match.span(1)
+        yield match
+        if next_word := _AMBIGUOUS_LABEL_PATTERN.match(text, name_start):
+            yield next_word
+
+
 def _redact_secret_names(recipient: ReplyRecipient, text: str) -> str:
     labeled = {
         match.start(1): name
-        for match in _SECRET_MENTION_PATTERN.finditer(text)
+        for match in _find_secret_mentions(text)
         if (name := match[1].casefold()) and name not in recipient.known_names and not owns_name(recipient.person, name)
     }
     if not labeled:
