@@ -198,7 +198,7 @@ def _warn_about_host_settings(name: str, routes: list[Route], others: list[Route
         own = next(filter(None, map(read, routes)), "")
         theirs = next((use for use in others if read(use.route) not in ("", own)), None)
         if theirs is not None and own:
-            yield f"services {name} and {theirs.service_name} differ in `{key}` for {host}; clients must satisfy both"
+            yield describe_rule_difference(name, theirs.service_name, key, host)
         elif theirs is not None:
             yield f"`{key}` of service {theirs.service_name} also protects the routes of {name} on {host}"
     if theirs := next((use for use in others if use.route.has_tls != routes[0].has_tls), None):
@@ -223,3 +223,8 @@ def _warn_about_canaries(routes: list[Route], others: list[RouteUse]) -> Iterato
         elif not can_split_requests(primary, canary.route):
             reason = "a redirect cannot have one" if primary.redirect else "it uses another protocol"
             yield f"the canary of {address}, service {canary.service_name}, receives no requests: {reason}"
+
+
+def describe_rule_difference(service: str, other_service: str, key: str, host: str) -> str:
+    """Return the warning that two services have different `auth` or `allow` rules for a host."""
+    return f"services {service} and {other_service} differ in `{key}` for {host}; clients must satisfy both"

@@ -21,6 +21,7 @@ from swarm.model.changes import Change, Transaction, Update
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Revision, Task, UpdateStatus
 from swarm.model.placement_reasons import ReasonCode
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.specs import UpdateConfig
 from swarm.model.states import (
     ACTIVE_UPDATE_STATES,
@@ -51,7 +52,7 @@ from swarm.plan.services.slots import Slot, find_finished_task, make_stop_change
 from swarm.plan.services.successor import make_task_creation_change
 from swarm.plan.services.volume_failover import describe_failover_conflict, find_newly_unprotected_volume
 
-DEPENDENCY_FAILURE_PREFIX = "a dependency cannot be met: "
+DEPENDENCY_FAILURE_PREFIX = ReleasedPhrase.DEPENDENCY_FAILED.value
 DEPENDENCY_FAILURE_GRACE_S = 5.0
 """Seconds after the start of an update before a failed job triggers its failure action. `docker stack deploy` updates
 services in any order, so the corrected job may be about to arrive.

@@ -19,6 +19,7 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Revision, Service, UpdateStatus
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, Labels, ServiceSpec
 from swarm.model.specs.services import is_job
 from swarm.model.stacks import (
@@ -42,6 +43,7 @@ from swarm.plan.requests.csi_volumes import create_csi_volume
 from swarm.plan.requests.networks import build_network
 from swarm.plan.requests.refusals import require_name_ownership, require_stack_ownership
 from swarm.plan.requests.route_inheritance import pass_on_access_rules
+from swarm.plan.requests.routes import describe_rule_difference
 from swarm.plan.requests.secrets import build_version_guards, create_file, update_file
 from swarm.plan.requests.service_specs import normalize_service_spec
 from swarm.plan.requests.services import TemplateCheck
@@ -114,7 +116,7 @@ def build_step_transaction(view: StoreView, ctx: StepContext, step: ReleaseStep)
     declared, is_locked = _iter_applied_specs(ctx), ctx.read_locks(view).is_locked
     changes, ended_rules = pass_on_access_rules(view, changes, ctx.author, ctx.now, declared, is_locked)
     changes, outdated = _revise_rule_followers(view, ctx, step, changes)
-    warnings = tuple([warning for warning in warnings if not warning.startswith(outdated)])
+    warnings = tuple([warning for warning in warnings if warning not in outdated])
     check_manager_versions(view, changes)
     return set_change_authors(view, changes, ctx.author, ctx.now), (*warnings, *ended_rules)
 
@@ -124,7 +126,7 @@ def _revise_rule_followers(
 ) -> tuple[Transaction, tuple[str, ...]]:
     """Extend a step's transaction so that a changed `auth` or `allow` rule changes for the stack's other services too.
 
-    Return the transaction, and the prefixes of the warnings about differing rules that the caller must drop because the
+    Return the transaction, and the warnings about differing rules that the caller must drop because the
     rules now agree.
     """
     objects = [change.object for change in changes if isinstance(change, Create | Update)]
@@ -146,7 +148,7 @@ def _revise_rule_followers(
         changes = (*others, *(_mark_change(view, ctx, change, service) for change in revised))
         own = map_rules(changed.spec)
         agreed = [(host, key) for (host, key), route in rules.items() if is_same_rule(key, route, own[host, key])]
-        outdated += [f"services {step.name} and {name} differ in `{key}` for {host};" for host, key in agreed]
+        outdated += [describe_rule_difference(step.name, name, key, host) for host, key in agreed]
     return changes, tuple(outdated)
 
 
@@ -302,7 +304,9 @@ def _mark_change(view: StoreView, ctx: StepContext, change: Change, before: Serv
     match change:
         case Create(object=Revision() as revision):
             note = (
-                f"rolled back to release {release.restores}: {revision.note}" if release.is_restoring else revision.note
+                f"{ReleasedPhrase.ROLLED_BACK} to release {release.restores}: {revision.note}"
+                if release.is_restoring
+                else revision.note
             )
             return Create(evolve(revision, release=release.number, note=note))
         case Create(object=Service() as service) | Update(object=Service() as service) if release.is_restoring:
