@@ -3,8 +3,11 @@
 Both are stored in the spec, but neither is a setting to undo. Every rollback, of a service or a stack, follows these rules:
 
 - It neither resumes nor pauses a schedule. A schedule that was removed returns as it was.
-- It keeps an autoscaled service's replica count, within the restored range.
+- It keeps the replica count that the autoscaler chose, within the restored range.
 - It skips changes to this state, and undoes the update before them.
+
+`svc scale` is an ordinary update, which `svc rollback` undoes. Skipping it would replace the image when the user only
+wanted to correct a count. `svc rollback --to` restores the revision's count.
 
 A service's rollback calls `restore_settings`. A stack's rollback takes its two steps apart, because the state may change
 between the request and the service's turn.
@@ -19,12 +22,12 @@ from swarm.plan.services.job_triggers import has_different_work
 
 
 def restore_settings(earlier: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
-    """Return a spec with the settings of `earlier` and the operational state of `current`."""
-    return keep_pause_and_count(strip_pause_and_count(earlier, current), current)
+    """Return `earlier` with the schedule pause of `current`, and with its replica count within its autoscaling range."""
+    return keep_pause_and_count(strip_pause_and_count(earlier, current), evolve(current, mode=earlier.mode))
 
 
 def is_operational_change(old: ServiceSpec, new: ServiceSpec) -> bool:
-    """Return True if an update changes the operational state and no setting."""
+    """Return True if an update only pauses or resumes a schedule."""
     expected = restore_settings(old, new)
     if expected == old:
         return False

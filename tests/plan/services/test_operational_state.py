@@ -65,8 +65,9 @@ def test_a_removed_schedule_returns_as_it_was(roll_back: Rollback, schedule: Cro
     assert world.service("shop_it").spec.schedule == schedule
 
 
-@ROLLBACKS
-@pytest.mark.parametrize("by_hand", [False, True])
+@pytest.mark.parametrize(
+    ("roll_back", "by_hand"), [(roll_back_service, False), (roll_back_stack, False), (roll_back_stack, True)]
+)
 @pytest.mark.parametrize(("replicas", "kept"), [(1, 2), (4, 4), (8, 5)])
 def test_rollback_keeps_the_autoscaled_count_within_the_restored_range(
     roll_back: Rollback, by_hand: bool, replicas: int, kept: int
@@ -102,3 +103,14 @@ def test_a_job_that_was_only_paused_has_nothing_to_roll_back() -> None:
     world.edit("it", schedule=PAUSED)
     with pytest.raises(SwarmError, match="has no earlier revision"):
         roll_back_service(world)
+
+
+@pytest.mark.parametrize(("roll_back", "image"), [(roll_back_service, "web:2"), (roll_back_to_revision, "web:1")])
+def test_service_rollback_undoes_a_manual_scale_and_no_more_than_asked(roll_back: Rollback, image: str) -> None:
+    world = StackWorld()
+    for version in ("web:1", "web:2"):
+        world.ship(declare(evolve(service("it", version, autoscale=RULES), mode=Replicated(2))))
+    world.edit("it", mode=Replicated(5))
+    roll_back(world)
+    restored = world.service("shop_it").spec
+    assert (restored.task.runtime.image, restored.mode) == (image, Replicated(2))
