@@ -44,6 +44,7 @@ from tests.released.sample_daemon import NAME, SampleDaemon
 from tests.released.test_json_keys import VALUES, local_samples  # noqa: F401
 
 RESTART_S = 5.0
+OUTAGE_S = 300.0
 READS = ("Get", "List", "Inspect", "Watch", "Follow")
 WAIT_FOR_MOVE = rebalance._wait_for_move
 CONVERGED = ServiceProgress(NAME, "replicated", 1, 1, converged=True)
@@ -166,14 +167,14 @@ class Daemon(SampleDaemon):
 
     def sleep(self, seconds: float) -> None:
         self.now_s += seconds
-        assert self.now_s < 300, "the command waits forever"
+        assert self.now_s < 2 * OUTAGE_S, "the command waits forever"
         if not self._is_waiting or self._event in ("timeout", "over"):
             return
         event, self._event = self._event, "over"
         if event == "interrupt":
             raise KeyboardInterrupt
         self._values = self._done
-        self._down_until_s = self.now_s + {"nothing": 0, "restart": RESTART_S, "outage": 1000}[event]
+        self._down_until_s = self.now_s + {"nothing": 0, "restart": RESTART_S, "outage": OUTAGE_S}[event]
 
     def ask(self, request: object, **_: object) -> Any:
         if self.now_s < self._down_until_s:
@@ -229,7 +230,7 @@ CODES = {
         (line, event)
         for line in WAITS
         for event in CODES
-        if not (event == "timeout" and line.startswith(WITHOUT_TIMEOUT))
+        if not (event == "timeout" and line.startswith(WITHOUT_TIMEOUT)) and (line, event) != ("svc run x", "outage")
     ],
 )
 def test_wait_says_what_it_waits_for_and_repeats_no_change(line, event, run):
@@ -247,7 +248,13 @@ def test_wait_says_what_it_waits_for_and_repeats_no_change(line, event, run):
         assert "no longer waiting" in result.err and "error: " not in result.err
 
 
-@pytest.mark.parametrize("line", ["svc rm x", "volume move x x"])
+def test_job_run_reports_its_result_after_an_outage_of_any_length(run):
+    result = run("svc run x", "outage")
+    assert (result.code, result.changes) == (ExitCode.DONE, {"StartJobRun": 1})
+    assert result.took_s >= OUTAGE_S
+
+
+@pytest.mark.parametrize("line", ["svc rm x", "svc run x", "volume move x x"])
 def test_timeout_also_ends_a_wait_during_an_outage(line, run):
     result = run(line, "outage", "--timeout 3s")
     assert (result.code, result.took_s) == (ExitCode.NOT_CONVERGED, 3)

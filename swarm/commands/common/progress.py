@@ -189,6 +189,8 @@ class Goal:
     """The start of each progress line. Errors omit it, because they name the subject."""
     survives_interrupt: bool = True
     """False if the caller catches `KeyboardInterrupt` to undo the operation."""
+    retries_forever: bool = False
+    """True if only the timeout limits the attempts to reconnect."""
 
 
 Source = Callable[[WaitOptions, Callable[[], None]], Iterator[T]]
@@ -340,7 +342,7 @@ def _iter_states(source: Source[T], wait: WaitOptions, goal: Goal, display: Prog
                 raise TimeoutError("" if error.code is ErrorCode.TIMEOUT else error.text) from None
             was_healthy = is_connected and monotonic_seconds() >= opened_s + STREAM_HEALTHY_AFTER_S
             attempts = 1 if was_healthy else attempts + 1
-            if attempts == RESUBSCRIBE_ATTEMPTS_MAX:
+            if attempts == RESUBSCRIBE_ATTEMPTS_MAX and not goal.retries_forever:
                 hint = f"{goal.subject} may still finish; {goal.hint}" if goal.survives_interrupt else ""
                 raise SwarmError(error.code, error.text, {"hint": hint, **error.details}) from None
         if is_connected:

@@ -34,7 +34,8 @@ def start_run(context: Context, name_or_id: str, wait: WaitOptions) -> None:
 def wait_for_run_result(context: Context, job: Service, number: int, wait: WaitOptions) -> None:
     """Wait until a job run has finished. Exit with an error unless it has completed."""
     name = job.spec.name
-    goal = Goal(f"run {number} of {name}", f"use `swarm svc runs {name}` to see the result")
+    # A script that took an outage for a failure might run the job a second time.
+    goal = Goal(f"run {number} of {name}", f"use `swarm svc runs {name}` to see the result", retries_forever=True)
 
     def describe(run: JobRun) -> Status:
         return Pending(f"{goal.subject} is {run.state}") if run.is_open else Done()
