@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from copy import deepcopy
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import click
 import pytest
@@ -18,6 +19,7 @@ from swarm.cli import app
 from swarm.commands.cluster import rebalance
 from swarm.commands.common import progress
 from swarm.commands.common.context import ExitCode
+from swarm.commands.local import stopping
 from swarm.commands.services.waiting import wait_for_service
 from swarm.commands.stacks import stack
 from swarm.model.backups.operations import BackupOperation, OperationPhase
@@ -259,6 +261,12 @@ def test_timeout_also_ends_a_wait_during_an_outage(line, run):
     result = run(line, "outage", "--timeout 3s")
     assert (result.code, result.took_s) == (ExitCode.NOT_CONVERGED, 3)
     assert "the daemon is no longer running" in result.err
+
+
+def test_interrupted_stop_does_not_claim_that_it_continues(monkeypatch):
+    monkeypatch.setattr(stopping, "_is_running", Mock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        stopping._wait_for_exit("swarm.sock", 123)
 
 
 def test_rebalance_cancels_its_move_after_a_timeout_but_not_after_ctrl_c(run):

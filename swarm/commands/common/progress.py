@@ -188,7 +188,7 @@ class Goal:
     prefix: str = ""
     """The start of each progress line. Errors omit it, because they name the subject."""
     survives_interrupt: bool = True
-    """False if the caller catches `KeyboardInterrupt` to undo the operation."""
+    """False to let `KeyboardInterrupt` through, because Ctrl-C undoes the operation or leaves it unfinished."""
     retries_forever: bool = False
     """True if only the timeout limits the attempts to reconnect."""
 

@@ -110,7 +110,9 @@ def _wait_for_exit(socket: str, pid: int, is_done: Callable[[], bool] = lambda: 
         is_running = _is_running(pid) if pid else is_state_dir_in_use(Path(socket).parent)
         return Pending() if is_running and not is_done() else Done()
 
-    goal = Goal("the shutdown of the daemon" + (f" (process {pid})" if pid else ""), "see the daemon's log")
+    subject = "the shutdown of the daemon" + (f" (process {pid})" if pid else "")
+    # After Ctrl-C, nothing would stop the tasks for `stop --processes`.
+    goal = Goal(subject, "see the daemon's log", survives_interrupt=False)
     wait_for(poll_locally(check, POLL_INTERVAL_S), lambda status: status, WaitOptions(timeout_s=STOP_TIMEOUT_S), goal)
 
 
