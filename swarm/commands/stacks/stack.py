@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import chain
 from typing import Any
 
 from swarm.commands.common import listing, output
@@ -171,16 +170,20 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions, *, is_conf
 
 
 def _remove_services(context: Context, services: Sequence[Service], wait: WaitOptions, has_other_objects: bool) -> None:
-    """Remove services in reverse start order, or all at once with `--detach`.
+    """Remove services in reverse start order, so that an application can still reach its database while it stops.
 
-    Even a detached command waits if it has other objects to remove, because they are in use until the tasks have exited.
+    `--detach` skips only the last wait, and only if no other objects remain to be removed after it.
     """
     remaining, wait = {service.spec.name: service for service in services}, wait.start_timer()
     groups = list(reversed(group_by_start_order([service.spec for service in services])))
+    awaited = groups[:-1] if wait.detach and not has_other_objects else groups
+    if wait.detach and awaited and not wait.quiet:
+        needed = "networks, secrets and configs" if has_other_objects else "dependencies"
+        output.note(f"note: waiting despite --detach, because the tasks need their {needed} until they have stopped")
     try:
-        for group in [list(chain(*groups))] if wait.detach else groups:
+        for group in groups:
             for service in [context.ask(RemoveService(remaining.pop(name).id)) for name in group]:
-                if has_other_objects or not wait.detach:
+                if group in awaited:
                     wait_for_service(context, service, wait, is_removal=True)
     except SystemExit:
         for service in remaining.values():  # The wait failed; remove the rest without ordering rather than not at all.

@@ -205,7 +205,7 @@ def rm(
         typer.Option(
             "--detach",
             "-d",
-            help="Stop all services at once, and wait only if networks, secrets or configs remain to be removed",
+            help="Wait for tasks to stop only while dependencies, networks, secrets or configs remain to be removed",
         ),
     ] = False,
     timeout: Timeout = None,

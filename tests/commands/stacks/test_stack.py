@@ -467,14 +467,15 @@ def test_services_are_removed_in_reverse_start_order(cluster: Cluster, capsys: p
 
 
 @pytest.mark.parametrize("has_network", [False, True])
-def test_detached_stack_rm_waits_only_to_remove_other_objects(has_network, cluster, monkeypatch, capsys):
+def test_detached_stack_rm_keeps_the_order_and_says_why_it_waits(has_network, cluster, monkeypatch, capsys):
     deploy(cluster, ORDERED, capsys)
     if not has_network:
         cluster.networks.clear()
     left_at_each_wait = []
     monkeypatch.setattr(stack, "wait_for_service", lambda *_, **__: left_at_each_wait.append(len(cluster.services)))
     stack.remove(cluster, ["s"], WaitOptions(detach=True))
-    assert left_at_each_wait == ([0, 0, 0] if has_network else [])
+    assert left_at_each_wait == ([2, 1, 0] if has_network else [2, 1])
+    assert "waiting despite --detach" in capsys.readouterr().err
     assert not (cluster.services or cluster.networks)
 
 
