@@ -119,16 +119,20 @@ def _wait_for_distribution(
     context: Context, images: dict[str, str], target_nodes: dict[str, tuple[str, ...]], wait: WaitOptions
 ) -> None:
     """Wait until all target nodes have the images. If a node fails to fetch an image, print the reason and exit."""
-    was_interrupted = False
+    interrupted: list[tuple[str, str]] = []
 
     def fetch(ask: Ask) -> Status:
-        nonlocal was_interrupted
-        must_resume, was_interrupted = was_interrupted, True
-        views = {view.digest: view for view in ask(ListImages()) if view.digest in images}
+        try:
+            views = {view.digest: view for view in ask(ListImages()) if view.digest in images}
+        except SwarmError:
+            interrupted[:] = [(digest, name) for digest, names in target_nodes.items() for name in names]
+            raise
         missing = {it: sorted(set(names) - set(_get_image_nodes(views, it))) for it, names in target_nodes.items()}
-        if must_resume:
-            _resume_distribution(ask, missing)
-        was_interrupted = False
+        must_resume = bool(interrupted)
+        for digest, name in [*interrupted]:
+            if name in missing[digest]:
+                _resume_transfer(ask, digest, name)
+            interrupted.remove((digest, name))
         text = "; ".join(
             f"{images[digest]}: on {len(names) - len(missing[digest])} of {output.format_count(len(names), 'node')}"
             for digest, names in target_nodes.items()
@@ -144,14 +148,10 @@ def _wait_for_distribution(
     wait_for(poll(context, fetch, POLL_INTERVAL_S), lambda status: status, wait, goal)
 
 
-def _resume_distribution(ask: Ask, missing_nodes: dict[str, list[str]]) -> None:
-    """Tell the nodes again to fetch their missing images, because a restarted daemon forgets its transfers. This is
-    safe to repeat, since images are addressed by their content.
-    """
+def _resume_transfer(ask: Ask, digest: str, node: str) -> None:
+    """Tell a node again to fetch an image, because a restarted leader forgets the transfers."""
     try:
-        for digest, names in missing_nodes.items():
-            if names:
-                ask(SpreadImage(digest, tuple(names)))
+        ask(SpreadImage(digest, (node,)))
     except SwarmError as error:
         if error.code in (ErrorCode.PRECONDITION, ErrorCode.NOT_FOUND):  # A node has not reconnected yet.
             raise SwarmError(ErrorCode.UNAVAILABLE, error.text) from None

@@ -12,6 +12,7 @@ from swarm.commands.common import progress
 from swarm.commands.common.context import Context
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.images import images
+from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.images import ImageView, ListImages, OfferProgress, SpreadImage
 
 DIGEST = "sha256:" + "a" * 64
@@ -72,3 +73,23 @@ def test_push_waits_for_all_nodes_or_fails_with_a_nodes_error(
         ended = end.code
     assert ended == code
     assert said in capsys.readouterr().err
+
+
+def test_resumed_push_starts_one_transfer_per_node_while_another_node_reconnects(monkeypatch):
+    outages, refusals, fetching = [ErrorCode.UNAVAILABLE], [ErrorCode.PRECONDITION] * 5, []
+
+    class RestartedLeader(Context):
+        def ask_or_raise(self, request, timeout_s):
+            if outages:
+                raise SwarmError(outages.pop(), "no leader")
+            if isinstance(request, ListImages):
+                return (ImageView("app", DIGEST, 10, ("w1", "w2") if "w2" in fetching else (), (), ()),)
+            for node in request.nodes:  # The real leader also instructs the nodes before the one that it refuses.
+                if node == "w2" and refusals:
+                    raise SwarmError(refusals.pop(), "w2 is down")
+                fetching.append(node)
+            return request.nodes
+
+    monkeypatch.setattr(progress, "sleep_blocking", lambda seconds: None)
+    images._wait_for_distribution(RestartedLeader(""), {DIGEST: "app"}, {DIGEST: ("w1", "w2")}, WaitOptions())
+    assert fetching == ["w1", "w2"]
