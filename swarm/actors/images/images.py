@@ -98,6 +98,8 @@ class ImagesActor(OperatorApiActor):
         self._deletions = ImageDeletionGrants(trio.current_time())
         self._in_transfer: dict[PlannedImageReplica, float] = {}
         """The image replicas that are being transferred, each with its deadline."""
+        self._pushes: dict[tuple[str, NodeId], api.ImageInstructions] = {}
+        """The unfinished transfers of `swarm image push`, by digest and target node."""
         self._errors: dict[tuple[str, NodeId], str] = {}
         self._tickets = 0
         self._reports: dict[int, UnusedImageReports] = {}
@@ -175,6 +177,7 @@ class ImagesActor(OperatorApiActor):
         caller_id = self._get_author(turn)
 
         def build_reply(view: StoreView) -> api.ImageSurvey:
+            self._forget_finished_pushes(view)  # After a deletion, a finished push would look unfinished.
             needs = find_image_consumers(view)
             allowed = self._deletions.allow(view, caller_id, request.unused, trio.current_time())
             return api.ImageSurvey(tuple([digest for digest in request.images if digest in needs]), tuple(allowed))
@@ -189,6 +192,10 @@ class ImagesActor(OperatorApiActor):
         turn.sink.on_close(lambda: self._remove_follower(node, turn.sink))
         self._uninformed[node] = None
         self._send_removed_nodes()
+        # A restarted node has forgotten its transfers.
+        for (_, target), instructions in self._pushes.items():
+            if target == node:
+                self._send_image_instructions(node, instructions)
 
     def _remove_follower(self, node: NodeId, sink: Sink[api.ImageInstructions]) -> None:
         if self._followers.get(node) is sink:
@@ -198,6 +205,7 @@ class ImagesActor(OperatorApiActor):
     def record_image_error(self, request: api.ReportImageError, turn: Turn[None]) -> None:
         """Record why a node could not fetch an image, for display to operators."""
         self._errors[request.digest, self._get_author(turn)] = truncate_status_text(request.text)
+        self._pushes.pop((request.digest, self._get_author(turn)), None)
         if len(self._errors) > RECORDED_ERRORS_MAX:
             del self._errors[next(iter(self._errors))]
 
@@ -337,12 +345,19 @@ class ImagesActor(OperatorApiActor):
                 view = await self._read_latest_view()
             except SwarmError:
                 continue
+            self._forget_finished_pushes(view)
             now = trio.current_time()
             self._in_transfer = {copy: until for copy, until in self._in_transfer.items() if until > now}
             for copy in plan_image_replicas(view, self._in_transfer):
                 if self._send_image_instructions(copy.node_id, api.ImageInstructions(bring=(copy.image,))):
                     self._in_transfer[copy] = now + REPLICA_TRANSFER_TIMEOUT_S
                     log.info("copying image %s to node %s: the image has too few replicas", copy.image, copy.node_id)
+
+    def _forget_finished_pushes(self, view: StoreView) -> None:
+        for digest, node_id in [*self._pushes]:
+            node = view.node(node_id)
+            if node is None or any(image.digest == digest for image in node.description.images):
+                del self._pushes[digest, node_id]
 
     def _send_image_instructions(self, node: NodeId, instructions: api.ImageInstructions) -> bool:
         sink = self._followers.get(node)
@@ -388,12 +403,15 @@ class ImagesActor(OperatorApiActor):
             order = api.ImageInstructions(bring=(f"{image.image.name}@{request.digest}",))
             for node in targets:
                 self._errors.pop((request.digest, node.id), None)
-                if node.id not in have and not self._send_image_instructions(node.id, order):
+                if node.id in have:
+                    continue
+                if not self._send_image_instructions(node.id, order):
                     text = (
                         f"node {format_node_name(view, node.id)} cannot receive images: the node is down or has "
                         "no Docker Engine"
                     )
                     raise SwarmError(ErrorCode.PRECONDITION, text)
+                self._pushes[request.digest, node.id] = order
             return tuple([format_node_name(view, node.id) for node in targets])
 
         self._serve_read(turn, False, build_reply)
@@ -426,6 +444,7 @@ class ImagesActor(OperatorApiActor):
                     "services first"
                 )
                 raise SwarmError(ErrorCode.PRECONDITION, text)
+            self._pushes = {key: order for key, order in self._pushes.items() if key[0] not in selected}
             for image in selected.values():
                 for node in image.nodes:
                     self._send_image_instructions(node.id, api.ImageInstructions(forget=(image.image.digest,)))
