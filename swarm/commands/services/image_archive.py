@@ -23,7 +23,7 @@ from swarm.model.specs import Platform
 from swarm.ports.network.engine_net import has_engine
 from swarm.wire.messages.images import ImageOrigin
 
-EXPORT_TIMEOUT_S = 540
+EXPORT_TIMEOUT_S = 3600
 """Seconds to wait for data from the engine. An engine with the legacy image store copies the whole image first."""
 _GZIP_MAGIC = b"\x1f\x8b"
 _ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"

@@ -18,6 +18,7 @@ from swarm.commands.services.image_archive import ImageArchive, LocalImage, expo
 from swarm.executors.base import ExecutorError
 from swarm.model.image import UPLOAD_CHUNK_BYTES_MAX, add_default_tag
 from swarm.model.released_phrases import ReleasedPhrase
+from swarm.ports.clock import monotonic_seconds
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.client import LocalClient
 from swarm.wire.messages.image_uploads import (
@@ -32,6 +33,8 @@ OPEN_TIMEOUT_S = 180.0
 """Seconds to wait for an upload to be accepted. This allows for an election, and for the transfer process to start."""
 CHUNK_TIMEOUT_S = 300.0
 """Seconds to wait for a chunk to be stored. This allows for a link of 30 kbit/s."""
+REOPEN_AFTER_S = 240.0
+"""Seconds of exporting after which an upload is opened again. A manager waits only 600 s for the first chunk."""
 IMPORT_TIMEOUT_S = 2000.0
 """Seconds to wait for the import. The manager gives up slightly earlier, with a more specific error."""
 COMPRESSION_LEVEL = 3
@@ -145,11 +148,15 @@ def _run_upload(
             digest = client.ask(CompleteUpload(ticket.upload_id), timeout_s=IMPORT_TIMEOUT_S)
             display.show(f"{image.name}: the cluster already has this build")
             return digest
-        sent_bytes, config = _send_layers(client, ticket, export(), image.name, display), export().config
-        display.show(f"{image.name}: importing")
-        digest = client.ask(CompleteUpload(ticket.upload_id, config), timeout_s=IMPORT_TIMEOUT_S)
-        display.show(_format_summary(image, ticket.missing, sent_bytes + len(config)))
-        return digest
+        opened_at = monotonic_seconds()
+        archive = export()
+        if monotonic_seconds() - opened_at < REOPEN_AFTER_S:
+            sent_bytes = _send_layers(client, ticket, archive, image.name, display)
+            display.show(f"{image.name}: importing")
+            digest = client.ask(CompleteUpload(ticket.upload_id, archive.config), timeout_s=IMPORT_TIMEOUT_S)
+            display.show(_format_summary(image, ticket.missing, sent_bytes + len(archive.config)))
+            return digest
+    return _run_upload(context, image, request, export, display)  # `export` now returns at once
 
 
 def _send_layers(

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
+from swarm.actors.images.uploads import UPLOAD_IDLE_TIMEOUT_S
 from swarm.commands.common.context import Context
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.stack import Stack, read_stack
@@ -197,6 +198,32 @@ def test_image_of_the_containerd_store_is_identified_by_its_configuration(monkey
     with pytest.raises(SwarmError, match="none of their stacks"):
         upload.upload_image(context, evolve(image, name="foreign"))
     assert len(exports) == 2, "a refused image is not exported"
+
+
+@pytest.mark.parametrize(("export_s", "upload_count"), [(1, 1), (UPLOAD_IDLE_TIMEOUT_S, 2)])
+def test_upload_is_reopened_after_a_long_export(
+    export_s: float, upload_count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    delays, opened_at = [], []
+
+    def export_image(image):
+        delays.append(export_s)
+        return nullcontext(SimpleNamespace(config=b"config"))
+
+    def open_upload(client, request):
+        opened_at.append(sum(delays))
+        yield UploadTicket(str(len(opened_at) - 1))
+
+    def ask(request, timeout_s):
+        assert sum(delays) - opened_at[int(request.upload_id)] < UPLOAD_IDLE_TIMEOUT_S, "the upload was discarded"
+        return BUILT
+
+    monkeypatch.setattr(upload, "monotonic_seconds", lambda: sum(delays))
+    monkeypatch.setattr(upload, "export_image", export_image)
+    monkeypatch.setattr(upload, "_open_upload", open_upload)
+    monkeypatch.setattr(upload, "LocalClient", lambda _: nullcontext(SimpleNamespace(ask=ask)))
+    assert upload.upload_image(Login("context:test"), evolve(IMAGE, name="shop-web")) == BUILT
+    assert (len(delays), len(opened_at)) == (1, upload_count)
 
 
 @pytest.mark.parametrize("has_engine", [True, False])
