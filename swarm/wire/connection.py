@@ -13,7 +13,8 @@ from typing import Any
 
 import trio
 
-from swarm.ports.network.net import EagerTransport, Transport, TransportClosed
+from swarm.ca.identity import PeerRole
+from swarm.ports.network.net import EagerTransport, MeteredTransport, Transport, TransportClosed
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.step import schedule_in_step, step
 from swarm.wire.calls import AnyLink, IncomingCall, PendingCall, PendingReply
@@ -40,7 +41,7 @@ class Connection:
         self.up = trio.Event()
         """The event that is set when the peer's Hello arrives or the connection closes."""
         self.heard = 0
-        """The number of messages received. Liveness checks compare it with an earlier value."""
+        """The number of messages received."""
         self.pending: dict[int, PendingCall] = {}
         self.served: dict[int, IncomingCall] = {}
         self._space_waiters = trio.lowlevel.ParkingLot()
@@ -59,6 +60,16 @@ class Connection:
     def is_attached(self) -> bool:
         """Whether the connection has a transport."""
         return self._transport is not None
+
+    @property
+    def activity(self) -> int:
+        """A counter that grows while the peer is alive. Liveness checks compare it with an earlier value.
+
+        A node must deliver whole messages. A user's bytes count too, since a slow uplink takes minutes for one message.
+        """
+        if self.link.peer.role is PeerRole.PERSON and isinstance(self._transport, MeteredTransport):
+            return self.heard + self._transport.received_bytes
+        return self.heard
 
     @property
     def has_unanswered_calls(self) -> bool:

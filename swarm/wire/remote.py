@@ -208,14 +208,14 @@ class RemoteInlet(Generic[T]):
         so that they reach only the workers that have an open stream.
         """
         pipe, connection = self._inflow.pipe, self._connection
-        heard, silent = connection.heard, 0
+        activity, silent = connection.activity, 0
         while silent < SILENT_CHECKS_MAX:
             with trio.move_on_after(LIVENESS_CHECK_INTERVAL_S) as wait:
                 return await pipe.receive()
             # If this process was stalled, the silence says nothing about the peer, so the count starts again.
             was_stalled = trio.current_time() > wait.deadline + LOCAL_STALL_THRESHOLD_S
-            silent = 0 if connection.heard != heard or was_stalled else silent + 1
-            heard = connection.heard
+            silent = 0 if connection.activity != activity or was_stalled else silent + 1
+            activity = connection.activity
             if silent == 1:
                 connection.ping()
         text = f"{connection.link} has not answered for {SILENT_CHECKS_MAX * LIVENESS_CHECK_INTERVAL_S:g} s"

@@ -56,6 +56,13 @@ class EagerTransport(Transport, Protocol):
         ...
 
 
+@runtime_checkable
+class MeteredTransport(Transport, Protocol):
+    """A transport that counts incoming bytes, including those of a message that is not yet complete."""
+
+    received_bytes: int
+
+
 class TransportClosed(Exception):
     """Raised when the connection is closed. The message says how it ended, if that is known."""
 

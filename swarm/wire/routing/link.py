@@ -223,6 +223,7 @@ class Link:
         born = trio.current_time()
         silent_since: dict[str, float] = {}
         heard: dict[str, int] = {}
+        activity: dict[str, int] = {}
         while not self.reason:
             ping_s = WORKER_PING_INTERVAL_S if PeerRole.WORKER in (self.peer.role, self.owner.role) else PING_INTERVAL_S
             now = trio.current_time()
@@ -237,13 +238,14 @@ class Link:
                 if self.peer.role is PeerRole.LOCAL:
                     # the kernel reports when a local client exits, and one that is waiting for its user may be silent
                     break
-                if connection.heard != heard.get(lane) or not connection.is_attached:
-                    heard[lane] = connection.heard
+                if connection.activity != activity.get(lane) or not connection.is_attached:
                     silent_since[lane] = now
                 elif now - silent_since.get(lane, now) >= SILENT_CHECKS_MAX * ping_s:
                     return self.close(f"no response from the peer for {SILENT_CHECKS_MAX * ping_s:g} s")
-                else:
+                # A peer that is still sending one long message is pinged too, or it would give up on this side.
+                if connection.is_attached and connection.heard == heard.get(lane):
                     connection.ping()
+                heard[lane], activity[lane] = connection.heard, connection.activity
             with trio.move_on_after(ping_s):
                 await self._closing.wait()
         return None

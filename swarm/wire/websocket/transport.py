@@ -175,7 +175,7 @@ class ControlStream(trio.abc.Stream):
 
 
 class WebsocketTransport:
-    """One websocket connection, as a `ports.network.net.EagerTransport`."""
+    """One websocket connection, as a `ports.network.net.EagerTransport` and `MeteredTransport`."""
 
     def __init__(
         self,
@@ -198,6 +198,7 @@ class WebsocketTransport:
         self._masking_keys = masking_keys
         self._parser = FrameParser(from_client=connection.is_server, limit=limit)
         self._violation: FramingError | None = None
+        self.received_bytes = 0
         self.released = trio.Event()
         """An event that is set once the connection is no longer used. Setting it ends the connection's background task."""
 
@@ -263,6 +264,7 @@ class WebsocketTransport:
 
     def _feed_parser(self, data: bytes) -> None:
         """Parse received bytes and forward control frames to the library. Empty `data` means the stream has ended."""
+        self.received_bytes += len(data)
         parser = self._parser
         try:
             parser.feed(data)
