@@ -58,12 +58,16 @@ class DaemonLink:
 
 
 @asynccontextmanager
-async def open_daemon_link(path: str, handler: RequestHandler | None = None) -> AsyncIterator[DaemonLink]:
+async def open_daemon_link(
+    path: str, handler: RequestHandler | None = None, *, in_order: bool = False
+) -> AsyncIterator[DaemonLink]:
     """Open a link to the daemon whose socket is at `path`. Raises `NoDaemon`, or DENIED for another user's socket.
 
     `handler` serves the daemon's requests to the program, such as for input. By default they are rejected.
+    For a login, `in_order` is passed to `dial_any_manager`.
     """
-    async with open_link_over_transport(LocalTransport(await _connect_to_daemon(path)), path, handler) as link:
+    stream = await _connect_to_daemon(path, in_order=in_order)
+    async with open_link_over_transport(LocalTransport(stream), path, handler) as link:
         yield link
 
 
@@ -84,11 +88,12 @@ async def open_link_over_transport(
             nursery.cancel_scope.cancel()
 
 
-async def _connect_to_daemon(path: str) -> trio.SocketStream:
+async def _connect_to_daemon(path: str, *, in_order: bool) -> trio.SocketStream:
     if path.startswith(CONTEXT_SCHEME):
         from swarm.wire.login_connection import connect_to_context
 
-        connection = await threads.run_sync(connect_to_context, path.removeprefix(CONTEXT_SCHEME))
+        context = path.removeprefix(CONTEXT_SCHEME)
+        connection = await threads.run_sync(lambda: connect_to_context(context, in_order=in_order))
         return trio.SocketStream(trio.socket.from_stdlib_socket(connection))
     try:
         stream = await trio.open_unix_socket(path)

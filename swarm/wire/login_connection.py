@@ -56,9 +56,9 @@ EXIT_TIMEOUT_S = 1.0
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
-def connect_to_context(context: str) -> socket.socket:
-    """Return a socket that leads to a manager of the context's cluster. Raises `SwarmError`."""
-    manager = dial_any_manager(load_login(context))
+def connect_to_context(context: str, *, in_order: bool = False) -> socket.socket:
+    """Return a socket that leads to a manager of the context's cluster (see `dial_any_manager`). Raises `SwarmError`."""
+    manager = dial_any_manager(load_login(context), in_order=in_order)
     command_end, thread_end = socket.socketpair()
     _ConnectionThread(manager, thread_end).start()
     return command_end

@@ -35,9 +35,7 @@ from swarm.wire.websocket.tls import check_server_is_manager, explain_tls_error,
 DIAL_TIMEOUT_S = 10.0
 """Seconds that a manager gets for each of the TCP, TLS and websocket handshakes."""
 NEXT_MANAGER_DELAY_S = 1.5
-"""Seconds after which the next manager is dialed as well. One lost SYN, which costs 1 s, should not change the manager,
-because `swarm docker-socket` uses that manager's engine.
-"""
+"""Seconds after which the next manager is dialed as well. This allows for one lost SYN, which costs 1 s."""
 NEXT_IP_ADDRESS_DELAY_S = 0.25
 """Seconds after which a host's next IP address is dialed as well (RFC 8305, section 5)."""
 TLS_RECORD_BYTES = 16 * 1024
@@ -58,17 +56,21 @@ class ManagerSocket(NamedTuple):
         self.tls.close()
 
 
-def dial_any_manager(login: UserLogin) -> ManagerSocket:
-    """Connect to the first of the login's managers that answers. Raises `SwarmError` with each manager's problem."""
+def dial_any_manager(login: UserLogin, *, in_order: bool = False) -> ManagerSocket:
+    """Connect to the first of the login's managers that answers. Raises `SwarmError` with each manager's problem.
+
+    With `in_order`, a manager is dialed only after all earlier ones have failed, so a brief delay never changes it.
+    """
     try:
         context = make_client_context(login.credentials, anonymous=False)
     except (ssl.SSLError, ValueError) as error:
         raise make_corrupt_login_error(login.name, error) from None
     except OSError as error:
         raise SwarmError(ErrorCode.PRECONDITION, f"cannot load the key of {login.name}: {error}") from None
-    addresses = sorted(login.managers, key=lambda address: address != _last_managers.get(login.name))
+    preferred = None if in_order else _last_managers.get(login.name)
+    addresses = sorted(login.managers, key=lambda address: address != preferred)
     attempts = [partial(_dial_manager, address, context, login.cluster_id) for address in addresses]
-    manager, errors = race_connections(attempts, NEXT_MANAGER_DELAY_S, DialError)
+    manager, errors = race_connections(attempts, None if in_order else NEXT_MANAGER_DELAY_S, DialError)
     if manager is None:
         raise _make_unreachable_error(login.name, errors)
     _last_managers[login.name] = manager.address

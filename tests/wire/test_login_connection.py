@@ -9,27 +9,38 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
+import trio.lowlevel
 import trio.testing
 from attrs import evolve
 from trio.to_thread import run_sync
+from wsproto.events import BytesMessage
 
+from swarm.actors.identity.user_login import RefusingHandler
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
+from swarm.commands.docker import api_socket
+from swarm.ports.clock import SystemClock
+from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.free_ports import free_port
 from swarm.ports.network.net import Listener, Transport, TransportClosed
-from swarm.ports.storage.user_logins import UserLogin, save_login
+from swarm.ports.storage.user_logins import UserLogin, load_login, save_login
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire import login_connection, login_dial
+from swarm.wire import login_connection, login_dial, remote
 from swarm.wire.client import LocalClient
+from swarm.wire.codec import get_declaration
 from swarm.wire.local import LocalTransport
 from swarm.wire.login_connection import connect_to_context
+from swarm.wire.messages.exec import ReadExecInput
 from swarm.wire.messages.node import GetNodeStatus
 from swarm.wire.mux import frames as f
 from swarm.wire.remote import LIVENESS_CHECK_INTERVAL_S
+from swarm.wire.routing import link as link_module
 from swarm.wire.routing.link import PING_INTERVAL_S
+from swarm.wire.routing.links import open_links
 from swarm.wire.websocket.net import open_net
 from tests.wire.certs import DAY_S, TestCluster
 
@@ -156,6 +167,63 @@ async def test_hung_manager_is_overtaken_and_not_dialed_again(monkeypatch: pytes
             for delay_s in (0.01, 3600):
                 monkeypatch.setattr(login_dial, "NEXT_MANAGER_DELAY_S", delay_s)
                 (await run_sync(connect_to_context, "far", abandon_on_cancel=True)).close()
+
+
+async def test_docker_socket_keeps_to_the_first_manager(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: after one slow handshake, all further Docker commands went to the engine of another manager."""
+    dial, dialed = login_dial._dial_manager, []
+
+    def dial_slowly(address, *arguments):
+        dialed.append(address)
+        time.sleep(0.1)
+        return dial(address, *arguments)
+
+    monkeypatch.setattr(login_dial, "_dial_manager", dial_slowly)
+    monkeypatch.setattr(login_dial, "NEXT_MANAGER_DELAY_S", 0.01)
+    monkeypatch.setattr(api_socket, "renew_certificate_if_due", lambda _: None)
+    monkeypatch.setattr(api_socket, "relay_replies", AsyncMock(return_value=None))
+    async with listen() as first, listen() as second:
+        down = f"127.0.0.1:{free_port()}"
+        log_in(down, first.address, second.address)
+        login_dial._last_managers["far"] = second.address
+        await api_socket.forward_connection("context:far", trio.testing.memory_stream_pair()[0])
+    assert dialed == [down, first.address]
+
+
+async def test_slowly_arriving_message_is_not_silence(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: a manager dropped a user whose uplink needed more than 30 s for one chunk of an image."""
+    monkeypatch.setattr(link_module, "PING_INTERVAL_S", 0.2)
+    monkeypatch.setattr(remote, "LIVENESS_CHECK_INTERVAL_S", 0.2)
+    async with (
+        open_net(MANAGER) as net,
+        open_links(net, RefusingHandler(), clock=SystemClock(), entropy=SystemEntropy()) as links,
+        net.listen("127.0.0.1:0") as listener,
+        trio.open_nursery() as nursery,
+    ):
+        log_in(listener.address)
+        _, tls, websocket = await run_sync(login_dial.dial_any_manager, load_login("far"))
+        with tls, trio.fail_after(60):
+            tls.sendall(websocket.send(BytesMessage(HELLO)))
+            link = await links.accept(await listener.accept())
+            unsent = list(websocket.send(BytesMessage(bytes(100)))[:50])
+
+            async def send_slowly() -> None:
+                while unsent:
+                    tls.sendall(bytes([unsent.pop(0)]))
+                    await trio.sleep(0.03)
+
+            nursery.start_soon(send_slowly)
+            request = ReadExecInput("session")
+            async with link.ref(get_declaration(request).to).stream(request) as inputs:
+                with pytest.raises(SwarmError):
+                    await inputs.receive()
+            assert not unsent
+            assert "no response from the peer" in await link.wait_closed()
+            while data := await run_sync(tls.recv, login_dial.TLS_RECORD_BYTES):
+                websocket.receive_data(data)
+    batches = [f.decode_batch(event.data) for event in websocket.events() if isinstance(event, BytesMessage)]
+    pings = [frame for batch in batches for frame in batch if frame[f.FRAME_KIND_INDEX] == f.PING]
+    assert len(pings) > link_module.SILENT_CHECKS_MAX + 1, "the client must hear from the manager meanwhile"
 
 
 def test_heartbeat_is_faster_than_every_check_of_a_manager() -> None:

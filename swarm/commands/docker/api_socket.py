@@ -120,7 +120,8 @@ async def forward_connection(cluster: str, client: trio.SocketStream) -> None:
         typed = ClientInputHandler(client, nursery, SystemEntropy().new())
         try:
             await threads.run_sync(renew_certificate_if_due, cluster.removeprefix(CONTEXT_SCHEME))
-            async with open_daemon_link(cluster, typed) as manager:
+            # Each manager has its own engine, and one Docker command may use several connections.
+            async with open_daemon_link(cluster, typed, in_order=True) as manager:
                 refusal = await relay_replies(manager, typed)
         except SwarmError as error:
             refusal = error

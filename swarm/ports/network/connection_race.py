@@ -16,12 +16,13 @@ E = TypeVar("E", bound=Exception)
 
 
 def race_connections(
-    attempts: Sequence[Callable[[], C]], delay_s: float, error_type: type[E]
+    attempts: Sequence[Callable[[], C]], delay_s: float | None, error_type: type[E]
 ) -> tuple[C | None, list[E]]:
     """Return the first connection that is established, or else None and the errors in the order of `attempts`.
 
-    Each attempt starts when the previous one has failed or has run for `delay_s`, and must time out by itself. A
-    connection that loses the race is closed. If all attempts fail, an error that is not an `error_type` is raised.
+    Each attempt starts when the previous one has failed or has run for `delay_s` (None means no limit), and must time
+    out by itself. A connection that loses the race is closed. If all attempts fail, an error that is not an
+    `error_type` is raised.
     """
     changed = Condition()
     winner: C | None = None
