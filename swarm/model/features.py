@@ -158,6 +158,8 @@ class Feature(IntEnum):
     """
     CONDITIONS = 13
     """Alerts for blocked volumes and paused updates. An older leader would never resolve them."""
+    RELEASE_WARNINGS = 13
+    """The warnings of a release that has succeeded. Only managers need to support it."""
     LAST_ACCESS_RULES = 13
     """A stack's record of the access rules of the hosts that its services have left. Only managers need to support it."""
 

@@ -50,5 +50,6 @@ class ReleasedPhrase(StrEnum):
     TIME_LIMIT_EXCEEDED = "exceeded the time limit"
     DEPENDENCY_FAILED = "a dependency cannot be met: "
     ROLLED_BACK = "rolled back"
+    ROUTES_KEPT = "; not everything was restored: "
     ADDRESS_POLLED = "checking every"
     TASKS_RUNNING = "running"

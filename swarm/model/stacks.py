@@ -248,6 +248,8 @@ class Release:
     """
     phase_at: Shown[Instant] = NEVER
     """The time at which the release entered its phase, or `NEVER` for the first one."""
+    warnings: Redacted[tuple[str, ...]] = field(default=(), metadata=since(Feature.RELEASE_WARNINGS))
+    """Warnings about the parts of its file that a successful deploy did not apply."""
 
     @property
     def id(self) -> str:

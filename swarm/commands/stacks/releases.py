@@ -268,6 +268,7 @@ def _follow_release(context: Context, request: WatchRelease, wait: WaitOptions) 
     command = f"swarm svc why {waiting[0].name}" if waiting else f"swarm stack history {request.name}"
     last = result.get_or_exit("not converged" if waiting else "", f"see `{command}`; the cluster keeps trying")
     output.warn(dict.fromkeys(note for step in last.services for note in step.progress.notes))
+    output.warn(last.release.warnings)
     if last.release.result is not ReleaseResult.SUCCEEDED:
         _exit_with_release_error(context, last)
 

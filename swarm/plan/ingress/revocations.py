@@ -12,19 +12,26 @@ A client must satisfy the rules of all services on a host, so a change can admit
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Container, Iterable
 
 from attrs import evolve
 
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import ServiceId
+from swarm.model.ingress.syntax import format_route
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.specs import LATEST_FILE_NUMBER, Route, ServiceSpec
+from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
 from swarm.plan.ingress.ownership import get_owning_stack
 from swarm.plan.ingress.protection import AccessRules, RuleKey, format_hosts, list_rule_keys, map_rules, replace_rules
+from swarm.plan.ingress.rollback import keep_current_routes
 from swarm.plan.ingress.sites import admits_nobody, is_at_least_as_strict, merge_rules, pin_auth_version
+
+_FLAGS_LENGTH_MAX = 400
+"""The maximum length of the route flags that a warning spells out."""
 
 
 def keep_revocations(
@@ -50,13 +57,16 @@ def keep_revocations(
             chosen = route and _drop_revoked_logins(view, key, route)
             if not is_at_least_as_strict(view, key, [chosen] if chosen else [], last):
                 chosen = merge_rules(view, key, last)
-                closed |= set() if chosen else {host}
+                if chosen is None or (key == "auth" and not view.files.get_latest(FileKind.SECRET, chosen.auth)):
+                    closed.add(host)
         if chosen is not route and host not in closed:
             kept[rule] = chosen
-    warnings = describe_kept_rules(kept)
+    warnings = describe_kept_rules(spec, kept)
     if closed:
-        hosts = format_hosts(sorted(closed))
-        warnings.append(f"the routes on {hosts} are left out, because their last access rules differed; add them again")
+        warnings.append(
+            f"{format_hosts(sorted(closed))} stays without routes, because its last access rules cannot be restored; "
+            f"to add the routes, {_suggest_route_update(spec, closed, replaces=False)}"
+        )
         spec = evolve(spec, routes=tuple([route for route in spec.routes if route.host not in closed]))
     return replace_rules(spec, kept), warnings
 
@@ -132,13 +142,56 @@ def find_heirs(view: StoreView, service: Service, rule: RuleKey) -> dict[Service
     return heirs
 
 
-def describe_kept_rules(rules: Iterable[RuleKey]) -> list[str]:
-    """Return one warning about the hosts that keep `auth` and one about those that keep `allow`, if there are any."""
-    hosts_by_key: dict[str, list[str]] = {}
-    for host, key in rules:
-        hosts_by_key.setdefault(key, []).append(host)
-    return [
-        f"the current `{key}` is kept for {format_hosts(hosts)}, so that no denied client regains access; "
-        "deploy or update the service to change it"
-        for key, hosts in hosts_by_key.items()
+def keep_guarded_hosts(
+    view: StoreView, service: Service, spec: ServiceSpec, restored: Iterable[ServiceSpec] = ()
+) -> tuple[ServiceSpec, list[str]]:
+    """Return the rollback spec with the current routes of each host whose rule no service can inherit, and warnings.
+
+    `restored` holds the other specs of the same rollback, which may enforce such a rule themselves.
+    """
+    name, routed = spec.name, {route.host for route in spec.routes}
+    hosts = set()
+    for (host, key), route in map_rules(service.spec).items():
+        if route is None or host in routed:
+            continue
+        try:
+            find_heirs(view, service, (host, key))
+        except SwarmError:
+            theirs = [it for other in restored for it in other.routes if it.host == host]
+            if not is_at_least_as_strict(view, key, theirs, [route]):
+                hosts.add(host)
+    if not hosts:
+        return spec, []
+    flags = shlex.join(word for it in service.spec.routes if it.host in hosts for word in ("--route-rm", it.address))
+    return keep_current_routes(spec, service.spec, hosts), [
+        f"service {name} stays on {format_hosts(sorted(hosts))}, because it alone denies some clients; to admit them, "
+        f"run `swarm svc update {name} {flags if len(flags) <= _FLAGS_LENGTH_MAX else '--route-rm ROUTE'}`"
     ]
+
+
+def describe_kept_rules(spec: ServiceSpec, kept: AccessRules) -> list[str]:
+    """Return warnings about the rules that are kept instead of those in `spec`, with the commands that change them."""
+    wanted, groups = map_rules(spec), dict[tuple[str, str], list[str]]()
+    for (host, key), route in kept.items():
+        other = wanted.get((host, key))
+        secret = route.auth if key == "auth" and route and other and route.auth == other.auth else ""
+        groups.setdefault((key, secret), []).append(host)
+    return [
+        f"the current `{key}` is kept for {format_hosts(hosts)}, so that no denied client regains access; to change it, "
+        + (f"run `swarm secret update {secret} FILE`" if secret else _suggest_route_update(spec, set(hosts)))
+        for (key, secret), hosts in groups.items()
+    ]
+
+
+def _suggest_route_update(spec: ServiceSpec, hosts: Container[str], *, replaces: bool = True) -> str:
+    """Return the instruction that gives these hosts the routes of `spec`."""
+    if stack := spec.labels.get(STACK_LABEL):  # a deploy also changes the host's other services
+        return f"edit the Compose file and run `swarm stack deploy -f FILE {stack}`"
+
+    def format_flags(address: str, route: str) -> str:
+        return shlex.join([*(("--route-rm", address) if replaces else ()), "--route-add", route])
+
+    flags = " ".join(format_flags(it.address, format_route(it)) for it in spec.routes if it.host in hosts)
+    if not 0 < len(flags) <= _FLAGS_LENGTH_MAX:
+        flags = format_flags("HOST", "ROUTE")
+    return f"run `swarm svc update {spec.name} {flags}`"

@@ -273,12 +273,12 @@ def _describe_final_failure(view: StoreView, service: Service, counts: SlotCount
     if status is not None and status.state in PAUSED_UPDATE_STATES and not status.dependency_failure:
         # Tasks that the update has yet to replace also run, but are not counted.
         done = "rolled back" if status.state is UpdateState.ROLLBACK_PAUSED else "updated"
-        return f"{counts.served} of {counts.desired} {done}; {status.message}"
+        return f"{counts.served} of {counts.desired} {done}; {status.message}{split_rollback_note(view, service)[1]}"
     if status is not None and status.state is UpdateState.ROLLBACK_COMPLETED and service.previous is None:
         # A failed job leaves no failed task in this service, so only the revision's note records the cause.
-        revision = view.revision(service.id, service.revision)
-        _, prefix, failure = (revision.note if revision else "").partition(DEPENDENCY_FAILURE_PREFIX)
-        return "the update failed and was rolled back" + (f": {prefix}{failure}" if prefix else "")
+        cause, kept_routes = split_rollback_note(view, service)
+        _, prefix, failure = cause.partition(DEPENDENCY_FAILURE_PREFIX)
+        return "the update failed and was rolled back" + (f": {prefix}{failure}" if prefix else "") + kept_routes
     if blocker.failure:
         kept = "; the old tasks keep running" if _get_update_wait(service, counts) else ""
         return f"{DEPENDENCY_FAILURE_PREFIX}{blocker.failure}{kept}"
@@ -287,6 +287,13 @@ def _describe_final_failure(view: StoreView, service: Service, counts: SlotCount
     if counts.lost and counts.served + counts.lost >= counts.desired and not _is_updating(service):
         return f"{counts.lost} of {counts.desired} tasks ended and will not be restarted"
     return ""
+
+
+def split_rollback_note(view: StoreView, service: Service) -> tuple[str, str]:
+    """Return the cause of the service's automatic rollback, and a clause about the routes and rules it kept, if any."""
+    revision = view.revision(service.id, service.revision)
+    cause, prefix, kept = (revision.note if revision else "").partition(ReleasedPhrase.ROUTES_KEPT)
+    return cause, prefix + kept
 
 
 def _format_status(service: Service, is_job_service: bool, counts: SlotCounts) -> str:

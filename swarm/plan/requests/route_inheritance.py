@@ -34,6 +34,8 @@ from swarm.plan.services.revise import revise_service
 
 LAST_RULES_MAX = 200
 """The maximum number of a stack's `last_rules`. Every step of a release rewrites them."""
+LAST_RANGES_MAX = 2_000
+"""The maximum number of address ranges in them, which keeps the stack far below the size limit of a log entry."""
 
 
 def pass_on_access_rules(
@@ -96,7 +98,8 @@ def _choose_heirs(
             heirs[rule] = {it.id: lost.source for it in services if (it.spec.name, *rule) not in exempt}
             if not heirs[rule]:
                 ended.append(lost)
-    return heirs, [*describe_kept_rules(rule for rule in locked if heirs[rule]), *describe_lost_rules(ended)]
+    kept: AccessRules = {rule: None for rule in locked if heirs[rule]}
+    return heirs, [*describe_kept_rules(service.spec, kept), *describe_lost_rules(ended)]
 
 
 def _revise_heirs(
@@ -132,7 +135,10 @@ def _record_last_rules(view: StoreView, stack: Stack, hosts: set[str], is_locked
             release = stack.release if is_locked((host, key)) else 0
             values = dict.fromkeys(getattr(use.route, key) for use in view.routes.list_uses(host))
             records += [LastAccessRule(Route(host, **{key: it}), view.version, release) for it in values if it]
-    return evolve(stack, last_rules=tuple(records[-LAST_RULES_MAX:]))
+    records = records[-LAST_RULES_MAX:]
+    while sum(len(it.route.allow) for it in records) > LAST_RANGES_MAX:
+        del records[0]
+    return evolve(stack, last_rules=tuple(records))
 
 
 def warn_about_shared_rules(view: StoreView, spec: ServiceSpec) -> list[str]:

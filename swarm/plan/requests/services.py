@@ -38,7 +38,7 @@ from swarm.plan.cron.planner import start_manual_run
 from swarm.plan.images.holders import has_cluster_image, is_image_lost
 from swarm.plan.images.platforms import check_image_platform
 from swarm.plan.ingress.hidden_ports import assign_hidden_ports
-from swarm.plan.ingress.revocations import keep_revocations
+from swarm.plan.ingress.revocations import keep_guarded_hosts, keep_revocations
 from swarm.plan.networks.virtual_ips import allocate_vip_numbers
 from swarm.plan.requests.endpoints import check_virtual_ip_capacity
 from swarm.plan.requests.lookup import find_service
@@ -400,8 +400,12 @@ def build_restored_spec(
     revision = view.revision(service.id, target_revision or service.previous or service.revision)
     assert revision is not None, "`rollback_service` refuses a missing revision"
     if target_revision is None:
-        return keep_revocations(view, build_rollback_spec(view, service, revision))
-    return keep_revocations(view, restore_settings(revision.spec, service.spec))
+        spec = build_rollback_spec(view, service, revision)
+    else:
+        spec = restore_settings(revision.spec, service.spec)
+    spec, kept_rules = keep_revocations(view, spec)
+    spec, kept_hosts = keep_guarded_hosts(view, service, spec)
+    return spec, [*kept_rules, *kept_hosts]
 
 
 def remove_service(view: StoreView, name_or_id: str) -> tuple[Service, Transaction]:

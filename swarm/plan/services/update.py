@@ -355,9 +355,9 @@ def _roll_back(ctx: ServiceContext, target: Revision, failure_text: str) -> Tran
     spec, hosts = keep_contested_hosts(ctx.view, ctx.service, spec)
     if hosts:
         more = f" and {len(hosts) - 1} more" if len(hosts) > 1 else ""
-        failure_text += f"; the routes of {hosts[0]}{more} were not restored, because that would affect other services"
-    for warning in warnings:
-        failure_text += f"; {warning}"
+        warnings.append(f"the routes of {hosts[0]}{more} were not restored, because that would affect other services")
+    if warnings:
+        failure_text += ReleasedPhrase.ROUTES_KEPT + "; ".join(warnings)
     transaction = build_next_revision(
         ctx.view,
         ctx.service,

@@ -19,7 +19,7 @@ from swarm.model.cluster_files import make_auth_reference
 from swarm.model.errors import SwarmError
 from swarm.model.ids import Instant, ServiceId
 from swarm.model.objects import Service, make_name_key
-from swarm.model.specs import Route, ServiceSpec
+from swarm.model.specs import LATEST_FILE_NUMBER, Route, ServiceSpec
 from swarm.model.stacks import Release, ReleasePhase, StackDeclaration, StackFile, StepVerb
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
@@ -27,12 +27,13 @@ from swarm.plan.ingress.logins import hash_logins
 from swarm.plan.ingress.protection import (
     AccessRules,
     RuleKey,
+    format_hosts,
     is_same_rule,
     list_changed_rules,
     map_rules,
     replace_rules,
 )
-from swarm.plan.ingress.revocations import keep_revocations
+from swarm.plan.ingress.revocations import keep_guarded_hosts, keep_revocations
 from swarm.plan.ingress.sites import is_at_least_as_strict
 from swarm.plan.requests.secrets import pin_file_versions
 from swarm.plan.stacks.history import is_made_by_operator
@@ -83,8 +84,37 @@ class RuleLocks:
         """Return a rollback's declaration without the changes that its steps would leave out, and warnings."""
         limited = [self.limit_spec(spec) for spec in declaration.services]
         files = tuple([file for file in declaration.files if not self.must_keep_content(file)])
-        warnings = dict.fromkeys(warning for _, of_spec in limited for warning in of_spec)
-        return evolve(declaration, files=files, services=tuple([spec for spec, _ in limited])), [*warnings]
+        warnings = [*dict.fromkeys(warning for _, of_spec in limited for warning in of_spec)]
+        restored = [spec for spec, _ in limited]
+        specs, left_out = {spec.name: spec for spec in restored}, set(declaration.left_out)
+        for service in self.view.stacks.list_services(self.release.stack):
+            if (name := service.spec.name) in left_out:
+                continue
+            wanted = specs.get(name) or evolve(service.spec, routes=())
+            spec, kept_hosts = keep_guarded_hosts(self.view, service, wanted, restored)
+            warnings += kept_hosts
+            if name in specs:
+                specs[name] = spec
+            elif kept_hosts:
+                left_out.add(name)
+        services = tuple(specs.values())
+        return evolve(declaration, files=files, services=services, left_out=tuple(sorted(left_out))), warnings
+
+    def warn_about_overrides(self, declaration: StackDeclaration) -> tuple[str, ...]:
+        """Return a warning if a finished deploy has left an operator's rule or logins in place of the declared ones."""
+        names = {f"secret {file.name}" for file in declaration.files if self.must_keep_content(file)}
+        for spec in declaration.services:
+            if stored := self.view.get_service_by_name(spec.name):
+                names |= {
+                    rule[0]
+                    for rule in list_changed_rules(_unpin_logins(stored.spec), _unpin_logins(spec))
+                    if self.is_locked(rule)
+                }
+        text = (
+            f"the access rules of {format_hosts(sorted(names))} were changed during the release, and differ from the "
+            "file; update the file, because the next deploy applies it"
+        )
+        return (text,) if names else ()
 
     def _has_grant(self, rule: RuleKey, name: str = "") -> bool:
         """Return True if an operator has admitted a client during the release, optionally on the service `name`.
@@ -112,6 +142,10 @@ class RuleLocks:
                 old, new = map_rules(earlier[-1]).get(rule) if earlier else None, map_rules(revision.spec).get(rule)
                 if not is_same_rule(rule[1], old, new) and any(it.host == rule[0] for it in revision.spec.routes):
                     yield revision.spec.name, old, new
+
+
+def _unpin_logins(spec: ServiceSpec) -> ServiceSpec:
+    return evolve(spec, routes=tuple([evolve(route, auth_number=LATEST_FILE_NUMBER) for route in spec.routes]))
 
 
 def iter_rule_followers(

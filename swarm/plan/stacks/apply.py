@@ -311,6 +311,10 @@ def _mark_change(view: StoreView, ctx: StepContext, change: Change, before: Serv
             return Create(evolve(revision, release=release.number, note=note))
         case Create(object=Service() as service) | Update(object=Service() as service) if release.is_restoring:
             return evolve(change, object=_mark_restored_service(view, service, before, ctx.now))
+        case Update(object=Service(previous=None, update_status=status) as service) if before and status:
+            # The service is still rolling back an earlier update, which the monitor must not blame on this step.
+            if status.state is UpdateState.ROLLBACK_STARTED and service.revision != before.revision:
+                return evolve(change, object=evolve(service, previous=before.revision))
     return change
 
 

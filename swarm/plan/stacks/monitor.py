@@ -17,7 +17,7 @@ from swarm.model.stacks import BACKUP_STEP_KIND, Release, ReleaseStep, Stack, St
 from swarm.model.states import FailureAction, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.filters import StableConvergenceFilter, StallGracePeriod
-from swarm.plan.progress.progress import compute_service_progress
+from swarm.plan.progress.progress import compute_service_progress, split_rollback_note
 from swarm.plan.slices import Slices
 from swarm.plan.stacks.steps import list_ready_steps, only_creates_services
 
@@ -156,7 +156,7 @@ class ReleaseMonitor:
             self._advanced_at = now
         has_recent_progress = self._advanced_at is not None and 0 <= now - self._advanced_at < STALL_GRACE_S
         for index, service, monitor in watched:
-            _judge_step(status, release, index, service, monitor, has_recent_progress)
+            _judge_step(view, status, release, index, service, monitor, has_recent_progress)
         status.recheck_at = min(filter(None, [monitor.recheck_at for _, _, monitor in watched]), default=None)
         status.ready = list_ready_steps(steps, applied, status.finished)
         if only_creates_services(steps):
@@ -182,6 +182,7 @@ def _is_monitored(step: ReleaseStep) -> bool:
 
 
 def _judge_step(
+    view: StoreView,
     status: ReleaseStatus,
     release: Release,
     index: int,
@@ -206,7 +207,9 @@ def _judge_step(
     failure = StepFailure("", name, progress.failed_task, has_rolled_back or action is FailureAction.ROLLBACK)
     if update is not None and has_rolled_back and step.verb is not StepVerb.WAIT:
         reason = progress.last_error and f"; the last task {progress.last_error}"
-        failure.text = f"{name} failed: the update failed and was rolled back{reason}"
+        failure.text = (
+            f"{name} failed: the update failed and was rolled back{reason}{split_rollback_note(view, service)[1]}"
+        )
     elif progress.converged or (has_rolled_back and progress.failed):
         status.finished.add(index)
     elif progress.failed:

@@ -368,6 +368,8 @@ def _finish(view: StoreView, stack: Stack, ctx: StepContext) -> tuple[Transactio
         return ((*history.end_release(release, ReleaseResult.ROLLED_BACK, ctx.now), tracked),)
     snapshot, parts = history.take_snapshot(view, stack.name, ctx.now, ctx.ids)
     release = evolve(release, phase=ReleasePhase.ROLLOUT)
+    if not release.is_restoring and view.versions.supports(Feature.RELEASE_WARNINGS):
+        release = evolve(release, warnings=ctx.read_locks(view).warn_about_overrides(ctx.declaration))
     return history.stage_parts(
         parts, (*history.end_release(release, ReleaseResult.SUCCEEDED, ctx.now, snapshot), tracked)
     )
