@@ -17,7 +17,7 @@ from swarm.model.ids import Instant, ServiceId
 from swarm.model.reports.conditions import Check, Condition, Level, ObjectHealth
 from swarm.model.store.view import StoreView
 from swarm.plan.conditions.catalog import ObjectKey, assess_object, get_alert_object, list_objects
-from swarm.plan.conditions.changes import SCOPE_PREFIX, expand_scope, list_affected_objects
+from swarm.plan.conditions.changes import SCOPE_PREFIX, expand_scope, list_affected_objects, list_affected_routes
 from swarm.plan.conditions.phrases import LOG_COMMAND
 from swarm.plan.conditions.subjects import format_object_name
 
@@ -50,6 +50,7 @@ class ConditionTracker:
             object = event.object
             for key in [get_alert_object(object)] if isinstance(object, Alert) else list_affected_objects(event):
                 self._dirty[key] = None
+            self._dirty |= dict.fromkeys(list_affected_routes(event))
 
     def mark_due(self, view: StoreView, now: Instant) -> None:
         """Mark the objects whose results have expired, and the next part of the sweep."""
@@ -76,7 +77,7 @@ class ConditionTracker:
             if weight >= TASKS_PER_SLICE:
                 yield tuple(changed)
                 changed, weight = [], 0
-            weight += OBJECT_WEIGHT_IN_TASKS + view.count_tasks_of_service(ServiceId(key[1]))
+            weight += _estimate_weight(view, key)
             previous, health = self.unhealthy.get(key), self._evaluate(view, key, now)
             if self.unhealthy.get(key) != previous:
                 changed.append(health)
@@ -94,6 +95,15 @@ class ConditionTracker:
         elif expires_at is not None:
             self._due_at[key] = expires_at
         return health
+
+
+def _estimate_weight(view: StoreView, key: ObjectKey) -> int:
+    """Return the cost of evaluating an object, in tasks. The state of a route depends on all nodes."""
+    service = view.service(ServiceId(key[1]))
+    if service is None:
+        return OBJECT_WEIGHT_IN_TASKS
+    routes, tasks = len(service.spec.routes), view.count_tasks_of_service(service.id)
+    return OBJECT_WEIGHT_IN_TASKS * (1 + routes) + tasks + (len(view.nodes()) if routes else 0)
 
 
 def assess_or_fall_back(view: StoreView, key: ObjectKey, now: Instant) -> tuple[ObjectHealth, Instant | None]:

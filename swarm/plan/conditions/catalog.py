@@ -11,7 +11,18 @@ from swarm.model.ids import Instant
 from swarm.model.reports.conditions import Check, Condition, Level, ObjectHealth, SubjectType
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.conditions import access, backups, certificates, jobs, nodes, services, stacks, task_volumes, volumes  # noqa: F401
+from swarm.plan.conditions import (  # noqa: F401
+    access,
+    backups,
+    certificates,
+    jobs,
+    nodes,
+    routes,
+    services,
+    stacks,
+    task_volumes,
+    volumes,
+)
 from swarm.plan.conditions.phrases import quote_for_shell
 from swarm.plan.conditions.rules import RULES, Evaluation, Healthy, Problem, Rule
 from swarm.plan.conditions.subjects import CLUSTER_ID, SUBJECTS, format_object_name

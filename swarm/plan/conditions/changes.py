@@ -28,6 +28,8 @@ from swarm.plan.conditions.subjects import CLUSTER_ID
 
 SCOPE_PREFIX = "@"
 """The prefix of an ID that is a scope. By itself, it stands for all objects of a type. No object's ID starts with it."""
+_ROUTES_SCOPE = SCOPE_PREFIX + "routes:"
+"""The scope of the services that route the host that follows, or any host if none follows."""
 
 
 def list_affected_objects(event: Event) -> Iterator[ObjectKey]:
@@ -86,8 +88,34 @@ def _list_affected_by_service(event: Event, service: Service) -> Iterator[Object
         yield SubjectType.BACKUP, SCOPE_PREFIX
 
 
+def list_affected_routes(event: Event) -> Iterator[ObjectKey]:
+    """Yield the scopes of the services whose routes the event may break or repair. No alert depends on these."""
+    match event.object:
+        case Node(id=id):
+            if event.alters(Node, lambda it: it.description.closed_ports):
+                yield SubjectType.SERVICE, SCOPE_PREFIX + id
+            if event.alters(Node, _get_ingress_facts):
+                yield SubjectType.SERVICE, _ROUTES_SCOPE
+        case Cluster() if event.alters(Cluster, lambda it: it.settings.ingress):
+            yield SubjectType.SERVICE, _ROUTES_SCOPE
+        case HostCertificate(host=host):
+            yield SubjectType.SERVICE, _ROUTES_SCOPE + ("" if host.startswith("*.") else host)
+        case Service() if event.alters(Service, lambda it: it.spec.routes):
+            for service in (it for it in (event.before, event.after) if isinstance(it, Service)):
+                yield from ((SubjectType.SERVICE, _ROUTES_SCOPE + route.host) for route in service.spec.routes)
+
+
+def _get_ingress_facts(node: Node) -> object:
+    it = node.description
+    return node.spec, node.status.state.is_unreachable, it.proxy_error, it.refused_ports, it.refused_certificates
+
+
 def expand_scope(view: StoreView, subject: SubjectType, scope: str) -> list[str]:
-    """Return the IDs in a scope: the services or volumes on a node, the backups in a repository, or all of a type."""
+    """Return the IDs in a scope: the objects of a node, a host or a backup repository, or all of a type."""
+    if scope == _ROUTES_SCOPE:
+        return sorted(view.routes.list_services())
+    if scope.startswith(_ROUTES_SCOPE):
+        return [use.service_id for use in view.routes.list_uses(scope.removeprefix(_ROUTES_SCOPE))]
     id = scope.removeprefix(SCOPE_PREFIX)
     if id and subject is SubjectType.SERVICE:
         return [task.service_id for task in view.tasks_of_node(NodeId(id)) if task.is_on_node]

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from swarm.model.alerts import AlertKind
 from swarm.model.reports.conditions import Condition, Level, ObjectHealth, SubjectType
 from swarm.plan.conditions.disks import lacks_inodes, lacks_space
+from swarm.plan.conditions.routes import ROUTE_FAILED
 from swarm.plan.doctor.facts import ExaminationFailure, Finding
 from swarm.plan.doctor.node_findings import ExaminedNode
 
@@ -15,6 +16,8 @@ def convert_conditions(health: ObjectHealth, examined: ExaminedNode | None = Non
     """Yield a finding for each condition that is not pending. For a node, `examined` is the result of its examination."""
     node = health.name if health.subject == SubjectType.NODE else ""
     for it in health.conditions:
+        if it.kind == ROUTE_FAILED:
+            continue  # `check_routes` reports each of the problems
         if it.level != Level.PENDING and not (examined is not None and _is_found_by_examination(it, examined)):
             yield Finding(it.check, it.text, it.remedy, node, node, it.nodes, is_suggestion=not it.needs_attention)
 

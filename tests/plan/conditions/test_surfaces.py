@@ -36,16 +36,19 @@ from swarm.plan.alerts.transitions import AlertTransition
 from swarm.plan.conditions.catalog import assess_object, list_objects
 from swarm.plan.conditions.rules import RULES, Problem, condition
 from swarm.plan.conditions.subjects import SERVICE
+from swarm.plan.doctor.route_findings import check_routes
+from swarm.plan.ingress.status import RouteAssessor
 from swarm.plan.slices import run_to_completion
 from swarm.wire.messages.doctor import ExaminationProgress
 from tests.plan.conditions.incidents import INCIDENTS, IncidentWorld
-from tests.plan.world import spec
+from tests.plan.ingress.route_failures import FAILURES, RouteFailure
+from tests.plan.world import World, spec
 
 
 class Observer:
     """Reads all surfaces. The metrics and the page follow the store's events; doctor and `why` start from scratch."""
 
-    def __init__(self, world: IncidentWorld) -> None:
+    def __init__(self, world: World) -> None:
         self.world, self.tracker = world, tracking.ConditionTracker(world.store, world.now)
         self.page: dict[str, dict[str, Any]] = {}
         self._dirty, self._storage, self._rows = DirtyIds.from_view(world.store), StorageTracker(), LiveRows()
@@ -63,6 +66,9 @@ class Observer:
         self.tracker.mark_due(store, now)
         self._read_page(store, now)
         self.findings = run_to_completion(list_condition_findings(store, now, {}))
+        assessor = RouteAssessor(store, now, lambda view, host: ())
+        self.routes = run_to_completion(assessor.assess_services(store.services()))
+        self.route_findings = [it for it in check_routes(assessor.health, self.routes) if not it.is_suggestion]
         self.summary = _format_summary(ExaminationProgress(2, 2, tuple(self.findings)), covers_all_pairs=True)
         self.notes = {it.spec.name: explain_service_tasks(store, it, now).notes for it in store.services()}
         families = [*collect_condition_metrics(self.tracker.unhealthy.values()), *collect_alert_metrics(store)]
@@ -85,7 +91,7 @@ def assert_agreement(seen: Observer) -> None:
     store, now = seen.world.store, seen.world.now
     objects = [assess_object(store, key, now)[0] for key in list_objects(store)]
     pairs = [(health, it) for health in objects for it in health.conditions]
-    shown = [(health, it) for health, it in pairs if it.level != Level.PENDING]
+    shown = [(health, it) for health, it in pairs if it.level != Level.PENDING and it.kind != "route-failed"]
     assert {(it.text, it.is_suggestion) for it in seen.findings} == {
         (it.text, not it.needs_attention) for _, it in shown
     }
@@ -101,22 +107,46 @@ def assert_agreement(seen: Observer) -> None:
         assert all(it.label in row["state"] for it in visible)
         assert (row["tone"] == "bad") == any(it.level == Level.ERROR for it in visible)
         assert (row["tone"] in ("bad", "waiting")) == bool(visible or row.get("is_outage"))
+    # Doctor and `why` list the problems of routes one by one.
+    assert {it.text for _, it in pairs if it.kind == "route-failed"} <= {it.text for it in seen.route_findings}
+    for route in seen.routes:
+        if {it.text for it in route.problems} & {it.text for it in seen.route_findings}:
+            assert seen.get_row(route.service)["tone"] in ("bad", "waiting")
     for alert in store.alerts.list_firing():
         assert levels[alert.kind, alert.name] in (Level.ERROR, Level.WARNING)
         assert "all is well" not in seen.summary
 
 
-@given(st.lists(st.tuples(st.sampled_from(list(INCIDENTS)), st.sampled_from([0, 15, 45, 130])), max_size=6))
-@example([(name, 0) for name in INCIDENTS])
-@example([(name, seconds) for name in INCIDENTS for seconds in (15, 650)])
+STEPS = INCIDENTS | {
+    "web stops listening": lambda it: it.describe_nodes(
+        "w1 w2", closed_ports=tuple((task.id, 8000) for task in it.running("web"))
+    ),
+    "web listens": lambda it: it.describe_nodes("w1 w2", closed_ports=()),
+    "the first order fails": lambda it: it.put_certificate(chain="", problem="refused"),
+}
+
+
+@given(st.lists(st.tuples(st.sampled_from(list(STEPS)), st.sampled_from([0, 15, 45, 130])), max_size=6))
+@example([(name, 0) for name in STEPS])
+@example([(name, seconds) for name in STEPS for seconds in (15, 650)])
 def test_surfaces_agree_after_any_incidents(steps: list[tuple[str, int]]) -> None:
     world = IncidentWorld()
     seen = Observer(world)
     for name, seconds in steps:
-        INCIDENTS[name](world)
+        STEPS[name](world)
         world.pass_time(seconds)
         seen.read()
         assert_agreement(seen)
+
+
+@pytest.mark.parametrize("failure", [it for it in FAILURES if not it.is_suggestion], ids=lambda it: it.name)
+def test_route_failure_reaches_the_metrics_and_the_page(failure: RouteFailure) -> None:
+    world = evolve(failure, cause=lambda world: None).build_world()
+    seen = Observer(world)
+    failure.cause(world)
+    seen.read()
+    assert re.search('^swarm_condition.*level="(error|warning)"', seen.metrics, re.MULTILINE)
+    assert_agreement(seen)
 
 
 @pytest.fixture

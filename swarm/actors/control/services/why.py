@@ -21,6 +21,7 @@ from swarm.model.specs import Global, GlobalJob, ReplicatedJob
 from swarm.model.states import NodeState, TaskState, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import expand_volume_names, find_csi_mounts, find_local_volumes
+from swarm.plan.conditions.routes import ROUTE_FAILED
 from swarm.plan.cron.explain import describe_job_runs
 from swarm.plan.formatting import format_list
 from swarm.plan.progress.waits import describe_startup_step
@@ -87,7 +88,7 @@ def _describe_conditions(view: StoreView, service: Service, tasks: Iterable[Task
     names = {*find_csi_mounts(spec), *(name for slot in slots for name in expand_volume_names(spec, service.id, slot))}
     keys = [(SubjectType.SERVICE, service.id), *((SubjectType.VOLUME, name) for name in sorted(names))]
     conditions = (it for key in keys for it in assess_or_fall_back(view, key, now)[0].conditions)
-    return [it.text for it in conditions if it.level != Level.PENDING]
+    return [it.text for it in conditions if it.level != Level.PENDING and it.kind != ROUTE_FAILED]
 
 
 def _collect_service_notes(view: StoreView, service: Service, shown_tasks: Iterable[Task]) -> Iterator[str]:
