@@ -7,6 +7,7 @@ from swarm.model.ids import Instant
 from swarm.model.reports.conditions import Check, Level
 from swarm.model.stacks import ReleaseKind, ReleasePhase, ReleaseResult, Stack
 from swarm.model.store.view import StoreView
+from swarm.plan.conditions.phrases import quote_for_shell
 from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, condition
 from swarm.plan.conditions.subjects import STACK
 
@@ -28,7 +29,8 @@ def assess_releases(view: StoreView, stack: Stack, now: Instant) -> Evaluation:
             text = f"release {release.number} of stack {stack.name} failed: {release.error}"
             is_undone = release.result is ReleaseResult.ROLLED_BACK
             level, label = (Level.WARNING, "rolled back") if is_undone else (Level.ERROR, "release failed")
-            return Problem(level, label, text, occurrence=release.number)
+            remedy = f"swarm stack history {quote_for_shell(stack.name)}  # then deploy a fix, or the last working version again"
+            return Problem(level, label, text, remedy, occurrence=release.number)
         if release.result is ReleaseResult.SUCCEEDED:
             return Healthy(f"release {release.number} succeeded")
     return None

@@ -26,6 +26,8 @@ from swarm.model.stacks import Release, ReleaseKind, ReleaseResult, ReleaseStep,
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, User, UserRole, is_granted
+from swarm.plan.conditions.rules import Problem
+from swarm.plan.conditions.stacks import assess_releases
 from swarm.plan.losses.backups import list_backup_losses
 from swarm.plan.losses.mounts import list_mount_losses
 from swarm.plan.requests.authorization import find_author
@@ -214,6 +216,7 @@ def _validate(
     running = scratch.stacks.get_running_release(draft.stack)
     is_contradicted = running is not None and len(stack.applied) < _count_changes(running.steps)
     is_needed = any(step.is_listed for step in steps) or is_contradicted
+    is_needed = is_needed or (running is None and _ends_failure(scratch, stack, inventory, ctx.now))
     watched = {step.name for step in steps if step.kind == "service"} if is_needed else set()
     unwatched = (inventory.unfinished - watched) & {spec.name for spec in declaration.services}
     result = DeployResult(
@@ -229,6 +232,11 @@ def _validate(
     if is_needed:
         return Proposal(evolve(result, release=release.number), release, declaration)
     return Proposal(evolve(result, release=0 if running is None or running.error else running.number))
+
+
+def _ends_failure(view: StoreView, stack: Stack, inventory: Inventory, now: Instant) -> bool:
+    """Return True if the last release failed, but all services work. Only a new release resolves `release-failed`."""
+    return not inventory.unfinished and isinstance(assess_releases(view, stack, now), Problem)
 
 
 def _list_release_losses(
