@@ -305,6 +305,14 @@ async def test_stacks_outages_storage_and_lost_connection(monkeypatch: pytest.Mo
         await page.until("document.querySelector('.releases .error')?.textContent.startsWith('migration <img')")
         await page.until("document.querySelector('#attention').textContent.endsWith('release failed')")
 
+        canceled = {"stack": "shop", "is_deployment": True, "tone": "idle"}
+        arguments = json.dumps([[], [canceled], [{"subject": "stack", "name": "shop", "tone": "bad"}]])
+        module = "new URL('stacks.js', document.querySelector('script[src]').src)"
+        await page.run(
+            f"void import({module}).then((it) => window.shop = it.buildStackRows(...{arguments}).get('shop'))"
+        )
+        assert await page.until("window.shop?.tone") == "bad"
+
         # An outage comes first, both within its stack and above the stack whose release has failed.
         await daemon.change(ClusterChanges(services=(services[0], evolve(services[2], running=0)), failing=("a",)))
         await wait_for_names("blog", "c", "a", stack, "b", "Other services", EVIL)

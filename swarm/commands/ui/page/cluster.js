@@ -54,7 +54,7 @@ export class Cluster {
     this.isExtended = item.is_extended;
     const backups = [...[...this.volumes.values()].flatMap((volume) => volume.backups), ...this.repositories.values()];
     this.backups = new Map(backups.map((row) => [row.id, row]));
-    this.stacks = buildStackRows(this.services.values(), this.releases.values());
+    this.stacks = buildStackRows(this.services.values(), this.releases.values(), this.alerts.values());
     return true;
   }
 

@@ -6,7 +6,8 @@ export const STACK_ID_PREFIX = "stack:";
 const NO_STACK = { id: STACK_ID_PREFIX, name: "Other services", stack: "", is_group: true, tone: "", state: "", services: [], releases: [] };
 
 /** Return a map from each stack's name to its row. A stack is listed if it has a service or a release. */
-export function buildStackRows(services, releases) {
+export function buildStackRows(services, releases, alerts) {
+  const problems = new Map([...alerts].filter((row) => row.subject === "stack").map((row) => [row.name, row]));
   const stacks = new Map();
   const getStack = (name) => stacks.get(name) ?? stacks.set(name, { ...NO_STACK, id: STACK_ID_PREFIX + name, name, stack: name, services: [], releases: [] }).get(name);
   for (const service of services) if (service.stack) getStack(service.stack).services.push(service);
@@ -19,6 +20,9 @@ export function buildStackRows(services, releases) {
       const runs = release.message ? `${release.title}: ${release.message}` : release.title;
       Object.assign(stack, { release, tone: release.tone, state: release.state, note: release.error, by: release.by, changed_at: release.at, runs });
     }
+    // A failure outlasts a later release that was canceled. A running release shows its progress instead.
+    const problem = problems.get(stack.name);
+    if (problem && stack.tone !== "busy") Object.assign(stack, { tone: problem.tone, state: problem.state, note: problem.note });
     // A successful release does not make a stack healthy: its services may have failed since.
     const outages = stack.services.filter((service) => service.is_outage);
     const isCalm = !stack.tone || stack.tone === "good" || stack.tone === "idle";
