@@ -16,6 +16,8 @@ tests:
       - {series: 'swarm_service_tasks_running{instance="b", service="api"}', values: 1x4 3x20}
       - {series: 'swarm_service_update_paused{instance="b", service="web"}', values: 1x20}
       - {series: 'swarm_state_free_bytes{instance="b"}', values: 5e8x20}
+      - {series: 'swarm_state_free_bytes{instance="small"}', values: 5e8x20}
+      - {series: 'swarm_state_disk_low{instance="small"}', values: 0x20}
     alert_rule_test:
       - eval_time: 8m
         alertname: SwarmNodeSilent

@@ -64,6 +64,7 @@ class Observer:
     def read(self) -> None:
         store, now = self.world.store, self.world.now
         self.tracker.mark_due(store, now)
+        self._storage.mark_next_sweep()
         self._read_page(store, now)
         self.findings = run_to_completion(list_condition_findings(store, now, {}))
         assessor = RouteAssessor(store, now, lambda view, host: ())
@@ -107,6 +108,9 @@ def assert_agreement(seen: Observer) -> None:
         assert all(it.label in row["state"] for it in visible)
         assert (row["tone"] == "bad") == any(it.level == Level.ERROR for it in visible)
         assert (row["tone"] in ("bad", "waiting")) == bool(visible or row.get("is_outage"))
+    for row in seen.get_row("data").get("backups", ()):
+        levels_of_backup = {it.level for health, it in pairs if (health.subject, health.id) == ("backup", "data")}
+        assert (row["tone"] == "bad") == (Level.ERROR in levels_of_backup)
     # Doctor and `why` list the problems of routes one by one.
     assert {it.text for _, it in pairs if it.kind == "route-failed"} <= {it.text for it in seen.route_findings}
     for route in seen.routes:
