@@ -8,7 +8,9 @@ A sweep covers these at a fixed rate, so the cost of a healthy, idle cluster doe
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
+
+from attrs import evolve
 
 from swarm.actors.render_fallback import render_or_fall_back
 from swarm.model.alerts import Alert
@@ -16,7 +18,14 @@ from swarm.model.events import Event
 from swarm.model.ids import Instant, ServiceId
 from swarm.model.reports.conditions import Check, Condition, Level, ObjectHealth
 from swarm.model.store.view import StoreView
-from swarm.plan.conditions.catalog import ObjectKey, assess_object, get_alert_object, list_objects
+from swarm.plan.conditions.catalog import (
+    ObjectKey,
+    assess_object,
+    get_alert_object,
+    list_kinds,
+    list_objects,
+    sort_conditions,
+)
 from swarm.plan.conditions.changes import SCOPE_PREFIX, expand_scope, list_affected_objects, list_affected_routes
 from swarm.plan.conditions.phrases import LOG_COMMAND
 from swarm.plan.conditions.subjects import format_object_name
@@ -77,15 +86,20 @@ class ConditionTracker:
             if weight >= TASKS_PER_SLICE:
                 yield tuple(changed)
                 changed, weight = [], 0
-            weight += _estimate_weight(view, key)
-            previous, health = self.unhealthy.get(key), self._evaluate(view, key, now)
+            weight += (cost := _estimate_weight(view, key))
+            self._dirty.pop(key, None)
+            if cost > TASKS_PER_SLICE:
+                self._due_at[key] = now  # in case the caller stops early
+                health, expires_at = yield from _assess_large_service(view, key, now)
+            else:
+                health, expires_at = assess_or_fall_back(view, key, now)
+            previous = self.unhealthy.get(key)
+            self._record(key, health, expires_at, now)
             if self.unhealthy.get(key) != previous:
                 changed.append(health)
         yield tuple(changed)
 
-    def _evaluate(self, view: StoreView, key: ObjectKey, now: Instant) -> ObjectHealth:
-        health, expires_at = assess_or_fall_back(view, key, now)
-        self._dirty.pop(key, None)
+    def _record(self, key: ObjectKey, health: ObjectHealth, expires_at: Instant | None, now: Instant) -> None:
         self._due_at.pop(key, None)
         self.unhealthy.pop(key, None)
         if health.conditions:
@@ -94,7 +108,18 @@ class ConditionTracker:
             self._due_at[key] = min(now + PROBLEM_RECHECK_INTERVAL_S, expires_at or math.inf)
         elif expires_at is not None:
             self._due_at[key] = expires_at
-        return health
+
+
+def _assess_large_service(
+    view: StoreView, key: ObjectKey, now: Instant
+) -> Generator[tuple[()], None, tuple[ObjectHealth, Instant | None]]:
+    """Return the result of `assess_object`, with an empty slice before each condition, which may scan all tasks."""
+    results = []
+    for kind in list_kinds(key[0]):
+        yield ()
+        results.append(assess_or_fall_back(view, key, now, kind))
+    conditions = sort_conditions(it for health, _ in results for it in health.conditions)
+    return evolve(results[0][0], conditions=conditions), min((at for _, at in results if at is not None), default=None)
 
 
 def _estimate_weight(view: StoreView, key: ObjectKey) -> int:
@@ -106,7 +131,9 @@ def _estimate_weight(view: StoreView, key: ObjectKey) -> int:
     return OBJECT_WEIGHT_IN_TASKS * (1 + routes) + tasks + (len(view.nodes()) if routes else 0)
 
 
-def assess_or_fall_back(view: StoreView, key: ObjectKey, now: Instant) -> tuple[ObjectHealth, Instant | None]:
+def assess_or_fall_back(
+    view: StoreView, key: ObjectKey, now: Instant, kind: str = ""
+) -> tuple[ObjectHealth, Instant | None]:
     """Return the result of `assess_object`. If the object triggers a bug, report that as its only condition."""
 
     def describe_bug(reason: str) -> tuple[ObjectHealth, Instant | None]:
@@ -114,4 +141,4 @@ def assess_or_fall_back(view: StoreView, key: ObjectKey, now: Instant) -> tuple[
         bug = Condition("internal-error", Level.ERROR, "unknown", f"{key[0]} {name} {reason}", LOG_COMMAND, Check.NOTE)
         return ObjectHealth(*key, name, (bug,)), None
 
-    return render_or_fall_back(key[1], lambda: assess_object(view, key, now), describe_bug)
+    return render_or_fall_back(key[1], lambda: assess_object(view, key, now, kind), describe_bug)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TypeAlias
 
 from attrs import evolve
@@ -39,6 +40,11 @@ def list_alert_kinds(subject: SubjectType | None = None) -> list[str]:
     return [kind for kind, rule in RULES.items() if rule.alert and subject in (None, rule.subject.type)]
 
 
+def list_kinds(subject: SubjectType) -> list[str]:
+    """Return the kinds of all conditions of one type of object."""
+    return [kind for kind, rule in RULES.items() if rule.subject.type is subject]
+
+
 def get_rule(kind: str) -> Rule:
     return RULES[kind]
 
@@ -61,10 +67,11 @@ def evaluate_alert(view: StoreView, kind: str, id: str, now: Instant) -> Evaluat
     return rule.evaluate(view, rule.subject.find(view, id, now), now)[0]
 
 
-def assess_object(view: StoreView, key: ObjectKey, now: Instant) -> tuple[ObjectHealth, Instant | None]:
+def assess_object(view: StoreView, key: ObjectKey, now: Instant, kind: str = "") -> tuple[ObjectHealth, Instant | None]:
     """Return an object's conditions, and the time at which another one will be met if the store does not change.
 
     Each firing alert has a condition that needs attention, even while the alert only waits for a recovery to last.
+    `kind` limits the evaluation to one condition.
     """
     type, id = key
     name = format_object_name(view, type, id)
@@ -72,7 +79,7 @@ def assess_object(view: StoreView, key: ObjectKey, now: Instant) -> tuple[Object
     expiries: list[Instant] = []
     for subject in (it for it in SUBJECTS if it.type is type):
         object = subject.find(view, id, now)
-        for rule in (it for it in RULES.values() if it.subject is subject):
+        for rule in (it for it in RULES.values() if it.subject is subject and kind in ("", it.kind)):
             alert = view.alerts.get_firing(rule.kind, id)
             for result in rule.evaluate(view, object, now):
                 if isinstance(result, Problem):
@@ -85,8 +92,12 @@ def assess_object(view: StoreView, key: ObjectKey, now: Instant) -> tuple[Object
                     expiries.append(result.expires_at)
     if key == _CLUSTER_KEY:
         conditions += [describe_alert(it) for it in view.alerts.list_firing() if it.kind not in RULES]
-    conditions.sort(key=lambda it: _LEVEL_ORDER[it.level])
-    return ObjectHealth(type, id, name, tuple(conditions)), min(expiries, default=None)
+    return ObjectHealth(type, id, name, sort_conditions(conditions)), min(expiries, default=None)
+
+
+def sort_conditions(conditions: Iterable[Condition]) -> tuple[Condition, ...]:
+    """Return the conditions, most severe first."""
+    return tuple(sorted(conditions, key=lambda it: _LEVEL_ORDER[it.level]))
 
 
 def _describe_problem(view: StoreView, rule: Rule, name: str, problem: Problem, *, is_firing: bool) -> Condition:

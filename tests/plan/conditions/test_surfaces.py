@@ -230,3 +230,15 @@ def test_only_affected_objects_are_evaluated_again(monkeypatch: pytest.MonkeyPat
     tracker.mark_due(world.store, world.now + 2)
     list(tracker.refresh(world.store, world.now + 2))
     assert len(keys) == 1 + 2 * tracking.SWEPT_OBJECTS_PER_S
+
+
+def test_large_service_takes_several_slices_and_survives_an_early_stop(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tracking, "TASKS_PER_SLICE", tracking.OBJECT_WEIGHT_IN_TASKS)
+    world = IncidentWorld()
+    seen = Observer(world)
+    INCIDENTS["an update fails"](world)
+    world.run()
+    assert next(seen.tracker.refresh(world.store, world.now)) == ()
+    seen.read()
+    assert seen.findings
+    assert_agreement(seen)
