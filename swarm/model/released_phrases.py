@@ -3,7 +3,7 @@
 Released versions send or store these facts only as text, and search for the same words in what this version sends. The
 words are therefore part of the protocol and must never change. The rest of each message may.
 
-Do not add a phrase. Give a new fact a field, an exception class or a key in `SwarmError.details`.
+Do not add a phrase. Give a new fact a field, an exception class or an `ErrorCause`.
 """
 
 from __future__ import annotations

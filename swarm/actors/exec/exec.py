@@ -39,6 +39,7 @@ from swarm.model.features import Feature
 from swarm.model.ids import NodeId, TaskId
 from swarm.model.objects import Task
 from swarm.model.one_off import OneOffSpec
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.archives import ArchiveGrant, VolumeArchiveSpec
@@ -341,8 +342,8 @@ def resolve_exec_task(view: StoreView, name_or_id: str, local_node_id: NodeId) -
         except SwarmError as not_a_task:
             if not_a_task.code is not ErrorCode.NOT_FOUND:
                 raise
-            text = f"there is no service or task {name_or_id!r}"
-            raise SwarmError(ErrorCode.NOT_FOUND, text, not_a_task.details) from None
+            text = f"{ReleasedPhrase.NO_SUCH_SERVICE} or task {name_or_id!r}"
+            raise SwarmError(ErrorCode.NOT_FOUND, text, not_a_service.details | not_a_task.details) from None
         if can_exec(task):
             return task
         if name_or_id.count(".") == 1:  # a slot name, and another task in that slot may still be running

@@ -18,12 +18,12 @@ from contextlib import contextmanager, nullcontext, suppress
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error, fail, get_exit_code
 from swarm.executors.exec import ExecSpec
+from swarm.model.error_causes import ErrorCause, has_cause
 from swarm.model.one_off import EXEC_FAILURE_EXIT_CODES, EXIT_CODE_DETAIL, OneOffSpec
-from swarm.model.released_phrases import ReleasedPhrase
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.descriptors import DescriptorInbox
 from swarm.ports.storage.default_paths import CONTEXT_SCHEME
-from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.runtime.errors import SwarmError
 from swarm.wire.exec_client import ExecClient
 from swarm.wire.messages.exec import ExecInput
 
@@ -83,7 +83,7 @@ def run_one_off_task(context: Context, service: str, spec: OneOffSpec) -> None:
             with suppress(BrokenPipeError):
                 for item in client.output:  # the task's last output may have arrived together with the error
                     _write_all(STDERR if item.is_error else STDOUT, item.data)
-            if error.code is ErrorCode.NOT_FOUND and error.text.startswith(ReleasedPhrase.NO_SUCH_SERVICE):
+            if has_cause(error, ErrorCause.NO_SUCH_SERVICE):
                 exit_with_error(error.text, get_exit_code(error), _UNKNOWN_SERVICE_HINT)
             if (reported := error.details.get(EXIT_CODE_DETAIL, "")) in map(str, EXEC_FAILURE_EXIT_CODES):
                 output.note(f"error: {error.text}")

@@ -11,9 +11,9 @@ from getpass import getpass
 from swarm.commands.common import listing, output
 from swarm.commands.common.context import Context, exit_with_error, exit_with_usage_error, fail, read_secret_from_stdin
 from swarm.commands.common.listing import Listing
+from swarm.model.error_causes import ErrorCause, has_cause
 from swarm.model.image import find_image_problem
 from swarm.model.image import get_registry_host as get_image_registry_host
-from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.states import FileKind
 from swarm.plan.images.registry_credentials import (
     DOCKER_HUB,
@@ -63,7 +63,7 @@ def _store_renewable_login(context: Context, host: str, login: RegistryLogin) ->
     try:
         context.ask_or_raise(CreateRegistryLogin(host, login.username, login.command), COMMAND_TIMEOUT_S)
     except SwarmError as error:
-        if error.code is not ErrorCode.INVALID or not error.text.startswith(ReleasedPhrase.UNKNOWN_MESSAGE):
+        if not has_cause(error, ErrorCause.UNKNOWN_MESSAGE):
             fail(error)
         # An older leader can only run the command of a login that is already stored.
         _store_login(context, host, login)

@@ -16,8 +16,8 @@ from swarm.commands.common.context import Context, exit_with_error
 from swarm.commands.common.progress import ProgressDisplay
 from swarm.commands.services.image_archive import ImageArchive, LocalImage, export_image, find_local_image
 from swarm.executors.base import ExecutorError
+from swarm.model.error_causes import ErrorCause, has_cause
 from swarm.model.image import UPLOAD_CHUNK_BYTES_MAX, add_default_tag
-from swarm.model.released_phrases import ReleasedPhrase
 from swarm.ports.clock import monotonic_seconds
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.client import LocalClient
@@ -124,7 +124,7 @@ def _open_upload(client: LocalClient, request: UploadImage) -> Generator[UploadT
         try:
             ticket = next(stream, None)
         except SwarmError as error:
-            if error.code is ErrorCode.INVALID and error.text.startswith(ReleasedPhrase.UNKNOWN_MESSAGE):
+            if has_cause(error, ErrorCause.UNKNOWN_MESSAGE):
                 text = f"cannot upload image {request.name}: the managers have an older version of swarm"
                 hint = "upgrade all managers, or push the image to a registry"
                 raise SwarmError(ErrorCode.NOT_FOUND, text, {"hint": hint}) from None

@@ -31,9 +31,9 @@ from swarm.commands.services.waiting import (
     wait_for_service,
     wait_for_services,
 )
+from swarm.model.error_causes import ErrorCause, has_cause
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
-from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.stack_fragments import batch_declaration
 from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult, ReleaseStep, StepVerb
 from swarm.model.users import UserRole, is_in_stack
@@ -111,9 +111,7 @@ def find_fallback(
 
 def _is_unsupported(error: SwarmError) -> bool:
     """Return True if a request about releases failed because a node or manager runs an older version."""
-    # Older nodes report this only in the text, whose wording differs between their versions.
-    is_unknown = error.code is ErrorCode.INVALID and ReleasedPhrase.UNKNOWN_STACK_MESSAGE in error.text
-    return is_unknown or (error.code is ErrorCode.PRECONDITION and ReleasedPhrase.OLDER_VERSION in error.text)
+    return has_cause(error, ErrorCause.UNKNOWN_MESSAGE) or has_cause(error, ErrorCause.OLDER_MANAGER)
 
 
 def show_plan(context: Context, result: DeployResult) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import TypeVar
 
 from swarm.model.changes import Kind
+from swarm.model.error_causes import CAUSE_DETAIL, ErrorCause
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import NodeId, ServiceId, TaskId
 from swarm.model.objects import Cluster, Node, Service, Task
@@ -104,7 +105,10 @@ def _find_by_prefix(
         raise _make_ambiguity_error(kind.value, prefix, ids)
     if not ids:
         hint = f"run `{list_command}` to list the {kind.value}s"
-        raise SwarmError(ErrorCode.NOT_FOUND, f"there is no {kind.value} {quote_input(prefix)}", {"hint": hint})
+        cause = {CAUSE_DETAIL: ErrorCause.NO_SUCH_SERVICE.value} if kind is Kind.SERVICE else {}
+        raise SwarmError(
+            ErrorCode.NOT_FOUND, f"there is no {kind.value} {quote_input(prefix)}", {"hint": hint, **cause}
+        )
     match = get_by_id(ids[0])
     assert match is not None, "the prefix index must contain only stored objects"
     return match

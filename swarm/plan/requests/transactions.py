@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from attrs import evolve
 
 from swarm.model.changes import Change, Delete, RefusalCode, Transaction, TransactionRefusal, Update
+from swarm.model.error_causes import CAUSE_DETAIL, ErrorCause
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster, Node
@@ -27,7 +28,7 @@ def require_manager_version(view: StoreView, needed: int) -> None:
         subject_and_verb = f"manager {older[0]} runs" if len(older) == 1 else f"managers {', '.join(older)} run"
         text = f"{subject_and_verb} {ReleasedPhrase.OLDER_VERSION} that does not support this change"
         hint = "upgrade every manager first; if one is permanently lost, run `swarm node rm --force NAME`"
-        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint, CAUSE_DETAIL: ErrorCause.OLDER_MANAGER.value})
 
 
 def set_change_authors(view: StoreView, transaction: Transaction, author: NodeId, now: Instant) -> Transaction:

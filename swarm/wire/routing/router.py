@@ -25,6 +25,7 @@ import trio
 
 import swarm
 from swarm.ca.identity import ANONYMOUS, Peer, PeerRole
+from swarm.model.error_causes import CAUSE_DETAIL, ErrorCause
 from swarm.model.released_phrases import ReleasedPhrase
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.net import DialError
@@ -207,7 +208,7 @@ class Router:
                 f"upgrade node {self.me.node_id}; if it is already upgraded, restart the daemon on that node "
                 "with `swarm stop`, then `swarm up --detach`"
             )
-            raise SwarmError(ErrorCode.INVALID, text, {"hint": hint})
+            raise SwarmError(ErrorCode.INVALID, text, {"hint": hint, CAUSE_DETAIL: ErrorCause.UNKNOWN_MESSAGE.value})
         forwarded, address = None, incoming.link.remote_address
         if opened.caller is not None:
             try:
