@@ -35,10 +35,6 @@ class StackTable:
     def get(self, name: str) -> Stack | None:
         return self._stacks.get(name)
 
-    def get_ignoring_case(self, name: str) -> Stack | None:
-        """Return the oldest stack whose name equals `name` when case is ignored, or None."""
-        return next(iter(self._folded.get(name.casefold(), {}).values()), None)
-
     def list_ignoring_case(self, name: str) -> Collection[Stack]:
         """Return all stacks whose names equal `name` when case is ignored."""
         return self._folded.get(name.casefold(), {}).values()

@@ -70,11 +70,6 @@ def map_retained_stagings(view: StoreView) -> dict[NodeId, tuple[str, ...]]:
     return {node_id: tuple(sorted(ids)) for node_id, ids in retained.items()}
 
 
-def list_retained_stagings(view: StoreView, node_id: NodeId) -> tuple[str, ...]:
-    """Return the sorted IDs of the staged data that a node must keep."""
-    return map_retained_stagings(view).get(node_id, ())
-
-
 def choose_restore_node(
     view: StoreView,
     destinations: Sequence[str],

@@ -18,7 +18,7 @@ from swarm.model.objects import Volume
 from swarm.model.specs import CronSchedule
 from swarm.model.store.view import StoreView
 from swarm.plan.backups.groups import BackupGroup
-from swarm.plan.cron.due import find_last_due, find_next_due
+from swarm.plan.cron.due import find_next_due
 from swarm.plan.volumes.readiness import is_awaiting_first_use
 
 OVERDUE_AFTER_S = 3600.0
@@ -49,11 +49,6 @@ def find_latest_valid_backup(view: StoreView, repository: str, now: Instant | No
 def find_next_time(schedule: str, repository: str, after: Instant) -> Instant | None:
     """Return the first scheduled time later than `after` for the repository with this ID, or None if there is none."""
     return find_next_due(_build_cron_schedule(schedule), repository, after) if schedule else None
-
-
-def find_previous_time(schedule: str, repository: str, after: Instant, now: Instant) -> Instant | None:
-    """Return the latest scheduled time in `(after, now]` for the repository with this ID, or None if there is none."""
-    return find_last_due(_build_cron_schedule(schedule), repository, after, now) if schedule else None
 
 
 def find_group_due_time(

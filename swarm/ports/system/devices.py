@@ -120,11 +120,6 @@ def find_devices() -> tuple[str, ...]:
     return tuple(sorted({path for pattern in _DEVICE_GLOBS for path in glob(pattern)}))
 
 
-def find_gpus() -> tuple[str, ...]:
-    """Return the names of this host's GPUs, assuming the default CDI directories. This call blocks."""
-    return tuple(gpu.name for gpu in DeviceScanner().scan(CDI_DIRECTORIES).gpus)
-
-
 def _query_nvidia_smi() -> tuple[str, ...]:
     program = find_tool("nvidia-smi")
     if program is None:

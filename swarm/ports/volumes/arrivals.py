@@ -37,15 +37,6 @@ def create_staging_directory(data_dir: Path) -> Path:
     return incoming
 
 
-def put_in_place(data: Path) -> None:
-    """Replace the volume's data with the fully received data, without writing a marker. This does the same as
-    `procedures.install_moved_data`, but skips its checks.
-
-    This function is a public interface that file system test tools call.
-    """
-    procedures.swap_in_move(*open_folder_storage(data))
-
-
 def _is_mount_point(folder: Path) -> bool:
     """Return True if `folder` is a mount point, including a bind mount from the same disk, which `os.path.ismount` misses.
 

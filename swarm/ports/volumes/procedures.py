@@ -253,11 +253,6 @@ def install_moved_data(
         folder.swap_in_move(StoredMarker(marker) if successor else None)
 
 
-def swap_in_move(storage: VolumeStorage, volume: str) -> None:
-    """Replace the volume's data directory with the `INCOMING` directory, without running any checks or writing a marker."""
-    _VolumeFolder(storage, volume).swap_in_move(None)
-
-
 def repair(storage: VolumeStorage, volume: str) -> None:
     """Restore a volume's `_data` directory if a crash has left it without one."""
     folder = _require_volume_folder(storage, volume)

@@ -25,8 +25,8 @@ from swarm.plan.backups.restores import (
     CONFIRMATION_TIMEOUT_S,
     cancel_restore,
     choose_restore_node,
-    list_retained_stagings,
     list_unfinished_restores,
+    map_retained_stagings,
     queue_restore,
 )
 from swarm.plan.requests.volume_directories import promote_directory
@@ -54,6 +54,10 @@ from tests.plan.volumes.world import World, database
 DOWNLOADED, SWAPPING = OperationPhase.DOWNLOADED, OperationPhase.SWAPPING
 DONE, FAILED = OperationPhase.DONE, OperationPhase.FAILED
 DEPLOYER = User("dana", UserRole.DEPLOYER, ("shop",))
+
+
+def list_retained_stagings(view, node_id):
+    return map_retained_stagings(view).get(node_id, ())
 
 
 class _WorldWithPlanner(World):

@@ -33,7 +33,6 @@ def test_invalid_schedule_is_rejected(text, error):
 
 def test_times_depend_on_the_zone_and_the_repository():
     assert schedule.find_next_time("CRON_TZ=Asia/Tokyo 0 12 * * *", "r", DAY_S) == DAY_S + 3 * HOUR_S
-    assert schedule.find_previous_time("0 3 * * *", "r", 0, 3 * DAY_S) == 2 * DAY_S + 3 * HOUR_S
     assert len({schedule.find_next_time("H 3 * * *", f"offsite/volumes/{it}", 0) for it in "abcdef"}) > 1
 
 
