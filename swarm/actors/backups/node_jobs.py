@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from functools import partial
 
 import trio
 from attrs import define, evolve, field
@@ -15,11 +16,12 @@ from attrs import define, evolve, field
 from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.backups.image_jobs import remove_image_directories
 from swarm.actors.backups.job_tools import CleanupFunction, JobTools, TransferFailed
-from swarm.actors.backups.snapshot_cleanup import delete_unneeded_snapshots
 from swarm.backoff import Backoff
 from swarm.model.backups.operations import OperationKind
+from swarm.ports.volumes.snapshot_procedures import list_unneeded_snapshots
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Request
+from swarm.transfer.messages import DeleteUnneededSnapshots
 from swarm.wire.messages.backup_jobs import (
     BACKUP_JOBS_ACTOR_NAME,
     BackupJob,
@@ -41,6 +43,18 @@ REPORT_RETRY_DELAY_S = 0.5
 REPORT_RETRY_DELAY_MAX_S = 10.0
 CLEANUP_RETRY_DELAY_S = 10.0
 CLEANUP_RETRY_DELAY_MAX_S = 600.0
+
+
+async def delete_unneeded_snapshots(jobs: BackupJobs, tools: JobTools) -> None:
+    """Delete the snapshots that neither the leader nor a running job needs. This is a `CleanupFunction`."""
+    if tools.directories is None:
+        return
+    kept = jobs.snapshot_volumes
+    uploading = tuple([name for job in jobs.jobs if job.kind is OperationKind.BACK_UP_VOLUMES for name in job.volumes])
+    # The daemon checks for unneeded snapshots itself, so that an idle node does not start the transfer process.
+    if await tools.directories.run_storage_procedure(partial(list_unneeded_snapshots, kept=kept, uploading=uploading)):
+        await tools.call_transfer(DeleteUnneededSnapshots(kept, uploading))
+
 
 CLEANUP_FUNCTIONS: Sequence[CleanupFunction] = (
     delete_unneeded_snapshots,

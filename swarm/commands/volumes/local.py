@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 
 from swarm.classes import frozen
+from swarm.commands.backups.settings import format_schedule
 from swarm.commands.common import listing, output
 from swarm.commands.common.confirmation import confirm
 from swarm.commands.common.context import (
@@ -19,9 +20,10 @@ from swarm.commands.common.listing import Listing
 from swarm.commands.common.losses import fetch_effects
 from swarm.commands.common.progress import Ask, Done, Goal, Pending, Status, WaitOptions, poll, try_wait_for, wait_for
 from swarm.commands.volumes import csi
-from swarm.commands.volumes.backup_status import build_backup_fields, format_backup_column
 from swarm.commands.volumes.directories import fetch_directories, format_directories
 from swarm.model.ids import NodeId
+from swarm.model.reports.views import BackupStatus
+from swarm.model.rules.backup_policies import format_retention
 from swarm.model.specs import Replicated
 from swarm.model.volumes.local import Volume, VolumeMoveFailure
 from swarm.model.volumes.replicas import FailoverPolicy
@@ -347,3 +349,37 @@ def remove(context: Context, names: Sequence[str], force: bool = False, *, is_co
             )
     removed_names = list(map(_get_volume_name, views))
     context.show(views, removed_names)
+
+
+def format_backup_column(view: VolumeView, now: float) -> str:
+    """Format the targets and ages of a volume's newest backups, as in `offsite, 3 hours old`."""
+    parts = []
+    for status in view.backups:
+        age = "no backup yet" if status.latest is None else f"{output.format_age(now, status.latest.at)} old"
+        parts.append(f"{status.target}, {age}{_format_backup_state(status)}")
+    return "; ".join(parts)
+
+
+def _format_backup_state(status: BackupStatus) -> str:
+    if status.problem_kinds:
+        return f" ({', '.join(status.problem_kinds)})"
+    return " (running)" if status.is_running else " (read-only)" if status.is_read_only else ""
+
+
+def build_backup_fields(view: VolumeView, now: float) -> Iterator[tuple[str, str]]:
+    """Yield the labels and values that `volume inspect` shows for each target."""
+    for status in view.backups:
+        read_only = "; no backups are made, because the target is read-only" if status.is_read_only else ""
+        for policy in status.policies:
+            schedule, keep = format_schedule(policy.schedule), format_retention(policy.keep)
+            yield "Backups", f"to {status.target} {schedule}, keeping {keep}{read_only}"
+        yield "Together with", ", ".join(name for name in status.volumes if name != view.volume.name)
+        running = "; a backup is running" if status.is_running else ""
+        if (backup := status.latest) is None:
+            yield "Last backup", f"none{running}"
+        else:
+            age, size = output.format_age(now, backup.at), output.format_size(backup.size_bytes)
+            yield "Last backup", f"{backup.snapshot}, {age} old, {size}{running}"
+        if status.checked_at:
+            yield "Last check", f"{output.format_age(now, status.checked_at)} ago"
+        yield from (("Backup problem", text) for text in status.problems)

@@ -21,7 +21,6 @@ from swarm.model.image import find_image_problem
 from swarm.model.labels import STOP_DELAY_LABEL, parse_stop_delay_s
 from swarm.model.placement.constraints import ConstraintError, find_key_problem, parse
 from swarm.model.rules.containers import find_container_setting_problems, find_log_driver_problems
-from swarm.model.rules.cpuset import find_cpuset_problems
 from swarm.model.rules.ingress_settings import find_ingress_settings_problems
 from swarm.model.rules.limits import TASKS_PER_SERVICE_MAX as TASKS_PER_SERVICE_MAX
 from swarm.model.rules.limits import find_length_problems
@@ -47,6 +46,9 @@ from swarm.model.specs import (
 from swarm.model.states import PublishMode
 from swarm.model.text.quote import quote_input, truncate_input
 from swarm.model.volumes.network_shares import find_share_credentials_problem
+
+CPUSET_CHARS_MAX = 1024
+CPU_NUMBER_MAX = 8191
 
 NAME_LENGTH_MAX = 63
 REPORTED_PROBLEMS_MAX = 20
@@ -405,3 +407,16 @@ def find_time_zone_problem(name: str) -> str:
 def _list_time_zones() -> set[str]:
     """Return the names of all time zones in the tz database. This is slow, because it opens about 600 files."""
     return available_timezones()
+
+
+def find_cpuset_problems(cpuset: str) -> Iterator[str]:
+    """Validate the list format of cpuset(7). Only the node can tell whether the CPUs exist."""
+    if len(cpuset) > CPUSET_CHARS_MAX:
+        yield f"cpuset is longer than {CPUSET_CHARS_MAX} characters; use ranges, as in 0-63"
+    elif cpuset and not all(map(_is_cpu_range, cpuset.split(","))):
+        yield f"cpuset {quote_input(cpuset)} must list CPU numbers up to {CPU_NUMBER_MAX} or ascending ranges, as in 0-3,8"
+
+
+def _is_cpu_range(text: str) -> bool:
+    match = re.fullmatch(r"([0-9]+)(?:-([0-9]+))?", text)
+    return match is not None and int(match[1]) <= int(match[2] or match[1]) <= CPU_NUMBER_MAX
