@@ -23,6 +23,7 @@ from swarm.model.ids import FileNumber
 from swarm.model.rules.secret_rules import FILE_BYTES_MAX
 from swarm.model.specs import LATEST_FILE_NUMBER
 from swarm.model.states import FileKind
+from swarm.model.text.quantities import format_size
 from swarm.wire.messages.secrets import (
     CreateFile,
     FileConsumer,
@@ -152,7 +153,7 @@ def list_files(context: Context, kind: FileKind, stale: bool, now: float) -> Non
 
     def build_row(view: FileView) -> tuple[str, ...]:
         updated = f"{output.format_age(now, view.updated_at)} ago"
-        size = f"from {view.driver}" if view.driver else output.format_size(view.size_bytes)
+        size = f"from {view.driver}" if view.driver else format_size(view.size_bytes)
         return view.name, str(view.number), size, updated, format_consumers(view)
 
     header = ("NAME", "VERSION", "SIZE", "UPDATED", "SERVICES")
@@ -195,7 +196,7 @@ def _build_fields(view: FileView) -> Iterable[tuple[str, str]]:
     yield "Kept", ", ".join(map(str, view.kept))
     yield "Template", view.template
     yield "Driver", view.driver
-    yield "Size", "" if view.driver else output.format_size(view.size_bytes)
+    yield "Size", "" if view.driver else format_size(view.size_bytes)
     yield "Labels", ", ".join(listing.format_labels(view.labels))
     yield "Created", output.format_time(view.created_at)
     yield "Updated", output.format_time(view.updated_at)

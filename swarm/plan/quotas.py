@@ -15,9 +15,10 @@ from swarm.model.objects import Service
 from swarm.model.specs import OverlapPolicy, Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.specs.services import is_job
 from swarm.model.store.view import StoreView
+from swarm.model.text.quantities import format_size
 from swarm.model.users import CPU, QuotaUsage, User, owns_name
 from swarm.plan.cron.history import CONCURRENT_RUNS_MAX
-from swarm.plan.formatting import format_cores, format_size
+from swarm.plan.formatting import format_cores
 from swarm.plan.services.revise import build_rollback_spec
 
 SLOW_STOP_THRESHOLD_S = 60.0

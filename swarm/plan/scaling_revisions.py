@@ -14,8 +14,8 @@ from swarm.model.objects import Service
 from swarm.model.reports.progress import ScaleStep
 from swarm.model.specs import Replicated
 from swarm.model.store.view import StoreView
+from swarm.model.text.quantities import pluralize
 from swarm.plan.autoscale import ScaleDecision
-from swarm.plan.formatting import pluralize
 from swarm.plan.services.revise import revise_service
 from swarm.plan.volumes.writer_checks import describe_replica_limit
 

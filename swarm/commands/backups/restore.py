@@ -25,6 +25,7 @@ from swarm.commands.common.context import (
 from swarm.commands.common.progress import Done, Goal, Pending, Status, WaitOptions, stream, wait_for
 from swarm.commands.diagnostics.events import parse_instant
 from swarm.model.backups.operations import OperationPhase
+from swarm.model.text.quantities import format_size
 from swarm.plan.volumes.swap import SwapPreview
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.backup_jobs import FollowBackupOperation, OperationStatus
@@ -165,7 +166,7 @@ def _describe_download(view: RestoreView, now: float) -> str:
     return (
         f"Downloading {_format_volumes(view)} to {view.preview.node}: backup {operation.snapshot} in {view.target}, "
         f"taken {output.format_time(view.backup_at)} ({output.format_age(now, view.backup_at)} ago), "
-        f"{output.format_size(operation.size_bytes)}."
+        f"{format_size(operation.size_bytes)}."
     )
 
 

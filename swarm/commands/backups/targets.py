@@ -36,6 +36,7 @@ from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.policy import Retention
 from swarm.model.backups.repositories import BackupRepository, OperationFailure
 from swarm.model.rules.backup_policies import format_retention
+from swarm.model.text.quantities import format_size, pluralize
 from swarm.ports.entropy import SystemEntropy
 from swarm.wire.messages.backups import (
     TARGET_TEST_TIMEOUT_S,
@@ -184,7 +185,7 @@ def remove_target(context: Context, name: str, *, is_confirmed: bool = False) ->
     """Remove a target from the cluster. The backups in its storage are not deleted."""
     effects = [
         f"removing {name} deletes its stored password; without your own copy, nobody can read the "
-        f"{output.format_count(count, 'backup')} in {target.url}"
+        f"{pluralize(count, 'backup')} in {target.url}"
         for target in fetch_preview(context, ListBackupTargets((name,))) or ()
         if not target.volumes and (count := sum(it.backup_count for it in target.repositories))
     ]
@@ -209,7 +210,7 @@ def _print_results(context: Context, name: str, operations: Iterable[BackupOpera
     (target,) = context.ask(ListBackupTargets((name,)))
     counts = {it.repository.id: it.backup_count for it in target.repositories}
     for operation in operations:
-        count = output.format_count(counts.get(operation.repository, 0), "backup")
+        count = pluralize(counts.get(operation.repository, 0), "backup")
         if operation.kind is OperationKind.BACK_UP_CLUSTER:
             line = f"backup {operation.snapshot} of the cluster is in {name}"
         elif operation.kind is OperationKind.CHECK:
@@ -278,8 +279,8 @@ def _describe_repository(view: RepositoryView, now: float) -> str:
         return f"{repository.path}{volumes}: no backups"
     checked = f"checked {_format_ago(now, repository.checked_at)}" if repository.checked_at else "not checked yet"
     return (
-        f"{repository.path}{volumes}: {output.format_count(view.backup_count, 'backup')}, the latest "
-        f"{_format_ago(now, view.latest.at)} ({output.format_size(view.latest.size_bytes)}); {checked}"
+        f"{repository.path}{volumes}: {pluralize(view.backup_count, 'backup')}, the latest "
+        f"{_format_ago(now, view.latest.at)} ({format_size(view.latest.size_bytes)}); {checked}"
     )
 
 

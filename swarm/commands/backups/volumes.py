@@ -14,6 +14,7 @@ from swarm.commands.common.progress import WaitOptions
 from swarm.model.backups.operations import BackupOperation
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.rules.backup_policies import format_retention
+from swarm.model.text.quantities import format_size
 from swarm.wire.messages.backups import BackUpVolume, ListVolumeBackups, SetBackupPolicy, VolumeBackupView
 
 
@@ -77,7 +78,7 @@ def _describe_backup(view: VolumeBackupView) -> str:
     pause = f"; paused for {backup.paused_s:.2f} s" if backup.paused_s else ""
     return (
         f"backup {backup.snapshot} of {', '.join(view.volumes)} is in {view.target}: "
-        f"{output.format_size(backup.size_bytes)}, {output.format_size(backup.added_bytes)} new{pause}"
+        f"{format_size(backup.size_bytes)}, {format_size(backup.added_bytes)} new{pause}"
     )
 
 
@@ -92,8 +93,8 @@ def list_backups(context: Context, name: str, now: float) -> None:
             output.format_age(now, backup.at),
             view.target,
             ", ".join(view.volumes),
-            output.format_size(backup.size_bytes),
-            output.format_size(backup.added_bytes) if backup.added_bytes else "",
+            format_size(backup.size_bytes),
+            format_size(backup.added_bytes) if backup.added_bytes else "",
         )
 
     columns = "ID", "TIME", "AGE", "TARGET", "VOLUMES", "SIZE", "ADDED"

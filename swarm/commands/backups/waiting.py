@@ -11,6 +11,7 @@ from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode
 from swarm.commands.common.progress import Done, Goal, Pending, Status, WaitOptions, stream, wait_for
 from swarm.model.backups.operations import BackupOperation, OperationPhase
+from swarm.model.text.quantities import format_size
 from swarm.wire.messages.backup_jobs import FollowBackupOperation, OperationStatus
 
 _PHASE_TEXTS = {
@@ -72,8 +73,8 @@ def format_operation_progress(status: OperationStatus) -> str:
     if phase is not OperationPhase.RUNNING:
         return ": ".join(filter(None, (text, progress.step if phase is not OperationPhase.DOWNLOADED else "")))
     text = f"{progress.step or text} on {status.node or 'the leader'}"
-    done = output.format_size(progress.done_bytes)
+    done = format_size(progress.done_bytes)
     if progress.total_bytes:
         percent = min(100, 100 * progress.done_bytes // progress.total_bytes)
-        return f"{text}, {done} of {output.format_size(progress.total_bytes)} ({percent}%)"
+        return f"{text}, {done} of {format_size(progress.total_bytes)} ({percent}%)"
     return f"{text}, {done}" if progress.done_bytes else text

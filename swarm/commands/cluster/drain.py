@@ -9,6 +9,7 @@ from swarm.commands.common.context import Context
 from swarm.commands.common.progress import Done, Goal, Pending, Status, WaitOptions, stream, try_wait_for
 from swarm.model.objects import Node
 from swarm.model.reports.progress import DrainProgress
+from swarm.model.text.quantities import pluralize
 from swarm.wire.messages.control import WatchDrain
 
 
@@ -33,5 +34,5 @@ def _describe_remaining(progress: DrainProgress, where: str) -> str:
     if progress.remaining:
         return f"{output.format_task_count(progress.remaining)} {where}"
     if progress.migrating:
-        return f"{output.format_count(progress.migrating, 'volume')} {where}"
+        return f"{pluralize(progress.migrating, 'volume')} {where}"
     return "waiting for the replacements"

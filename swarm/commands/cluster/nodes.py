@@ -34,6 +34,7 @@ from swarm.model.placement.constraints import find_label_problem
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Availability, NodeState, Role
 from swarm.model.text.list_flags import describe_removed_items
+from swarm.model.text.quantities import format_size
 from swarm.wire.messages.control import (
     FenceNode,
     GetNode,
@@ -117,7 +118,7 @@ def _build_fields(view: NodeView, now: float) -> Iterable[tuple[str, str]]:
     yield "Platform", f"{description.platform.os}/{description.platform.architecture}".strip("/")
     resources = description.resources
     yield "CPUs", f"{resources.nano_cpus / 1e9:g}" if resources.nano_cpus else ""
-    yield "Memory", output.format_size(resources.memory_bytes) if resources.memory_bytes else ""
+    yield "Memory", format_size(resources.memory_bytes) if resources.memory_bytes else ""
     yield "Resources", ", ".join(f"{generic.kind}={generic.amount}" for generic in resources.generic)
     yield "GPUs", ", ".join(f"{gpu.name} ({gpu.vendor})" for gpu in description.gpus)
     yield "Devices", ", ".join((*description.devices, *description.cdi_devices))

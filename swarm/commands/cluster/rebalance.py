@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error
-from swarm.commands.common.output import format_count
 from swarm.commands.common.progress import (
     Ask,
     Done,
@@ -23,6 +22,7 @@ from swarm.commands.common.progress import (
 from swarm.commands.services.waiting import wait_for_service
 from swarm.model.objects import Service, Task
 from swarm.model.states import TaskState
+from swarm.model.text.quantities import pluralize
 from swarm.plan.rebalance import TaskMove
 from swarm.plan.services.moves import is_marked_for_rebalance
 from swarm.wire.messages.control import GetService, GetTask, ListTasks
@@ -66,7 +66,7 @@ def rebalance(context: Context, service: str, plan_only: bool, wait: WaitOptions
         output.note(f"{move.task_name} moves from {move.source} to {move.target}: {move.why}")
         _wait_for_move(context, move, wait)
         done.append(move)
-    text = f"{format_count(len(done), 'task')} moved" if done else BALANCED_MESSAGE
+    text = f"{pluralize(len(done), 'task')} moved" if done else BALANCED_MESSAGE
     context.show(done, [move.task_id for move in done], lambda: output.print_lines([text]))
 
 

@@ -9,6 +9,7 @@ from swarm.commands.common import listing, output
 from swarm.commands.common.context import Context, exit_with_usage_error, parse_duration_flag
 from swarm.commands.common.listing import Listing
 from swarm.model.states import Role
+from swarm.model.text.quantities import pluralize
 from swarm.wire.messages.control import GetToken
 from swarm.wire.messages.tokens import CreateToken, LimitedTokenView, ListTokens, RemoveTokens
 
@@ -39,7 +40,7 @@ def show_token(context: Context, role: Role, rotate: bool, uses: int | None, exp
 def _create_limited_token(context: Context, role: Role, uses: int | None, expires: str | None) -> None:
     expires_s = DEFAULT_TOKEN_LIFETIME_S if expires is None else parse_duration_flag("--expires", expires)
     created = context.ask(CreateToken(role, expires_s, uses))
-    machines = "any number of machines" if uses is None else output.format_count(uses, "machine")
+    machines = "any number of machines" if uses is None else pluralize(uses, "machine")
     output.note(
         f"the token is valid for {machines} until {output.format_time(created.limits.expires_at)}; it will not be "
         "shown again"

@@ -29,6 +29,7 @@ from swarm.commands.common.streams import sanitize as sanitize
 from swarm.commands.common.streams import write as write
 from swarm.commands.common.streams import write_stderr as write_stderr
 from swarm.model.ids import SHORT_ID_LENGTH as SHORT_ID_LENGTH
+from swarm.model.text.quantities import format_span, pluralize
 
 _COLOR_PATTERN = "\x1b\\[[0-9;:]*m"
 _CONTROL_CHARACTER_PATTERN = re.compile(
@@ -165,14 +166,9 @@ def warn(warnings: Iterable[str]) -> None:
         note(f"warning: {warning}")
 
 
-def format_count(count: int, noun: str) -> str:
-    """Format a count with its noun, as in `1 service` or `2 services`."""
-    return f"{count} {noun}{'' if count == 1 else 's'}"
-
-
 def format_task_count(count: int) -> str:
     """Format a number of tasks, as in `1 task` or `2 tasks`."""
-    return format_count(count, "task")
+    return pluralize(count, "task")
 
 
 def print_fields(fields: Iterable[tuple[str, str]]) -> None:
@@ -192,27 +188,9 @@ def print_sections(objects: Iterable[Iterable[tuple[str, str]]]) -> None:
 
 def format_age(now: float, timestamp: float) -> str:
     """Format an age such as `8 seconds`, `3 minutes`, `2 hours` or `5 days`. Return "" if `timestamp` is not set."""
-    if timestamp <= 0:
-        return ""
-    seconds = max(0, int(now - timestamp))
-    for unit, length in (("day", 86_400), ("hour", 3_600), ("minute", 60)):
-        if seconds >= 2 * length:
-            return f"{seconds // length} {unit}s"
-    if seconds >= 60:
-        return "1 minute"
-    return f"{seconds} second{'' if seconds == 1 else 's'}"
+    return format_span(now - timestamp) if timestamp > 0 else ""
 
 
 def format_time(instant: float) -> str:
     """Format an instant as `2026-01-31 12:00:00 UTC`. Return "" if it is not set."""
     return datetime.fromtimestamp(instant, UTC).strftime("%Y-%m-%d %H:%M:%S UTC") if instant else ""
-
-
-def format_size(size_bytes: int) -> str:
-    """Format a size in bytes, as in `512 MiB` or `2 GiB`."""
-    amount = float(size_bytes)
-    for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
-        if amount < 1024 or unit == "TiB":
-            return f"{amount:.4g} {unit}"
-        amount /= 1024
-    raise AssertionError("unreachable: the loop always returns")

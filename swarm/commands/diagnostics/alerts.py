@@ -9,6 +9,7 @@ from swarm.commands.common import listing, output
 from swarm.commands.common.context import Context, exit_with_error, exit_with_usage_error, read_secret
 from swarm.commands.common.listing import Listing
 from swarm.model.alerts import Alert
+from swarm.model.text.quantities import pluralize
 from swarm.wire.messages.alerts import AddWebhook, ListAlerts, ListWebhooks, RemoveWebhooks, SendTestAlert, WebhookView
 
 
@@ -45,7 +46,7 @@ def _get_webhook_state(webhook: WebhookView) -> str:
 
 def _build_webhook_row(now: float, webhook: WebhookView) -> tuple[str, ...]:
     delivered = f"{output.format_age(now, webhook.delivered_at)} ago" if webhook.delivered_at else "never"
-    error = f"{webhook.error} ({output.format_count(webhook.failures, 'attempt')})" if webhook.failures else ""
+    error = f"{webhook.error} ({pluralize(webhook.failures, 'attempt')})" if webhook.failures else ""
     return webhook.name, _get_webhook_state(webhook), str(webhook.pending), delivered, error
 
 
@@ -69,7 +70,7 @@ def list_alerts(context: Context, includes_resolved: bool, now: float) -> None:
     if reply.older_managers:
         output.warn([f"no alert fires until these managers are upgraded: {', '.join(reply.older_managers)}"])
     if reply.failing_webhooks:
-        webhooks = output.format_count(reply.failing_webhooks, "webhook")
+        webhooks = pluralize(reply.failing_webhooks, "webhook")
         output.warn([f"deliveries to {webhooks} are failing; an admin can see why with `swarm alert ls`"])
 
 

@@ -9,6 +9,7 @@ from swarm.commands.common import output
 from swarm.commands.common.context import Context, fail, report_usage_errors
 from swarm.commands.diagnostics.events import parse_time_range
 from swarm.model.audit import AuditRecord, AuditResult
+from swarm.model.text.quantities import pluralize
 from swarm.model.text.quote import quote_input
 from swarm.plan.audit.query import AuditQuery
 from swarm.plan.formatting import format_list
@@ -47,9 +48,7 @@ def show_audit_records(context: Context, options: AuditOptions, now: float) -> N
     else:
         output.print_table(AUDIT_HEADER, map(build_audit_row, records), no_truncate=True)
     if omitted := batches[0].omitted:
-        output.note(
-            f"note: {output.format_count(omitted, 'older record')} not shown; use --limit 0 to show all records"
-        )
+        output.note(f"note: {pluralize(omitted, 'older record')} not shown; use --limit 0 to show all records")
     if older := batches[0].older_managers:
         output.warn([f"nothing is added to the audit log until these managers are upgraded: {format_list(older)}"])
 

@@ -18,6 +18,7 @@ from swarm.model.node_versions import describe_version, iter_outdated_nodes
 from swarm.model.objects import Node
 from swarm.model.states import Role
 from swarm.model.store.node_names import build_node_names
+from swarm.model.text.quantities import pluralize
 from swarm.plan.conditions.catalog import describe_alert
 from swarm.plan.conditions.phrases import RESTART_COMMAND
 from swarm.plan.doctor.facts import Check, Finding, TimedNodeFacts
@@ -67,7 +68,7 @@ def _run_examination(context: Context, request: ExamineCluster) -> ExaminationPr
         for item in context.stream(request):
             if item.is_done:
                 return item
-            status = f"{item.answered} of {output.format_count(item.nodes, 'node')} examined"
+            status = f"{item.answered} of {pluralize(item.nodes, 'node')} examined"
             display.show(status if item.nodes else "waiting for another examination to finish")
         raise SwarmError(ErrorCode.UNAVAILABLE, "the leader changed during the examination; run the command again")
     finally:
@@ -170,21 +171,21 @@ def _format_summary(result: ExaminationProgress, *, covers_all_pairs: bool) -> s
     """Summarize which checks were run and which were skipped. `covers_all_pairs` is True if the checks were meant to
     cover every pair of nodes.
     """
-    examined = output.format_count(result.nodes, "node")
+    examined = pluralize(result.nodes, "node")
     if result.pairs_tried:
         probed_prefix = f"{result.pairs_tried:,} of " if result.pairs_tried < result.pairs else ""
-        examined += f" and the network paths between {probed_prefix}{output.format_count(result.pairs, 'pair')}"
+        examined += f" and the network paths between {probed_prefix}{pluralize(result.pairs, 'pair')}"
     used = [
-        output.format_count(count, noun)
+        pluralize(count, noun)
         for count, noun in ((result.ports_tried, "published port"), (result.names_tried, "name"))
         if count
     ]
     tried = f"; {' and '.join(used)} tried" if used else ""
     suggestions = sum(finding.is_suggestion for finding in result.findings)
     problems = len(result.findings) - suggestions
-    outcome = output.format_count(problems, "finding") if problems else "all is well"
+    outcome = pluralize(problems, "finding") if problems else "all is well"
     if suggestions:
-        outcome += f", {output.format_count(suggestions, 'suggestion')}"
+        outcome += f", {pluralize(suggestions, 'suggestion')}"
     hint = ""
     if 0 < result.pairs_tried < result.pairs:
         hint = (

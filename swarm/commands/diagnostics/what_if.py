@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from swarm.commands.common import output
 from swarm.commands.common.context import Context
+from swarm.model.text.quantities import pluralize
 from swarm.plan.formatting import format_list
 from swarm.plan.what_if.results import PredictedTask, WhatIfResult
 from swarm.wire.messages.what_if import RunWhatIf
@@ -55,7 +56,7 @@ def _format_summary(prediction: WhatIfResult, request: RunWhatIf) -> Iterator[st
             yield f"{managers_left}: the cluster keeps working, but must not lose another manager."
     if prediction.lost_proxies and prediction.proxies_left:
         yield (
-            f"Routes are still served by {output.format_count(prediction.proxies_left, 'node')}, but DNS or a load "
+            f"Routes are still served by {pluralize(prediction.proxies_left, 'node')}, but DNS or a load "
             f"balancer must stop sending clients to {format_list(prediction.lost_proxies)}."
         )
     elif prediction.lost_proxies:

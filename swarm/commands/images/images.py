@@ -15,6 +15,7 @@ from swarm.commands.common.listing import Listing
 from swarm.commands.common.progress import Ask, Done, Failed, Goal, Pending, Status, WaitOptions, poll, wait_for
 from swarm.commands.services.image_digests import offer_image, uses_login
 from swarm.model.image import SHORT_DIGEST_LENGTH
+from swarm.model.text.quantities import format_size, pluralize
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.images import (
     ImageView,
@@ -39,7 +40,7 @@ def list_images(context: Context) -> None:
 
 def _build_row(view: ImageView) -> tuple[str, ...]:
     nodes, services = ", ".join(view.nodes), "; ".join(view.services)
-    return view.name, view.digest[:SHORT_DIGEST_LENGTH], output.format_size(view.size_bytes), nodes, services
+    return view.name, view.digest[:SHORT_DIGEST_LENGTH], format_size(view.size_bytes), nodes, services
 
 
 IMAGE_LISTING = Listing[ImageView](
@@ -134,7 +135,7 @@ def _wait_for_distribution(
                 _resume_transfer(ask, digest, name)
             interrupted.remove((digest, name))
         text = "; ".join(
-            f"{images[digest]}: on {len(names) - len(missing[digest])} of {output.format_count(len(names), 'node')}"
+            f"{images[digest]}: on {len(names) - len(missing[digest])} of {pluralize(len(names), 'node')}"
             for digest, names in target_nodes.items()
         )
         if not (waiting := ", ".join(sorted({name for names in missing.values() for name in names}))):
@@ -189,12 +190,11 @@ def _show_prunable_images(context: Context, images: Sequence[PrunableImage], *, 
         context.show(images, (image.digest for image in images), lambda: None)
         return
     rows = [
-        (image.node, image.name, image.digest[:SHORT_DIGEST_LENGTH], output.format_size(image.size_bytes))
-        for image in images
+        (image.node, image.name, image.digest[:SHORT_DIGEST_LENGTH], format_size(image.size_bytes)) for image in images
     ]
     if not rows:
         output.print_lines(["nothing to prune: all images are needed"])
         return
     output.print_table(("NODE", "IMAGE", "DIGEST", "SIZE"), rows)
     verb = "would be deleted" if dry_run else "are being deleted"
-    output.note(f"{output.format_count(len(rows), 'image')} {verb}; layers shared with other images are kept")
+    output.note(f"{pluralize(len(rows), 'image')} {verb}; layers shared with other images are kept")

@@ -9,7 +9,7 @@ from swarm.commands.common.context import Context
 from swarm.commands.common.listing import Listing
 from swarm.commands.ingress.waiting import print_route_problems
 from swarm.model.reports.routes import CertificateState, RouteStatus
-from swarm.plan.formatting import format_span
+from swarm.model.text.quantities import format_span
 from swarm.wire.messages.routes import ListRoutes
 
 PROBLEMS_SHOWN_MAX = 20

@@ -12,6 +12,7 @@ from swarm.commands.common.context import Context, ExitCode, exit_with_error
 from swarm.commands.common.progress import Done, Goal, Pending, Status, WaitOptions, stream, try_wait_for
 from swarm.model.objects import Service
 from swarm.model.reports.routes import RouteProblem, RouteProgress, Severity
+from swarm.model.text.quantities import pluralize
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.routes import WatchRoutes
 
@@ -56,7 +57,7 @@ def wait_for_routes(
     if not wait.quiet:
         # Addresses go to stderr because stdout holds the service's ID or a JSON document, which scripts read.
         if last.omitted_urls:
-            output.note(f"note: `swarm route ls` lists {output.format_count(last.omitted_urls, 'more route')}")
+            output.note(f"note: `swarm route ls` lists {pluralize(last.omitted_urls, 'more route')}")
         for url in last.urls:
             output.note(url)
 
@@ -80,4 +81,4 @@ def print_route_problems(problems: Iterable[RouteProblem], omitted: int, hint: s
         is_warning = problem.severity in (Severity.OUTAGE, Severity.WARNING)
         output.note(f"{'warning' if is_warning else 'note'}: {problem.text}")
     if omitted:
-        output.note(f"note: {output.format_count(omitted, 'more problem')}; {hint}")
+        output.note(f"note: {pluralize(omitted, 'more problem')}; {hint}")

@@ -13,6 +13,7 @@ from swarm.commands.common import output
 from swarm.commands.common.confirmation import confirm, is_interactive
 from swarm.commands.common.context import Context, exit_on_error, exit_with_error, exit_with_usage_error, read_secret
 from swarm.commands.local.options import StartOptions, build_node_config, validate_options
+from swarm.model.text.quantities import format_size, pluralize
 from swarm.model.users import User
 from swarm.ports.storage.disk import sync_parent_directory
 from swarm.wire.messages.control import TakeBackup
@@ -62,9 +63,7 @@ def save_backup(context: Context, file: str, passphrase: str | None, force: bool
             "reads it can take over the cluster. On this machine only you can read the file; use --passphrase "
             "-, --passphrase @FILE or SWARM_PASSPHRASE to encrypt it"
         )
-    output.print_lines(
-        [f"{file}: cluster {last.cluster_id} as of change {last.index}, {output.format_size(len(data))}"]
-    )
+    output.print_lines([f"{file}: cluster {last.cluster_id} as of change {last.index}, {format_size(len(data))}"])
 
 
 def _write_atomically(path: Path, data: bytes) -> None:
@@ -97,7 +96,7 @@ def restore(options: StartOptions, file: str, passphrase: str | None, keeps_webh
         restored = trio.run(restore_state, config, SystemPorts(), body, header.index, keeps_webhooks)
     output.note(
         f"cluster {header.cluster_id} as of change {header.index}: "
-        f"{output.format_count(restored.services, 'service')}, {output.format_count(restored.workers, 'worker')}"
+        f"{pluralize(restored.services, 'service')}, {pluralize(restored.workers, 'worker')}"
     )
     if restored.forgotten:
         output.note(

@@ -36,6 +36,7 @@ from swarm.model.backups.operations import OperationPhase
 from swarm.model.backups.recovery import RecoveryItem, RecoveryState, RecoveryStatus
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, RepositoryAccess
 from swarm.model.ids import NEVER, Instant
+from swarm.model.text.quantities import pluralize
 from swarm.plan.backups.lost_cluster import RecoveryOptions
 from swarm.plan.backups.schedule import is_misdated
 from swarm.ports.backups.restic import ResticError, ResticErrorKind
@@ -168,7 +169,7 @@ def _create_manager(options: StartOptions, flags: RecoverFlags, until: Instant, 
             restore_state, config, SystemPorts(), stored.body, header.index, flags.keeps_webhooks, recovery, marker
         )
     output.note(f"the backup is from {output.format_time(header.created_at)}")
-    output.note(f"cluster {header.cluster_id}: {output.format_count(restored.services, 'service')}")
+    output.note(f"cluster {header.cluster_id}: {pluralize(restored.services, 'service')}")
     output.note(f"these nodes are treated as lost, and are refused if they return: {', '.join(restored.forgotten)}")
     backup.warn_about_restored_access(header, restored, is_recovery=True)
     if flags.is_cluster_only:

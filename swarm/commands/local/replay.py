@@ -21,6 +21,7 @@ from swarm.model.codec.changes import decode_transactions
 from swarm.model.codec.plain import CodecError
 from swarm.model.ids import Version
 from swarm.model.store.store import Store
+from swarm.model.text.quantities import pluralize
 from swarm.plan.replay import DecisionComparison, RaftLogReplay
 from swarm.ports.entropy import SystemEntropy
 from swarm.raft.messages import Entry, EntryKind
@@ -74,8 +75,7 @@ def show_replay(
         if not decision.is_same:
             output.write(output.sanitize(f"{'':23}  {'':{len(decision.task)}} today: {decision.today}") + "\n")
     output.note(
-        f"{output.format_count(len(decisions), 'decision')}; this version would make {differing or 'none'} of them "
-        "differently"
+        f"{pluralize(len(decisions), 'decision')}; this version would make {differing or 'none'} of them differently"
     )
 
 

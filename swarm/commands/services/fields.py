@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from operator import itemgetter
 
-from swarm.commands.common import output
 from swarm.commands.common.listing import format_labels
 from swarm.commands.services.after import format_dependencies
 from swarm.commands.services.cron import format_schedule
@@ -32,6 +31,7 @@ from swarm.model.specs import (
 )
 from swarm.model.states import FileKind, PidMode, RestartCondition
 from swarm.model.text.durations import format_exact_duration
+from swarm.model.text.quantities import format_size
 
 SECURITY_OPTION_CHARS_MAX = 60
 """The maximum number of characters shown per security option. A seccomp profile is pages of JSON; `--format json`
@@ -61,11 +61,11 @@ def build_spec_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:
     yield (
         "Memory",
         _format_reservation_and_limit(
-            reserved.memory_bytes, limits.memory_bytes, lambda amount: output.format_size(int(amount))
+            reserved.memory_bytes, limits.memory_bytes, lambda amount: format_size(int(amount))
         ),
     )
     swap = task.resources.swap_bytes
-    yield "Swap", "" if swap is None else f"at most {output.format_size(swap)}" if swap else "none"
+    yield "Swap", "" if swap is None else f"at most {format_size(swap)}" if swap else "none"
     yield "Resources", ", ".join(f"{generic.kind}={generic.amount}" for generic in reserved.generic)
     yield "Processes", f"at most {task.resources.pids_limit}" if task.resources.pids_limit else ""
     yield "Constraints", ", ".join(task.placement.constraints)

@@ -11,13 +11,13 @@ from typing import cast
 
 from attrs import evolve
 
-from swarm.commands.common import output
 from swarm.commands.common.context import Context, exit_with_error
 from swarm.commands.common.progress import ProgressDisplay
 from swarm.commands.services.image_archive import ImageArchive, LocalImage, export_image, find_local_image
 from swarm.executors.base import ExecutorError
 from swarm.model.error_causes import ErrorCause, has_cause
 from swarm.model.image import UPLOAD_CHUNK_BYTES_MAX, add_default_tag
+from swarm.model.text.quantities import format_size, pluralize
 from swarm.ports.clock import monotonic_seconds
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.client import LocalClient
@@ -164,17 +164,17 @@ def _send_layers(
 ) -> int:
     """Send the missing layers, and return the number of compressed bytes that were sent."""
     sizes = {layer: archive.get_stored_size(layer) for layer in ticket.missing}
-    total, done_bytes, sent_bytes = output.format_size(sum(sizes.values())), 0, 0
+    total, done_bytes, sent_bytes = format_size(sum(sizes.values())), 0, 0
     for layer, size in sizes.items():
         for chunk, position in archive.read_layer(layer):
             data, is_last = zlib.compress(chunk, COMPRESSION_LEVEL), len(chunk) < UPLOAD_CHUNK_BYTES_MAX
             client.ask(SendLayerChunk(ticket.upload_id, layer, data, is_last), timeout_s=CHUNK_TIMEOUT_S)
             sent_bytes += len(data)
-            display.show(f"{name}: uploading {output.format_size(done_bytes + position)} of {total}")
+            display.show(f"{name}: uploading {format_size(done_bytes + position)} of {total}")
         done_bytes += size
     return sent_bytes
 
 
 def _format_summary(image: LocalImage, missing: Sequence[str], sent_bytes: int) -> str:
-    layers = output.format_count(len(set(image.layers)), "layer")
-    return f"{image.name}: uploaded {len(missing)} of {layers}, {output.format_size(sent_bytes)} sent"
+    layers = pluralize(len(set(image.layers)), "layer")
+    return f"{image.name}: uploaded {len(missing)} of {layers}, {format_size(sent_bytes)} sent"

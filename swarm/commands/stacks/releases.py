@@ -36,6 +36,7 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.stack_fragments import batch_declaration
 from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult, ReleaseStep, StepVerb
+from swarm.model.text.quantities import pluralize
 from swarm.model.users import UserRole, is_in_stack
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import ListServices
@@ -275,7 +276,7 @@ def _format_release_progress(progress: ReleaseProgress) -> str:
     waiting = [step for step in progress.services if not step.progress.converged]
     if progress.text or not waiting:
         return progress.text and f"{progress.release.stack}: {progress.text}"
-    others = f" (and {output.format_count(len(waiting) - 1, 'more service')})" if len(waiting) > 1 else ""
+    others = f" (and {pluralize(len(waiting) - 1, 'more service')})" if len(waiting) > 1 else ""
     return format_service_progress(waiting[0].name, waiting[0].progress, False) + others
 
 

@@ -12,6 +12,7 @@ from swarm.commands.common import output
 from swarm.commands.services.tasks import format_usage
 from swarm.commands.top.state import TopState
 from swarm.commands.ui.rows import Tone
+from swarm.model.text.quantities import format_span
 
 COLUMN_GAP = 2
 NAME_WIDTH_FRACTION = 0.35
@@ -42,15 +43,6 @@ class Column:
     """The sort key, or None to sort by the column's text."""
 
 
-def format_short_age(now: float, timestamp: float) -> str:
-    """Format an age as `8s`, `3m`, `2h` or `5d`."""
-    seconds = max(0, int(now - timestamp))
-    for unit, length in (("d", 86_400), ("h", 3_600), ("m", 60)):
-        if seconds >= 2 * length:
-            return f"{seconds // length}{unit}"
-    return f"{seconds}s"
-
-
 def _format_time_of_day(timestamp: float) -> str:
     return datetime.fromtimestamp(timestamp).astimezone().strftime("%H:%M:%S")
 
@@ -79,7 +71,7 @@ COLUMNS: dict[TopList, Sequence[Column]] = {
         Column("RUNNING", lambda row, _: f"{row.running}/{row.desired}", 9, lambda row, _: row.running),
         Column(
             "CHANGED",
-            lambda row, picture: format_short_age(picture.now, row.changed_at),
+            lambda row, picture: format_span(picture.now - row.changed_at, is_short=True),
             7,
             lambda row, _: -row.changed_at,
         ),
@@ -88,7 +80,12 @@ COLUMNS: dict[TopList, Sequence[Column]] = {
     TopList.TASKS: (
         Column("NAME", lambda row, _: row.name),
         Column("STATE", lambda row, _: row.state, 9, _get_tone_sort_key),
-        Column("FOR", lambda row, picture: format_short_age(picture.now, row.since), 5, lambda row, _: -row.since),
+        Column(
+            "FOR",
+            lambda row, picture: format_span(picture.now - row.since, is_short=True),
+            5,
+            lambda row, _: -row.since,
+        ),
         Column("CPU", lambda row, picture: format_usage(picture.get_usage(row))[0], 6, _get_cpu_sort_key),
         Column("MEMORY", lambda row, picture: format_usage(picture.get_usage(row))[1], 9, _get_memory_sort_key),
         Column("NODE", lambda row, picture: picture.get_node_name(row.node), 14),

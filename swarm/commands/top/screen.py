@@ -11,11 +11,11 @@ from typing import Any
 
 from attrs import define, field
 
-from swarm.commands.common.output import format_count
 from swarm.commands.top.columns import COLUMN_GAP, COLUMNS, TopList, compute_widths, fit_text
 from swarm.commands.top.state import TopState
 from swarm.commands.ui.rows import Tone
 from swarm.model.reports.conditions import SubjectType
+from swarm.model.text.quantities import pluralize
 
 RESET, BOLD, DIM, REVERSE = "\x1b[0m", "\x1b[1m", "\x1b[2m", "\x1b[7m"
 TONE_COLORS = {
@@ -211,7 +211,7 @@ class Screen:
             if len(rows) == 1:
                 texts.append(f"{f'{noun} ' if noun in ('volume', 'backup') else ''}{rows[0].name}: {rows[0].state}")
             elif rows:
-                texts.append(f"{format_count(len(rows), noun)} need attention")
+                texts.append(f"{pluralize(len(rows), noun)} need attention")
             tone = Tone.BAD if any(row.tone is Tone.BAD for row in rows) else tone
         texts += [
             f"{row.name}: {picture.format_service_state(row)}"

@@ -12,7 +12,6 @@ from typing import Any, TypeAlias
 from attrs import evolve, fields
 
 from swarm.classes import frozen
-from swarm.commands.common.output import format_size
 from swarm.commands.services.tasks import NODE_DOWN_TEXT, format_cpu, format_published_ports
 from swarm.commands.tables import format_mode, format_ports, format_workload
 from swarm.commands.ui.tones import Tone as Tone
@@ -31,6 +30,7 @@ from swarm.model.states import (
     TaskState,
     UpdateState,
 )
+from swarm.model.text.quantities import format_size
 from swarm.model.usage import TaskUsage
 from swarm.plan.alerts.transitions import RESOLVE_ACTION
 from swarm.plan.backups.events import BackupAction

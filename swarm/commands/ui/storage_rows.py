@@ -6,12 +6,12 @@ from collections.abc import Sequence
 
 from swarm.classes import frozen
 from swarm.commands.backups.settings import format_schedule
-from swarm.commands.common.output import format_size
 from swarm.commands.ui.tones import Tone, choose_state, list_problem_texts
 from swarm.model.backups.targets import CLUSTER_REPOSITORY
 from swarm.model.reports.conditions import Condition
 from swarm.model.reports.views import BackupStatus
 from swarm.model.rules.backup_policies import format_retention
+from swarm.model.text.quantities import format_size
 from swarm.plan.backups.health import BackupProblemKind
 from swarm.wire.messages.overview import STORAGE_ID_PREFIX, RepositorySummary, VolumeSummary
 

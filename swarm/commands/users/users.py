@@ -15,9 +15,10 @@ from swarm.commands.common.context import (
     report_usage_errors,
 )
 from swarm.commands.common.listing import Listing
+from swarm.model.text.quantities import format_size
 from swarm.model.text.quote import quote_input
 from swarm.model.users import Quota, QuotaUsage, UserRole
-from swarm.plan.formatting import format_cores, format_size
+from swarm.plan.formatting import format_cores
 from swarm.wire.messages.users import (
     CreateAccessToken,
     CredentialView,

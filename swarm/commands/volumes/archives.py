@@ -19,6 +19,7 @@ from swarm.commands.common.progress import ProgressDisplay, WaitOptions
 from swarm.commands.common.streams import redirect_to_devnull
 from swarm.commands.exec.copying import CHUNK_BYTES, STDIO_ARCHIVE_PATH, is_stream_path
 from swarm.commands.volumes.directories import wait_for_promotions
+from swarm.model.text.quantities import format_size
 from swarm.model.volumes.archives import CONFIRMATION_DETAIL, ArchiveAction, VolumeArchiveSpec
 from swarm.ports.clock import monotonic_seconds
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -44,7 +45,7 @@ def export_volume(context: Context, name: str, path: str, node: str, *, is_confi
                 file.write(item.data)
                 file.flush()
                 session.count(len(item.data), "exporting")
-            session.show(f"exported {output.format_size(session.size_bytes)}")
+            session.show(f"exported {format_size(session.size_bytes)}")
     except OSError as error:  # including a closed pipe, which must not look like success
         if path == STDIO_ARCHIVE_PATH:
             redirect_to_devnull(sys.stdout)
@@ -83,7 +84,7 @@ class _NeedsConfirmation(Exception):
 def _upload(context: Context, name: str, spec: VolumeArchiveSpec, file: BinaryIO, *, asks_first: bool) -> None:
     """Send the archive, and return once the swap is committed. Raises `SwarmError` or `_NeedsConfirmation`."""
     info = os.fstat(file.fileno())
-    total = f" of {output.format_size(info.st_size)}" if stat.S_ISREG(info.st_mode) else ""
+    total = f" of {format_size(info.st_size)}" if stat.S_ISREG(info.st_mode) else ""
     with _open_session(context, name, spec) as session:
         try:
             session.receive()  # the node is ready
@@ -95,7 +96,7 @@ def _upload(context: Context, name: str, spec: VolumeArchiveSpec, file: BinaryIO
             session.send(ExecInput(data))
             session.count(len(data), "uploading", total)
         session.send(ExecInput(is_end=True))
-        session.show(f"uploaded {output.format_size(session.size_bytes)}")
+        session.show(f"uploaded {format_size(session.size_bytes)}")
         while session.receive().exit_code is None:
             pass
 
@@ -188,7 +189,7 @@ class _ArchiveSession:
         """Add to the number of transferred bytes, and show it from time to time."""
         self.size_bytes += size_bytes
         if monotonic_seconds() >= self._shown_at_s + self._interval_s:
-            self.show(f"{verb} {output.format_size(self.size_bytes)}{suffix}")
+            self.show(f"{verb} {format_size(self.size_bytes)}{suffix}")
 
     def show(self, text: str) -> None:
         self._shown_at_s = monotonic_seconds()

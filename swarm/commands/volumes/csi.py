@@ -10,6 +10,7 @@ from swarm.commands.common.context import Context, exit_with_usage_error, parse_
 from swarm.commands.common.parse import parse_pairs, parse_size
 from swarm.model.specs import CsiVolumeSpec, Topology
 from swarm.model.states import Availability, VolumeScope, VolumeSharing
+from swarm.model.text.quantities import format_size
 from swarm.model.volumes.csi import CsiVolume
 from swarm.wire.messages.csi_volumes import CreateCsiVolume, UpdateCsiVolume
 
@@ -60,7 +61,7 @@ def build_fields(volume: CsiVolume) -> Iterable[tuple[str, str]]:
     yield "Driver", spec.driver
     yield (
         "Size",
-        output.format_size(volume.size_bytes or spec.size_bytes) if volume.size_bytes or spec.size_bytes else "",
+        format_size(volume.size_bytes or spec.size_bytes) if volume.size_bytes or spec.size_bytes else "",
     )
     yield "Scope", f"{spec.scope}, {spec.sharing}"
     yield "Availability", spec.availability.name.lower()

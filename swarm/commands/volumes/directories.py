@@ -27,6 +27,7 @@ from swarm.commands.common.progress import (
     wait_for,
 )
 from swarm.model.states import NodeState
+from swarm.model.text.quantities import format_size
 from swarm.model.volumes.markers import DirectoryRole
 from swarm.plan.nodes.fencing import is_fenced
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -69,7 +70,7 @@ def format_directories(directories: Sequence[DirectoryView]) -> list[str]:
     """Return the lines of a table of directories, with its header."""
     rows = [("DIRECTORY", "ROLE", "GENERATION", "RELATION", "SIZE", "LAST WRITE", "NOTE")]
     for directory in directories:
-        size = "-" if directory.size_bytes is None else output.format_size(directory.size_bytes)
+        size = "-" if directory.size_bytes is None else format_size(directory.size_bytes)
         notes = [
             f"snapshot of {output.format_time(directory.snapshot_at)}" if directory.snapshot_at else "",
             "being deleted"
@@ -200,7 +201,7 @@ def _may_have_newer_writes(directory: DirectoryView, chosen_directory: Directory
 def _describe_directory(directory: DirectoryView, now: float) -> str:
     details = [directory.role]
     if directory.size_bytes is not None:
-        details.append(output.format_size(directory.size_bytes))
+        details.append(format_size(directory.size_bytes))
     if directory.snapshot_at:
         details.append(f"snapshot {output.format_age(now, directory.snapshot_at)} old")
     if directory.written_at:
@@ -312,9 +313,7 @@ def _format_total_size(directories: Sequence[DirectoryView]) -> str:
         return "an unknown amount of disk space"
     # Replicas share unchanged files by hard links, so a sum can be too high.
     unmeasured = len(directories) - len(sizes)
-    return f"up to {output.format_size(sum(sizes))}" + (
-        f", not counting {unmeasured} of unknown size" if unmeasured else ""
-    )
+    return f"up to {format_size(sum(sizes))}" + (f", not counting {unmeasured} of unknown size" if unmeasured else "")
 
 
 def _check_deletions(ask: Ask, name: str, directories: Sequence[DirectoryView]) -> Status:

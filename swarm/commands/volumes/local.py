@@ -25,6 +25,7 @@ from swarm.model.ids import NodeId
 from swarm.model.reports.views import BackupStatus
 from swarm.model.rules.backup_policies import format_retention
 from swarm.model.specs import Replicated
+from swarm.model.text.quantities import format_size
 from swarm.model.volumes.local import Volume, VolumeMoveFailure
 from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.wire.messages.control import ListServices
@@ -378,7 +379,7 @@ def build_backup_fields(view: VolumeView, now: float) -> Iterator[tuple[str, str
         if (backup := status.latest) is None:
             yield "Last backup", f"none{running}"
         else:
-            age, size = output.format_age(now, backup.at), output.format_size(backup.size_bytes)
+            age, size = output.format_age(now, backup.at), format_size(backup.size_bytes)
             yield "Last backup", f"{backup.snapshot}, {age} old, {size}{running}"
         if status.checked_at:
             yield "Last check", f"{output.format_age(now, status.checked_at)} ago"

@@ -17,6 +17,7 @@ from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, IMAGES_REPOSITORY, BackupTarget, build_repository_id
 from swarm.model.ids import NEVER, Instant
 from swarm.model.store.view import StoreView
+from swarm.model.text.quantities import format_span
 from swarm.plan.backups.groups import BackupGroup, list_backup_groups
 from swarm.plan.backups.images import find_needed_images, find_target_images
 from swarm.plan.backups.operations import BACKUP_KINDS
@@ -28,7 +29,7 @@ from swarm.plan.backups.schedule import (
     find_latest_valid_backup,
     has_data,
 )
-from swarm.plan.formatting import format_list, format_span
+from swarm.plan.formatting import format_list
 
 FIRST_UPLOAD_OVERDUE_AFTER_S = 7 * 86400.0
 """Seconds for which a repository's first upload may run before it is overdue. 5 TB take five days at 100 Mbit/s."""

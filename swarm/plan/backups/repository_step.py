@@ -25,6 +25,7 @@ from swarm.model.backups.targets import CLUSTER_REPOSITORY, BackupTarget
 from swarm.model.changes import Change, Delete, Kind, Transaction, Update
 from swarm.model.ids import NO_NODE, IdGenerator, Instant, NodeId
 from swarm.model.store.view import StoreView
+from swarm.model.text.quantities import format_span
 from swarm.plan.backups import due
 from swarm.plan.backups.groups import BackupGroup
 from swarm.plan.backups.operations import (
@@ -47,7 +48,6 @@ from swarm.plan.backups.sources import (
     find_node_problem,
     start_backup_round,
 )
-from swarm.plan.formatting import format_span
 
 FINISHED_OPERATION_KEEP_S = 3600.0
 """Seconds for which a finished operation is kept, so that a command can read its result."""

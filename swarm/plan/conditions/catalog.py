@@ -12,6 +12,7 @@ from swarm.model.ids import Instant
 from swarm.model.reports.conditions import Check, Condition, Level, ObjectHealth, SubjectType
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.text.quantities import format_span
 from swarm.plan.conditions import (  # noqa: F401
     access,
     backups,
@@ -27,7 +28,6 @@ from swarm.plan.conditions import (  # noqa: F401
 from swarm.plan.conditions.phrases import quote_for_shell
 from swarm.plan.conditions.rules import RULES, Evaluation, Healthy, Problem, Rule
 from swarm.plan.conditions.subjects import CLUSTER_ID, SUBJECTS, format_object_name
-from swarm.plan.formatting import format_span
 
 ObjectKey: TypeAlias = tuple[SubjectType, str]
 """The type and the ID of an object."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm.model.specs import DiskSpace
+from swarm.model.text.quantities import format_size
 
 FREE_SPACE_RATIO_MIN = 0.1
 FREE_BYTES_SUFFICIENT = 10 << 30
@@ -32,7 +33,7 @@ def select_low_disks(measured: Iterable[DiskSpace], reported: Iterable[DiskSpace
 def describe_low_disk(disk: DiskSpace) -> str:
     """Describe what a nearly full disk is short of: space, or else inodes."""
     if lacks_space(disk):
-        return f"{disk.path} has {disk.free_bytes / 2**20:,.0f} MiB of {disk.size_bytes / 2**20:,.0f} MiB free"
+        return f"{disk.path} has {format_size(disk.free_bytes)} of {format_size(disk.size_bytes)} free"
     return f"{disk.path} has {disk.free_inodes:,} of {disk.inodes:,} inodes free"
 
 

@@ -15,11 +15,11 @@ from swarm.model.specs import Global, Replicated
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, NodeState, TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.text.quantities import pluralize
 from swarm.plan.conditions.phrases import truncate_node_text
 from swarm.plan.conditions.rules import RECOVERY_HOLD_S, Evaluation, Healthy, Problem, append_reason, condition
 from swarm.plan.conditions.subjects import SERVICE
 from swarm.plan.conditions.task_volumes import is_waiting_for_volume
-from swarm.plan.formatting import pluralize
 from swarm.plan.progress.counts import count_service_tasks, is_failing_repeatedly
 
 SERVICE_GRACE_S = 60.0

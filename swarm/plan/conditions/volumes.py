@@ -10,13 +10,14 @@ from swarm.model.reports.conditions import Check, Level
 from swarm.model.states import CsiVolumePhase, NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.text.quantities import format_size, format_span
 from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.local import Volume
 from swarm.model.volumes.markers import DirectoryRole
 from swarm.plan.conditions.phrases import quote_for_shell, truncate_node_text
 from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, append_reason, condition
 from swarm.plan.conditions.subjects import CSI_VOLUME, VOLUME
-from swarm.plan.formatting import format_list, format_size, format_span
+from swarm.plan.formatting import format_list
 from swarm.plan.volumes.colocation import find_consumer_services
 from swarm.plan.volumes.csi.node_affinity import format_volume_status
 from swarm.plan.volumes.csi.steps import explain_blocked_volume

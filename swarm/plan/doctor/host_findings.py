@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator
 
 from swarm.classes import frozen
+from swarm.model.text.quantities import format_size
 from swarm.plan.conditions.disks import lacks_inodes, lacks_space
 from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, RESTART_COMMAND, quote_for_shell
 from swarm.plan.doctor.facts import Check, Finding, KernelTable, KernelTableName, MachineFacts
@@ -96,7 +97,7 @@ def check_host(facts: MachineFacts, node: str, *, is_manager: bool, uses_network
             Check.DISK_ROOM, f"{disk} is not writable: {facts.disk_problem}", f"dmesg | tail -n 20; {largest}"
         )
     elif lacks_space(facts.disk):
-        free_text = f"{facts.free_bytes / 2**20:,.0f} MiB of {facts.size_bytes / 2**20:,.0f} MiB free"
+        free_text = f"{format_size(facts.free_bytes)} of {format_size(facts.size_bytes)} free"
         yield make_finding(Check.DISK_ROOM, f"{disk} is almost full: {free_text}", largest)
     if lacks_inodes(facts.disk):
         text = f"{disk} is running out of inodes: it can hold only {facts.free_files:,} more files"

@@ -6,9 +6,9 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 
 from swarm.model.reports.routes import ProblemKind, RouteProblem, RouteStatus, Severity
+from swarm.model.text.quantities import pluralize
 from swarm.plan.conditions.phrases import LOG_COMMAND, RESTART_COMMAND, quote_for_shell
 from swarm.plan.doctor.facts import Check, Finding
-from swarm.plan.formatting import pluralize
 from swarm.plan.ingress.node_health import IngressHealth
 
 FINDINGS_PER_KIND_MAX = 20

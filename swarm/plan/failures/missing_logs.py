@@ -7,7 +7,7 @@ from swarm.model.ids import NEVER, Instant
 from swarm.model.objects import Service, Task
 from swarm.model.states import TaskOrigin
 from swarm.model.store.view import StoreView
-from swarm.plan.formatting import pluralize
+from swarm.model.text.quantities import pluralize
 
 
 def describe_deleted_output(view: StoreView, service: Service, since: Instant | None, *, is_search: bool) -> str:

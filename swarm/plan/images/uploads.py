@@ -23,9 +23,9 @@ from swarm.model.objects import Node
 from swarm.model.specs import ContainerSpec, HostedImage, Platform, SharedName
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.view import StoreView
+from swarm.model.text.quantities import format_size
 from swarm.model.text.quote import quote_input, truncate_input
 from swarm.model.users import USER_PREFIX, User, UserRole, is_in_stack, owns_name, owns_stack
-from swarm.plan.formatting import format_size
 from swarm.plan.images.access import find_owner_stack, list_stacks, make_image_name_test
 from swarm.plan.images.needs import find_image_consumers
 from swarm.plan.images.platforms import can_run_image, make_platform_error

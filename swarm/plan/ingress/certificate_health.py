@@ -11,7 +11,7 @@ from swarm.model.certificates import CertificateProblem, HostCertificate, to_wil
 from swarm.model.ids import Instant
 from swarm.model.reports.routes import CertificateState, ProblemKind, RouteProblem, Severity
 from swarm.model.store.view import StoreView
-from swarm.plan.formatting import format_span
+from swarm.model.text.quantities import format_span
 
 EXPIRING_FRACTION = 0.1
 """The remaining fraction of its lifetime at which a certificate counts as expiring: 9 of 90 days, or 16 of 160 hours.

@@ -23,7 +23,7 @@ from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
 from swarm.model.specs.routes import LETS_ENCRYPT_URL
 from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.view import StoreView
-from swarm.plan.formatting import pluralize
+from swarm.model.text.quantities import pluralize
 from swarm.plan.ingress.status import (
     get_previous_spec,
     get_revision_time,

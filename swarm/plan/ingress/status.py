@@ -21,7 +21,8 @@ from swarm.model.store.node_names import format_node_name, format_task_name
 from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.route_table import RouteUse
 from swarm.model.store.view import StoreView
-from swarm.plan.formatting import format_list, pluralize
+from swarm.model.text.quantities import pluralize
+from swarm.plan.formatting import format_list
 from swarm.plan.ingress.certificate_health import assess_certificate
 from swarm.plan.ingress.node_health import IngressHealth, assess_ingress_nodes
 from swarm.plan.ingress.proxy_state import Site

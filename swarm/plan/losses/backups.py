@@ -13,9 +13,10 @@ from swarm.model.ids import Instant, Version
 from swarm.model.objects import StoreObject
 from swarm.model.reports.losses import DataLoss, LossKind, limit_losses
 from swarm.model.store.view import StoreView
+from swarm.model.text.quantities import pluralize
 from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.backups.retention import list_expired_backups
-from swarm.plan.formatting import format_list, pluralize
+from swarm.plan.formatting import format_list
 from swarm.plan.slices import Slices
 from swarm.plan.store_copy import build_store_copy
 

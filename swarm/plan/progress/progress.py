@@ -29,7 +29,7 @@ from swarm.model.states import (
 )
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.formatting import pluralize
+from swarm.model.text.quantities import pluralize
 from swarm.plan.progress.serving import SlotCounts, count_slots
 from swarm.plan.progress.stall_detection import describe_stall, has_failed_to_start, is_held_at_gate
 from swarm.plan.progress.waits import collect_wait_reasons, format_slot_name

@@ -27,8 +27,9 @@ from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import NO_RESOURCES, ServiceSpec
 from swarm.model.states import Availability, TaskState
 from swarm.model.store.view import StoreView
+from swarm.model.text.quantities import format_size
 from swarm.plan.base import Plan
-from swarm.plan.formatting import format_cores, format_size
+from swarm.plan.formatting import format_cores
 from swarm.plan.nodes.leases import get_strictest_spec
 from swarm.plan.quarantine import working_on
 from swarm.plan.scheduler.by_tie import find_tie_strength

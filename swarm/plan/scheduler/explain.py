@@ -34,7 +34,8 @@ from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.states import NodeState, Role, TaskOrigin, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.formatting import format_cores, format_size, pluralize
+from swarm.model.text.quantities import format_size, pluralize
+from swarm.plan.formatting import format_cores
 from swarm.plan.networks.directory import get_node_address
 from swarm.plan.scheduler.by_volume import group_by_affinity
 from swarm.plan.scheduler.capacity import NodeCapacity

@@ -24,7 +24,8 @@ from swarm.model.placement.resources import HostPort
 from swarm.model.placement_reasons import FilterRejection
 from swarm.model.specs import GenericResource, NodeDescription, Platform
 from swarm.model.states import Availability, NodeState
-from swarm.plan.formatting import format_cores, format_size, pluralize
+from swarm.model.text.quantities import format_size, pluralize
+from swarm.plan.formatting import format_cores
 from swarm.plan.scheduler.capacity import NodeCapacity
 from swarm.plan.scheduler.requirements import NodeRequirements, PlacementDemand
 

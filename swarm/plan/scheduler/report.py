@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from swarm.model.placement_reasons import FilterRejection, ReasonCode, TaskReason
-from swarm.plan.formatting import format_count
+from swarm.model.text.quantities import format_count
 from swarm.plan.scheduler.capacity import NodeCapacity
 from swarm.plan.scheduler.filters import Filter, find_capacity_failure, is_ready, summarize_failures
 from swarm.plan.scheduler.place import GroupPlacer

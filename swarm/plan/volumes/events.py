@@ -12,9 +12,9 @@ from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.text.quantities import format_span
 from swarm.model.volumes.local import Volume, VolumePrimary
 from swarm.model.volumes.markers import PromotionSource
-from swarm.plan.formatting import format_span
 from swarm.plan.volumes.directories import find_conflicts
 from swarm.plan.volumes.readiness import find_volume_problem
 

@@ -8,9 +8,10 @@ from swarm.model.objects import Volume
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.text.quantities import format_span
 from swarm.model.volumes.mounts import expand_volume_names
 from swarm.model.volumes.replicas import FailoverPolicy
-from swarm.plan.formatting import format_list, format_span
+from swarm.plan.formatting import format_list
 from swarm.plan.nodes.fencing import is_fenced
 from swarm.plan.volumes.colocation import find_volume_group
 from swarm.plan.volumes.consumers import find_unfinished_consumers

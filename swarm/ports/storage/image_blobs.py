@@ -17,6 +17,7 @@ from pathlib import Path
 
 import trio
 
+from swarm.model.text.quantities import format_size
 from swarm.ports.storage import disk
 
 READ_CHUNK_BYTES = 256 * 1024
@@ -71,7 +72,7 @@ class Blob:
             raise BlobError(f"blob size mismatch: one node reports {size} bytes and another reports {self.size}")
         free = self._get_free_bytes(self._path.parent) - RESERVED_DISK_BYTES
         if size - self.have > max(0, free):
-            needed, available = format_megabytes(size - self.have), format_megabytes(max(0, free))
+            needed, available = format_size(size - self.have), format_size(max(0, free))
             raise BlobDiskFull(f"an image layer needs {needed} of disk space, but only {available} is free")
         self.size = size
         if self.depth == UNKNOWN_SIZE_OR_DEPTH:
@@ -319,8 +320,3 @@ def free_bytes(directory: Path) -> int:
     """Return the space that unprivileged processes can still use on the directory's disk."""
     disk = os.statvfs(directory)
     return disk.f_bavail * disk.f_frsize
-
-
-def format_megabytes(size_bytes: int) -> str:
-    """Format a size in megabytes for display, such as `90 MB`."""
-    return f"{size_bytes / 1e6:.{0 if size_bytes >= 10e6 else 1}f} MB"

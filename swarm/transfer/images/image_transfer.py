@@ -18,9 +18,10 @@ from attrs import evolve
 from swarm.http.docker_client import EngineError
 from swarm.model.image import add_default_tag, is_locally_built, list_registry_digests
 from swarm.model.specs import Platform, SharedName
+from swarm.model.text.quantities import format_size
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
-from swarm.ports.storage.image_blobs import Blob, BlobError, BlobStore, format_megabytes
+from swarm.ports.storage.image_blobs import Blob, BlobError, BlobStore
 from swarm.runtime.scope import run_shielded
 from swarm.transfer.engine import LocalEngine, LoopbackRegistryLogin
 from swarm.transfer.images.blob_exchange import BLOB_WAIT_TIMEOUT_S, BlobExchange, BlobSources, ImageRecompressed
@@ -371,9 +372,7 @@ class ImageTransfer:
             if error is not None:
                 received = sum(self._blobs.get_received_bytes(layer) for layer in layers)
                 prefix = (
-                    f"received {format_megabytes(received)} of {format_megabytes(sum(layers.values()))}; "
-                    if received
-                    else ""
+                    f"received {format_size(received)} of {format_size(sum(layers.values()))}; " if received else ""
                 )
                 raise type(error)(f"{prefix}{error}")
 
@@ -465,4 +464,4 @@ def _report_progress(
     if message.get("status") in ("Pushing", "Downloading") and detail.get("total"):
         progress[str(message.get("id"))] = int(detail.get("current") or 0), int(detail["total"])
         done, total = sum(done for done, _ in progress.values()), sum(total for _, total in progress.values())
-        on_progress(f"{verb}: {format_megabytes(min(done, total))} of {format_megabytes(total)}")
+        on_progress(f"{verb}: {format_size(min(done, total))} of {format_size(total)}")

@@ -26,8 +26,9 @@ from attrs import define, field
 from swarm.http.docker_client import EngineError
 from swarm.model.image import PINNED_IMAGE_HOST, UPLOAD_CHUNK_BYTES_MAX
 from swarm.model.specs import SharedName
+from swarm.model.text.quantities import format_size
 from swarm.ports.clock import Clock
-from swarm.ports.storage.image_blobs import BlobDiskFull, BlobStore, BlobUpload, format_megabytes, free_bytes
+from swarm.ports.storage.image_blobs import BlobDiskFull, BlobStore, BlobUpload, free_bytes
 from swarm.runtime.scope import run_shielded
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.images.catalog import CatalogEntry, ImageCatalog
@@ -181,8 +182,7 @@ class ImageUploads:
             free = min(free, self._get_free_bytes(engine_directory))
         if free < needed:
             raise BlobDiskFull(
-                f"the upload needs at least {format_megabytes(needed)} of disk space, but only "
-                f"{format_megabytes(free)} is free"
+                f"the upload needs at least {format_size(needed)} of disk space, but only {format_size(free)} is free"
             )
 
     async def finish(self, request: FinishUpload) -> CatalogEntry:

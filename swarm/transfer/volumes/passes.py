@@ -105,7 +105,7 @@ def build_disk_full_error(
     name: str, receiver: TreeReceiver, space: ReceiverSpace | None, refusal: NotEnoughSpace, advice: str
 ) -> TargetDiskFull:
     """Return the error for a copy pass that the source refused because it would not fit on the target's disk."""
-    from swarm.plan.formatting import format_size  # it imports all specs, which this process does not need otherwise
+    from swarm.model.text.quantities import format_size
 
     space = space or ReceiverSpace()
     needed, free = format_size(refusal.size_bytes - space.held_bytes), format_size(space.free_bytes)

@@ -25,8 +25,8 @@ from typing import Protocol, assert_never
 import trio
 
 from swarm.classes import frozen
+from swarm.model.text.quantities import format_size
 from swarm.model.volumes.markers import Generation
-from swarm.plan.formatting import format_size
 from swarm.ports.clock import Clock
 from swarm.ports.volumes import procedures, snapshot_procedures
 from swarm.ports.volumes.local_snapshot import SnapshotDoesNotFit

@@ -395,7 +395,7 @@ def test_low_disk_fires_and_resolves() -> None:
     world = make_world()
     describe_node(world, "a", low_disks=(DiskSpace("/var/lib/docker", GIB, 5 << 20),))
     world.pass_time(61)
-    assert get_last_text(world) == "a disk of node a is nearly full: /var/lib/docker has 5 MiB of 1,024 MiB free"
+    assert get_last_text(world) == "a disk of node a is nearly full: /var/lib/docker has 5 MiB of 1 GiB free"
     describe_node(world, "a", low_disks=())
     world.pass_time(61)
     assert list_alerts(world) == ["disk-low a resolved"]

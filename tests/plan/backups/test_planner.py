@@ -230,7 +230,7 @@ def test_round_that_never_finishes_fails_the_backup_and_defers_checks_until_then
     world.queue(CHECK)
     assert world.work_for(WAIT_MAX_S - 1) == []
     assert CHECK in world.work_for(1)
-    assert world.operation(id).error.startswith("timed out after 6 h: the latest changes are being copied")
+    assert world.operation(id).error.startswith("timed out after 6 hours: the latest changes are being copied")
 
 
 def test_primary_takes_over_if_the_holder_is_lost_during_the_round():

@@ -23,7 +23,8 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.states import Availability, MountType, NodeState, PublishMode, Role, TaskOrigin, TaskState
-from swarm.plan.formatting import format_cores, format_count, format_size, pluralize
+from swarm.model.text.quantities import format_count, format_size, pluralize
+from swarm.plan.formatting import format_cores
 from swarm.plan.scheduler.explain import PendingExplanation, explain_pending_task, explain_spec_placement
 from swarm.plan.volumes.placement import VolumeAffinity
 from tests.plan.scheduler.world import GIB, World
@@ -248,10 +249,11 @@ def test_spec_without_tasks_can_be_explained() -> None:
         (0, "0 B"),
         (1, "1 B"),
         (1024, "1 KiB"),
-        (1536, "1536 B"),
+        (1536, "1.5 KiB"),
         (768 << 20, "768 MiB"),
         (GIB, "1 GiB"),
-        (GIB + (GIB >> 1), "1536 MiB"),
+        (GIB + (GIB >> 1), "1.5 GiB"),
+        (2 * GIB - 1, "1.999 GiB"),
         (GIB + 1, "1 GiB"),
         (12_345_678, "11.77 MiB"),
         (3 << 50, "3 PiB"),

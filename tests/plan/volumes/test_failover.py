@@ -11,8 +11,8 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Service
 from swarm.model.specs import Replicated
 from swarm.model.states import NodeState
+from swarm.model.text.quantities import format_span
 from swarm.model.volumes.replicas import FailoverPolicy
-from swarm.plan.formatting import format_span
 from swarm.plan.volumes.explain import VolumeLoss, find_departed_node_problem, find_volume_loss
 from swarm.plan.volumes.failover import (
     abandon_node_volumes,
@@ -55,7 +55,7 @@ def test_lost_volume_fails_over_only_after_its_node_is_fenced() -> None:
     world.go_on(240)
     assert world.error() == f"volume data is on {home}, which is down"
     assert explain_loss(world) == VolumeLoss(
-        f"volume data is on {home}, which has been lost for 4 min; newest copy: {other}, 5 min old",
+        f"volume data is on {home}, which has been lost for 4 minutes; newest copy: {other}, 5 minutes old",
         f"bring node {home} back; or, if the node is powered off, run `swarm node fence {home}` to fail over to the copy",
     )
     world.fence(home)
@@ -213,7 +213,8 @@ def test_only_forced_node_removal_abandons_its_data(by_force: bool) -> None:
 
 
 @pytest.mark.parametrize(
-    ("seconds", "text"), [(-1, "0 s"), (119, "119 s"), (240, "4 min"), (7200, "2 h"), (2e5, "2 days")]
+    ("seconds", "text"),
+    [(-1, "0 seconds"), (119, "119 seconds"), (240, "4 minutes"), (7200, "2 hours"), (2e5, "2 days")],
 )
 def test_duration_formatting(seconds: float, text: str) -> None:
     assert format_span(seconds) == text

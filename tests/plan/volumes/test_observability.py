@@ -190,7 +190,7 @@ def test_failover_event_has_its_own_timestamp_and_the_snapshot_age(cluster: Clus
     cluster.update(copies=evolve(cluster.volume.copies, recovery=VolumeFailover(W2, "snap", successor="next")))
     cluster.wait(180)
     cluster.commit(*apply_failover_report(cluster.store, "snap", W2, cluster.now))
-    assert cluster.take_events() == ["failover: w1 is lost; using the copy on w2, 3 min old"]
+    assert cluster.take_events() == ["failover: w1 is lost; using the copy on w2, 3 minutes old"]
     event = cluster.journal.list_after(START_POSITION)[-1]
     assert (event.subject, event.name, event.at, event.attributes) == ("volume", "data", cluster.now, {"node": "w2"})
     assert list(convert_events([event])) == []
@@ -228,7 +228,7 @@ def test_aborted_move_is_a_finding_at_first_and_a_suggestion_later(cluster: Clus
     cluster.commit(*plan_move_step(cluster.store, cluster.volume, cluster.now).changes)
     assert cluster.take_events() == ["abort: the move to w2 was aborted: node w2 is down or has left the cluster"]
     assert cluster.list_findings() == [
-        "volume data failed to move to w2 0 s ago: node w2 is down or has left the cluster"
+        "volume data failed to move to w2 0 seconds ago: node w2 is down or has left the cluster"
     ]
     cluster.wait(ABORTED_MOVE_REPORT_S + 1)
     assert cluster.list_findings() == [] and len(cluster.list_findings(suggestions=True)) == 1
@@ -275,8 +275,8 @@ def test_stale_replica_and_abandoned_round_are_findings(cluster: Cluster) -> Non
         copies=evolve(cluster.volume.copies, failure=ReplicationFailure("the pause took too long", cluster.now))
     )
     assert cluster.list_findings() == [
-        "volume data had a failed copy attempt 0 s ago: the pause took too long",
-        "the newest copy of volume data is 8 min old: the pause took too long",
+        "volume data had a failed copy attempt 0 seconds ago: the pause took too long",
+        "the newest copy of volume data is 8 minutes old: the pause took too long",
     ]
 
 

@@ -170,7 +170,7 @@ async def _disk_is_full(them: Nodes) -> None:
     ("fault", "kind", "text"),
     [
         (_source_is_gone, HoldersUnreachable, "cannot connect to any node that has the image"),
-        (_disk_is_full, BlobDiskFull, "an image layer needs 2.1 MB of disk space, but only 0.0 MB is free"),
+        (_disk_is_full, BlobDiskFull, "an image layer needs 2 MiB of disk space, but only 1000 B is free"),
     ],
 )
 async def test_download_error_describes_cause(
