@@ -58,6 +58,7 @@ def make_context(stored):
         ask=lambda request: stored,
         update_with_retry=lambda build: build() and build() and stored,
         show=lambda *args: None,
+        quiet=False,
     )
 
 

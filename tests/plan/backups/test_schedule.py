@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from swarm.model.rules.backup_policies import find_schedule_problem
 from swarm.plan.backups import schedule
 from swarm.plan.backups.groups import list_backup_groups
 from tests.plan.backups.planner_world import DAY_S, HOUR_S, PlannerWorld, make_planner_world
@@ -12,7 +13,7 @@ from tests.plan.backups.world import TARGET
 
 @pytest.mark.parametrize("text", ["", "H 3 * * *", "@daily", "CRON_TZ=Europe/Berlin 0 3 * * H"])
 def test_valid_schedule_is_accepted(text):
-    assert schedule.find_schedule_problem(text) == ""
+    assert find_schedule_problem(text) == ""
 
 
 @pytest.mark.parametrize(
@@ -28,7 +29,7 @@ def test_valid_schedule_is_accepted(text):
     ids=range(6),
 )
 def test_invalid_schedule_is_rejected(text, error):
-    assert error in schedule.find_schedule_problem(text)
+    assert error in find_schedule_problem(text)
 
 
 def test_times_depend_on_the_zone_and_the_repository():
