@@ -161,7 +161,7 @@ class Feature(IntEnum):
     RELEASE_WARNINGS = 13
     """The warnings of a release that has succeeded. Only managers need to support it."""
     LAST_ACCESS_RULES = 13
-    """A stack's record of the access rules of the hosts that its services have left. Only managers need to support it."""
+    """The records of the access rules of the hosts that services have left. Only managers need to support them."""
 
 
 VERSION = int(max(Feature))

@@ -297,6 +297,12 @@ class Service:
     """The hosts that already belonged to another stack when an admin let this service route them. Routing such a host
     does not make this service's stack its owner; see `plan/ingress/ownership.py`.
     """
+    outdated_hosts: Shown[dict[str, Version]] = field(
+        factory=dict, hash=False, metadata=since(Feature.LAST_ACCESS_RULES)
+    )
+    """The hosts that had stricter access rules after this service left them, each with the store version at that time.
+    A rollback does not route such a host on the basis of an older revision.
+    """
 
     @property
     def is_run_waived(self) -> bool:

@@ -280,11 +280,13 @@ class LastAccessRule:
     """An `auth` or `allow` rule that a host had when one of a stack's services left it."""
 
     route: Route
-    """The host and the rule. The secret is not pinned, because this record retains none of its versions."""
+    """The host and its rule, if any. The secret is not pinned, because this record retains none of its versions."""
     version: Version
     """The store version at which the host had the rule."""
     locked_release: int = 0
     """The number of the release that must not loosen the rule, or 0."""
+    is_lost: bool = False
+    """True if the host's last rules are not known. With an empty host, this holds for every host without a record."""
 
 
 @class_since(Feature.RELEASES)

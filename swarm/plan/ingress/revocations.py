@@ -25,6 +25,7 @@ from swarm.model.objects import Service
 from swarm.model.specs import LATEST_FILE_NUMBER, Route, ServiceSpec
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
+from swarm.plan.ingress.last_rules import find_last_rules
 from swarm.plan.ingress.ownership import get_owning_stack
 from swarm.plan.ingress.protection import AccessRules, RuleKey, format_hosts, list_rule_keys, map_rules, replace_rules
 from swarm.plan.ingress.rollback import keep_current_routes
@@ -52,8 +53,11 @@ def keep_revocations(
         (host, key), route = rule, wanted.get(rule)
         if view.routes.list_uses(host):
             chosen = _choose_rule(view, spec.name, rule, route, leaving)
+        elif (known := find_last_rules(view, spec, host)) is None:
+            closed.add(host)
+            continue
         else:
-            last = [_drop_revoked_logins(view, key, it) for it in _list_last_rules(view, spec, rule)]
+            last = [_drop_revoked_logins(view, key, it) for it in known if getattr(it, key)]
             chosen = route and _drop_revoked_logins(view, key, route)
             if not is_at_least_as_strict(view, key, [chosen] if chosen else [], last):
                 chosen = merge_rules(view, key, last)
@@ -88,23 +92,6 @@ def _choose_rule(
     replaced = [*own, *(use.route for use in uses if (use.service_id, host) in leaving)]
     locks_out = bool(uses) and admits_nobody(view, key, [wanted, *(use.route for use in uses)])
     return wanted if is_at_least_as_strict(view, key, [wanted], replaced) and not locks_out else current
-
-
-def _list_last_rules(view: StoreView, spec: ServiceSpec, rule: RuleKey) -> list[Route]:
-    """Return the routes that had the rule when the stack of `spec` last routed the host."""
-    host, key = rule
-    revisions = [
-        revision
-        for revision in view.routes.find_overlapping_revisions(host)
-        if get_owning_stack(revision.spec) == get_owning_stack(spec)
-        and any(route.host == host for route in revision.spec.routes)
-    ]
-    newest = max(revisions, key=lambda revision: revision.version, default=None)
-    stack = view.stacks.get(spec.labels.get(STACK_LABEL, ""))
-    records = [it for it in (stack.last_rules if stack else ()) if it.route.host == host]
-    is_recorded = newest is None or any(it.version >= newest.version for it in records)
-    routes = [it.route for it in records] if newest is None or is_recorded else newest.spec.routes
-    return [route for route in routes if route.host == host and getattr(route, key)]
 
 
 def _drop_revoked_logins(view: StoreView, key: str, route: Route) -> Route:

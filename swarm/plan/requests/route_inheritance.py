@@ -11,15 +11,13 @@ from collections.abc import Callable, Iterable, Iterator
 from attrs import evolve
 
 from swarm.model.changes import Change, Delete, Kind, Transaction, Update
-from swarm.model.features import Feature
 from swarm.model.ids import Instant, ServiceId
 from swarm.model.ingress.syntax import ACCESS_KEYS
-from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.specs import Route, ServiceSpec
-from swarm.model.stacks import LastAccessRule, Stack
 from swarm.model.states import UpdateState
 from swarm.model.store.view import StoreView
+from swarm.plan.ingress.last_rules import record_last_rules
 from swarm.plan.ingress.protection import (
     AccessRules,
     RuleKey,
@@ -31,11 +29,6 @@ from swarm.plan.ingress.protection import (
 from swarm.plan.ingress.revocations import describe_kept_rules, find_heirs
 from swarm.plan.requests.routes import WARNINGS_MAX
 from swarm.plan.services.revise import revise_service
-
-LAST_RULES_MAX = 200
-"""The maximum number of a stack's `last_rules`. Every step of a release rewrites them."""
-LAST_RANGES_MAX = 2_000
-"""The maximum number of address ranges in them, which keeps the stack far below the size limit of a log entry."""
 
 
 def pass_on_access_rules(
@@ -60,7 +53,7 @@ def pass_on_access_rules(
     route_changes = [*_iter_route_changes(view, transaction)]
     exempt = _list_declared_without_rules(declared if route_changes else ())
     inherited: dict[ServiceId, AccessRules] = {}
-    warnings, stacks = [], dict[str, Stack]()
+    warnings, departures = [], []
     for service, routes, is_rollback in route_changes:
         left = {route.host for route in service.spec.routes} - {route.host for route in routes}
         locked = [rule for rule in map_rules(service.spec) if rule[0] in left and (is_rollback or is_locked(rule))]
@@ -69,17 +62,18 @@ def pass_on_access_rules(
         for rule, of_rule in heirs.items():
             for id, route in of_rule.items():
                 inherited.setdefault(id, {})[rule] = route
-        if left and (stack := view.stacks.get(service.spec.labels.get(STACK_LABEL, ""))):
-            stacks[stack.name] = _record_last_rules(view, stacks.get(stack.name, stack), left, is_locked)
+        departures.append((service, left))
     changes = [*_revise_heirs(view, inherited, author, now)]
-    changes += [Update(stack) for stack in stacks.values() if stack != view.stacks.get(stack.name)]
     # If two services that set the same rule dropped it concurrently, each request would assume that the other service
     # still protects the host. A no-op update of the service that keeps the rule makes the two transactions conflict, so
     # the store refuses the later one and the leader evaluates that request again.
     holders = {id for service, routes, _ in route_changes for id in _find_other_holders(view, service, routes)}
     unchanged = holders - inherited.keys() - {service.id for service, *_ in route_changes}
     changes += map(Update, filter(None, map(view.service, sorted(unchanged))))
-    return (*transaction, *changes), warnings
+    transaction = (*transaction, *changes)
+    for service, left in departures:
+        transaction = record_last_rules(view, transaction, service, left, is_locked)
+    return transaction, warnings
 
 
 def _choose_heirs(
@@ -119,26 +113,6 @@ def _find_other_holders(view: StoreView, service: Service, routes: tuple[Route, 
         others = [use for use in view.routes.list_uses(host) if use.service_id != service.id]
         if len({use.service_id for use in others}) > 1:
             yield from (use.service_id for use in others if getattr(use.route, key))
-
-
-def _record_last_rules(view: StoreView, stack: Stack, hosts: set[str], is_locked: Callable[[RuleKey], bool]) -> Stack:
-    """Return the stack with the current rules of these hosts in its `last_rules`."""
-    if not view.versions.supports(Feature.LAST_ACCESS_RULES):
-        return stack
-    # A release takes its services off a host one by one, and the last one may not have had the strictest rule.
-    running = view.stacks.get_running_release(stack.name)
-    records = [
-        it for it in stack.last_rules if it.route.host not in hosts or (running and it.version >= running.version)
-    ]
-    for host in sorted(hosts):
-        for key in ACCESS_KEYS:
-            release = stack.release if is_locked((host, key)) else 0
-            values = dict.fromkeys(getattr(use.route, key) for use in view.routes.list_uses(host))
-            records += [LastAccessRule(Route(host, **{key: it}), view.version, release) for it in values if it]
-    records = records[-LAST_RULES_MAX:]
-    while sum(len(it.route.allow) for it in records) > LAST_RANGES_MAX:
-        del records[0]
-    return evolve(stack, last_rules=tuple(records))
 
 
 def warn_about_shared_rules(view: StoreView, spec: ServiceSpec) -> list[str]:

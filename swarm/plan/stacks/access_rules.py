@@ -23,6 +23,7 @@ from swarm.model.specs import LATEST_FILE_NUMBER, Route, ServiceSpec
 from swarm.model.stacks import Release, ReleasePhase, StackDeclaration, StackFile, StepVerb
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
+from swarm.plan.ingress.last_rules import list_rule_records
 from swarm.plan.ingress.logins import hash_logins
 from swarm.plan.ingress.protection import (
     AccessRules,
@@ -53,8 +54,8 @@ class RuleLocks:
             return True
         # The revisions with the edits are gone if the release has removed their service.
         stack, (host, key) = self.view.stacks.get(self.release.stack), rule
-        records = [it for it in (stack.last_rules if stack else ()) if it.locked_release == self.release.number]
-        return any(it.route.host == host and getattr(it.route, key) for it in records)
+        records = [it for it in list_rule_records(stack, host) if it.locked_release == self.release.number]
+        return any(it.is_lost or getattr(it.route, key) for it in records)
 
     def limit_spec(
         self, spec: ServiceSpec, leaving: Container[tuple[ServiceId, str]] = ()
@@ -162,7 +163,7 @@ def iter_rule_followers(
     rules = [rule for rule in new if not is_same_rule(rule[1], old.get(rule), new[rule]) and not locks.is_locked(rule)]
     if not rules:
         return
-    pending = _map_pending_steps(view, release)
+    pending = map_pending_steps(view, release)
     declared = {spec.name: _map_pinned_rules(view, spec) for spec in declaration.services}
     disputed = {
         rule
@@ -194,7 +195,7 @@ def iter_rule_followers(
             yield service, updates
 
 
-def _map_pending_steps(view: StoreView, release: Release) -> dict[str, StepVerb]:
+def map_pending_steps(view: StoreView, release: Release) -> dict[str, StepVerb]:
     """Return the verb of each service's pending step. A PROPAGATE step waits for no other, so it always counts."""
     stack = view.stacks.get(release.stack)
     applied = set(stack.applied) if stack is not None and stack.release == release.number else set()

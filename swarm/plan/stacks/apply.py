@@ -51,6 +51,7 @@ from swarm.plan.requests.transactions import check_manager_versions, set_change_
 from swarm.plan.requests.volumes import set_replication_rule
 from swarm.plan.services.job_triggers import does_rollback_start_run
 from swarm.plan.services.revise import revise_service
+from swarm.plan.stacks.access_order import check_interim_rules
 from swarm.plan.stacks.access_rules import RuleLocks, iter_rule_followers
 from swarm.plan.stacks.inventory import has_same_content
 from swarm.plan.stacks.jobs import is_unscheduled_job, needs_retry, waive_run
@@ -117,6 +118,8 @@ def build_step_transaction(view: StoreView, ctx: StepContext, step: ReleaseStep)
     changes, ended_rules = pass_on_access_rules(view, changes, ctx.author, ctx.now, declared, is_locked)
     changes, outdated = _revise_rule_followers(view, ctx, step, changes)
     warnings = tuple([warning for warning in warnings if warning not in outdated])
+    if step.kind == "service":
+        check_interim_rules(ctx.read_locks(view), ctx.declaration, step.name, changes)
     check_manager_versions(view, changes)
     return set_change_authors(view, changes, ctx.author, ctx.now), (*warnings, *ended_rules)
 

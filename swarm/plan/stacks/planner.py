@@ -307,7 +307,8 @@ def _apply_step(view: StoreView, stack: Stack, ctx: StepContext, index: int, *, 
     build = build_step_skipping_routes if skips_routes else build_step_transaction
     changes, warnings = build(view, ctx, step)
     # A transaction may update the stack only once, and the step may have changed its `last_rules`.
-    stack = next((it.object for it in changes if isinstance(it, Update) and isinstance(it.object, Stack)), stack)
+    updated = [change.object for change in changes if isinstance(change, Update)]
+    stack = next((it for it in updated if isinstance(it, Stack) and it.name == stack.name), stack)
     changes = tuple([change for change in changes if change != Update(stack)])
     transaction = (
         *changes,

@@ -29,7 +29,6 @@ class Story:
     def __init__(self, world: RevocationWorld) -> None:
         self.world = world
         self.revoked: set[str] = set()
-        world.checks.append(self.check)
 
     def check(self, *_: object) -> None:
         world = self.world
@@ -71,8 +70,19 @@ def test_no_revoked_client_regains_access(kind, old, new, events, broken, data):
     world.ship(world.declare_version(1, **{"x": "abcd", **old}), author=author)
     world.broken.add(broken)
     declaration, prune = world.declare_version(2, **new), data.draw(st.booleans())
-    assert world.deploy(declaration, FailurePolicy.ROLLBACK, prune=prune, author=author).problems == ()
-    story = Story(world)
+    if data.draw(st.booleans()):
+        declaration = evolve(declaration, services=tuple(evolve(it, after=()) for it in declaration.services))
+    story, rules = Story(world), set(filter(None, new.values()))
+    if world.admitted:  # only the file can admit a client that is denied now
+        granted = [max(rules, default="")] if kind == "rotation" or not rules else rules
+        story.revoked = set("abcd") - set(world.admitted) - set("abcd").intersection(*granted)
+        if not rules and not prune:
+            story.revoked = set()  # the file may leave the host to a service with looser rules
+    if problems := world.deploy(declaration, FailurePolicy.ROLLBACK, prune=prune, author=author).problems:
+        assert len(rules) > 1 or len({*{"x": "abcd", **old}.values()} - {""}) > 1
+        assert all("first deploy with the same" in it.text for it in problems)
+        return
+    world.checks.append(story.check)
     for commits, *event in events:
         story.wait(commits)
         with suppress(SwarmError):  # a rollback may have no target

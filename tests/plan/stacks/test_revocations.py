@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
+from swarm.model.changes import Delete, Kind
 from swarm.model.features import VERSION
 from swarm.model.specs import FileReference, Port
 from swarm.model.stacks import FailurePolicy, ReleaseResult
@@ -209,7 +210,8 @@ def test_host_returns_with_the_revocations_of_all_its_services_or_not_at_all(kin
     world.ship(world.declare_version(1, x="abc", y="abc"))
     world.set_clients("x", "ab")
     world.set_clients("y", "ac")
-    world.ship(world.declare_version(2), prune=True)
+    assert world.deploy(world.declare_version(2), prune=True).problems  # whichever is removed first admits a client
+    world.commit(*world.admit(tuple(Delete(Kind.SERVICE, world.service(f"shop_{it}").id) for it in "xy")))
     world.pass_time(60)
     warnings = roll_back_stack(world)
     assert (world.admitted, world.images("x")) == (admitted, ["app:1"])
