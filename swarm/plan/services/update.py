@@ -35,6 +35,7 @@ from swarm.model.store.references import find_missing_references
 from swarm.model.store.route_checks import find_route_port_conflicts
 from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.ingress.claims import record_route_claims
+from swarm.plan.ingress.last_rules import record_last_rules
 from swarm.plan.ingress.revocations import keep_revocations
 from swarm.plan.ingress.rollback import keep_contested_hosts
 from swarm.plan.scheduler.by_tie import must_outlast_placement
@@ -368,7 +369,10 @@ def _roll_back(ctx: ServiceContext, target: Revision, failure_text: str) -> Tran
         status=UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=ctx.now, message=f"rolled back: {failure_text}"),
         previous=None,
     )
-    return record_route_claims(ctx.view, transaction)
+    left = {route.host for route in ctx.service.spec.routes} - {route.host for route in spec.routes}
+    return record_last_rules(
+        ctx.view, record_route_claims(ctx.view, transaction), ctx.service, left, lambda rule: False
+    )
 
 
 class SlotNeed(Enum):

@@ -9,7 +9,7 @@ from swarm.model.changes import Delete, Kind
 from swarm.model.ids import NodeId
 from swarm.plan.ingress import last_rules
 from swarm.plan.requests.services import remove_service, rollback_service
-from tests.plan.ingress.admission_world import make_spec
+from tests.plan.ingress.admission_world import ROLLS_BACK, make_spec
 from tests.plan.stacks.revocation_world import RevocationWorld
 from tests.plan.stacks.test_revocations import roll_back_stack
 from tests.plan.stacks.world import OPERATOR, declare
@@ -95,3 +95,16 @@ def test_revocation_outlasts_its_revision(world: RevocationWorld) -> None:
     world.commit(Delete(Kind.REVISION, world.store.revision(world.service("old").id, 2).id))
     roll_back(world, "old")
     assert world.admitted == ""
+
+
+@pytest.mark.parametrize(("name", "restored"), [("shop_y", "a"), ("new", "")])
+def test_automatic_rollback_records_the_host_that_it_leaves(world: RevocationWorld, name: str, restored: str) -> None:
+    world.ship(world.declare_version(1, x="ab"))
+    world.remove_service("x")
+    world.converge(name)
+    world.broken.add("app:2")
+    world.converge(name, world.format_route("x", "a"), image="app:2", update=ROLLS_BACK)
+    world.commit(*world.admit(remove_service(world.store, name)[1]))
+    world.pass_time(60)
+    roll_back_stack(world)
+    assert world.admitted == restored
