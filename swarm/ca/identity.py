@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from enum import StrEnum
 
+from attrs import field
+
 from swarm.classes import frozen
 
 TOKEN_CREDENTIAL_PREFIX = "token/"
@@ -54,6 +56,8 @@ class Peer:
     """The credential of a user, as `token/ID` or `login/ID`. Empty for other callers, and for a login whose request an
     older manager has forwarded.
     """
+    login_name: str = field(default="", eq=False)
+    """The Unix account of a local caller other than root. It is recorded, but grants nothing."""
 
     @property
     def token_id(self) -> str:

@@ -11,7 +11,7 @@ from swarm.commands.common.input import SECRET_BYTES_MAX, describe_read_error, r
 from swarm.commands.common.listing import Listing
 from swarm.commands.common.progress import Done, Failed, Goal, Pending, Status, WaitOptions, poll, wait_for
 from swarm.model.ingress.names import normalize_host
-from swarm.model.released_phrases import ReleasedPhrase
+from swarm.model.released_phrases import is_released_polling_problem
 from swarm.wire.messages.certificates import (
     CertificateView,
     ListCertificates,
@@ -54,7 +54,7 @@ def _format_relative_time(instant: float, now: float) -> str:
 
 
 def _describe_problem(certificate: CertificateView) -> str:
-    if not certificate.next_attempt_at or ReleasedPhrase.ADDRESS_POLLED in certificate.problem:
+    if not certificate.next_attempt_at or certificate.is_polling or is_released_polling_problem(certificate.problem):
         return certificate.problem
     return f"{certificate.problem}; next attempt at {output.format_time(certificate.next_attempt_at)}"
 

@@ -16,17 +16,30 @@ from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.specs import NodeDescription
 
-NOT_ROOT_REASON = ReleasedPhrase.NOT_ROOT.value
-ENGINE_OWN_NETWORK_REASON = ReleasedPhrase.ENGINE_OWN_NETWORK.value
-ENGINE_REMOTE_REASON = ReleasedPhrase.ENGINE_REMOTE.value
-ENGINE_PODMAN_REASON = ReleasedPhrase.ENGINE_PODMAN.value
-SETUP_REASONS = frozenset({NOT_ROOT_REASON, ENGINE_OWN_NETWORK_REASON, ENGINE_REMOTE_REASON, ENGINE_PODMAN_REASON})
-"""The reasons for a missing feature that result from the node's intended configuration. Any other reason indicates a fault.
-"""
+
+class Limitation(str):
+    """A reason for a missing feature that results from the node's setup or version. Any other reason is a fault."""
+
+    __slots__ = ()
+
+
+NOT_ROOT_REASON = Limitation(ReleasedPhrase.NOT_ROOT)
+ENGINE_OWN_NETWORK_REASON = Limitation(ReleasedPhrase.ENGINE_OWN_NETWORK)
+ENGINE_REMOTE_REASON = Limitation(ReleasedPhrase.ENGINE_REMOTE)
+ENGINE_PODMAN_REASON = Limitation(ReleasedPhrase.ENGINE_PODMAN)
 _PLUGIN_DESCRIPTIONS = {
     MESH_PLUGIN: "ports that are published on every node",
     NETWORK_PLUGIN: "cluster networks",
 }
+
+
+def record_limitations(description: NodeDescription) -> NodeDescription:
+    """Return the description with each `Limitation` listed in `limitations`, because encoding drops a reason's class."""
+    pairs = (*description.lacks, *description.refused_ports, *description.refused_certificates)
+    reasons = {
+        str(reason) for _, reason in pairs if isinstance(reason, Limitation) or reason in description.limitations
+    }
+    return evolve(description, limitations=tuple(sorted(reasons)))
 
 
 def add_plugin_status(
@@ -36,7 +49,8 @@ def add_plugin_status(
     the plugin.
     """
     if unavailable_reason:
-        return evolve(description, lacks=tuple(sorted({*description.lacks, (plugin[1], unavailable_reason)})))
+        lacks = tuple(sorted({*description.lacks, (plugin[1], unavailable_reason)}))
+        return record_limitations(evolve(description, lacks=lacks))
     return evolve(description, plugins=tuple(sorted({*description.plugins, plugin})))
 
 
@@ -45,8 +59,9 @@ def fill_missing_plugin_statuses(new_description: NodeDescription, old_descripti
     runtime is not responding.
     """
     reported = {name for _, name in new_description.plugins} | {name for name, _ in new_description.lacks}
-    return evolve(
+    merged = evolve(
         new_description,
+        limitations=(*new_description.limitations, *old_description.limitations),
         plugins=tuple(
             sorted(
                 {
@@ -64,6 +79,7 @@ def fill_missing_plugin_statuses(new_description: NodeDescription, old_descripti
             )
         ),
     )
+    return record_limitations(merged)
 
 
 def get_missing_plugin_reason(description: NodeDescription, plugin: tuple[str, str]) -> str:

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from enum import StrEnum
 
+from attrs import field
+
 from swarm.classes import frozen
+from swarm.model.features import ungated
 from swarm.model.visibility import Redacted, Shown
 
 
@@ -57,3 +60,5 @@ class TaskReason:
     """The reason why this replacement task was created. It is stored separately while `text` is being used to explain
     why the task has no node yet.
     """
+    is_timed_out: Shown[bool] = field(default=False, metadata=ungated("`text` says the same"))
+    """Whether the task's run reached the job's time limit. Read it with `is_time_limit_reason`."""

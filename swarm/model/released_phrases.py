@@ -1,7 +1,9 @@
-"""Lists the parts of messages that also serve as codes between nodes, or in stored data.
+"""Lists the parts of messages that nodes before protocol version 13 use as codes, and converts them to facts.
 
-Released versions send or store these facts only as text, and search for the same words in what this version sends. The
-words are therefore part of the protocol and must never change. The rest of each message may.
+Those versions send or store these facts only as text, and search for the same words in what this version sends. The
+words must therefore never change. This version also puts each fact in a field. Only the functions here, in
+`released_facts.py` and in `error_causes.py` may match a phrase, for data that an older node has written or has stripped
+of that field.
 
 Do not add a phrase. Give a new fact a field, an exception class or an `ErrorCause`.
 """
@@ -12,7 +14,7 @@ from enum import StrEnum
 
 
 class ReleasedPhrase(StrEnum):
-    """A phrase that one node writes and another node, or a command, recognizes."""
+    """A phrase that an older node or command recognizes."""
 
     # Errors, and the reasons for closing a connection.
     NODE_REMOVED = (
@@ -28,8 +30,8 @@ class ReleasedPhrase(StrEnum):
     OLDER_VERSION = "an older version of swarm"
     OUTCOME_UNKNOWN = "the request may have taken effect"
     NO_SUCH_SERVICE = "there is no service"
-    NO_LEASE = "have no lease"
     UNKNOWN_TRANSFER_TOKEN = "no copy of these volumes is made now"
+    UNKNOWN_MOVE_TOKEN = "volume {name} does not move from here"
 
     # What a node reports about itself or about a caller.
     NO_QUORUM = "too few managers can reach each other"
@@ -53,3 +55,25 @@ class ReleasedPhrase(StrEnum):
     ROUTES_KEPT = "; not everything was restored: "
     ADDRESS_POLLED = "checking every"
     TASKS_RUNNING = "running"
+
+
+def is_released_polling_problem(problem: str) -> bool:
+    """Return True if an older leader's certificate problem says that it keeps checking the host's address."""
+    return ReleasedPhrase.ADDRESS_POLLED in problem
+
+
+def is_released_token_error(text: str) -> bool:
+    """Return True if an older node's error says that it does not know a transfer token."""
+    before, _, after = ReleasedPhrase.UNKNOWN_MOVE_TOKEN.partition("{name}")
+    return text == ReleasedPhrase.UNKNOWN_TRANSFER_TOKEN or (text.startswith(before) and text.endswith(after))
+
+
+def format_released_address(address: str, login_name: str) -> str:
+    """Return a local caller's address in the form from which an older leader reads the login name."""
+    return f"{address.removesuffix('the local socket')}{ReleasedPhrase.LOCAL_SOCKET_USER}{login_name}"
+
+
+def parse_released_address(text: str) -> tuple[str, str]:
+    """Return the address and the login name, if any, of a caller that an older manager has forwarded."""
+    prefix, phrase, login_name = text.partition(ReleasedPhrase.LOCAL_SOCKET_USER)
+    return f"{prefix}the local socket" if phrase else text, login_name

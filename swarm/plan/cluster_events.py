@@ -18,12 +18,13 @@ from swarm.model.backups.operations import BackupOperation
 from swarm.model.backups.targets import BackupTarget
 from swarm.model.certificates import HostCertificate
 from swarm.model.changes import Kind
-from swarm.model.cron.runs import TIME_LIMIT_NOTE_PREFIX, RunState
+from swarm.model.cron.runs import RunState
 from swarm.model.events import Event
 from swarm.model.ids import Instant, NodeId, Version, is_id
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
 from swarm.model.one_off import ONE_OFF_NAME_SUFFIX
 from swarm.model.placement_reasons import ReasonCode
+from swarm.model.released_facts import is_time_limit_reason
 from swarm.model.specs import ContainerSpec, Replicated
 from swarm.model.stacks import Release, ReleaseKind, ReleaseResult
 from swarm.model.states import TaskState, UpdateState
@@ -363,7 +364,7 @@ def _build_task_events(view: StoreView, change: Event, now: Instant) -> Iterator
 def is_stopped_by_time_limit(task: Task) -> bool:
     """Return True if the task has been shut down because its job's run reached the time limit."""
     is_stopped = task.status.state is TaskState.SHUTDOWN
-    return is_stopped and task.reason is not None and task.reason.text.startswith(TIME_LIMIT_NOTE_PREFIX)
+    return is_stopped and task.reason is not None and is_time_limit_reason(task.reason)
 
 
 def is_exec_recorded(old_task: object, task: Task) -> bool:

@@ -55,6 +55,8 @@ class Caller:
     """The request to record in the audit log. The router sets it if the request's transactions must be audited."""
     credential: str = ""
     """The login or access token of a user. See `Peer.credential`."""
+    login_name: str = ""
+    """The Unix account of a local caller. See `Peer.login_name`."""
 
     @property
     def is_local_actor(self) -> bool:

@@ -19,7 +19,7 @@ from typing import TypeAlias
 import trio
 
 from swarm.executors.base import Exit
-from swarm.model.released_phrases import ReleasedPhrase
+from swarm.model.error_causes import ErrorCause, has_cause
 from swarm.runtime.errors import SwarmError
 from swarm.testing.sim_node import SimNode
 from swarm.testing.world import World
@@ -156,7 +156,7 @@ async def remove_lost_node(world: World, node_id: str) -> None:
             await world.ask(pick_manager(world), RemoveNode(node_id, force=True))
         except SwarmError as error:
             world.checkers.probe(f"removal {error.code.value}")
-            if ReleasedPhrase.NO_LEASE in error.text and not world.get_running_task_ids().get(node_id):
+            if has_cause(error, ErrorCause.NO_LEASE) and not world.get_running_task_ids().get(node_id):
                 with suppress(SwarmError):  # Follow the hint in the error message.
                     await world.ask(pick_manager(world), FenceNode(node_id))
             await trio.sleep(1.0)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Container
 
 from swarm.ca.identity import Peer, PeerRole
+from swarm.model.error_causes import ErrorCause
 from swarm.model.released_phrases import ReleasedPhrase
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.registry import At, WireMessage
@@ -86,7 +87,7 @@ def _check_cluster_membership(
     if not peer.node_id:
         raise _make_denied_error(declaration, peer, "the sender's certificate has no node ID")
     if peer.node_id in removed_node_ids:
-        raise SwarmError(ErrorCode.DENIED, NODE_REMOVED_MESSAGE)
+        raise SwarmError(ErrorCode.DENIED, NODE_REMOVED_MESSAGE, ErrorCause.NODE_REMOVED.details)
 
 
 def _make_denied_error(declaration: WireMessage, peer: Peer, reason: str) -> SwarmError:

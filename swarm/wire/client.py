@@ -18,14 +18,13 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, Self, TypeVar, cast
 
-from swarm.model.released_phrases import ReleasedPhrase
 from swarm.ports.clock import monotonic_seconds
 from swarm.ports.storage.default_paths import CONTEXT_SCHEME
 from swarm.ports.storage.paths import format_start_advice
 from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.codec import decode_reply, encode_message, get_declaration
-from swarm.wire.errors import error_from_wire
+from swarm.wire.errors import error_from_wire, make_connection_error, make_outcome_unknown_error
 from swarm.wire.mux.events import CallAnswered, CallFailed, GoAwayReceived, ItemArrived, StreamEnded
 from swarm.wire.mux.frames import (
     ASK,
@@ -227,16 +226,12 @@ class LocalClient:
         self.close()
         # A login's connection is also ended from this side, when the manager is silent.
         summary = "the connection ended" if self.path.startswith(CONTEXT_SCHEME) else "the daemon ended the connection"
-        return SwarmError(ErrorCode.UNAVAILABLE, f"{summary}: {event.reason}")
+        return make_connection_error(f"{summary}: {event.reason}", event.cause)
 
     def _handle_connection_lost(self, error: OSError | None) -> SwarmError:
         self.close()
         reason_suffix = f": {error.strerror}" if error is not None and error.strerror else ""
-        text = (
-            f"the daemon at {self.path} closed the connection{reason_suffix}; {ReleasedPhrase.OUTCOME_UNKNOWN}: check before "
-            "repeating it"
-        )
-        return SwarmError(ErrorCode.UNAVAILABLE, text)
+        return make_outcome_unknown_error(f"the daemon at {self.path} closed the connection{reason_suffix}")
 
 
 def _connect_socket(path: str) -> socket.socket:

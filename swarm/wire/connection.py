@@ -197,9 +197,9 @@ class Connection:
         self._has_partial_send = True
         return self._wake_writer()
 
-    def end(self, reason: str) -> None:
+    def end(self, reason: str, cause: str = "") -> None:
         """Send the peer the reason, flush the remaining frames for up to `FLUSH_TIMEOUT_S`, then close the connection."""
-        self.mux.go_away(reason)
+        self.mux.go_away(reason, cause)
         self._scope.deadline = min(self._scope.deadline, trio.current_time() + FLUSH_TIMEOUT_S)
         self.kick()
         self._abort_calls()

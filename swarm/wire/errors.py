@@ -2,10 +2,26 @@
 
 from __future__ import annotations
 
+from swarm.model.error_causes import CAUSE_DETAIL, INTERRUPTION_DETAIL, ErrorCause
 from swarm.model.released_phrases import ReleasedPhrase
 from swarm.runtime.errors import ActorCrashed, ActorDied, AskTimeout, ErrorCode, SwarmError, WouldDeadlock
 
 OUTCOME_UNKNOWN_MESSAGE = f"{ReleasedPhrase.OUTCOME_UNKNOWN}: check before repeating it"
+
+
+def make_outcome_unknown_error(
+    interruption: str, details: dict[str, str] | None = None, code: ErrorCode = ErrorCode.UNAVAILABLE
+) -> SwarmError:
+    """Return the error for a request that was interrupted, and may or may not have taken effect."""
+    details = {**(details or {}), **ErrorCause.OUTCOME_UNKNOWN.details, INTERRUPTION_DETAIL: interruption}
+    return SwarmError(code, f"{interruption}; {OUTCOME_UNKNOWN_MESSAGE}", details)
+
+
+def make_connection_error(text: str, cause: str) -> SwarmError:
+    """Return the error for a call on a closed connection. `cause` is an `ErrorCause` value, or empty."""
+    if cause == ErrorCause.OUTCOME_UNKNOWN:
+        return make_outcome_unknown_error(text)
+    return SwarmError(ErrorCode.UNAVAILABLE, text, {CAUSE_DETAIL: cause} if cause else None)
 
 
 def error_from_wire(code: str, text: str, details: dict[str, str]) -> SwarmError:
@@ -31,9 +47,8 @@ def to_peer_error(error: SwarmError, *, was_started: bool = False) -> SwarmError
         return error
     details = {"reason": error.text, **error.details}
     if isinstance(error, ActorCrashed):
-        text = f"a daemon component crashed (see the node's log); {OUTCOME_UNKNOWN_MESSAGE}"
-        return SwarmError(error.code, text, details)
+        return make_outcome_unknown_error("a daemon component crashed (see the node's log)", details, error.code)
     text = "the node is stopping or is no longer the leader"
     if was_started:
-        return SwarmError(ErrorCode.UNAVAILABLE, f"{text}; {OUTCOME_UNKNOWN_MESSAGE}", details)
+        return make_outcome_unknown_error(text, details)
     return SwarmError(ErrorCode.UNAVAILABLE, text, {"hint": "try again", **details})

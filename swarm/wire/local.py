@@ -18,18 +18,14 @@ from contextlib import asynccontextmanager, suppress
 from typing import Protocol
 
 import trio
+from attrs import evolve
 
 from swarm.ca.identity import LOCAL, Peer
-from swarm.model.released_phrases import ReleasedPhrase
 from swarm.ports.network.net import DialError, Transport, TransportClosed
 from swarm.ports.system.login_user import get_login_name
 from swarm.wire.mux.frames import FrameError, add_length_prefix, pop_prefixed_message
 
 LOCAL_SOCKET_DESCRIPTION = "the local socket"
-LOCAL_SOCKET_USER_PREFIX = ReleasedPhrase.LOCAL_SOCKET_USER.value
-"""The text that precedes the login name in the remote address of a local client. The address appears in the service
-history.
-"""
 LISTEN_BACKLOG = 4096
 """The listen backlog of the Unix socket. The kernel caps the value at `net.core.somaxconn`, which is also the backlog
 of Docker's socket. Clients that connect without blocking, as Go clients do, are rejected when the backlog is full.
@@ -47,17 +43,17 @@ class LocalTransport:
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
         self._buffer = bytearray()
-        self._user = find_peer_login_name(stream.socket)
+        self._peer = evolve(LOCAL, login_name=find_peer_login_name(stream.socket))
 
     @property
     def peer(self) -> Peer:
         """The peer, which is always a local operator."""
-        return LOCAL
+        return self._peer
 
     @property
     def remote_address(self) -> str:
-        """A description of the local socket. It includes the login name of the connected user, unless that user is root."""
-        return f"{LOCAL_SOCKET_USER_PREFIX}{self._user}" if self._user else LOCAL_SOCKET_DESCRIPTION
+        """A description of the local socket."""
+        return LOCAL_SOCKET_DESCRIPTION
 
     async def send(self, data: bytes) -> None:
         try:

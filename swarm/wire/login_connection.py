@@ -23,9 +23,9 @@ from wsproto.connection import ConnectionState
 from wsproto.events import BytesMessage, CloseConnection, Ping, TextMessage
 from wsproto.frame_protocol import CloseReason
 
+from swarm.model.error_causes import ErrorCause
 from swarm.ports.clock import monotonic_seconds
 from swarm.ports.storage.user_logins import load_login
-from swarm.wire.errors import OUTCOME_UNKNOWN_MESSAGE
 from swarm.wire.login_dial import TLS_RECORD_BYTES, ManagerSocket, dial_any_manager
 from swarm.wire.mux.frames import (
     FRAME_BATCH_BYTES,
@@ -184,8 +184,8 @@ class _ConnectionThread(Thread):
 
     def _give_up(self, problem: str) -> None:
         """Disconnect, and tell the command what is wrong with the manager."""
-        reason = f"the manager at {self._manager.address} {problem}; {OUTCOME_UNKNOWN_MESSAGE}"
-        self._to_command += add_length_prefix(self._encode_batch([(GO_AWAY, reason)]))
+        reason = f"the manager at {self._manager.address} {problem}"
+        self._to_command += add_length_prefix(self._encode_batch([(GO_AWAY, reason, ErrorCause.OUTCOME_UNKNOWN.value)]))
         self._disconnect()
 
     def _disconnect(self) -> None:

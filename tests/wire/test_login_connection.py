@@ -295,5 +295,6 @@ async def test_oversized_message_ends_the_connection(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(login_connection, "MESSAGE_BYTES_MAX", 1000)
     async with connect() as (command, manager):
         await manager.send(bytes(1001))
-        ((kind, reason),) = f.decode_batch(await command.receive())
+        ((kind, reason, cause),) = f.decode_batch(await command.receive())
+        assert cause == "outcome-unknown"
     assert kind == f.GO_AWAY and "exceeds the limit" in reason

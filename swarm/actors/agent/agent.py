@@ -44,6 +44,7 @@ from swarm.actors.agent.tasks.tasks import AgentTasks
 from swarm.actors.agent.usage import MeasuredTask, UsageCollector
 from swarm.executors.base import Executor, ExecutorError, Workload
 from swarm.executors.guarded import GuardedExecutor
+from swarm.model.error_causes import ErrorCause
 from swarm.model.ids import NodeId, TaskId
 from swarm.model.specs import NodeDescription
 from swarm.model.states import TaskState
@@ -60,9 +61,7 @@ from swarm.runtime import (
     Turn,
     handles,
 )
-from swarm.wire.authorize import NODE_REMOVED_MESSAGE
 from swarm.wire.messages.dispatcher import (
-    NOT_A_MEMBER_MESSAGE,
     Assignments,
     GetLeaveWarnings,
     LeaveNode,
@@ -134,6 +133,7 @@ class Agent(TaskAccessHandlers):
         """The sequence number of the last assignments received in this session."""
         self._swept = False
         self._waiting = "looking for a manager"
+        self._waiting_cause: ErrorCause | None = None
         self._refused = ""
         self._leaving: list[Later[None]] = []
 
@@ -213,6 +213,7 @@ class Agent(TaskAccessHandlers):
         self._set_session(message)
         self._session_number, self._sequence = message.number, None
         self._waiting = self._refused = ""
+        self._waiting_cause = None
         log.info("registered with the dispatcher through manager %s", message.manager)
 
     @handles(SessionDown)
@@ -220,10 +221,9 @@ class Agent(TaskAccessHandlers):
         """Record that the session has ended. Running tasks are not affected."""
         if message.why != self._waiting:
             log.info("no session with a dispatcher: %s", message.why)
-        self._waiting = message.why
+        self._waiting, self._waiting_cause = message.why, message.cause
         self._refused = message.why if message.denied else self._refused
-        # Recognize a removed node by the error's text, because a closed connection has a reason but no error code.
-        if NODE_REMOVED_MESSAGE in message.why or NOT_A_MEMBER_MESSAGE in message.why:
+        if message.cause in (ErrorCause.NODE_REMOVED, ErrorCause.NOT_A_MEMBER):
             await self._node.tell(NodeRemoved())
         if message.is_copy:
             log.error("%s", message.why)
@@ -366,6 +366,8 @@ class Agent(TaskAccessHandlers):
             refused=self._refused,
             grace_s=self._tasks.grace_s,
             notes=tuple(filter(None, (self._tasks.refusal_reason, self._strays.note, *self._describer.notes))),
+            runtime_notes=self._describer.runtime_notes,
+            awaits_leader=self._waiting_cause is ErrorCause.NO_QUORUM,
         )
         self.answer_in_job(turn, self._add_running_count, status)
 
@@ -449,7 +451,9 @@ class Agent(TaskAccessHandlers):
         session = self._session
         if session is None:
             raise SwarmError(
-                ErrorCode.UNAVAILABLE, f"cannot notify a manager that this node is leaving: {self._waiting}"
+                ErrorCode.UNAVAILABLE,
+                f"cannot notify a manager that this node is leaving: {self._waiting}",
+                self._waiting_cause.details if self._waiting_cause else None,
             )
         self.answer_in_job(
             turn, partial(session.dispatcher.ask, LeaveNode(session.session_id), timeout_s=AGENT_REQUEST_TIMEOUT_S)

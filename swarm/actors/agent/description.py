@@ -126,7 +126,12 @@ class NodeDescriber:
     @property
     def notes(self) -> tuple[str, ...]:
         """One note for each runtime kind that was unavailable at the last refresh, with the reason."""
-        return tuple(format_unresponsive_runtime_note(kind, reason) for kind, reason in self._unresponsive.items())
+        return tuple(note for _, note in self.runtime_notes)
+
+    @property
+    def runtime_notes(self) -> tuple[tuple[str, str], ...]:
+        """The `notes` as (runtime kind, note) pairs."""
+        return tuple((kind, format_unresponsive_runtime_note(kind, why)) for kind, why in self._unresponsive.items())
 
     def _log_availability_changes(self, unresponsive: dict[str, str]) -> None:
         """Log each change in an executor's availability once."""

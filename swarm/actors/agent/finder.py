@@ -91,8 +91,9 @@ class _RemoteManager:
     def dispatcher(self) -> Ref:
         return self.link.ref("dispatcher")
 
-    async def wait_closed(self) -> str:
-        return await self.link.wait_closed()
+    async def wait_closed(self) -> SwarmError:
+        reason = await self.link.wait_closed()
+        return SwarmError(ErrorCode.UNAVAILABLE, reason, self.link.make_closed_error().details)
 
     def release(self, *, succeeded: bool, error: SwarmError | None = None) -> None:
         # A manager that lost power is silent, while its link stays open for another half minute.
@@ -108,7 +109,7 @@ class _LocalManager:
     node_id: NodeId
     dispatcher: Ref
 
-    async def wait_closed(self) -> str:
+    async def wait_closed(self) -> SwarmError:
         await trio.sleep_forever()
 
     def release(self, *, succeeded: bool, error: SwarmError | None = None) -> None:

@@ -60,6 +60,10 @@ class AgentStatus:
     """
     notes: tuple[str, ...] = ()
     """Notes that explain what this node currently cannot run, and why."""
+    runtime_notes: tuple[tuple[str, str], ...] = ()
+    """The `notes` that report an unresponsive runtime, as (runtime kind, note) pairs."""
+    awaits_leader: bool = False
+    """Whether the node is not ready because no leader is known."""
 
 
 @frozen

@@ -14,6 +14,7 @@ import trio
 from swarm.actors.agent.description import NodeDescriber
 from swarm.backoff import Backoff
 from swarm.classes import frozen
+from swarm.model.error_causes import ErrorCause, find_cause
 from swarm.model.ids import NodeId
 from swarm.model.specs import NodeDescription
 from swarm.ports.entropy import Entropy
@@ -49,7 +50,7 @@ class ManagerConnection(Protocol):
         """A reference to the cluster's dispatcher, routed through this manager."""
         ...
 
-    async def wait_closed(self) -> str:
+    async def wait_closed(self) -> SwarmError:
         """Wait until the connection closes, and return the reason."""
         ...
 
@@ -104,6 +105,7 @@ class SessionDown(Message):
     """Whether a manager rejected the node itself, in which case retrying does not help."""
     is_copy: bool = False
     """Whether another host is running with this node's identity. If so, no further session is opened."""
+    cause: ErrorCause | None = None
 
 
 class SessionLoop:
@@ -118,6 +120,7 @@ class SessionLoop:
         self._entropy = entropy
         self._incarnation = incarnation_id
         self._number = 0
+        self._end_cause: ErrorCause | None = None
         self._scope = trio.CancelScope()
         self._end_reason = ""
         self._error: SwarmError | None = None
@@ -142,21 +145,22 @@ class SessionLoop:
             with self._backoff_scope:
                 await trio.sleep(self._entropy.uniform(0.0, self._backoff.delay_s))
             self._number += 1
+            self._end_cause = None
             self._scope, self._end_reason, self._error, self._registered = trio.CancelScope(), "", None, False
             with self._scope:
                 await self._run_session(self._number)
             if self._registered:
                 self._backoff.reset()
             self._backoff.increase()  # also after a good session, so that agents do not all reconnect at once
-            down = _make_session_down(self._number, self._end_reason, self._error)
+            down = _make_session_down(self._number, self._end_reason, self._end_cause, self._error)
             await self._agent.tell(down)
             if down.is_copy:
                 return
 
-    def _end_current_session(self, reason: str) -> None:
+    def _end_current_session(self, reason: str, error: SwarmError | None = None) -> None:
         # Keep the first reason, since later ones are only consequences of it.
         if not self._end_reason:
-            self._end_reason = reason
+            self._end_reason, self._end_cause = reason, find_cause(error) if error else None
         self._scope.cancel()
 
     async def _run_session(self, session_number: int) -> None:
@@ -187,7 +191,7 @@ class SessionLoop:
                     nursery.start_soon(self._forward_session_items, session_number, session_items)
         except SwarmError as error:
             self._error = error
-            self._end_current_session(error.text)
+            self._end_current_session(error.text, error)
             self._finder.update_managers(extract_manager_addresses(error))
         finally:
             if connection is not None:
@@ -214,12 +218,13 @@ class SessionLoop:
                 await self._agent.tell(SessionItemReceived(session_number, item))
         except SwarmError as error:
             self._error = error
-            self._end_current_session(error.text)
+            self._end_current_session(error.text, error)
         else:
             self._end_current_session("the dispatcher ended the session")
 
     async def _watch_connection(self, connection: ManagerConnection) -> None:
-        self._end_current_session(await connection.wait_closed())
+        error = await connection.wait_closed()
+        self._end_current_session(error.text, error)
 
     async def _send_heartbeats(self, dispatcher: Ref, opened: SessionOpened) -> None:
         period_s = opened.heartbeat_period_s
@@ -231,7 +236,7 @@ class SessionLoop:
                 answer = await dispatcher.ask(NodeHeartbeat(opened.session_id), timeout_s=timeout_s)
             except SwarmError as error:
                 self._error = error
-                self._end_current_session(f"heartbeat failed: {error.text}")
+                self._end_current_session(f"heartbeat failed: {error.text}", error)
                 return
             period_s = answer.period_s
 
@@ -244,16 +249,22 @@ class SessionLoop:
             try:
                 await dispatcher.ask(DescribeNode(session_id, description), timeout_s=CALL_TIMEOUT_S)
             except SwarmError as error:
-                self._end_current_session(f"could not update the node description: {error.text}")
+                self._end_current_session(f"could not update the node description: {error.text}", error)
                 return
             last_sent = description
 
 
-def _make_session_down(session_number: int, reason: str, error: SwarmError | None) -> SessionDown:
+def _make_session_down(
+    session_number: int, reason: str, cause: ErrorCause | None, error: SwarmError | None
+) -> SessionDown:
     if error is None:
-        return SessionDown(session_number, reason)
+        return SessionDown(session_number, reason, cause=cause)
     return SessionDown(
-        session_number, reason, denied=error.code is ErrorCode.DENIED, is_copy=CLONE_DETAIL_KEY in error.details
+        session_number,
+        reason,
+        denied=error.code is ErrorCode.DENIED,
+        is_copy=CLONE_DETAIL_KEY in error.details,
+        cause=cause,
     )
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm.actors.control.requests import OperatorApiActor
-from swarm.model.certificates import HostCertificate
+from swarm.model.certificates import CertificateProblem, HostCertificate
 from swarm.model.changes import Transaction
 from swarm.model.store.view import StoreView
 from swarm.plan.certificates import requests, steps
@@ -71,4 +71,5 @@ def _build_view(view: StoreView, record: HostCertificate) -> api.CertificateView
         problem=record.problem,
         failing_since=record.failing_since,
         next_attempt_at=record.next_attempt_at,
+        is_polling=record.awaits_check and record.problem_kind is CertificateProblem.NO_DNS,
     )

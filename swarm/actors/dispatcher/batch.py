@@ -15,6 +15,7 @@ from itertools import islice
 from attrs import define, evolve, field
 
 from swarm.model.changes import Advance, RefusalCode, Transaction, TransactionResult, Update
+from swarm.model.error_causes import ErrorCause
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.model.objects import Node, NodeStatus, TaskStatus
 from swarm.model.placement_reasons import TaskReason
@@ -121,7 +122,7 @@ class PendingWrites:
             wish = self.nodes.pop(node_id)
             node = view.node(node_id)
             if node is None:
-                notify_waiters(wish.waiters, SwarmError(ErrorCode.NOT_FOUND, format_node_not_member_error(node_id)))
+                notify_waiters(wish.waiters, make_not_member_error(node_id))
                 continue
             changed = apply_node_update(node, wish, now)
             if changed is node:
@@ -144,7 +145,7 @@ class PendingWrites:
             if result is None:
                 notify_waiters(wish.waiters, None)
             elif result.code is RefusalCode.NOT_FOUND:
-                notify_waiters(wish.waiters, SwarmError(ErrorCode.NOT_FOUND, format_node_not_member_error(node_id)))
+                notify_waiters(wish.waiters, make_not_member_error(node_id))
             else:
                 self._requeue_node(node_id, wish)
 
@@ -205,6 +206,11 @@ def apply_node_update(node: Node, node_update: PendingNodeUpdate, now: Instant) 
 def notify_waiters(waiters: Iterable[CommitCallback], error: SwarmError | None) -> None:
     for waiter in waiters:
         waiter(error)
+
+
+def make_not_member_error(node_id: NodeId) -> SwarmError:
+    """Return the error for a node that is not in the store."""
+    return SwarmError(ErrorCode.NOT_FOUND, format_node_not_member_error(node_id), ErrorCause.NOT_A_MEMBER.details)
 
 
 def format_node_not_member_error(node_id: NodeId) -> str:

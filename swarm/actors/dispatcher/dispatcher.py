@@ -16,7 +16,7 @@ from functools import partial
 import trio
 from attrs import evolve
 
-from swarm.actors.dispatcher.batch import CommitCallback, PendingNodeUpdate, format_node_not_member_error
+from swarm.actors.dispatcher.batch import CommitCallback, PendingNodeUpdate, make_not_member_error
 from swarm.actors.dispatcher.departures import TaskDeregistrationTracker
 from swarm.actors.dispatcher.permissions import (
     check_description,
@@ -137,7 +137,7 @@ class Dispatcher(Actor):
         node_id = NodeId(turn.caller.node_id)
         node = self._view.node(node_id)
         if node is None:
-            raise SwarmError(ErrorCode.NOT_FOUND, format_node_not_member_error(node_id))
+            raise make_not_member_error(node_id)
         if node.spec.membership is not Membership.ACCEPTED:
             raise SwarmError(ErrorCode.DENIED, f"node {node_id} has not been accepted into this cluster yet")
         check_description(request.description)
@@ -367,7 +367,7 @@ class Dispatcher(Actor):
 
     def _handle_node_removed(self, node_id: NodeId) -> None:
         self._presence.forget(node_id)
-        self._sessions.end(node_id, SwarmError(ErrorCode.NOT_FOUND, format_node_not_member_error(node_id)))
+        self._sessions.end(node_id, make_not_member_error(node_id))
 
     def _push_updates(self) -> None:
         if self._pushing:

@@ -126,6 +126,7 @@ class Examiner(Actor):
             release=swarm.__version__,
             state=status.state,
             notes=status.notes,
+            runtime_notes=status.runtime_notes,
             certificate_from=Instant(validity.not_before),
             certificate_until=Instant(validity.not_after),
             machine=machine,

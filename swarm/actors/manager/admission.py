@@ -16,6 +16,7 @@ from swarm.actors.manager.listener import CloseLinks
 from swarm.actors.store.messages import Committed, WatchStore
 from swarm.ca.identity import PeerRole
 from swarm.model.changes import Kind
+from swarm.model.error_causes import ErrorCause
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Node
 from swarm.model.states import Role
@@ -119,7 +120,7 @@ class PeerAdmission(Actor):
 
     async def _close_links_of_removed_nodes(self, node_ids: tuple[str, ...]) -> None:
         await trio.sleep(LINK_CLOSE_DELAY_S)
-        await self._listener.tell(CloseLinks(node_ids, NODE_REMOVED_MESSAGE))
+        await self._listener.tell(CloseLinks(node_ids, NODE_REMOVED_MESSAGE, cause=ErrorCause.NODE_REMOVED.value))
 
     async def _close_links_of_demoted_nodes(self, view: StoreView, node_ids: list[NodeId]) -> None:
         """Close the links of demoted nodes, provided that the nodes are still workers. The role is checked again

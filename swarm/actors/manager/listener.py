@@ -39,6 +39,8 @@ class CloseLinks(Message):
     node_ids: tuple[str, ...]
     reason: str
     keep_role: str = ""
+    cause: str = ""
+    """The `ErrorCause` value to send with the reason, if any."""
 
 
 class ListenerActor(AcceptingActor):
@@ -69,5 +71,7 @@ class ListenerActor(AcceptingActor):
         """Close the nodes' links, whether they were accepted or dialed."""
         nodes = frozenset(message.node_ids)
         self._links.close_where(
-            lambda link: link.peer.node_id in nodes and link.peer.role.value != message.keep_role, message.reason
+            lambda link: link.peer.node_id in nodes and link.peer.role.value != message.keep_role,
+            message.reason,
+            message.cause,
         )

@@ -46,6 +46,7 @@ from swarm.actors.raft.start import MemberStartOptions
 from swarm.actors.store.messages import ReadBarrier
 from swarm.actors.store.store import StoreActor
 from swarm.ca.identity import PeerRole
+from swarm.model.error_causes import ErrorCause
 from swarm.model.features import Feature
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.store.node_names import format_node_name
@@ -369,7 +370,7 @@ async def _connect_to_leader(node: NodeContext, handle: ManagerHandle) -> Link:
     if leadership is None or not leadership.leader_address:
         raise NoLeader(
             f"no leader is known here: {NO_QUORUM_TEXT}, or an election is in progress",
-            {"hint": NO_LEADER_HINT},
+            {"hint": NO_LEADER_HINT, **ErrorCause.NO_QUORUM.details},
         )
     if leadership.leader_node == node.node_id:
         # This happens just after an election. A link to this same node would need a handshake, and calls over it would

@@ -55,7 +55,7 @@ from swarm.executors.capabilities import (
 )
 from swarm.executors.registry import ExecutorRegistry
 from swarm.model.addresses.published_ports import MESH_PLUGIN, TUNNEL_PLUGIN
-from swarm.model.node_offers import add_plugin_status
+from swarm.model.node_offers import add_plugin_status, record_limitations
 from swarm.model.placement.generic_resources import parse as parse_resources
 from swarm.model.specs import DiskSpace, NodeDescription, Resources
 from swarm.plan.published_ports.entries import PortKey
@@ -335,6 +335,7 @@ def _build_base_description(
         has_outdated_proxy=proxy.is_outdated(),
         refused_ports=() if data_plane is None else _format_refused_ports(data_plane.get_unavailable_ports()),
     )
+    described = record_limitations(described)
     if underlay.why_not:
         described = add_plugin_status(described, TUNNEL_PLUGIN, underlay.why_not)
     return (

@@ -22,10 +22,10 @@ from swarm.actors.raft.messages import GetRaftStatus, RaftStatusView
 from swarm.actors.tunnel.messages import LeaveTunnels
 from swarm.ca.identity import PeerRole
 from swarm.classes import frozen
+from swarm.model.error_causes import ErrorCause, has_cause
 from swarm.model.states import Role
 from swarm.runtime.errors import ActorDied, AskTimeout, ErrorCode, SwarmError
 from swarm.runtime.ref import Ref, Sink
-from swarm.wire.authorize import NODE_REMOVED_MESSAGE
 from swarm.wire.messages.control import GetNode, UpdateNode
 from swarm.wire.messages.node import LeaveProgress
 
@@ -163,7 +163,7 @@ class LeaveOperation:
                 return
             except SwarmError as error:
                 # The removal closes this node's connections, which can happen before the reply is sent.
-                is_removed = NODE_REMOVED_MESSAGE in error.text
+                is_removed = has_cause(error, ErrorCause.NODE_REMOVED)
                 if is_removed and may_have_been_sent:
                     return
                 may_have_been_sent = not is_removed

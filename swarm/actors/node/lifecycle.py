@@ -23,7 +23,6 @@ from swarm.actors.node.host_resources import HostResources, open_host_resources
 from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
 from swarm.actors.node.node import NodeActor, apply_node_credentials
 from swarm.actors.node.role_states import RoleStateMachine
-from swarm.actors.raft.messages import NO_QUORUM_TEXT
 from swarm.classes import frozen
 from swarm.executors.registry import AUTO_EXECUTOR_NAME
 from swarm.ports.network.net import DialError
@@ -179,7 +178,7 @@ async def _report_startup_progress(node_actor: NodeActor, callbacks: StartCallba
         if trio.current_time() >= late_at:
             callbacks.late(status.state)
             late_at = math.inf
-        is_premature = NO_QUORUM_TEXT in status.state and trio.current_time() < grace_until
+        is_premature = status.awaits_leader and trio.current_time() < grace_until
         state = "waiting for a leader" if is_premature else status.state
         if state != last_state:
             last_state = state

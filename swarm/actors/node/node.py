@@ -272,7 +272,16 @@ class NodeActor(Actor):
             registered_through=agent.manager if agent is not None and not anonymous else NodeId(""),
             has_lost=raft.has_lost if raft is not None else False,
             http_address="" if anonymous else file.http,
+            runtime_notes=agent.runtime_notes if agent is not None and not anonymous else (),
+            awaits_leader=self._is_awaiting_leader(agent),
         )
+
+    def _is_awaiting_leader(self, agent: AgentStatus | None) -> bool:
+        if self._facts.end is not None or (agent is not None and agent.refused):
+            return False
+        if self.manager is not None and not self.manager.ready.is_set():
+            return self.manager.context is not None
+        return agent is not None and agent.awaits_leader
 
     def _collect_notes(self, agent: AgentStatus | None, raft: RaftStatusView | None) -> tuple[str, ...]:
         handle = self.manager

@@ -14,6 +14,7 @@ from typing import Any
 from attrs import define, field
 
 from swarm.actors.raft.messages import NO_QUORUM_TEXT
+from swarm.model.error_causes import ErrorCause
 from swarm.raft.errors import (
     ChangePending,
     ChangeRefused,
@@ -154,6 +155,7 @@ def make_no_leader_error() -> SwarmError:
     return SwarmError(
         ErrorCode.UNAVAILABLE,
         f"no leader is known: {NO_QUORUM_TEXT}; `swarm status` on each manager shows which ones are missing",
+        ErrorCause.NO_QUORUM.details,
     )
 
 

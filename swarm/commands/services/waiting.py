@@ -13,7 +13,6 @@ from swarm.commands.common.context import Context, ExitCode, exit_with_error
 from swarm.commands.common.progress import STALL_GRACE_S, Done, Goal, Pending, Status, WaitOptions, stream, try_wait_for
 from swarm.model.ids import TaskId
 from swarm.model.objects import Service
-from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.reports.progress import ServiceProgress, compute_stable_period_s
 from swarm.ports.clock import monotonic_seconds
 from swarm.runtime.errors import SwarmError
@@ -182,9 +181,7 @@ def format_service_progress(name: str, progress: ServiceProgress, is_removal: bo
         return ", ".join([f"{name}: {progress.text}", *progress.blocked[:2]])
     counts = f"{progress.running}/{progress.desired}" if progress.desired else ""
     if progress.converged and counts:
-        return f"{name}: {progress.text}" + (
-            " and stable" if progress.text.endswith(ReleasedPhrase.TASKS_RUNNING) else ""
-        )
+        return f"{name}: {progress.text}" + (" and stable" if progress.mode in ("replicated", "global") else "")
     has_counts = not counts or progress.text.startswith(f"{progress.running} ")
     has_error = progress.last_error in progress.text  # Always true for an empty error.
     failure = "" if has_error else f"the last task {progress.last_error}"

@@ -17,8 +17,9 @@ from swarm.commands.common.output import sanitize
 from swarm.commands.top.columns import TopList
 from swarm.commands.top.screen import LIVE_STATUS, KeyAction, Screen
 from swarm.commands.top.terminal import Terminal
-from swarm.commands.ui.daemon import DaemonConnection, describe_interruption
+from swarm.commands.ui.daemon import DaemonConnection
 from swarm.commands.ui.rows import group_explanations
+from swarm.model.error_causes import describe_interruption
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import ExplainService, FollowLogs, GetCluster
 from swarm.wire.messages.overview import SILENCE_TIMEOUT_S, WatchCluster

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import trio
 
-from swarm.model.released_phrases import ReleasedPhrase
 from swarm.runtime.errors import SwarmError
 from swarm.wire.local_link import DaemonLink, open_daemon_link
 
@@ -36,8 +35,3 @@ class DaemonConnection:
         # Only opening the link can raise this. Pass it to the caller instead of crashing the shared nursery.
         except SwarmError as error:
             task_status.started(error)
-
-
-def describe_interruption(error: SwarmError) -> str:
-    """Return the error message for an ended stream. Omit its warning about retries, which applies only to writes."""
-    return error.text.partition(f"; {ReleasedPhrase.OUTCOME_UNKNOWN}")[0]

@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 from attrs import field
 
 from swarm.classes import frozen
-from swarm.commands.ui.daemon import DaemonConnection, describe_interruption
+from swarm.commands.ui.daemon import DaemonConnection
 from swarm.commands.ui.guard import SECURITY_HEADERS, check_request
 from swarm.commands.ui.live_rows import LiveRows, build_changes_document
 from swarm.commands.ui.route_rows import build_routes_document
@@ -35,6 +35,7 @@ from swarm.http.values import (
     json_response,
     rejection_to_response,
 )
+from swarm.model.error_causes import describe_interruption
 from swarm.model.ids import NodeId
 from swarm.model.logs import Stream
 from swarm.model.objects import Revision

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from enum import StrEnum
 
+from attrs import field
+
 from swarm.classes import frozen
+from swarm.model.features import ungated
 from swarm.model.ids import Instant, NodeId
 from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.visibility import Redacted, Shown
@@ -60,6 +63,10 @@ class JobRun:
     """The lost or paused nodes that a global job's run is waiting for, or has ended without. In the latter case, the next
     run does not wait for them again.
     """
+    is_timed_out: Shown[bool] = field(default=False, metadata=ungated("`note` says the same"))
+    """Whether the run reached the job's time limit. Read it with `has_timed_out`."""
+    is_canceled: Shown[bool] = field(default=False, metadata=ungated("`note` says the same"))
+    """Whether the run was skipped because its schedule was paused or removed. Read it with `was_canceled`."""
 
     @property
     def is_open(self) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from attrs import field
 
 from swarm.classes import frozen
-from swarm.model.features import Feature, Reader, since
+from swarm.model.features import Feature, Reader, since, ungated
 from swarm.model.specs.csi_volumes import CsiPluginDescription
 from swarm.model.specs.routes import IngressSettings
 from swarm.model.specs.runtimes import Labels
@@ -187,6 +187,8 @@ class NodeDescription:
     """The vendors of `gpus`, and NVIDIA if the node has its toolkit or a card that cannot be listed, as with a broken driver."""
     cdi_devices: Shown[tuple[str, ...]] = ()
     """The names of the CDI devices that the node's engine can attach."""
+    limitations: Shown[tuple[str, ...]] = field(default=(), metadata=ungated("older versions know these reasons"))
+    """The reasons in `lacks`, `refused_ports` and `refused_certificates` that are a `Limitation`, sorted."""
 
 
 # --- the cluster ---------------------------------------------------------------------------------------------------

@@ -8,12 +8,12 @@ from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.features import Feature
 from swarm.model.ids import Instant
 from swarm.model.objects import Service
+from swarm.model.released_facts import was_canceled
 from swarm.model.reports.conditions import Check, Level
 from swarm.model.store.view import StoreView
 from swarm.plan.conditions.phrases import quote_for_shell, truncate_node_text
 from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, append_reason, condition
 from swarm.plan.conditions.subjects import SERVICE
-from swarm.plan.cron.history import SCHEDULE_STOPPED_SKIP_REASON
 
 RUN_RECOVERY_HOLD_S = 90.0
 """The recovery period of jobs. It exceeds the shortest schedule, so a job that fails every other minute raises one alert."""
@@ -63,7 +63,7 @@ def assess_missed_run(view: StoreView, job: Service, now: Instant) -> Evaluation
 
 
 def _was_missed(run: JobRun) -> bool:
-    return run.state is RunState.SKIPPED and run.note != SCHEDULE_STOPPED_SKIP_REASON
+    return run.state is RunState.SKIPPED and not was_canceled(run)
 
 
 def _find_last_run(job: Service, is_relevant: Callable[[JobRun], bool]) -> JobRun | None:

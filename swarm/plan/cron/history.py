@@ -69,7 +69,7 @@ def start_run(service: Service, now: Instant, *, started_by: str, due_at: Instan
 def cancel_queued_scheduled_run(service: Service) -> Service:
     """Skip the run that the schedule has queued, if any. A run that a user has queued stays in the queue."""
     runs = [
-        evolve(run, state=RunState.SKIPPED, note=SCHEDULE_STOPPED_SKIP_REASON)
+        evolve(run, state=RunState.SKIPPED, note=SCHEDULE_STOPPED_SKIP_REASON, is_canceled=True)
         if run.state is RunState.WAITING and run.by == STARTED_BY_SCHEDULE
         else run
         for run in service.runs
@@ -108,7 +108,8 @@ def enforce_time_limit(service: Service, now: Instant) -> Service:
         return service
     note = f"{TIME_LIMIT_NOTE_PREFIX} of {format_exact_duration(limit_s)}"
     runs = [
-        evolve(run, state=RunState.FAILED, ended_at=now, note=note) if run in overdue else run for run in service.runs
+        evolve(run, state=RunState.FAILED, ended_at=now, note=note, is_timed_out=True) if run in overdue else run
+        for run in service.runs
     ]
     # Unless it is dormant, a job without a schedule would fill the slots of the stopped tasks again.
     return replace_runs(evolve(service, is_dormant=service.spec.schedule is None), runs)

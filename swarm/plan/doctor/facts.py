@@ -183,6 +183,8 @@ class NodeFacts:
     """
     prunable_volumes: tuple[str, ...] = field(default=(), metadata=ungated("an older leader does not check them"))
     """The volumes that Docker's prune commands could delete now."""
+    runtime_notes: tuple[tuple[str, str], ...] = field(default=(), metadata=ungated("`notes` says the same"))
+    """The `notes` that report an unresponsive runtime, as (runtime kind, note) pairs."""
 
 
 @frozen

@@ -12,9 +12,10 @@ from swarm.ca.renewal import compute_renewal_time
 from swarm.classes import frozen
 from swarm.model.addresses.published_ports import USERSPACE_TUNNEL_PLUGIN
 from swarm.model.ids import Instant, NodeId
-from swarm.model.node_offers import SETUP_REASONS, iter_missing_features
+from swarm.model.node_offers import iter_missing_features
 from swarm.model.node_versions import describe_pending_restart, make_version_key
 from swarm.model.objects import Node
+from swarm.model.released_facts import find_note_runtime, is_limitation
 from swarm.model.states import Role
 from swarm.plan.conditions.phrases import (
     LOCKED_MESSAGE,
@@ -26,8 +27,6 @@ from swarm.plan.conditions.phrases import (
 )
 from swarm.plan.doctor.facts import READY_STATE, Check, ExaminationFailure, Finding, TimedNodeFacts
 from swarm.plan.doctor.host_findings import check_host
-from swarm.plan.nodes.runtimes import format_unresponsive_runtime_note
-from swarm.plan.published_ports.relay_targets import UNREACHABLE_REASON
 
 CLOCK_SKEW_MAX_S = 1.0
 """The largest acceptable clock skew, in seconds. NTP keeps clocks within milliseconds, and a larger skew visibly
@@ -188,7 +187,8 @@ def _check_capabilities(examined_node: ExaminedNode) -> Iterator[Finding]:
     for feature, reason in iter_missing_features(examined_node.node.description) if examined_node.node.number else ():
         text = f"this node cannot run tasks with {feature}: {reason}"
         remedy = "nft --version; uname -r; swarm status"
-        yield examined_node.make_finding(Check.OFFER, text, remedy, is_suggestion=reason in SETUP_REASONS)
+        is_intended = is_limitation(examined_node.node.description, reason)
+        yield examined_node.make_finding(Check.OFFER, text, remedy, is_suggestion=is_intended)
 
 
 def _build_examination_failure_finding(
@@ -222,7 +222,7 @@ def _check_stored_state(examined_node: ExaminedNode) -> Iterator[Finding]:
             text = "docker is not responding, so no containers can run here; no service currently uses containers"
         yield examined_node.make_finding(Check.RUNTIME, text, remedy, is_suggestion=is_unused)
     for port, reason in described.refused_ports:
-        if reason == UNREACHABLE_REASON:
+        if is_limitation(described, reason):
             continue  # `check_routes` reports it with the route's service
         number = port.partition("/")[0]
         remedy = f"ss -lntup {quote_for_shell(f'sport = :{number}')}"
@@ -246,9 +246,8 @@ def _check_reported_state(
     if facts.state != READY_STATE:
         yield examined_node.make_finding(Check.STATE, facts.state, "swarm status")
     # Unresponsive executors are already reported by `_check_stored_state`.
-    runtime_notes = tuple(map(format_unresponsive_runtime_note, examined_node.node.description.silent))
     for note in facts.notes:
-        if not note.startswith(runtime_notes):
+        if find_note_runtime(note, facts.runtime_notes) not in examined_node.node.description.silent:
             yield examined_node.make_finding(Check.NOTE, note, "swarm status")
     own, newest, protocol_version = facts.release, baseline.release, examined_node.node.description.version
     if own == newest and protocol_version < baseline.protocol_version:

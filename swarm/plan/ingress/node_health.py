@@ -5,6 +5,7 @@ from __future__ import annotations
 from swarm.classes import frozen
 from swarm.model.features import Feature
 from swarm.model.objects import Node
+from swarm.model.released_facts import is_limitation
 from swarm.model.reports.routes import ProblemKind, RouteProblem, Severity
 from swarm.model.specs import IngressSettings
 from swarm.model.states import Membership
@@ -13,7 +14,6 @@ from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.view import StoreView
 from swarm.plan.formatting import format_list, truncate_text
 from swarm.plan.ingress.nodes import matches_ingress_constraints
-from swarm.plan.ingress.proxy_state import SKIPPED_ROUTE_REASON
 
 NODE_TEXT_CHARS_MAX = 300
 """The maximum number of characters kept from a message that a node reports. The message is repeated for each route."""
@@ -83,7 +83,7 @@ def assess_ingress_nodes(view: StoreView) -> IngressHealth:
             text = f"{name} still runs the HAProxy binary that an upgrade has replaced"
             problems.append(RouteProblem(ProblemKind.PROXY_OUTDATED, Severity.NOTE, text, name))
         for host, reason in node.description.refused_certificates:
-            if reason == SKIPPED_ROUTE_REASON:
+            if is_limitation(node.description, reason):
                 text = f"{name} does not serve all routes of {host}: {reason}"
                 problem = RouteProblem(ProblemKind.ROUTE_SKIPPED, Severity.WARNING, text, name)
                 skipped_routes.setdefault(host, []).append(problem)

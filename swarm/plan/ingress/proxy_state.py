@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from attrs import field
 
 from swarm.classes import frozen
+from swarm.model.node_offers import Limitation
 from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.specs import RouteProtocol
 
@@ -81,7 +82,7 @@ class ProxyState:
     """
 
 
-SKIPPED_ROUTE_REASON = ReleasedPhrase.ROUTE_SKIPPED.value
+SKIPPED_ROUTE_REASON = Limitation(ReleasedPhrase.ROUTE_SKIPPED)
 """The reason that a proxy reports for a host if it has skipped one of the host's routes as invalid. This happens only
 if a newer leader has accepted the route.
 """

@@ -32,10 +32,8 @@ A Docker Engine restart takes less time than this, and with `live-restore` the c
 """
 
 
-def format_unresponsive_runtime_note(kind: str, reason: str = "") -> str:
-    """Format the note with which a node reports an unresponsive runtime. Without `reason`, return the prefix common to
-    all such notes.
-    """
+def format_unresponsive_runtime_note(kind: str, reason: str) -> str:
+    """Format the note with which a node reports an unresponsive runtime."""
     return f"no {kind} {ReleasedPhrase.RUNTIME_UNRESPONSIVE}: {reason}"
 
 

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 
 from swarm.model.addresses.published_ports import get_mesh_address, has_mesh_address
 from swarm.model.ids import NodeNumber
+from swarm.model.node_offers import Limitation
 from swarm.model.released_phrases import ReleasedPhrase
 from swarm.plan.published_ports.elements import NftMap, NftMapContent
 
@@ -17,7 +18,7 @@ HIDDEN_PROTOCOL = "hidden"
 """The protocol name that replaces `tcp` in the key of a route's hidden port. The relay accepts connections to such a
 port only from its own node.
 """
-UNREACHABLE_REASON = ReleasedPhrase.TASKS_UNREACHABLE.value
+UNREACHABLE_REASON = Limitation(ReleasedPhrase.TASKS_UNREACHABLE)
 """The error that a node reports for a hidden port if its relay cannot reach any node that runs the port's tasks."""
 
 

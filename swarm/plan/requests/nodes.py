@@ -7,11 +7,11 @@ from collections.abc import Iterable, Sequence
 from attrs import evolve
 
 from swarm.model.changes import Transaction, Update
+from swarm.model.error_causes import ErrorCause
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import Instant, NodeId, Version
 from swarm.model.objects import Node, Task
-from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Availability, NodeState, Role
 from swarm.model.store.node_names import format_node_name
@@ -92,8 +92,8 @@ def remove_node(
         hint = f"run `swarm node drain {name}` first"
         if node.status.state is not NodeState.READY:
             hint = f"make sure that the host is powered off, then run `swarm node fence {name}`"
-        text = f"node {name} may still run tasks that started before --at-most-one was set and {ReleasedPhrase.NO_LEASE}: {names}"
-        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
+        text = f"node {name} may still run tasks that started before --at-most-one was set and have no lease: {names}"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint, **ErrorCause.NO_LEASE.details})
     if running := list_possibly_running_tasks(view, node, now):
         names = _format_service_names(view, running)
         hint = f"run `swarm node drain {name}` first"

@@ -26,9 +26,9 @@ from itertools import count
 from attrs import evolve
 
 from swarm.model.changes import Advance
-from swarm.model.cron.runs import TIME_LIMIT_NOTE_PREFIX
 from swarm.model.objects import Node, Service, Task
 from swarm.model.placement_reasons import ReasonCode, TaskReason
+from swarm.model.released_facts import has_timed_out
 from swarm.model.specs import GlobalJob, ReplicatedJob
 from swarm.model.states import TaskState
 from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason
@@ -201,9 +201,10 @@ def _explain_job_stop(job: Service, task: Task, default_text: str) -> TaskReason
     """Return the reason for stopping a task of a run that is over: the time limit if the run exceeded it, and otherwise
     `default_text`.
     """
-    note = next((run.note for run in job.runs if run.number - 1 == task.job_iteration), "")
-    is_cut_short = note.startswith(TIME_LIMIT_NOTE_PREFIX) and not task.status.state.is_terminal
-    return make_task_reason(ReasonCode.JOB, note if is_cut_short else default_text)
+    run = next((run for run in job.runs if run.number - 1 == task.job_iteration), None)
+    if run is not None and has_timed_out(run) and not task.status.state.is_terminal:
+        return TaskReason(ReasonCode.JOB, run.note, is_timed_out=True)
+    return make_task_reason(ReasonCode.JOB, default_text)
 
 
 # --- global jobs ---------------------------------------------------------------------------------------------------

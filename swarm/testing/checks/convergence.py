@@ -11,9 +11,9 @@ from typing import TypeAlias
 
 from attrs import evolve
 
-from swarm.model.cron.runs import TIME_LIMIT_NOTE_PREFIX
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Service, Task, TaskStatus
+from swarm.model.released_facts import has_timed_out
 from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, TaskSpec
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.store import Store
@@ -134,9 +134,7 @@ def _find_job_problem(
     is_idle = service.is_dormant and not service.active_iterations  # a run continues when its schedule is removed
     if is_idle or (service.spec.schedule is not None and not service.last_execution):
         return f"{active_count} tasks are active although nobody has started a run" if active_count else ""
-    if any(
-        run.number == service.job_iteration + 1 and run.note.startswith(TIME_LIMIT_NOTE_PREFIX) for run in service.runs
-    ):
+    if any(run.number == service.job_iteration + 1 and has_timed_out(run) for run in service.runs):
         return f"{active_count} tasks are still active after the time limit" if active_count else ""
     completed = [
         task

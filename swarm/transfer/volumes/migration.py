@@ -1,7 +1,8 @@
 """Moves a volume's data to another node: `GET /volumes/NAME?ticket=TOKEN&have=N&last=1` over mutual TLS.
 
     200  the next pass (see `passes.py`), for a target whose last complete pass had the number N
-    403  the transfer token does not belong to a move from this node
+    403  the move could not be started on this node
+    410  the transfer token does not belong to a move from this node
     404  the volume is gone, or is not the primary of the requested generation
     409  a container still uses the volume, so the final pass must wait
     423  a container that the move would not stop uses the volume
@@ -26,6 +27,7 @@ import trio
 from swarm.classes import frozen
 from swarm.http.docker_client import EngineError
 from swarm.http.values import HandlerResult, HttpRejection, HttpRequest, Response, get_header
+from swarm.model.released_phrases import ReleasedPhrase
 from swarm.plan.volumes.node_rules import format_day
 from swarm.ports import threads
 from swarm.ports.clock import SystemClock
@@ -106,7 +108,9 @@ class VolumeMigration:
         name, token = unquote(request.path.removeprefix(MIGRATION_URL_PREFIX)), request.get_query_value("ticket")
         outgoing = self._outgoing.get(name)
         if outgoing is None or token != outgoing.request.token:
-            return HttpRejection(403, self._send_errors.get(token) or _describe_unknown_token(name))
+            return passes.reject_token(
+                self._send_errors.get(token), ReleasedPhrase.UNKNOWN_MOVE_TOKEN.format(name=name)
+            )
         move, sender, is_final = outgoing.request, outgoing.sender, request.get_query_value("last") == "1"
         try:
             await self._find_source_directory(name)
@@ -205,7 +209,7 @@ class VolumeMigration:
         async with passes.open_peer_request(self._dial, request.source, target) as (response, timeout):
             if response.status != 200:
                 text = await passes.read_error_message(response)
-                if text == _describe_unknown_token(name):
+                if passes.is_unknown_token(response.status, text):
                     raise UnknownTransferToken(text)
                 raise VolumeInUse(text) if response.status == 409 else TreeCopyError(text)
             directory = await passes.prepare_target_directory(self._engine, name)
@@ -230,10 +234,3 @@ class VolumeMigration:
             self._awaits_final_pass_until = -math.inf
         await self._volumes.run(partial(procedures.clean_up_move, volume=request.volume))
         return Done()
-
-
-def _describe_unknown_token(name: str) -> str:
-    """Return the error message for an unknown transfer token. Target nodes of all releases match on this text, so it
-    must not change.
-    """
-    return f"volume {name} does not move from here"

@@ -20,7 +20,8 @@ import trio
 
 from swarm.http.client import fetch, read_body
 from swarm.http.docker_client import parse_error_message
-from swarm.http.values import HttpRequest, Response
+from swarm.http.values import HttpRejection, HttpRequest, Response
+from swarm.model.released_phrases import is_released_token_error
 from swarm.model.volumes.markers import Generation
 from swarm.ports import threads
 from swarm.ports.storage import disk
@@ -33,6 +34,7 @@ from swarm.transfer.peers import CONNECTION_ERRORS, DialPeer
 from swarm.transfer.volumes.access import EngineVolumes
 
 CONNECT_TIMEOUT_S = 5.0
+UNKNOWN_TOKEN_STATUS = 410
 READ_TIMEOUT_S = 120.0
 """Seconds to wait for data from the source node. The source sends nothing while it reads unchanged files, which takes
 up to ten seconds per GB on a slow disk.
@@ -139,6 +141,16 @@ async def open_peer_request(
     finally:
         if stream is not None:
             await trio.aclose_forcefully(stream)
+
+
+def reject_token(send_error: str | None, unknown_token_text: str) -> HttpRejection:
+    """Return the response to a token without a transfer. `send_error` is why the transfer failed to start, if it did."""
+    return HttpRejection(403, send_error) if send_error else HttpRejection(UNKNOWN_TOKEN_STATUS, unknown_token_text)
+
+
+def is_unknown_token(status: int, text: str) -> bool:
+    """Return True if this error response means that the source does not know the transfer token."""
+    return status == UNKNOWN_TOKEN_STATUS or is_released_token_error(text)
 
 
 async def read_error_message(response: Response) -> str:

@@ -172,7 +172,7 @@ class VolumeReplication:
         token = request.path.removeprefix(REPLICATION_URL_PREFIX)
         outgoing = self._outgoing.get(token)
         if outgoing is None:
-            return HttpRejection(403, dict(self._send_errors.values()).get(token, UNKNOWN_TOKEN_TEXT))
+            return passes.reject_token(dict(self._send_errors.values()).get(token), UNKNOWN_TOKEN_TEXT)
         if request.get_query_value("hold") or request.get_query_value("origins"):
             return await self._handle_volume_group_request(request, outgoing)
         name = request.get_query_value("volume")
@@ -392,7 +392,7 @@ class VolumeReplication:
         ):
             if response.status != 200:
                 text = await passes.read_error_message(response)
-                if text == UNKNOWN_TOKEN_TEXT:
+                if passes.is_unknown_token(response.status, text):
                     raise UnknownTransferToken(text)
                 raise PauseTooLong(text) if response.status == PAUSE_TOO_LONG_STATUS else TreeCopyError(text)
             return cattrs.structure(json.loads(await read_body(response)), _SourceStatus)

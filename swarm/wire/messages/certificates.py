@@ -5,6 +5,7 @@ from __future__ import annotations
 from attrs import field
 
 from swarm.classes import frozen
+from swarm.model.features import ungated
 from swarm.model.ids import Instant
 from swarm.model.ingress.names import find_host_problem
 from swarm.model.users import UserRole
@@ -32,6 +33,8 @@ class CertificateView:
     problem: Redacted[str]
     failing_since: Shown[Instant]
     next_attempt_at: Shown[Instant]
+    is_polling: Shown[bool] = field(default=False, metadata=ungated("`problem` says the same"))
+    """Whether the leader keeps checking the host's address, and orders as soon as it points at the cluster."""
 
 
 @wire_message("certificates.list", to="certificates", at=At.LEADER, roles=OPERATORS)

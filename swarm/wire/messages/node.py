@@ -4,7 +4,10 @@ node's agent.
 
 from __future__ import annotations
 
+from attrs import field
+
 from swarm.classes import frozen
+from swarm.model.features import ungated
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.model.logs import LogOptions
 from swarm.model.logs import TaskLogLine as TaskLogLine
@@ -74,6 +77,10 @@ class NodeStatusView:
     """The host:port on which this node serves metrics and web pages. Empty if it has no HTTP port."""
     is_locked: Shown[bool] = False
     """Whether this is a locked manager, which does nothing until it gets its unlock key."""
+    runtime_notes: Redacted[tuple[tuple[str, str], ...]] = field(default=(), metadata=ungated("only the node reads it"))
+    """The `notes` that report an unresponsive runtime, as (runtime kind, note) pairs."""
+    awaits_leader: Shown[bool] = field(default=False, metadata=ungated("only the node reads it"))
+    """Whether the node is not ready because no leader is known."""
 
 
 @wire_message("node.status", to="node", at=At.NODE, roles=ANYONE)

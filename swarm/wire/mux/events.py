@@ -78,6 +78,8 @@ class GoAwayReceived(NamedTuple):
     """The peer is closing the connection for the given reason. All outgoing calls have ended."""
 
     reason: str
+    cause: str = ""
+    """An `ErrorCause` value, or empty."""
 
 
 MuxEvent: TypeAlias = (

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, TypeAlias
 import msgpack
 
 from swarm.ca.identity import Peer, PeerRole
+from swarm.model.released_phrases import format_released_address, parse_released_address
 
 VERSION = 1
 """The protocol version. Both sides send theirs in Hello, and the newer side must speak the older version."""
@@ -134,7 +135,7 @@ _FRAME_SHAPES: dict[int, tuple[int, tuple[Any, ...]]] = {
     FAIL: (4, (int, int, str, str, dict)),
     CANCEL: (2, (int, int, str)),
     PING: (3, (int, int, bool)),
-    GO_AWAY: (2, (int, str)),
+    GO_AWAY: (2, (int, str, str)),
     WANT: (2, (int, str)),
 }
 
@@ -262,8 +263,12 @@ def encode_caller(peer: Peer, address: str) -> tuple[str, ...]:
 
     For a user, the start of the certificate's validity is appended, because the leader rejects certificates that were
     issued before a revocation. The credential and the certificate's expiry follow; an older leader ignores them.
+
+    A local caller's address and login name come last. An older leader reads both from the fourth element.
     """
     caller = (peer.role.value, peer.node_id, peer.cluster_id, address)
+    if peer.login_name:
+        return (*caller[:3], format_released_address(address, peer.login_name), "", "", "", address, peer.login_name)
     if peer.role is not PeerRole.PERSON:
         return caller
     return (*caller, repr(peer.valid_from), peer.credential, repr(peer.expires_at))
@@ -274,9 +279,10 @@ def decode_caller(caller: Sequence[object]) -> tuple[Peer, str]:
     if len(caller) < 4 or not all(isinstance(part, str) for part in caller):
         raise FrameError("a forwarded caller must be a (role, node, cluster, address) tuple of strings")
     role, node_id, cluster_id, address = (str(part) for part in caller[:4])
+    address, login_name = map(str, caller[7:9]) if len(caller) >= 9 else parse_released_address(address)
     try:
         valid_from, expires_at = float(str(*caller[4:5]) or 0.0), float(str(*caller[6:7]) or 0.0)
-        return Peer(PeerRole(role), node_id, cluster_id, expires_at, valid_from, str(*caller[5:6])), address
+        return Peer(PeerRole(role), node_id, cluster_id, expires_at, valid_from, str(*caller[5:6]), login_name), address
     except ValueError:
         raise FrameError(f"a forwarded caller has the unknown role {role!r} or an invalid timestamp") from None
 

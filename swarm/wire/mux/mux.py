@@ -66,6 +66,8 @@ class Mux:
         self.limits = limits
         self.over = ""
         """The reason the connection was closed. Empty while it is open."""
+        self.peer_cause = ""
+        """The `ErrorCause` value in the peer's GoAway, if any."""
         self._next_call_number = 1 if is_dialer else 2
         self._parity = self._next_call_number & 1
         self._last_incoming_number = 0
@@ -190,11 +192,11 @@ class Mux:
         """Ask the dialer to open a lane."""
         self._enqueue_frame(FRAME_OVERHEAD_BYTES + len(lane), (WANT, lane))
 
-    def go_away(self, reason: str) -> None:
+    def go_away(self, reason: str, cause: str = "") -> None:
         """Close the connection and send the peer the reason. Nothing is sent or accepted afterward."""
         if self.state is MuxState.OVER:
             return
-        frame = (GO_AWAY, truncate_text(reason))
+        frame = (GO_AWAY, truncate_text(reason), cause) if cause else (GO_AWAY, truncate_text(reason))
         # Queued calls may not be sent before the peer's Hello, so drop them and send only the GoAway.
         if self.state is MuxState.NEW:
             self._outbox.clear()
@@ -274,9 +276,9 @@ class Mux:
     def _on_go_away(self, call: OpenCall | None, frame: Frame) -> None:
         self._outbox.clear()
         self.outbox_bytes = 0
-        _, reason = frame[:2]
+        _, reason, self.peer_cause = (*frame, "")[:3]
         self._mark_closed(reason)
-        self._events.append(e.GoAwayReceived(reason))
+        self._events.append(e.GoAwayReceived(reason, self.peer_cause))
 
     def _on_open(self, call: OpenCall | None, frame: Frame) -> None:
         opened = Open(*frame[:9])

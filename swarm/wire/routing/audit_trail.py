@@ -38,7 +38,6 @@ from swarm.plan.audit.backlog import (
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller, Ref
 from swarm.wire.audit_rules import AuditOperation, AuditScope, AuditTiming, describe_request, get_audit_scope
-from swarm.wire.local import LOCAL_SOCKET_USER_PREFIX
 from swarm.wire.messages.audit import SubmitRecords
 
 log = logging.getLogger(__name__)
@@ -69,8 +68,7 @@ def format_author(caller: Caller, local_node_id: NodeId) -> NodeId:
     if caller.role == PeerRole.PERSON.value:
         return NodeId(f"{USER_PREFIX}{caller.node_id}")
     node = NodeId(caller.node_id) or local_node_id
-    _, _, login = caller.address.partition(LOCAL_SOCKET_USER_PREFIX)
-    return NodeId(f"{login}{USER_PREFIX}{node}") if login else node
+    return NodeId(f"{caller.login_name}{USER_PREFIX}{node}") if caller.login_name else node
 
 
 class AuditTrail:
@@ -226,8 +224,6 @@ class AuditTrail:
     def _build_record(self, caller: Caller, operation: AuditOperation, result: AuditResult) -> AuditRecord:
         author = "" if caller.role == PeerRole.ANONYMOUS.value else format_author(caller, self._node_id)
         source = caller.address or "the daemon"
-        if LOCAL_SOCKET_USER_PREFIX in source:  # the author already includes the login
-            source = source.partition(LOCAL_SOCKET_USER_PREFIX)[0] + "the local socket"
         objects = operation.objects
         if operation.action in ("node.stop", "node.leave"):
             objects = (f"node/{self._node_id}",)

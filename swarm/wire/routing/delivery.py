@@ -61,7 +61,14 @@ class AuthorizedCall:
         if self.peer is link.peer:
             return link.caller
         peer = self.peer
-        return Caller(peer.node_id, peer.role.value, peer.cluster_id, self.address, credential=peer.credential)
+        return Caller(
+            peer.node_id,
+            peer.role.value,
+            peer.cluster_id,
+            self.address,
+            credential=peer.credential,
+            login_name=peer.login_name,
+        )
 
     def encode_result(self, reply: Any) -> bytes:
         """Redact and encode a reply or stream item. If encoding fails, raise a `SwarmError` that can be sent to the

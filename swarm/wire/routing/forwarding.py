@@ -11,9 +11,9 @@ from attrs import evolve
 
 from swarm.backoff import Backoff
 from swarm.ca.identity import PeerRole
-from swarm.model.released_phrases import ReleasedPhrase
 from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError, find_swarm_error
 from swarm.wire.calls import IncomingCall
+from swarm.wire.errors import make_outcome_unknown_error
 from swarm.wire.mux.frames import OFFER, STREAM, encode_caller
 from swarm.wire.registry import WireMessage
 from swarm.wire.remote import RemoteInlet
@@ -130,10 +130,7 @@ class LeaderForwarding:
             with scope:
                 await self._relay_call(link, authorized_call, relay, encode_caller(peer, authorized_call.address))
             if scope.cancelled_caught:
-                text = f"the leader changed during the request; {ReleasedPhrase.OUTCOME_UNKNOWN}"
-                raise SwarmError(
-                    ErrorCode.UNAVAILABLE, f"{text}: check before repeating it", make_error_details(declared)
-                )
+                raise make_outcome_unknown_error("the leader changed during the request", make_error_details(declared))
         except SwarmError as refusal:
             undone = refusal.code is ErrorCode.NOT_LEADER
             read = declared.may_be_stale and refusal.code is ErrorCode.UNAVAILABLE

@@ -72,7 +72,14 @@ class ImpersonatingClient:
     def caller(self) -> Caller:
         """The client's identity for actors and the audit log."""
         peer = self.person
-        return Caller(peer.node_id, peer.role.value, peer.cluster_id, self.address, credential=peer.credential)
+        return Caller(
+            peer.node_id,
+            peer.role.value,
+            peer.cluster_id,
+            self.address,
+            credential=peer.credential,
+            login_name=peer.login_name,
+        )
 
     async def _authorize_and_route(self, message: Any) -> tuple[LocalRef | RemoteRef, Callable[[Any], Any]]:
         """Authorize a message, and return its receiving actor and the function that redacts replies. A remote leader

@@ -17,13 +17,15 @@ import trio
 from attrs import evolve
 
 from swarm.ca.identity import Peer, PeerRole
+from swarm.model.error_causes import ErrorCause
 from swarm.ports.clock import Clock
 from swarm.ports.network.net import Transport
-from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import Caller
 from swarm.wire.authorize import describe_peer
 from swarm.wire.calls import RequestHandler
 from swarm.wire.connection import Connection
+from swarm.wire.errors import make_connection_error
 from swarm.wire.mux.frames import Frame
 from swarm.wire.mux.state import DEFAULT_MUX_LIMITS, MuxLimits
 from swarm.wire.registry import Lane
@@ -84,7 +86,13 @@ class Link:
     ) -> None:
         self.peer = peer
         self.caller = Caller(
-            peer.node_id, peer.role.value, peer.cluster_id, address, self.ref, credential=peer.credential
+            peer.node_id,
+            peer.role.value,
+            peer.cluster_id,
+            address,
+            self.ref,
+            credential=peer.credential,
+            login_name=peer.login_name,
         )
         """The peer's identity, in the form that is passed to the actors that handle its messages."""
         self.remote_address = address
@@ -96,6 +104,7 @@ class Link:
         self.connections: dict[str, Connection] = {}
         self.reason = ""
         """The reason the link was closed. Empty while it is open."""
+        self._cause = ""
         self._running = 0
         self._limits = ANONYMOUS_MUX_LIMITS if peer.role is PeerRole.ANONYMOUS and not is_dialer else DEFAULT_MUX_LIMITS
         self._closing = trio.Event()
@@ -126,23 +135,30 @@ class Link:
         await self._closed.wait()
         return self.reason
 
-    def close(self, reason: str) -> None:
-        """Close the link and send the peer the reason.
+    def close(self, reason: str, cause: str = "") -> None:
+        """Close the link and send the peer the reason, with an optional `ErrorCause` value.
 
         Calls in both directions fail immediately; `wait_closed` returns once everything is flushed.
         """
         if self.reason:
             return
         self.reason = reason
+        # A manager that tells a peer "this node was removed" must not conclude that it was removed itself.
+        self._cause = ErrorCause.CLOSED_LOCALLY.value if cause else self._find_peer_cause()
         self._closing.set()
         for connection in self.connections.values():
-            connection.end(reason)
+            connection.end(reason, cause)
         self._finish_if_stopped()
 
     def make_closed_error(self, reason: str = "") -> SwarmError:
         """Return the error for calls that fail because this link is closed."""
         close_reason = self.reason or reason or "the connection was closed"
-        return SwarmError(ErrorCode.UNAVAILABLE, f"the link to {self} has ended: {close_reason}")
+        return make_connection_error(
+            f"the link to {self} has ended: {close_reason}", self._cause or self._find_peer_cause()
+        )
+
+    def _find_peer_cause(self) -> str:
+        return next(filter(None, (connection.mux.peer_cause for connection in self.connections.values())), "")
 
     # --- lanes ------------------------------------------------------------------------------------------------------
     def connection(self, lane: Lane) -> Connection:

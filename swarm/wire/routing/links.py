@@ -235,10 +235,10 @@ class Links:
             for address in [address for address, shared in self._shared.items() if shared is link]:
                 del self._shared[address]
 
-    def close_where(self, condition: Callable[[Link], bool], reason: str) -> None:
+    def close_where(self, condition: Callable[[Link], bool], reason: str, cause: str = "") -> None:
         """Close all links that match `condition`, and send their peers the reason."""
         for link in [link for link in self.all if condition(link)]:
-            link.close(reason)
+            link.close(reason, cause)
 
     @property
     def has_unanswered_calls(self) -> bool:

@@ -13,6 +13,7 @@ from swarm.actors.agent.agent import Agent
 from swarm.actors.agent.config import AgentConfig
 from swarm.actors.agent.messages import SessionUpdate
 from swarm.actors.agent.tasks.volume_gate import StartGate
+from swarm.model.errors import ErrorCode
 from swarm.model.ids import FileNumber, Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.specs import ContainerSpec, FileReference, NodeDescription, Port, ProcessSpec, ServiceSpec, TaskSpec
@@ -196,9 +197,9 @@ class Connection:
     gone: trio.Event
     node_id: NodeId = NodeId("manager1")
 
-    async def wait_closed(self) -> str:
+    async def wait_closed(self) -> SwarmError:
         await self.gone.wait()
-        return "the link is gone"
+        return SwarmError(ErrorCode.UNAVAILABLE, "the link is gone")
 
     def release(self, *, succeeded: bool, error: SwarmError | None = None) -> None:
         self.goods.append(succeeded)

@@ -13,7 +13,7 @@ from swarm.model.ids import NodeId, ServiceId
 from swarm.model.store.view import StoreView
 from swarm.runtime import ErrorCode, StreamTurn, SwarmError, Turn, handles, open_scope
 from swarm.runtime.ref import Caller
-from swarm.wire.local import LOCAL_SOCKET_DESCRIPTION, LOCAL_SOCKET_USER_PREFIX
+from swarm.wire.local import LOCAL_SOCKET_DESCRIPTION
 from swarm.wire.messages.control import GetService, ServiceProgress, ServiceView, WatchService
 
 
@@ -61,8 +61,8 @@ async def test_handler_bug_is_returned_as_an_error_without_restarting_the_actor(
     [
         (Caller("", "local", "", LOCAL_SOCKET_DESCRIPTION), "me"),
         (Caller("n2", "local", "", LOCAL_SOCKET_DESCRIPTION), "n2"),
-        (Caller("", "local", "", f"{LOCAL_SOCKET_USER_PREFIX}anna"), "anna@me"),
-        (Caller("n2", "local", "", f"{LOCAL_SOCKET_USER_PREFIX}anna"), "anna@n2"),
+        (Caller("", "local", "", login_name="anna"), "anna@me"),
+        (Caller("n2", "local", "", login_name="anna"), "anna@n2"),
         (Caller("n2", "manager", "c", "10.0.0.2:4242"), "n2"),
         (Caller("anna", "person", "c", "10.0.0.9:50000"), "@anna"),
     ],

@@ -16,7 +16,8 @@ async def test_slow_startup_is_reported_once(autojump_clock: Any) -> None:
 
     async def read_status() -> Any:
         return SimpleNamespace(
-            state="ready" if trio.current_time() > began + 3 * SLOW_START_WARNING_AFTER_S else "no leader"
+            state="ready" if trio.current_time() > began + 3 * SLOW_START_WARNING_AFTER_S else "no leader",
+            awaits_leader=False,
         )
 
     began = trio.current_time()
@@ -36,7 +37,7 @@ async def test_readiness_is_reported_immediately(autojump_clock: Any) -> None:
     front = SimpleNamespace(news=trio.Event(), state="no leader")
 
     async def read_status() -> Any:
-        seen = SimpleNamespace(state=front.state)
+        seen = SimpleNamespace(state=front.state, awaits_leader=False)
         await trio.sleep(0.01)
         if front.state != "ready":
             front.state = "ready"

@@ -19,7 +19,7 @@ from swarm.wire.routing.audit_trail import AuditTrail
 from swarm.wire.routing.router import open_router
 
 ANNA = Caller("anna", "person", "cluster", "10.0.0.7:5000")
-OPERATOR = Caller("", "local", "", "the local socket of bob")
+OPERATOR = Caller("", "local", "", "the local socket", login_name="bob")
 EXEC = describe_access("task.exec", "web")
 
 

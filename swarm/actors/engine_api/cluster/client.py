@@ -19,7 +19,7 @@ from swarm.runtime.message import Request, Subscribe
 from swarm.runtime.ref import Inlet
 from swarm.wire.audit_rules import AuditOperation
 from swarm.wire.codec import get_declaration
-from swarm.wire.local import LOCAL_SOCKET_DESCRIPTION, LOCAL_SOCKET_USER_PREFIX
+from swarm.wire.local import LOCAL_SOCKET_DESCRIPTION
 from swarm.wire.routing.forwarding import LEADER_WAIT_TIMEOUT_S, NoLeader
 from swarm.wire.routing.impersonation import ImpersonatingClient
 
@@ -115,13 +115,8 @@ class ClusterClient:
         """The client that sends messages on behalf of whoever made the current HTTP request."""
         if self.person is not None:
             return self.person
-        login = operator_login.get()
-        address = (
-            f"Docker's API on {LOCAL_SOCKET_USER_PREFIX}{login}"
-            if login
-            else f"Docker's API on {LOCAL_SOCKET_DESCRIPTION}"
-        )
-        return ImpersonatingClient(self.node.router, Peer(PeerRole.LOCAL, self.node.node_id), address)
+        peer = Peer(PeerRole.LOCAL, self.node.node_id, login_name=operator_login.get())
+        return ImpersonatingClient(self.node.router, peer, f"Docker's API on {LOCAL_SOCKET_DESCRIPTION}")
 
     # --- auditing of requests that do not become messages ----------------------------------------------------------
     async def record_first(self, operation: AuditOperation) -> None:
