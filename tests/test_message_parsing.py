@@ -48,6 +48,9 @@ FOREIGN_TEXTS: dict[str, str] = {
     "wire/websocket/tls.py": "OpenSSL",
 }
 """The modules that read text other than swarm's messages, with the source of that text."""
+CONVERSIONS = {"model/error_causes.py", "model/released_facts.py", "model/released_phrases.py"}
+"""The only modules that may match a `ReleasedPhrase`."""
+RELEASED = "a released phrase"
 PROSE = re.compile(r"[a-z]{2}:? [a-z]{2}", re.IGNORECASE)
 WORD = re.compile(r"[a-z]{3}", re.IGNORECASE)
 MESSAGE = re.compile(r"(\.text|error|\.message|note|reason|problem|why|warning)\)?(\.lower\(\))?$")
@@ -61,18 +64,26 @@ def list_strings(node: ast.AST, constants: dict[str, ast.expr]) -> Iterator[str]
         case ast.Constant(value=str(text)):
             yield text
         case ast.Name(id=name) if name in constants:
-            yield from list_strings(constants[name], {})
+            yield from list_strings(constants[name], {key: it for key, it in constants.items() if key != name})
+        case ast.Attribute(value=ast.Name(id="ReleasedPhrase")):
+            yield RELEASED
+        case (
+            ast.Attribute(value=value, attr="value" | "format")
+            | ast.FormattedValue(value=value)
+            | ast.Call(func=ast.Attribute(attr="format") as value)
+        ):
+            yield from list_strings(value, constants)
         case (
             ast.JoinedStr(values=parts)
             | ast.Tuple(elts=parts)
             | ast.Set(elts=parts)
             | ast.List(elts=parts)
-            | ast.Call(func=ast.Attribute(attr="compile") | ast.Name(id="frozenset"), args=parts)
+            | ast.Call(func=ast.Attribute(attr="compile") | ast.Name(id="frozenset" | "Limitation"), args=parts)
         ):
             yield from (text for part in parts for text in list_strings(part, constants))
 
 
-def parses_message(node: ast.AST, constants: dict[str, ast.expr]) -> bool:
+def parses_message(node: ast.AST, constants: dict[str, ast.expr], reads_foreign_text: bool) -> bool:
     match node:
         case ast.Compare(left=left, comparators=[right]):
             operands = [left, right]
@@ -85,6 +96,8 @@ def parses_message(node: ast.AST, constants: dict[str, ast.expr]) -> bool:
         case _:
             return False
     texts = [text for it in operands for text in list_strings(it, constants) if WORD.search(text)]
+    if reads_foreign_text:
+        return RELEASED in texts
     return any(map(PROSE.search, texts)) or bool(texts and any(MESSAGE.search(ast.unparse(it)) for it in operands))
 
 
@@ -101,7 +114,9 @@ def find_parsers(sources: dict[str, str]) -> dict[str, list[str]]:
             module = (node.module or "").removeprefix("swarm.").replace(".", "/") + ".py"
             names = [it.name for it in node.names if it.name.isupper() and it.name in load_constants(module)]
             constants |= {name: load_constants(module)[name] for name in names}
-        if lines := [ast.unparse(node) for node in ast.walk(tree) if parses_message(node, constants)]:
+        if lines := [
+            ast.unparse(node) for node in ast.walk(tree) if parses_message(node, constants, path in FOREIGN_TEXTS)
+        ]:
             found[path] = lines
     return found
 
@@ -116,7 +131,7 @@ def list_constants(tree: ast.Module) -> Iterator[tuple[str, ast.expr]]:
 def test_only_the_text_of_other_programs_is_parsed() -> None:
     root = Path(swarm.__file__).parent
     found = find_parsers({str(path.relative_to(root)): path.read_text() for path in root.rglob("*.py")})
-    unexpected = [f"{path}: {lines}" for path, lines in sorted(found.items()) if path not in FOREIGN_TEXTS]
+    unexpected = [f"{path}: {lines}" for path, lines in sorted(found.items()) if path not in CONVERSIONS]
     assert not unexpected, "\n".join(["branch on an enum, a field or an exception class instead:", *unexpected])
 
 
@@ -125,6 +140,9 @@ def test_only_the_text_of_other_programs_is_parsed() -> None:
     [
         '"volume" in task.status.error',
         'text.startswith(f"{name} is not ready")',
+        "ReleasedPhrase.NO_QUORUM in state",
+        'text.partition(f"; {ReleasedPhrase.OUTCOME_UNKNOWN}")',
+        "A = ReleasedPhrase.NOT_ROOT.value\nALL = frozenset({A})\nit in ALL",
         're.search("timed out", line)',
         "from swarm.texts import GONE\nstate == GONE",
     ],

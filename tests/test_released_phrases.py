@@ -13,6 +13,7 @@ from swarm.model.cron.runs import JobRun
 from swarm.model.error_causes import ErrorCause, describe_interruption, find_cause
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.node_offers import Limitation, add_plugin_status, fill_missing_plugin_statuses
+from swarm.model.objects import Revision, RollbackDetails
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import NodeDescription
 from swarm.transfer.volumes.passes import is_unknown_token, reject_token
@@ -118,3 +119,9 @@ def test_unknown_transfer_token_is_recognized():
     assert is_unknown_token(403, "no copy of these volumes is made now")
     assert is_unknown_token(reject_token(None, "reworded").status, "reworded")
     assert not is_unknown_token(reject_token("the disk is full", "reworded").status, "the disk is full")
+
+
+def test_dependency_failure_of_a_rollback_is_recognized():
+    released = Revision("s", 3, None, note="automatic rollback to revision 1: a dependency cannot be met: db failed")
+    reworded = evolve(released, note="reworded", rollback=RollbackDetails("db failed"))
+    assert facts.get_dependency_failure(released) == facts.get_dependency_failure(reworded) == "db failed"

@@ -331,6 +331,20 @@ class Service:
         return may_roll_back and revision_number == self.previous
 
 
+@frozen
+class RollbackDetails:
+    """The circumstances of a service's rollback. They are empty if a user requested it."""
+
+    dependency_failure: Redacted[str] = ""
+    """The failure of a dependency that caused the rollback. Read it with `get_dependency_failure`."""
+    warnings: Redacted[tuple[str, ...]] = ()
+    """The routes and access rules that were not restored."""
+
+    def format_warnings(self) -> str:
+        """Return the warnings as a clause to append to a message, or an empty string."""
+        return f"; not everything was restored: {'; '.join(self.warnings)}" if self.warnings else ""
+
+
 @union_tag(4)
 @frozen(weakref_slot=False)
 class Revision:
@@ -349,6 +363,8 @@ class Revision:
     """The number of the stack release that made the change, or 0 if it was made outside a release."""
     has_cluster_image: Shown[bool] = False
     """Whether the spec's image was distributed by the nodes, rather than by a registry, when the revision was created."""
+    rollback: Shown[RollbackDetails | None] = field(default=None, metadata=ungated("`note` says the same"))
+    """The details of the service's rollback that created this revision, if one did."""
 
     @property
     def id(self) -> str:

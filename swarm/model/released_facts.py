@@ -6,6 +6,7 @@ import re
 from collections.abc import Collection
 
 from swarm.model.cron.runs import JobRun
+from swarm.model.objects import Revision
 from swarm.model.placement_reasons import TaskReason
 from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.specs import NodeDescription
@@ -39,6 +40,13 @@ def has_timed_out(run: JobRun) -> bool:
 def is_time_limit_reason(reason: TaskReason) -> bool:
     """Return True if a task was stopped because its run reached the job's time limit."""
     return reason.is_timed_out or reason.text.startswith(ReleasedPhrase.TIME_LIMIT_EXCEEDED)
+
+
+def get_dependency_failure(revision: Revision) -> str:
+    """Return the failure of a dependency that caused this automatic rollback, or an empty string."""
+    if revision.rollback is not None:
+        return revision.rollback.dependency_failure
+    return revision.note.partition(ReleasedPhrase.DEPENDENCY_FAILED)[2]
 
 
 def was_canceled(run: JobRun) -> bool:

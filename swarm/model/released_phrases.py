@@ -51,8 +51,6 @@ class ReleasedPhrase(StrEnum):
     SCHEDULE_STOPPED = "the schedule was paused or removed"
     TIME_LIMIT_EXCEEDED = "exceeded the time limit"
     DEPENDENCY_FAILED = "a dependency cannot be met: "
-    ROLLED_BACK = "rolled back"
-    ROUTES_KEPT = "; not everything was restored: "
     ADDRESS_POLLED = "checking every"
     TASKS_RUNNING = "running"
 

@@ -16,6 +16,7 @@ from attrs import evolve
 
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId, TaskId
 from swarm.model.objects import Service, Task
+from swarm.model.released_facts import get_dependency_failure
 from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.reports.progress import ServiceProgress
 from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
@@ -273,12 +274,13 @@ def _describe_final_failure(view: StoreView, service: Service, counts: SlotCount
     if status is not None and status.state in PAUSED_UPDATE_STATES and not status.dependency_failure:
         # Tasks that the update has yet to replace also run, but are not counted.
         done = "rolled back" if status.state is UpdateState.ROLLBACK_PAUSED else "updated"
-        return f"{counts.served} of {counts.desired} {done}; {status.message}{split_rollback_note(view, service)[1]}"
+        return f"{counts.served} of {counts.desired} {done}; {status.message}{format_rollback_warnings(view, service)}"
     if status is not None and status.state is UpdateState.ROLLBACK_COMPLETED and service.previous is None:
-        # A failed job leaves no failed task in this service, so only the revision's note records the cause.
-        cause, kept_routes = split_rollback_note(view, service)
-        _, prefix, failure = cause.partition(DEPENDENCY_FAILURE_PREFIX)
-        return "the update failed and was rolled back" + (f": {prefix}{failure}" if prefix else "") + kept_routes
+        # A failed job leaves no failed task in this service, so only the revision records the cause.
+        revision = view.revision(service.id, service.revision)
+        failure = get_dependency_failure(revision) if revision else ""
+        cause = f": {DEPENDENCY_FAILURE_PREFIX}{failure}" if failure else ""
+        return f"the update failed and was rolled back{cause}{format_rollback_warnings(view, service)}"
     if blocker.failure:
         kept = "; the old tasks keep running" if _get_update_wait(service, counts) else ""
         return f"{DEPENDENCY_FAILURE_PREFIX}{blocker.failure}{kept}"
@@ -289,11 +291,10 @@ def _describe_final_failure(view: StoreView, service: Service, counts: SlotCount
     return ""
 
 
-def split_rollback_note(view: StoreView, service: Service) -> tuple[str, str]:
-    """Return the cause of the service's automatic rollback, and a clause about the routes and rules it kept, if any."""
+def format_rollback_warnings(view: StoreView, service: Service) -> str:
+    """Return a clause about the routes and rules that the service's automatic rollback did not restore, if any."""
     revision = view.revision(service.id, service.revision)
-    cause, prefix, kept = (revision.note if revision else "").partition(ReleasedPhrase.ROUTES_KEPT)
-    return cause, prefix + kept
+    return revision.rollback.format_warnings() if revision and revision.rollback else ""
 
 
 def _format_status(service: Service, is_job_service: bool, counts: SlotCounts) -> str:

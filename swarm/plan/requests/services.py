@@ -21,10 +21,9 @@ from swarm.model.gpus import NVIDIA, format_gpu_kind
 from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber, ServiceId, Version
 from swarm.model.image import abbreviate_image
 from swarm.model.node_offers import get_missing_plugin_reason
-from swarm.model.objects import NEVER, Revision, Service, UpdateStatus
+from swarm.model.objects import NEVER, Revision, RollbackDetails, Service, UpdateStatus
 from swarm.model.process_limits import LIMIT_PLUGIN_TYPE, PROCESS_RUNTIME_KIND, list_cgroup_controllers
 from swarm.model.published_ports import list_host_ports, list_ingress_ports, list_mesh_ports
-from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.rules.limits import find_length_problems
 from swarm.model.rules.spec_changes import describe_spec_changes
 from swarm.model.rules.validate import find_spec_problems
@@ -368,7 +367,7 @@ def rollback_service(
     status = None
     if not is_job(revision.spec):
         status = UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=now, message="manually requested rollback")
-    note = format_revision_note(f"{ReleasedPhrase.ROLLED_BACK} to revision {number}", message)
+    note = format_revision_note(f"rolled back to revision {number}", message)
     spec, _ = build_restored_spec(view, service, target_revision)
     name_or_id = f"revision {number} of service {service.spec.name}"
     # The old spec is checked again: its secrets, networks or ports may have been removed or taken since.
@@ -389,6 +388,7 @@ def rollback_service(
         status=status,
         previous=service.revision,
         starts_run=starts_run,
+        rollback=RollbackDetails(),
     )
     return service.id, group
 

@@ -20,7 +20,7 @@ from swarm.model.changes import Create, Transaction, Update
 from swarm.model.cron.runs import RunState
 from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.labels import DOCO_CD_LAST_RUN_LABEL
-from swarm.model.objects import Revision, Service, UpdateStatus
+from swarm.model.objects import Revision, RollbackDetails, Service, UpdateStatus
 from swarm.model.specs import ServiceSpec
 from swarm.model.specs.services import is_job as is_job
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, UpdateState
@@ -136,6 +136,7 @@ def build_next_revision(
     status: UpdateStatus | None,
     previous: RevisionNumber | None,
     starts_run: bool = False,
+    rollback: RollbackDetails | None = None,
 ) -> Transaction:
     """Return the transaction that gives the service its next revision.
 
@@ -157,7 +158,9 @@ def build_next_revision(
         due_after=service.due_after if spec.schedule == service.spec.schedule else now,
     )
     changed = allocate_vip_numbers(view, changed)
-    revision = Revision(service.id, number, spec, now, author, note, has_cluster_image=has_cluster_image(view, spec))
+    revision = Revision(
+        service.id, number, spec, now, author, note, has_cluster_image=has_cluster_image(view, spec), rollback=rollback
+    )
     return Update(changed), Create(revision)
 
 

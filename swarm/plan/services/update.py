@@ -19,7 +19,7 @@ from attrs import define, evolve, field
 
 from swarm.model.changes import Change, Transaction, Update
 from swarm.model.ids import Instant
-from swarm.model.objects import NEVER, Revision, Task, UpdateStatus
+from swarm.model.objects import NEVER, Revision, RollbackDetails, Task, UpdateStatus
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.specs import UpdateConfig
@@ -341,7 +341,7 @@ def _apply_failure_action(
         ):
             failure_text += f"; cannot roll back to revision {target.number}: {conflict}"
         else:
-            return _roll_back(ctx, target, failure_text)
+            return _roll_back(ctx, target, failure_text, status.dependency_failure)
     paused = evolve(
         status,
         state=UpdateState.ROLLBACK_PAUSED if back else UpdateState.PAUSED,
@@ -350,15 +350,15 @@ def _apply_failure_action(
     return (Update(evolve(ctx.service, update_status=paused, updated_at=ctx.now)),)
 
 
-def _roll_back(ctx: ServiceContext, target: Revision, failure_text: str) -> Transaction:
+def _roll_back(ctx: ServiceContext, target: Revision, failure_text: str, dependency_failure: str) -> Transaction:
     """Restore an earlier revision's spec as a new revision. The failed revision does not become the rollback target."""
     spec, warnings = keep_revocations(ctx.view, build_rollback_spec(ctx.view, ctx.service, target))
     spec, hosts = keep_contested_hosts(ctx.view, ctx.service, spec)
     if hosts:
         more = f" and {len(hosts) - 1} more" if len(hosts) > 1 else ""
         warnings.append(f"the routes of {hosts[0]}{more} were not restored, because that would affect other services")
-    if warnings:
-        failure_text += ReleasedPhrase.ROUTES_KEPT + "; ".join(warnings)
+    rollback = RollbackDetails(dependency_failure, tuple(warnings))
+    failure_text += rollback.format_warnings()
     transaction = build_next_revision(
         ctx.view,
         ctx.service,
@@ -368,6 +368,7 @@ def _roll_back(ctx: ServiceContext, target: Revision, failure_text: str) -> Tran
         note=f"automatic rollback to revision {target.number}: {failure_text}",
         status=UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=ctx.now, message=f"rolled back: {failure_text}"),
         previous=None,
+        rollback=rollback,
     )
     left = {route.host for route in ctx.service.spec.routes} - {route.host for route in spec.routes}
     return record_last_rules(

@@ -19,7 +19,6 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Revision, Service, UpdateStatus
-from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, Labels, ServiceSpec
 from swarm.model.specs.services import is_job
 from swarm.model.stacks import (
@@ -307,9 +306,7 @@ def _mark_change(view: StoreView, ctx: StepContext, change: Change, before: Serv
     match change:
         case Create(object=Revision() as revision):
             note = (
-                f"{ReleasedPhrase.ROLLED_BACK} to release {release.restores}: {revision.note}"
-                if release.is_restoring
-                else revision.note
+                f"rolled back to release {release.restores}: {revision.note}" if release.is_restoring else revision.note
             )
             return Create(evolve(revision, release=release.number, note=note))
         case Create(object=Service() as service) | Update(object=Service() as service) if release.is_restoring:

@@ -17,7 +17,7 @@ from swarm.model.stacks import BACKUP_STEP_KIND, Release, ReleaseStep, Stack, St
 from swarm.model.states import FailureAction, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.filters import StableConvergenceFilter, StallGracePeriod
-from swarm.plan.progress.progress import compute_service_progress, split_rollback_note
+from swarm.plan.progress.progress import compute_service_progress, format_rollback_warnings
 from swarm.plan.slices import Slices
 from swarm.plan.stacks.steps import list_ready_steps, only_creates_services
 
@@ -208,7 +208,7 @@ def _judge_step(
     if update is not None and has_rolled_back and step.verb is not StepVerb.WAIT:
         reason = progress.last_error and f"; the last task {progress.last_error}"
         failure.text = (
-            f"{name} failed: the update failed and was rolled back{reason}{split_rollback_note(view, service)[1]}"
+            f"{name} failed: the update failed and was rolled back{reason}{format_rollback_warnings(view, service)}"
         )
     elif progress.converged or (has_rolled_back and progress.failed):
         status.finished.add(index)

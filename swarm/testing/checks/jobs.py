@@ -13,7 +13,6 @@ from swarm.model.cron.runs import STARTED_BY_SCHEDULE
 from swarm.model.events import Event
 from swarm.model.ids import ServiceId
 from swarm.model.objects import Service, Task
-from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.wire.messages.cron_runs import StartJobRun
@@ -55,7 +54,7 @@ class JobRules:
         revision = view.revision(after.id, after.revision)
         is_deployed = revision is not None and bool(revision.release)
         if before.revision != after.revision:
-            is_rollback = revision is not None and revision.note.startswith(ReleasedPhrase.ROLLED_BACK)
+            is_rollback = revision is not None and revision.rollback is not None
             return is_deployed or _does_change_ask_for_run(before.spec, after.spec, is_rollback=is_rollback)
         run = next((run for run in after.runs if run.number == after.job_iteration + 1), None)
         if run is not None and run.by == STARTED_BY_SCHEDULE:
