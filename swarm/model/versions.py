@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from swarm.model.changes import Transaction
+from typing import TYPE_CHECKING
+
 from swarm.model.features import Feature, Reader
 from swarm.model.gates import compute_version
 from swarm.model.objects import Network
@@ -13,6 +14,9 @@ from swarm.model.specs import (
     TaskSpec,
 )
 from swarm.model.stacks import StackDeclaration
+
+if TYPE_CHECKING:
+    from swarm.model.changes import Transaction  # commands send no transactions
 
 
 def compute_task_version(task: TaskSpec) -> int:
