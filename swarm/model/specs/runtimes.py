@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Annotated, TypeAlias
 
-import attrs
 from attrs import field
 
 from swarm.classes import frozen
@@ -89,7 +88,7 @@ class HealthCheck:
 
 
 @union_tag(1)
-@attrs.frozen(weakref_slot=False)  # compared in inner loops
+@frozen(weakref_slot=False)
 class ProcessSpec:
     """A plain process. `command` is the program, looked up in PATH, and its arguments. Placeholders are expanded."""
 
@@ -147,7 +146,7 @@ class Isolation:
 
 
 @union_tag(2)
-@attrs.frozen(weakref_slot=False)  # compared in inner loops
+@frozen(weakref_slot=False)
 class ContainerSpec:
     """The spec of a container: an image and how to run it. `command` overrides the image's ENTRYPOINT, and `args`
     overrides its CMD.

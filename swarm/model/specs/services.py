@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Annotated, TypeAlias
 
-import attrs
 from attrs import field
 
 from swarm.classes import frozen
@@ -41,7 +40,7 @@ class GenericResource:
     items: Shown[tuple[str, ...]] = ()
 
 
-@attrs.frozen(weakref_slot=False)  # compared in inner loops
+@frozen(weakref_slot=False)
 class Resources:
     """An amount of CPU, memory and generic resources, used for reservations, limits and node capacity."""
 
@@ -53,7 +52,7 @@ class Resources:
 NO_RESOURCES = Resources()
 
 
-@attrs.frozen(weakref_slot=False)  # compared in inner loops
+@frozen(weakref_slot=False)
 class ResourceRequirements:
     """A task's limits (0 means none) and reservations."""
 
@@ -124,7 +123,7 @@ STOP_GRACE_S = 10.0
 """The default number of seconds between the stop signal and SIGKILL."""
 
 
-@attrs.frozen(weakref_slot=False)  # compared in inner loops
+@frozen(weakref_slot=False)
 class RestartPolicy:
     """The policy for replacing a task that has exited: on which condition, after what delay and how often."""
 
@@ -182,7 +181,7 @@ class ImagePlatforms:
     """Empty if the registry's answer does not name any."""
 
 
-@attrs.frozen(weakref_slot=False)  # compared in inner loops
+@frozen(weakref_slot=False)
 class Placement:
     """The rules for which nodes a service's tasks may run on, and how they are spread."""
 
@@ -252,7 +251,7 @@ class GlobalJob:
 ServiceMode: TypeAlias = Replicated | Global | ReplicatedJob | GlobalJob
 
 
-@attrs.frozen(weakref_slot=False)  # compared in inner loops
+@frozen(weakref_slot=False)
 class TaskSpec:
     """The template for a service's tasks. When it changes, running tasks have to be replaced."""
 
