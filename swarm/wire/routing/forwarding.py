@@ -10,7 +10,8 @@ import trio
 from attrs import evolve
 
 from swarm.backoff import Backoff
-from swarm.ca.identity import PeerRole
+from swarm.ca.identity import Peer, PeerRole
+from swarm.model.error_causes import ErrorCause, find_cause
 from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError, find_swarm_error
 from swarm.wire.calls import IncomingCall
 from swarm.wire.errors import make_outcome_unknown_error
@@ -132,6 +133,9 @@ class LeaderForwarding:
             if scope.cancelled_caught:
                 raise make_outcome_unknown_error("the leader changed during the request", make_error_details(declared))
         except SwarmError as refusal:
+            if self._may_concern_another_node(refusal, peer):
+                text = "the call to the leader was interrupted by a change in the membership of the cluster"
+                raise SwarmError(ErrorCode.UNAVAILABLE, text, make_error_details(declared)) from None
             undone = refusal.code is ErrorCode.NOT_LEADER
             read = declared.may_be_stale and refusal.code is ErrorCode.UNAVAILABLE
             if not (undone or read) or relay.begun or trio.current_time() >= give_up_at:
@@ -140,6 +144,18 @@ class LeaderForwarding:
         finally:
             del self._in_flight[scope]
         return True
+
+    def _may_concern_another_node(self, error: SwarmError, caller: Peer) -> bool:
+        """Return True if the error reports a removal that the calling node could mistake for its own.
+
+        The removed node may be this manager or the leader, and a node that believes it was removed stops its proxy. If
+        the caller was removed, this manager refuses its next call after applying the removal.
+        """
+        return (
+            caller.role in (PeerRole.WORKER, PeerRole.MANAGER)
+            and caller.node_id not in self._router.removed
+            and find_cause(error) in (ErrorCause.NODE_REMOVED, ErrorCause.CLOSED_LOCALLY)
+        )
 
     async def _relay_call(
         self, link: Link, authorized_call: AuthorizedCall, relay: _StreamRelay, caller: Sequence[str]
