@@ -28,7 +28,7 @@ class VolumeLoss:
     """A description of a lost volume for the user."""
 
     text: str
-    """The problem, such as `volume pgdata is on w1, which has been lost for 4 min; newest copy: w2, 3 min old`."""
+    """The problem, such as `volume pgdata is on w1, which has been lost for 4 minutes; newest copy: w2, 3 minutes old`."""
     advice: str
     """The command that resolves the problem, and its effect. Empty if no action is needed."""
 

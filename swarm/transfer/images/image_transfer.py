@@ -458,7 +458,7 @@ def _report_progress(
     message: dict[str, Any], progress: dict[str, tuple[int, int]], on_progress: OnProgress, verb: str
 ) -> None:
     """Update the per-layer `progress` from one of the engine's progress messages, and report the total, such as
-    `fetching: 12 MB of 30 MB`.
+    `fetching: 12 MiB of 30 MiB`.
     """
     detail = message.get("progressDetail") or {}
     if message.get("status") in ("Pushing", "Downloading") and detail.get("total"):

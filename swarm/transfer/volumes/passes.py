@@ -22,6 +22,7 @@ from swarm.http.client import fetch, read_body
 from swarm.http.docker_client import parse_error_message
 from swarm.http.values import HttpRejection, HttpRequest, Response
 from swarm.model.released_phrases import is_released_token_error
+from swarm.model.text.quantities import format_size
 from swarm.model.volumes.markers import Generation
 from swarm.ports import threads
 from swarm.ports.storage import disk
@@ -107,8 +108,6 @@ def build_disk_full_error(
     name: str, receiver: TreeReceiver, space: ReceiverSpace | None, refusal: NotEnoughSpace, advice: str
 ) -> TargetDiskFull:
     """Return the error for a copy pass that the source refused because it would not fit on the target's disk."""
-    from swarm.model.text.quantities import format_size
-
     space = space or ReceiverSpace()
     needed, free = format_size(refusal.size_bytes - space.held_bytes), format_size(space.free_bytes)
     return TargetDiskFull(
