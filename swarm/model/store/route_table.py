@@ -80,6 +80,11 @@ class RouteTable:
         return seen
 
     # --- stored revisions ------------------------------------------------------------------------------------------
+    def list_revisions(self, host: str) -> list[Revision]:
+        """Return the stored revisions that route exactly this host or wildcard."""
+        found = self._by_host.get(host, {})
+        return [found[key] for key in sorted(found)]
+
     def find_overlapping_revisions(self, host: str) -> list[Revision]:
         """Return the stored revisions that route `host` or the wildcard that covers it. If `host` is itself a wildcard,
         include the revisions that route any host that it covers.

@@ -13,6 +13,7 @@ from attrs import evolve
 
 from swarm.model.changes import Delete, Kind, Transaction, Update
 from swarm.model.features import Feature
+from swarm.model.ids import ServiceId, Version
 from swarm.model.ingress.syntax import ACCESS_KEYS
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Revision, Service
@@ -55,8 +56,8 @@ def list_rule_records(stack: Stack | None, host: str) -> list[LastAccessRule]:
 
 def _list_last_revisions(view: StoreView, host: str) -> Iterable[Revision]:
     """Return each service's newest revision that routes the host."""
-    revisions = sorted(view.routes.find_overlapping_revisions(host), key=lambda it: it.number)
-    return {it.service_id: it for it in revisions if any(route.host == host for route in it.spec.routes)}.values()
+    revisions = sorted(view.routes.list_revisions(host), key=lambda it: it.number)
+    return {it.service_id: it for it in revisions}.values()
 
 
 def _has_deleted_successor(view: StoreView, revision: Revision) -> bool:
@@ -81,9 +82,12 @@ def record_last_rules(
             lost = LastAccessRule(Route(host), view.version, is_lost=True)
             stacks[stack.name] = evolve(stacks[stack.name], last_rules=(*kept, lost))
     deleted = {it.id for it in transaction if isinstance(it, Delete) and it.kind is Kind.SERVICE}
+    outdated: dict[ServiceId, dict[str, Version]] = {}
     for other, host in _iter_outdated_services(view, hosts):
         if other.id not in deleted and (own is None or other.spec.labels.get(STACK_LABEL) != own.name):
-            services[other.id] = _mark_outdated(view, services.get(other.id, other), host)
+            outdated.setdefault(other.id, {})[host] = view.version
+    for other in filter(None, map(view.service, outdated)):
+        services[other.id] = _mark_outdated(view, services.get(other.id, other), outdated[other.id])
     changes = [*transaction]
     for index, change in enumerate(changes):  # a transaction may update an object only once
         match change:
@@ -117,10 +121,10 @@ def _admits_denied_client(view: StoreView, host: str, routes: Iterable[Route]) -
     return not all(is_at_least_as_strict(view, key, known, current) for key in ACCESS_KEYS)
 
 
-def _mark_outdated(view: StoreView, service: Service, host: str) -> Service:
+def _mark_outdated(view: StoreView, service: Service, hosts: dict[str, Version]) -> Service:
     restorable = {route.host for revision in view.revisions_of(service.id) for route in revision.spec.routes}
     kept = {it: version for it, version in service.outdated_hosts.items() if it in restorable}
-    return evolve(service, outdated_hosts={**kept, host: view.version})
+    return evolve(service, outdated_hosts=kept | hosts)
 
 
 def _add_records(view: StoreView, stack: Stack, hosts: set[str], is_locked: Callable[[RuleKey], bool]) -> Stack:
@@ -142,8 +146,9 @@ def _add_records(view: StoreView, stack: Stack, hosts: set[str], is_locked: Call
 
 def _evict_records(records: list[LastAccessRule]) -> tuple[LastAccessRule, ...]:
     """Return the records of the newest hosts that fit, after a record for the others unless those were all public."""
-    kept = [it for it in records if it.route.host != _EVICTED_HOSTS]
-    while len(kept) > LAST_RULES_MAX or sum(len(it.route.allow) for it in kept) > LAST_RANGES_MAX:
+    overflow = {_EVICTED_HOSTS, *(it.route.host for it in records[:-LAST_RULES_MAX])}
+    kept = [it for it in records if it.route.host not in overflow]
+    while sum(len(it.route.allow) for it in kept) > LAST_RANGES_MAX:
         kept = [it for it in kept if it.route.host != kept[0].route.host]
     hosts = {it.route.host for it in kept}
     lost = [it for it in records if it.route.host not in hosts and (it.is_lost or it.route.auth or it.route.allow)]

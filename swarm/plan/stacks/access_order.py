@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from itertools import chain
 
 from swarm.model.changes import Create, Delete, Kind, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
@@ -37,12 +38,12 @@ def check_interim_rules(locks: RuleLocks, declaration: StackDeclaration, name: s
         for it, verb in map_pending_steps(view, locks.release).items()
         if verb not in (StepVerb.WAIT, StepVerb.PROPAGATE) and not (it == name and written.get(name))
     }
+    current, interim, last = (_map_routes(view, hosts, it) for it in ({}, written, written | pending))
     for host in sorted(hosts):
-        before = _list_routes(view, host, {}) or find_last_rules(view, specs[0], host) or []
-        after = _list_routes(view, host, written)
+        before, after = current[host] or find_last_rules(view, specs[0], host) or [], interim[host]
         if not after or not _list_looser_keys(locks, host, after, before):
             continue
-        final = _list_routes(view, host, written | pending) or before
+        final = last[host] or before
         with suppress(ValueError):  # an invalid range in a later step, which fails the validation of that step
             if keys := _list_looser_keys(locks, host, after, final):
                 raise SwarmError(
@@ -68,7 +69,10 @@ def _map_written_routes(view: StoreView, changes: Transaction) -> dict[str, tupl
     return routes
 
 
-def _list_routes(view: StoreView, host: str, replaced: Mapping[str, Sequence[Route]]) -> list[Route]:
-    """Return the routes that the host has once the services named in `replaced` have those routes."""
-    kept = [use.route for use in view.routes.list_uses(host) if use.service_name not in replaced]
-    return [*kept, *(route for routes in replaced.values() for route in routes if route.host == host)]
+def _map_routes(view: StoreView, hosts: set[str], replaced: Mapping[str, Sequence[Route]]) -> dict[str, list[Route]]:
+    """Return the routes that each host has once the services named in `replaced` have those routes."""
+    routes = {it: [use.route for use in view.routes.list_uses(it) if use.service_name not in replaced] for it in hosts}
+    for route in chain.from_iterable(replaced.values()):
+        if route.host in hosts:
+            routes[route.host].append(route)
+    return routes
