@@ -300,8 +300,8 @@ class Service:
     outdated_hosts: Shown[dict[str, Version]] = field(
         factory=dict, hash=False, metadata=since(Feature.LAST_ACCESS_RULES)
     )
-    """The hosts that had stricter access rules after this service left them, each with the store version at that time.
-    A rollback does not route such a host on the basis of an older revision.
+    """The hosts that this service has left and whose access rules were tightened, each with a store version. A rollback
+    routes such a host only on the basis of a newer revision.
     """
 
     @property

@@ -8,6 +8,7 @@ leaves the host without routes. Another owner's rules are not copied instead, si
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from itertools import product
 
 from attrs import evolve
 
@@ -21,7 +22,7 @@ from swarm.model.specs import Route, ServiceSpec
 from swarm.model.stacks import LastAccessRule, Stack
 from swarm.model.store.view import StoreView
 from swarm.plan.ingress.ownership import get_owning_stack
-from swarm.plan.ingress.protection import RuleKey
+from swarm.plan.ingress.protection import RuleKey, map_rules
 from swarm.plan.ingress.sites import is_at_least_as_strict
 
 LAST_RULES_MAX = 200
@@ -36,7 +37,8 @@ def find_last_rules(view: StoreView, spec: ServiceSpec, host: str) -> list[Route
     """Return routes with the rules that the host had last, as the owner of `spec` knows them, or None if they are lost."""
     service = view.get_service_by_name(spec.name)
     sources: list[tuple[int, list[Route] | None]] = []  # the newest one counts, or the first of equally new ones
-    if service is not None and host in service.outdated_hosts:
+    is_outdated = service is not None and host in service.outdated_hosts
+    if service is not None and is_outdated:
         sources.append((service.outdated_hosts[host], None))
     if records := list_rule_records(view.stacks.get(spec.labels.get(STACK_LABEL, "")), host):
         sources.append((records[-1].version, None if records[-1].is_lost else [it.route for it in records]))
@@ -44,7 +46,10 @@ def find_last_rules(view: StoreView, spec: ServiceSpec, host: str) -> list[Route
     if newest := max(revisions, key=lambda it: it.version, default=None):
         own = [it for it in revisions if service is not None and it.service_id == service.id]
         routes = [route for it in (newest, *own) for route in it.spec.routes if route.host == host]
-        sources.append((newest.version, None if any(_has_deleted_successor(view, it) for it in own) else routes))
+        is_lost = any(_has_deleted_successor(view, it) for it in own) and (
+            is_outdated or not view.versions.supports(Feature.LAST_ACCESS_RULES)
+        )
+        sources.append((newest.version, None if is_lost else routes))
     return max(sources, key=lambda source: source[0])[1] if sources else []
 
 
@@ -83,6 +88,8 @@ def record_last_rules(
             stacks[stack.name] = evolve(stacks[stack.name], last_rules=(*kept, lost))
     deleted = {it.id for it in transaction if isinstance(it, Delete) and it.kind is Kind.SERVICE}
     outdated: dict[ServiceId, dict[str, Version]] = {}
+    if own is None and service.id not in deleted:
+        outdated[service.id] = _map_tightened_hosts(view, service, hosts)
     for other, host in _iter_outdated_services(view, hosts):
         if other.id not in deleted and (own is None or other.spec.labels.get(STACK_LABEL) != own.name):
             outdated.setdefault(other.id, {})[host] = view.version
@@ -114,6 +121,19 @@ def _iter_outdated_services(view: StoreView, hosts: set[str]) -> Iterator[tuple[
             has_left = service is not None and service.revision != revision.number
             if service is not None and has_left and _admits_denied_client(view, host, revision.spec.routes):
                 yield service, host
+
+
+def _map_tightened_hosts(view: StoreView, service: Service, hosts: set[str]) -> dict[str, Version]:
+    """Return the hosts on which the service once had looser rules, each with the version of the newest such revision."""
+    current = {rule: route for rule, route in map_rules(service.spec).items() if route and rule[0] in hosts}
+    tightened = {}
+    for revision in view.revisions_of(service.id) if current else ():
+        for route, key in product(revision.spec.routes, ACCESS_KEYS):
+            last = current.get((route.host, key))
+            is_earlier = revision.number != service.revision
+            if last and is_earlier and route != last and not is_at_least_as_strict(view, key, [route], [last]):
+                tightened[route.host] = revision.version
+    return {host: max(version, service.outdated_hosts.get(host, version)) for host, version in tightened.items()}
 
 
 def _admits_denied_client(view: StoreView, host: str, routes: Iterable[Route]) -> bool:

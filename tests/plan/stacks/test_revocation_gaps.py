@@ -108,3 +108,14 @@ def test_automatic_rollback_records_the_host_that_it_leaves(world: RevocationWor
     world.pass_time(60)
     roll_back_stack(world)
     assert world.admitted == restored
+
+
+@pytest.mark.parametrize("group", ["", "ab"])
+def test_gap_in_the_history_closes_no_host_with_unchanged_rules(world: RevocationWorld, group: str) -> None:
+    world.converge("old", world.format_route("x", group) if group else "a.test:80")
+    for number in range(30):  # the reaper keeps the first revision, because the task still runs it
+        world.put("old", f"h{number}.test:80")
+    world.pass_time(60)
+    assert world.store.revision(world.service("old").id, 2) is None
+    roll_back(world, "old")
+    assert world.admitted == (group or "abcd")
