@@ -14,7 +14,7 @@ from attrs import evolve
 
 from swarm.model.changes import Delete, Kind, Transaction, Update
 from swarm.model.features import Feature
-from swarm.model.ids import ServiceId, Version
+from swarm.model.ids import RevisionNumber, ServiceId, Version
 from swarm.model.ingress.syntax import ACCESS_KEYS
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Revision, Service
@@ -40,11 +40,12 @@ def find_last_rules(view: StoreView, spec: ServiceSpec, host: str) -> list[Route
     is_outdated = service is not None and host in service.outdated_hosts
     if service is not None and is_outdated:
         sources.append((service.outdated_hosts[host], None))
-    if records := list_rule_records(view.stacks.get(spec.labels.get(STACK_LABEL, "")), host):
-        sources.append((records[-1].version, None if records[-1].is_lost else [it.route for it in records]))
     revisions = [it for it in _list_last_revisions(view, host) if get_owning_stack(it.spec) == get_owning_stack(spec)]
+    own = [it for it in revisions if service is not None and it.service_id == service.id]
+    records = list_rule_records(view.stacks.get(spec.labels.get(STACK_LABEL, "")), host)
+    if records and not any(_outlasts_evicted_records(view, it, records[-1]) for it in own):
+        sources.append((records[-1].version, None if records[-1].is_lost else [it.route for it in records]))
     if newest := max(revisions, key=lambda it: it.version, default=None):
-        own = [it for it in revisions if service is not None and it.service_id == service.id]
         routes = [route for it in (newest, *own) for route in it.spec.routes if route.host == host]
         is_lost = any(_has_deleted_successor(view, it) for it in own) and (
             is_outdated or not view.versions.supports(Feature.LAST_ACCESS_RULES)
@@ -63,6 +64,12 @@ def _list_last_revisions(view: StoreView, host: str) -> Iterable[Revision]:
     """Return each service's newest revision that routes the host."""
     revisions = sorted(view.routes.list_revisions(host), key=lambda it: it.number)
     return {it.service_id: it for it in revisions}.values()
+
+
+def _outlasts_evicted_records(view: StoreView, revision: Revision, record: LastAccessRule) -> bool:
+    """Return True if `record` stands for evicted ones, and the revision was still in force when they were last written."""
+    successor = view.revision(revision.service_id, RevisionNumber(revision.number + 1))
+    return record.route.host == _EVICTED_HOSTS and successor is not None and successor.version > record.version
 
 
 def _has_deleted_successor(view: StoreView, revision: Revision) -> bool:

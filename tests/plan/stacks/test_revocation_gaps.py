@@ -119,3 +119,13 @@ def test_gap_in_the_history_closes_no_host_with_unchanged_rules(world: Revocatio
     assert world.store.revision(world.service("old").id, 2) is None
     roll_back(world, "old")
     assert world.admitted == (group or "abcd")
+
+
+def test_rollback_restores_more_hosts_than_a_stack_records() -> None:
+    world = RevocationWorld("allow")
+    others = [f"h{number}.test:80" for number in range(last_rules.LAST_RULES_MAX + 10)]
+    world.ship(declare(make_spec("shop_x", world.format_route("x", "ab"), *others)))
+    world.set_routes("x", world.format_route("x", "a"), *others)
+    world.ship(declare(make_spec("shop_x")))
+    roll_back_stack(world)
+    assert (world.admitted, len(world.list_hosts("shop_x"))) == ("a", len(others) + 1)
