@@ -63,8 +63,9 @@ def keep_revocations(
                 chosen = merge_rules(view, key, last)
                 if chosen is None or (key == "auth" and not view.files.get_latest(FileKind.SECRET, chosen.auth)):
                     closed.add(host)
-        if chosen is not route and host not in closed:
+        if chosen is not route:
             kept[rule] = chosen
+    kept = {rule: route for rule, route in kept.items() if rule[0] not in closed}
     warnings = describe_kept_rules(spec, kept)
     if closed:
         warnings.append(

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.model.changes import Delete, Kind
+from swarm.model.changes import Delete, Kind, Update
 from swarm.model.ids import NodeId
+from swarm.model.specs import Route
 from swarm.plan.ingress import last_rules
 from swarm.plan.requests.services import remove_service, rollback_service
 from tests.plan.ingress.admission_world import ROLLS_BACK, make_spec
@@ -129,3 +130,18 @@ def test_rollback_restores_more_hosts_than_a_stack_records() -> None:
     world.ship(declare(make_spec("shop_x")))
     roll_back_stack(world)
     assert (world.admitted, len(world.list_hosts("shop_x"))) == ("a", len(others) + 1)
+
+
+def test_host_that_stays_closed_gets_no_warning_about_a_kept_rule() -> None:
+    world = RevocationWorld("auth")
+    world.ship(world.declare_version(1, x="ab"))
+    world.set_routes("x", world.format_route("x", "a") + ",allow=10.0.1.0/24")
+    world.remove_service("x")
+    stack = world.store.stacks.get("shop")
+    disjoint = evolve(stack.last_rules[-1], route=Route("a.test", allow=("10.0.3.0/24",)))
+    world.commit(Update(evolve(stack, last_rules=(*stack.last_rules, disjoint))))
+    world.pass_time(60)
+    warnings = " ".join(roll_back_stack(world))
+    assert world.map_paths("a.test") == {}
+    assert "stays without routes" in warnings
+    assert "is kept for" not in warnings
