@@ -194,6 +194,8 @@ class MemoryTunnels:
         await self._simulate_change()
         reassigned = {address for peer in peers.values() for address in peer.addresses}
         current = self.devices[device]
+        for public in peers.keys() - current.peers.keys():  # a peer that is added again needs a new handshake
+            self.wire.shaken_at.pop(frozenset((current.public, public)), None)
         others = {
             public: evolve(peer, addresses=peer.addresses - reassigned)
             for public, peer in current.peers.items()
