@@ -16,6 +16,7 @@ import trio
 
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import SwarmError
+from swarm.testing.checks.networks import find_network_members
 from swarm.testing.checks.tunnels import TunnelChecker
 from swarm.testing.doubles.tunnels import MemoryTunnels, SimulatedTunnelNetwork
 from swarm.testing.faults import FAULTS, WorldAction, pick_manager
@@ -38,6 +39,10 @@ def enable_tunnels(world: World) -> SimulatedTunnelNetwork:
     def can_deliver_handshake(source: str, target: str) -> bool:
         return not world.network.is_blocked(source, target) and entropy.uniform(0.0, 1.0) >= wire.loss
 
+    def is_member(host: str) -> bool:
+        store, node_id = world.checkers.store, world.nodes[host].node_id
+        return any(node_id in find_network_members(store, network) for network in store.networks.all())
+
     def check_frames() -> None:
         if problem := checker.find_violation():
             world.checkers.fail(problem)
@@ -46,7 +51,7 @@ def enable_tunnels(world: World) -> SimulatedTunnelNetwork:
         machine.tunnels = MemoryTunnels(machine.name, wire, machine.clock, machine.tasks.bridges)
 
     wire = SimulatedTunnelNetwork(can_deliver_handshake, check_frames)
-    checker = TunnelChecker(wire)
+    checker = TunnelChecker(wire, is_member)
     world.on_machine = add_tunnels
     return wire
 

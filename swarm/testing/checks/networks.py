@@ -42,14 +42,20 @@ def find_attachment_problem(store: Store, machine: SimulatedMachine, task: Simul
     return ""
 
 
+def find_network_members(store: Store, network: Network) -> set[NodeId]:
+    """Return the nodes that have a task on the network or, if it is attachable, can attach containers to it."""
+    nodes = {task.node_id for task, _ in _iter_attached_tasks(store, network) if _is_active_on_node(task)}
+    if network.is_attachable:
+        nodes |= {node.id for node in store.nodes() if NETWORK_PLUGIN in node.description.plugins}
+    return nodes
+
+
 def find_network_problem(store: Store, machines: dict[str, SimulatedMachine]) -> str:
     """Describe the first wrong DNS record or peer on these hosts, or return "" if all are correct. `machines` is keyed
     by node ID.
     """
     for network in store.networks.all():
-        nodes = {task.node_id for task, _ in _iter_attached_tasks(store, network) if _is_active_on_node(task)}
-        if network.is_attachable:
-            nodes |= {node.id for node in store.nodes() if NETWORK_PLUGIN in node.description.plugins}
+        nodes = find_network_members(store, network)
         for node_id in sorted(nodes & machines.keys()):
             node, bridges = store.node(node_id), machines[node_id].bridges
             node_network = None if node is None else compute_node_network(network, node.number)

@@ -6,7 +6,7 @@ keep sending to a withdrawn key until it learns of the next key.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 
 import trio
 
@@ -22,8 +22,10 @@ HANDSHAKE_MARGIN_S = 10.0
 class TunnelChecker:
     """Tracks and checks the tunnel keys that each host uses for each destination address."""
 
-    def __init__(self, wire: SimulatedTunnelNetwork) -> None:
+    def __init__(self, wire: SimulatedTunnelNetwork, is_member: Callable[[str], bool] = lambda host: True) -> None:
         self._wire = wire
+        self._is_member = is_member
+        """Returns whether a host belongs to any network. Its peers may learn that it has left before it does."""
         self._keys: dict[tuple[str, str], frozenset[str]] = {}
         """For each (sender, address), the pair of keys that frames were last encrypted with."""
         self._receivers: dict[str, MemoryTunnels] = {}
@@ -47,7 +49,8 @@ class TunnelChecker:
                 shaken_at = self._wire.shaken_at.get(keys)
                 if shaken_at is None or trio.current_time() - shaken_at > HANDSHAKE_AGE_MAX_S - HANDSHAKE_MARGIN_S:
                     continue
-                if reason := machine.explain_rejection(address):
+                ends = [end.host for end in (machine, receiver) if end is not None]
+                if (reason := machine.explain_rejection(address)) and all(map(self._is_member, ends)):
                     return f"overlay frames from {machine.host} to {address} are dropped: {reason}"
         return ""
 
