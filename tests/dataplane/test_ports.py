@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import subprocess
 import sys
 
@@ -165,14 +167,18 @@ def test_udp_flow_moves_to_another_task_after_a_drain(nodes: Lab) -> None:
 
 
 def test_published_ports_work_while_all_daemons_are_down(nodes: Lab) -> None:
-    for name in NODES:
+    # Only one daemon runs at a time. Two would have a quorum, and could stop routing to a node that they see disconnect.
+    pids = {name: nodes.cluster.pid(name) for name in NODES}
+    for pid in pids.values():
+        os.kill(pid, signal.SIGSTOP)
+    for name, pid in pids.items():
+        os.kill(pid, signal.SIGCONT)
         nodes.run("stop", node=name)
     try:
-        for name, machine in nodes.on.items():
+        for machine in nodes.on.values():
             answers = nodes.ask(machine.address, 8080, ENOUGH)
             assert not answers.failed
-            # Node c stops last. If it learns by then that b is disconnected, it prefers its own task.
-            assert answers.by.keys() >= ({"c"} if name == "c" else {"b", "c"})
+            assert answers.by.keys() == {"b", "c"}
     finally:
         nodes.restart_all()
     nodes.wait_for_tasks(8080, 2)
