@@ -41,8 +41,7 @@ class FilesSuite:
             await case.controller.prepare()
             await case.controller.prepare()
             await case.controller.start()
-            mode = b"444" if isinstance(case.workload.spec.task.runtime, ContainerSpec) else b"400"
-            seen = [b"440 hunter2", mode + b" -----KEY-----", mode + b" level=3"]
+            seen = _list_expected_lines(case.workload)
             await wait_for_line(case.controller, seen[-1])
             assert await read_logs(case.controller, LogOptions()) == seen
 
@@ -73,13 +72,19 @@ class FilesSuite:
         async with open_task(harness, WorkloadBehavior(runs_s=None, files=SAMPLE_FILE_REFERENCES)) as case:
             write_files(case.workload)
             await prepare_and_start(case.controller)
-            await wait_for_line(case.controller, b"440 hunter2")
+            await wait_for_line(case.controller, _list_expected_lines(case.workload)[-1])  # every file has been read
             disk.remove_tree(case.workload.files_dir)
             adopted = case.adopt()
             await prepare_and_start(adopted)
             assert (await adopted.shutdown()).code == 143
             await adopted.remove()
             assert await harness.leftovers(case.workload.task_id) == []
+
+
+def _list_expected_lines(workload: Workload) -> list[bytes]:
+    """Return the lines that a task prints for `SAMPLE_FILES`: the mode and the content of each file."""
+    mode = b"444" if isinstance(workload.spec.task.runtime, ContainerSpec) else b"400"
+    return [b"440 hunter2", mode + b" -----KEY-----", mode + b" level=3"]
 
 
 def write_files(workload: Workload) -> None:
