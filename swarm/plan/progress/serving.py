@@ -40,6 +40,8 @@ class SlotCounts:
     """The number of slots that have failed permanently."""
     without_image: int = 0
     """The number of slots that keep their old task because their node could not pull the new image."""
+    unserved_tasks: int = 0
+    """The number of live tasks in slots that have no running, up-to-date task."""
     surplus: int = 0
     prospects: StallDetector = field(factory=StallDetector)
     """The stall detector that classifies the slots that have live tasks but may not have reached their desired state."""
@@ -82,6 +84,8 @@ def count_slots(ctx: ServiceContext, tasks: Collection[Task], counts: SlotCounts
             if isinstance(mode, Replicated):
                 counts.notable += slot_tasks
         yield
+    if counts.served >= counts.desired:
+        counts.surplus += counts.unserved_tasks  # the orchestrator has yet to act on a scale-down
 
 
 def _count_global_service_slots(ctx: ServiceContext, tasks: Collection[Task], counts: SlotCounts) -> Iterator[None]:
@@ -112,6 +116,7 @@ def _count_slot(ctx: ServiceContext, slot: Slot, counts: SlotCounts) -> None:
     if live:
         counts.prospects.add_slot(ctx, slot)
     right = [task for task in live if _is_running_up_to_date(ctx, task)]
+    counts.unserved_tasks += 0 if right else len(live)
     if right:
         counts.served += 1
         counts.began_max = max(counts.began_max, min(map(_get_start_time, right)))

@@ -86,6 +86,29 @@ def test_scale_down_converges_only_when_the_surplus_has_stopped() -> None:
     assert get_progress(world).converged
 
 
+@pytest.mark.parametrize("version", ["1", "2"])
+@pytest.mark.parametrize("running", [0, 1, 2])
+@pytest.mark.parametrize("replicas", [0, 1, 2])
+def test_scale_down_has_not_converged_before_the_orchestrator_acts(version: str, running: int, replicas: int) -> None:
+    world = World("a")
+    world.create(spec(version="1", replicas=running))
+    world.run()
+    world.scale(3)
+    world.settle()
+    world.declare(spec(version=version, replicas=replicas))
+    assert not get_progress(world).converged
+    world.pass_time(60)
+    assert get_progress(world).converged
+
+
+def test_outdated_task_of_a_service_without_replicas_is_reported_as_extra() -> None:
+    world = World("a")
+    world.create(spec())
+    world.run()
+    world.declare(spec(version="2", replicas=0))
+    assert (get_progress(world).converged, get_progress(world).text) == (False, "1 extra")
+
+
 def test_tasks_stopping_on_a_lost_node_are_not_awaited() -> None:
     world = World("a b")
     world.create(spec(replicas=2))
