@@ -45,8 +45,9 @@ class VersionTable:
 
     def put_node(self, before: Node | None, after: Node | None) -> None:
         """Update the index after a node has changed."""
-        if before is not None:
-            self._older.pop(before.id, None)
+        has_changed = before is not None and self._older.pop(before.id, None) is not None
         if after is not None and after.manager and after.description.hostname and after.description.version < VERSION:
             self._older[after.id] = after
-        self._level = min((node.description.version for node in self._older.values()), default=VERSION)
+            has_changed = True
+        if has_changed:
+            self._level = min((node.description.version for node in self._older.values()), default=VERSION)
