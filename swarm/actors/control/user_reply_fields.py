@@ -62,10 +62,11 @@ stack. All remaining events are visible only to admins.
 
 _WORD_PATTERN = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9._-]*[a-zA-Z0-9])?")
 _SECRET_MENTION_PATTERN = re.compile(
-    rf"""(?> \b(?:swarm|docker)[ ]secret[ ](?:create|update|rm|inspect|ls) (?![\w-]) (?:[ ]NAME(?=[ ]) | [ ]['"]?)?
+    rf"""(?> \b(?:swarm|docker)[ ]secret[ ](?:create|update|rm|inspect|ls) (?!\.*[\w-]) (?:[ ]NAME(?=[ ]) | [ ]['"]?)?
+           | `--secret[ ][\w.-]+=NAME(?=`)
            | \bsecret (?: -add | -rm | [ ]name(?=[ ]['"]) )? [ ] ['"]?
            | /secrets/ )
-         (?= ( (?>{_WORD_PATTERN.pattern}) (?!=NAME) | ) )  # empty if no name follows, or only the placeholder NAME""",
+         (?= ( {_WORD_PATTERN.pattern} | ) )  # empty if no name follows, or only the placeholder NAME""",
     re.VERBOSE,
 )
 """Matches the label before a secret's name: `secret NAME`, `secret 'NAME'`, a flag or command in a hint, or a path.

@@ -165,6 +165,9 @@ def test_events_of_unlisted_subjects_are_for_admins(subject: str) -> None:
         ("secret shop_jwt-secret is in use, and is kept",) * 2,
         ("swarm secret create shop_jwt.secret FILE",) * 2,
         ("no swarm secret bank_key", "no swarm secret ***"),
+        ("no swarm secret update.key", "no swarm secret ***"),
+        ("plugin: bad secret bank_key=NAME", "plugin: bad secret ***=NAME"),
+        ("--secret bank_key=NAMESPACE", "--secret ***=NAMESPACE"),
         ("secret name 'bank_key' is too long", "secret name '***' is too long"),
         ("data: user=b,password=a,,b,vers=3: denied", "data: user=b,password=***,vers=3: denied"),
     ],
@@ -181,8 +184,10 @@ def test_redacted_text_is_the_same_for_every_secret_name(name: str) -> None:
         assert read_as(VIC, LogItem(note=text.format(name))) == read_as(VIC, LogItem(note=text.format("x1")))
 
 
-@pytest.mark.parametrize("name", ["name", "create", "update"])
+@pytest.mark.parametrize("name", ["name", "create", "update", "rm", "inspect"])
 def test_secret_that_is_named_like_a_label_is_redacted(name: str) -> None:
+    # Either word may be the name, so both are hidden.
+    assert read_as(VIC, LogItem(note=f"secret {name} added")).note == "secret *** ***"
     for text in ("no secret '{0}'", "secret {0}: the {0} file", "{0} at /run/secrets/{0}"):
         assert read_as(VIC, LogItem(note=text.format(name))) == read_as(VIC, LogItem(note=text.format("x1")))
 
