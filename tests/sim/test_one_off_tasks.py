@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
+from swarm.executors.base import OUT_OF_MEMORY, Exit
 from swarm.model.objects import Task
 from swarm.model.one_off import OneOffSpec
 from swarm.plan.one_off import ONE_OFF_LEASE_S
@@ -61,6 +62,19 @@ def test_one_off_task_returns_its_exit_code_and_is_removed() -> None:
         assert not list_one_off_tasks(world) and not list_hosts(world)
 
     assert_no_violations("one-off", story)
+
+
+def test_client_is_told_why_the_command_was_killed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("swarm.testing.exec.Exit", lambda code: Exit(code, OUT_OF_MEMORY))
+
+    async def story(world: World) -> None:
+        await boot_with_web_service(world, 1, 1, 1)
+        for code, notices in ((137, [ExecOutput(notice=OUT_OF_MEMORY)]), (0, [])):
+            async with run_cat(world, "m1") as (send, output):
+                await send(b"exit %d" % code)
+                assert [item async for item in output] == [*notices, ExecOutput(exit_code=code)]
+
+    assert_no_violations("one-off killed", story)
 
 
 @pytest.mark.parametrize("victim", ["manager", "node"])

@@ -98,6 +98,6 @@ async def _send_result(session: OneOffSession, sink: Sink[ExecOutput]) -> None:
         raise SwarmError(ErrorCode.PRECONDITION, f"the one-off task was stopped before its command finished: {reason}")
     if status.exit_code is None:
         raise SwarmError(ErrorCode.PRECONDITION, f"the one-off task failed: {status.error}")
-    if detail := status.error.partition(": ")[2]:  # such as an out-of-memory kill
-        await sink.send(ExecOutput(notice=detail))
+    if status.state is TaskState.FAILED and session.exit_detail:
+        await sink.send(ExecOutput(notice=session.exit_detail))
     await sink.send(ExecOutput(exit_code=status.exit_code))

@@ -33,6 +33,8 @@ class OneOffSession:
         self.has_started = False
         self.stop_reason = ""
         """The reason why the managers asked for the task to be stopped, if they did."""
+        self.exit_detail = ""
+        """The executor's explanation of the command's exit, such as an out-of-memory kill."""
         self.is_closed = is_closed
         self._changed = trio.Event()
 

@@ -228,7 +228,10 @@ class TaskOperations:
                     await self._attach_client(controller, self._session)
                 return await controller.start()
             case TaskOperation.WAIT:
-                return await controller.wait()
+                exit = await controller.wait()
+                if self._session is not None:
+                    self._session.exit_detail = exit.detail
+                return exit
             case TaskOperation.SHUTDOWN:
                 return await controller.shutdown()
             case _:
