@@ -6,6 +6,7 @@ They are separate from `predict.py` because every node needs the message types, 
 from __future__ import annotations
 
 from swarm.classes import frozen
+from swarm.model.text.quantities import format_span
 from swarm.model.visibility import Redacted, Shown
 
 
@@ -98,8 +99,8 @@ class WhatIfResult:
     def describe_data_loss(self) -> list[str]:
         """Return a sentence for each service or volume that would continue on older or empty data."""
         failovers = [
-            f"volume {failover.volume} is restored from its copy on {failover.to}, which is {failover.age_s:.0f} s old: "
-            f"later writes on {failover.origin} are lost"
+            f"volume {failover.volume} is restored from its copy on {failover.to}, "
+            f"which is {format_span(failover.age_s)} old: later writes on {failover.origin} are lost"
             for failover in self.failovers
         ]
         tasks = [

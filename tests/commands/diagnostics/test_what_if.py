@@ -54,7 +54,7 @@ class Daemon(Context):
             "Nothing would change.",
         ]),
         (WhatIfResult((EMPTY,), failovers=(PredictedFailover("data", "w3", "w1", 212.4),)), RunWhatIf(lost=("w3",)), [
-            "volume data is restored from its copy on w1, which is 212 s old: later writes on w3 are lost.",
+            "volume data is restored from its copy on w1, which is 3 minutes old: later writes on w3 are lost.",
             "cache.1 starts on w2 without its data on w3: image volume at /data.",
             "1 task moves.",
         ]),

@@ -135,7 +135,7 @@ def test_what_if_predicts_a_failover_and_its_lost_writes() -> None:
     assert [(task.name, task.to) for task in found.tasks] == [("db.1", "w2")]
     assert found.outages[0].seconds is not None
     assert found.describe_data_loss() == [
-        "volume data is restored from its copy on w2, which is 100 s old: later writes on w1 are lost"
+        "volume data is restored from its copy on w2, which is 100 seconds old: later writes on w1 are lost"
     ]
 
 
