@@ -300,8 +300,9 @@ class Service:
     outdated_hosts: Shown[dict[str, Version]] = field(
         factory=dict, hash=False, metadata=since(Feature.LAST_ACCESS_RULES)
     )
-    """The hosts that this service has left and whose access rules were tightened, each with a store version. A rollback
-    routes such a host only on the basis of a newer revision.
+    """The hosts that this service no longer routes, and for which its old revisions have too permissive access rules.
+
+    Each value is a store version. A rollback restores the host's routes only if it finds rules newer than that version.
     """
 
     @property

@@ -53,10 +53,10 @@ class ListFlags:
 
     name: str
     noun: str
-    """The help's term for one entry, with its article."""
+    """What `--help` calls one entry, such as `a custom DNS server`."""
     syntax: str
     removal_key: str
-    """The help's term for the value of `--NAME-rm`."""
+    """What `--help` calls the argument of `--NAME-rm`, such as `address`."""
     separator: str = ""
     """The character that ends an entry's name, if entries have a name and a value."""
     after: str = ""
@@ -81,7 +81,11 @@ class Label:
 
     text: str
     after: str = ""
-    """The title of the preceding line or, in the `Container` line, the path of the preceding field."""
+    """The entry after which `svc inspect` shows this one. See `insert_entries`.
+
+    For `PlainField.label`, give a line's title, such as `Mounts`. For `PlainField.summary`, give a field's path, such as
+    `isolation.gpus`.
+    """
 
 
 @frozen
@@ -110,7 +114,7 @@ class PlainField:
     is_unordered: bool = False
     """Whether the list's order and duplicates have no meaning, so that changing them replaces no task."""
     is_always_sent: bool = False
-    """Whether the engine also receives the default value."""
+    """Whether the field is sent to the engine even when it has its default value."""
 
     def get_value(self, runtime: object) -> Any:
         return attrgetter(self.path)(runtime)

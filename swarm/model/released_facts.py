@@ -1,4 +1,7 @@
-"""Reads facts from their fields or, if an older node has written the object, from a `ReleasedPhrase` in its text."""
+"""Reads facts, such as whether a run timed out, from objects that any version may have written.
+
+This version stores each fact in a field. Older nodes record it only as a `ReleasedPhrase` in a message.
+"""
 
 from __future__ import annotations
 

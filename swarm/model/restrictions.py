@@ -17,14 +17,17 @@ T = TypeVar("T")
 
 
 class Restriction(Enum):
-    """What a deployer may put in a field. Write a member without an alias as `Annotated[str, Restriction.OWN_FILE]`."""
+    """What a deployer may put in a field.
+
+    Mark a field with a type alias such as `OwnVolume[str]`, or with `Annotated[str, Restriction.OWN_FILE]`.
+    """
 
     NONE = auto()
     """Any value. The message's `Check` or its handler may still refuse it."""
     NESTED = auto()
     """An object whose own fields have rules."""
     OWN_VOLUME = auto()
-    """One or more names that belong to the user's stacks, as with the next three members."""
+    """Each `OWN_*` restriction allows only names that belong to the user's stacks."""
     OWN_SERVICE = auto()
     OWN_NETWORK = auto()
     OWN_FILE = auto()
@@ -33,7 +36,7 @@ class Restriction(Enum):
     POOL_SUBNET = auto()
     """A subnet from the cluster's address pools."""
     NO_SUBNET = auto()
-    """Only the default, unless the user has host privileges, as with the next two members."""
+    """Each `NO_*` or `NOT_*` restriction allows only the field's default, unless the user has host privileges."""
     NO_SECRET_DRIVER = auto()
     NOT_PRIVILEGED = auto()
     EXEC_OPERATION = auto()

@@ -20,7 +20,10 @@ T = TypeVar("T")
 
 
 class Visibility(Enum):
-    """What a non-admin user sees of a field. Write a member without an alias as `Annotated[str, Visibility.URL]`."""
+    """What a non-admin user sees of a field.
+
+    Mark a field with a type alias such as `Shown[str]`, or with `Annotated[str, Visibility.URL]`.
+    """
 
     SHOWN = auto()
     """The value. Nested objects are filtered by their own marks."""

@@ -122,12 +122,12 @@ class _ConnectionThread(Thread):
             with suppress(BlockingIOError):
                 self._from_command += _receive(self._command, TRANSFER_BYTES)
         while (message := pop_prefixed_message(self._from_command)) is not None:
-            # After a disconnect, messages are discarded, so that the command gets from writing to reading the reason.
+            # After a disconnect, discard messages, so that the command can finish writing and then read the error.
             if self._is_connected:
                 self._to_manager += self._manager.websocket.send(BytesMessage(message))
 
     def _serve_manager(self) -> None:
-        # If the manager has closed the connection, its last messages are still unread, and reading will find the end.
+        # Ignore a failed write: the read below delivers the manager's last messages, and then detects the disconnect.
         try:
             _send_buffered(self._manager.tls, self._to_manager)
         except OSError:
@@ -144,7 +144,7 @@ class _ConnectionThread(Thread):
 
     def _read_from_manager(self) -> None:
         if not self._accepts_from_manager:
-            self._silent_heartbeats = 0  # the silence is the command's doing
+            self._silent_heartbeats = 0  # reading is paused for a slow command, so the manager may be alive
             return
         with suppress(*_WOULD_BLOCK):
             for _ in range(TRANSFER_BYTES // TLS_RECORD_BYTES):

@@ -59,7 +59,7 @@ class ManagerSocket(NamedTuple):
 def dial_any_manager(login: UserLogin, *, in_order: bool = False) -> ManagerSocket:
     """Connect to the first of the login's managers that answers. Raises `SwarmError` with each manager's problem.
 
-    With `in_order`, a manager is dialed only after all earlier ones have failed, so a brief delay never changes it.
+    With `in_order`, a manager is dialed only after all earlier ones have failed, so a slow manager is not skipped.
     """
     try:
         context = make_client_context(login.credentials, anonymous=False)

@@ -60,7 +60,7 @@ class PermissionRule(NamedTuple):
     """The users who may send a message."""
 
     access: UserRole = UserRole.ADMIN
-    """The lowest role."""
+    """The least privileged role that may send the message."""
     check: Check | None = None
     gives_credential: bool = False
     """Whether the request issues or reveals a credential. An access token may not send such a request, whatever its user's

@@ -73,9 +73,9 @@ class ConditionTracker:
             self._swept_at = now
 
     def refresh(self, view: StoreView, now: Instant) -> Iterator[tuple[ObjectHealth, ...]]:
-        """Evaluate the marked objects in slices, and yield those of each slice whose conditions have changed.
+        """Evaluate the marked objects in small batches. After each batch, yield the objects whose conditions changed.
 
-        The store may advance between two slices. If the caller stops early, the remaining objects stay marked.
+        The store may change between batches. If the caller stops early, the remaining objects stay marked.
         """
         for subject, scope in [key for key in self._dirty if key[1].startswith(SCOPE_PREFIX)]:
             del self._dirty[subject, scope]
@@ -113,7 +113,10 @@ class ConditionTracker:
 def _assess_large_service(
     view: StoreView, key: ObjectKey, now: Instant
 ) -> Generator[tuple[()], None, tuple[ObjectHealth, Instant | None]]:
-    """Return the result of `assess_object`, with an empty slice before each condition, which may scan all tasks."""
+    """Return the result of `assess_object`, evaluating one condition at a time.
+
+    A condition may scan all of the service's tasks, so yield an empty batch before each one to let the caller pause.
+    """
     results = []
     for kind in list_kinds(key[0]):
         yield ()

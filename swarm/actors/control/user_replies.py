@@ -62,7 +62,7 @@ _DOCKER_HUB_HOSTS = ("docker.io", "index.docker.io")
 def filter_reply(user: User, message: Any, reply: Any) -> Any:
     """Return the part of a reply, stream item or `SwarmError` that this user may see.
 
-    Raises DENIED if the reply contains a class without marks.
+    Raises DENIED if the reply contains a class that declares no `Visibility` for any of its fields.
     """
     if user.access is UserRole.ADMIN:
         return reply

@@ -24,7 +24,7 @@ def wait_for_drain(context: Context, node: Node, wait: WaitOptions) -> None:
 
     goal = Goal(f"the drain of {name}", f"run `swarm node inspect {name}` to see what still runs on the node")
     result = try_wait_for(stream(context, WatchDrain(node.id)), describe, wait, goal)
-    if result.has_timed_out and (last := result.state) is not None:  # The error has room for every cause.
+    if result.has_timed_out and (last := result.state) is not None:  # List all causes, not just the first two.
         result = evolve(result, text=", ".join([_describe_remaining(last, "still on the node"), *last.blocked]))
     hint = f"the drain continues; `swarm node activate {name}` ends it, and --stop-pinned stops tasks that cannot move"
     output.warn(result.get_or_exit(f"{name} not drained", hint).left_behind)

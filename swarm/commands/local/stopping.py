@@ -111,7 +111,7 @@ def _wait_for_exit(socket: str, pid: int, is_done: Callable[[], bool] = lambda: 
         return Pending() if is_running and not is_done() else Done()
 
     subject = "the shutdown of the daemon" + (f" (process {pid})" if pid else "")
-    # After Ctrl-C, nothing would stop the tasks for `stop --processes`.
+    # Ctrl-C leaves `stop --processes` unfinished, because this command stops the tasks after the daemon exits.
     goal = Goal(subject, "see the daemon's log", survives_interrupt=False)
     wait_for(poll_locally(check, POLL_INTERVAL_S), lambda status: status, WaitOptions(timeout_s=STOP_TIMEOUT_S), goal)
 

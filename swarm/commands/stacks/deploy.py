@@ -97,7 +97,7 @@ def _deploy_stepwise(
     context: Context, declaration: StackDeclaration, options: DeployOptions, cause: releases.ReleasesUnavailable
 ) -> DeployResult:
     """Deploy without a release. The result lists the changed services as unfinished."""
-    from swarm.commands.stacks.stepwise import StepwiseDeploy  # loads the planners, which a release runs on the leader
+    from swarm.commands.stacks.stepwise import StepwiseDeploy  # slow to import, because it loads the planners
 
     if options.on_failure is FailurePolicy.ROLLBACK:
         hint = f"{cause.remedy}; or deploy without --on-failure"

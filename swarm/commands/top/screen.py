@@ -200,7 +200,7 @@ class Screen:
             "node": picture.nodes.values(),
             "service": (row for row in picture.services.values() if not row.is_outage),
             "volume": picture.volumes.values(),
-            # Only an older leader reports the problems of backups in their rows alone.
+            # Count the backup rows only if no alert row covers backups, as with an older leader.
             "backup": ()
             if any(it.subject == SubjectType.BACKUP for it in picture.alerts.values())
             else picture.list_backups(),

@@ -34,7 +34,7 @@ _ALERT_ROW_PREFIX = "alert:"
 
 @define
 class RowChanges:
-    """The rows that one stream item changes. The rows that show no conditions are built from `item`."""
+    """The rows that one stream item changes. The caller builds the other kinds of rows, such as tasks, from `item`."""
 
     item: ClusterChanges
     gone: list[str]
@@ -69,7 +69,7 @@ class LiveRows:
         if self._has_conditions:
             health = {_get_row_id(it): it for it in item.conditions}
         else:
-            # An alert's ID is what `gone` lists when it is resolved.
+            # Key an alert by its own ID, because `item.gone` lists that ID when the alert is resolved.
             health = {
                 _get_row_id(it) if it.subject == SubjectType.VOLUME else it.id: it for it in estimate_conditions(item)
             }

@@ -82,7 +82,7 @@ def _check_labels(owner: object, labels: Mapping[str, str], context: AccessConte
     if stack := labels.get(STACK_LABEL):
         yield evolve(require_ownership(f"the label {STACK_LABEL}", "stack", stack), is_stack=True)
         if " " in stack:
-            # `$(swarm stack ls -q)` would split `shop_ pay` into two names. No deployer meets this requirement.
+            # Deployers may never use a space: a shell would split `shop_ pay` in `$(swarm stack ls -q)` into two names.
             yield Requirement(f"the label {STACK_LABEL}", f"a space ({quote_input(stack)})", detail=stack)
 
 

@@ -62,16 +62,16 @@ def list_objects(view: StoreView, subject: SubjectType | None = None) -> list[Ob
 
 
 def evaluate_alert(view: StoreView, kind: str, id: str, now: Instant) -> Evaluation:
-    """Return the result of one condition that decides its alert for one object."""
+    """Evaluate the condition `kind` for one object. Return the first result, which fires or resolves the alert."""
     rule = RULES[kind]
     return rule.evaluate(view, rule.subject.find(view, id, now), now)[0]
 
 
 def assess_object(view: StoreView, key: ObjectKey, now: Instant, kind: str = "") -> tuple[ObjectHealth, Instant | None]:
-    """Return an object's conditions, and the time at which another one will be met if the store does not change.
+    """Return an object's conditions, and the earliest time at which a healthy result expires, if any does.
 
-    Each firing alert has a condition that needs attention, even while the alert only waits for a recovery to last.
-    `kind` limits the evaluation to one condition.
+    Every firing alert is reported as a warning or an error, even if the object is already recovering. `kind` limits the
+    evaluation to one condition.
     """
     type, id = key
     name = format_object_name(view, type, id)

@@ -1,6 +1,7 @@
 """Finds the objects whose conditions a change to the store may affect, so that only those are evaluated again. Pure.
 
-Planners see an event without the store. A *scope* therefore stands for a set of objects until `expand_scope` lists them.
+A planner cannot read the store while it handles an event, so it cannot list a group such as the services on a node. It
+gets a *scope* instead: a placeholder ID that `expand_scope` later replaces with the IDs of the group's objects.
 """
 
 from __future__ import annotations
@@ -27,9 +28,12 @@ from swarm.plan.conditions.catalog import ObjectKey, list_objects
 from swarm.plan.conditions.subjects import CLUSTER_ID
 
 SCOPE_PREFIX = "@"
-"""The prefix of an ID that is a scope. By itself, it stands for all objects of a type. No object's ID starts with it."""
+"""The prefix that distinguishes a scope from an object's ID.
+
+`@` means all objects of a type. `@ID` means those on the node, or in the backup repository, with that ID.
+"""
 _ROUTES_SCOPE = SCOPE_PREFIX + "routes:"
-"""The scope of the services that route the host that follows, or any host if none follows."""
+"""`@routes:HOST` means the services that have a route for HOST. `@routes:` means all services that have a route."""
 
 
 def list_affected_objects(event: Event) -> Iterator[ObjectKey]:

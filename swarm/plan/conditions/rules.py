@@ -27,13 +27,13 @@ It exceeds the uptime that resets a task's restart backoff, so a crash loop with
 
 @frozen
 class Problem:
-    """The result of a condition that is met. See `Condition` for the fields that are displayed."""
+    """The result of a condition that found a problem. `Condition` documents the fields that are displayed."""
 
     level: Level
     label: str
     text: str
     remedy: str = ""
-    """Empty for the command that inspects the object."""
+    """Shell commands that diagnose or fix the problem. The default is the object's `Subject.command`."""
     nodes: Collection[NodeId] = ()
     grace_s: float = 0.0
     """Seconds for which the problem must last before its alert fires."""
@@ -47,7 +47,11 @@ class Problem:
 
 @frozen
 class Healthy:
-    """The result of a condition that is not met. A firing alert is resolved once this has lasted for `hold_s` seconds."""
+    """The result of a condition that found no problem.
+
+    If its alert is firing, the object must stay healthy for `hold_s` seconds. The alert is then resolved, with
+    `resolution` as the message.
+    """
 
     resolution: str
     hold_s: float = 0.0

@@ -42,7 +42,7 @@ class Subject(Generic[T]):
     command: str
     """The command that inspects the object. `{}` stands for its name."""
     removal_text: str
-    """The resolution of the alerts of an object that no longer exists."""
+    """The message with which an object's alerts are resolved when the object is removed."""
 
 
 def format_object_name(view: StoreView, subject: SubjectType, id: str) -> str:

@@ -50,7 +50,7 @@ def assess_waiting_tasks(view: StoreView, service: Service, now: Instant) -> Ite
 
 @condition("second-server", SERVICE, Check.VOLUME)
 def assess_second_servers(view: StoreView, service: Service, now: Instant) -> Iterator[Problem]:
-    """Report a task that runs beside another server on an exclusive directory, or replicas that have forked one."""
+    """Report two servers that share a single-writer data directory, or replicas that each have a separate database."""
     has_data = bool(view.data_mounts.list_for_service(service.spec.name))
     for task in view.tasks_of_service(service.id) if has_data else ():
         if text := describe_second_server(view, task):

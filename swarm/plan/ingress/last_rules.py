@@ -28,13 +28,16 @@ from swarm.plan.ingress.sites import is_at_least_as_strict
 LAST_RULES_MAX = 200
 """The maximum number of a stack's `last_rules`. Every step of a release rewrites them."""
 LAST_RANGES_MAX = 2_000
-"""The maximum number of address ranges in them, which keeps the stack far below the size limit of a log entry."""
+"""The maximum number of address ranges in `last_rules`. It keeps a stack far below the size limit of a log entry."""
 _EVICTED_HOSTS = ""
-"""The host of the record that stands for all evicted ones."""
+"""The host name of the placeholder record that replaces the records evicted from `last_rules`."""
 
 
 def find_last_rules(view: StoreView, spec: ServiceSpec, host: str) -> list[Route] | None:
-    """Return routes with the rules that the host had last, as the owner of `spec` knows them, or None if they are lost."""
+    """Return routes that carry the host's last access rules, or None if those rules are lost.
+
+    The rules come only from the records and revisions that have the same owning stack as `spec`.
+    """
     service = view.get_service_by_name(spec.name)
     sources: list[tuple[int, list[Route] | None]] = []  # the newest one counts, or the first of equally new ones
     is_outdated = service is not None and host in service.outdated_hosts
@@ -67,7 +70,7 @@ def _list_last_revisions(view: StoreView, host: str) -> Iterable[Revision]:
 
 
 def _outlasts_evicted_records(view: StoreView, revision: Revision, record: LastAccessRule) -> bool:
-    """Return True if `record` stands for evicted ones, and the revision was still in force when they were last written."""
+    """Return True if `record` is the placeholder for evicted records, and all of them predate the next revision."""
     successor = view.revision(revision.service_id, RevisionNumber(revision.number + 1))
     return record.route.host == _EVICTED_HOSTS and successor is not None and successor.version > record.version
 
@@ -121,7 +124,7 @@ def _iter_outdated_stacks(view: StoreView, hosts: set[str]) -> Iterator[tuple[St
 
 
 def _iter_outdated_services(view: StoreView, hosts: set[str]) -> Iterator[tuple[Service, str]]:
-    """Yield each service that has left one of the hosts with looser rules than it has now, with that host."""
+    """Yield (service, host) for each service that has left a host, if its rules were looser than the host's are now."""
     for host in sorted(hosts):
         for revision in _list_last_revisions(view, host):
             service = view.service(revision.service_id)
@@ -172,7 +175,10 @@ def _add_records(view: StoreView, stack: Stack, hosts: set[str], is_locked: Call
 
 
 def _evict_records(records: list[LastAccessRule]) -> tuple[LastAccessRule, ...]:
-    """Return the records of the newest hosts that fit, after a record for the others unless those were all public."""
+    """Evict the oldest hosts' records until the rest fit the limits, and return the rest.
+
+    Unless all evicted hosts were public, the result starts with a placeholder record that marks their rules as lost.
+    """
     overflow = {_EVICTED_HOSTS, *(it.route.host for it in records[:-LAST_RULES_MAX])}
     kept = [it for it in records if it.route.host not in overflow]
     while sum(len(it.route.allow) for it in kept) > LAST_RANGES_MAX:

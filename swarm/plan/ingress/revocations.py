@@ -104,9 +104,9 @@ def _drop_revoked_logins(view: StoreView, key: str, route: Route) -> Route:
 
 
 def find_heirs(view: StoreView, service: Service, rule: RuleKey) -> dict[ServiceId, Route]:
-    """Return the rules that the host's other services need so that no client is admitted when `service` leaves it.
+    """Return the rule that each remaining service must inherit so that denied clients stay denied after `service` leaves.
 
-    Raises PRECONDITION if there are no such rules, as with two secrets of which each lacks a login of the other.
+    Raises PRECONDITION if no service can inherit the rule, as when each of two secrets has a login that the other lacks.
     """
     host, key = rule
     uses = view.routes.list_uses(host)
@@ -133,9 +133,10 @@ def find_heirs(view: StoreView, service: Service, rule: RuleKey) -> dict[Service
 def keep_guarded_hosts(
     view: StoreView, service: Service, spec: ServiceSpec, restored: Iterable[ServiceSpec] = ()
 ) -> tuple[ServiceSpec, list[str]]:
-    """Return the rollback spec with the current routes of each host whose rule no service can inherit, and warnings.
+    """Adjust a rollback's spec to keep the service on each host whose access rule no other service can inherit.
 
-    `restored` holds the other specs of the same rollback, which may enforce such a rule themselves.
+    Return the spec and warnings. `restored` holds the other specs of the same rollback, which may enforce such a rule
+    themselves.
     """
     name, routed = spec.name, {route.host for route in spec.routes}
     hosts = set()

@@ -22,7 +22,7 @@ from swarm.plan.services.job_triggers import has_different_work
 
 
 def restore_settings(earlier: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
-    """Return `earlier` with the schedule pause of `current`, and with its replica count within its autoscaling range."""
+    """Return `earlier`, paused or resumed like `current`, with its replica count clamped to its own autoscaling range."""
     return keep_pause_and_count(strip_pause_and_count(earlier, current), evolve(current, mode=earlier.mode))
 
 
@@ -37,7 +37,10 @@ def is_operational_change(old: ServiceSpec, new: ServiceSpec) -> bool:
 
 
 def strip_pause_and_count(earlier: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
-    """Return `earlier` in the form for which `keep_pause_and_count` keeps all the operational state of `current`."""
+    """Return `earlier` with its pause and autoscaled count reset, so that `keep_pause_and_count` uses the stored ones.
+
+    If `current` has no schedule, the pause of `earlier` is kept.
+    """
     schedule = earlier.schedule
     return evolve(
         earlier,

@@ -1,7 +1,8 @@
-"""Keeps a deploy from admitting a client between two steps whom the host denies before and after the deploy. Pure.
+"""Ensures that a client who is denied both before and after a deploy is also denied between its steps. Pure.
 
-This can happen only if the services on a host have different rules. The planner retries a refused step after the
-others, so the stricter rule arrives first or leaves last. If the start order forbids that, validation refuses the deploy.
+A gap is possible only if the services on a host have different rules. The planner retries a refused step after the
+others, so the stricter rule is added first or removed last. If the start order forbids that, validation refuses the
+deploy.
 """
 
 from __future__ import annotations

@@ -118,9 +118,9 @@ class RuleLocks:
         return (text,) if names else ()
 
     def _has_grant(self, rule: RuleKey, name: str = "") -> bool:
-        """Return True if an operator has admitted a client during the release, optionally on the service `name`.
+        """Return True if an operator has loosened the rule during the release. `name` limits the check to one service.
 
-        The removal of a rule counts only in an automatic rollback, so a Compose file with the rule protects the host.
+        Removing the rule counts only during an automatic rollback, so that a deploy still applies the rule in its file.
         """
         return any(
             not is_at_least_as_strict(self.view, rule[1], [new], [old])
@@ -133,7 +133,7 @@ class RuleLocks:
     def _iter_edits(self, rule: RuleKey) -> Iterator[tuple[str, Route | None, Route | None]]:
         """Yield (service name, old route, new route) for each change that operators made to a rule during the release."""
         view, release = self.view, self.release
-        # The version of the release's parts also dates a change under a new leader whose clock is behind.
+        # Compare store versions as well as timestamps, because a new leader's clock may be behind.
         part = view.stacks.get_part(release.parts[0]) if release.parts else None
         began = part.version if part is not None else release.version or view.version
         for revision in view.routes.find_overlapping_revisions(rule[0]):
@@ -217,9 +217,9 @@ def _get_secret(rules: AccessRules, rule: RuleKey) -> str:
 
 
 def undo_grants(view: StoreView, release: Release, snapshot: StackDeclaration) -> StackDeclaration:
-    """Return the snapshot with the rules from just before the failed release, wherever those denied more clients.
+    """Return a rollback's snapshot, using the access rules from just before the failed release where those are stricter.
 
-    If an earlier release failed too, the snapshot lacks the revocations since then.
+    If an earlier release failed too, the snapshot predates it and may admit clients that have been revoked since.
     """
     services, contents = [], {}
     for spec in snapshot.services:

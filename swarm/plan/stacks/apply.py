@@ -244,7 +244,7 @@ def _build_service_changes(view: StoreView, ctx: StepContext, step: ReleaseStep)
     if service is not None and step.verb is not StepVerb.PROPAGATE:
         _require_membership(ctx, step, service.spec.labels)
     if service is not None and step.verb is StepVerb.REMOVE:
-        if service.spec.routes:  # the version makes the step conflict with a revocation that it has not seen
+        if service.spec.routes:  # the version check fails the step if the access rules have changed meanwhile
             return (Delete(Kind.SERVICE, service.id, service.version),), ()
         return service_requests.remove_service(view, service.id)[1], ()
 

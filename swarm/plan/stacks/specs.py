@@ -88,7 +88,7 @@ def keep_operational_state(desired: ServiceSpec, stored: ServiceSpec) -> Service
 
 
 def strip_operational_state(spec: ServiceSpec, current: ServiceSpec | None = None) -> ServiceSpec:
-    """Return a stored spec in the form for which `keep_operational_state` keeps all of the current operational state.
+    """Reset a spec's pause, autoscaled count and `force_update`, so that `keep_operational_state` uses the current ones.
 
     `current` is the service's current spec, if `spec` is to replace it.
     """

@@ -179,8 +179,9 @@ def build_change_items(
 def add_conditions(
     items: Iterable[ClusterChanges], slices: Iterator[tuple[ObjectHealth, ...]]
 ) -> Iterator[ClusterChanges]:
-    """Yield the items of an update, with the first slice of changed conditions in the last one, and an item for each
-    further slice.
+    """Yield the stream items of an update, with the changed conditions added.
+
+    The first batch in `slices` is added to the update's last item. Each further batch follows in an item of its own.
     """
     for item in items:
         if not item.more:
