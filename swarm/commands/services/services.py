@@ -14,6 +14,7 @@ from swarm.commands.common.confirmation import confirm, is_interactive
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, exit_with_usage_error, report_usage_errors
 from swarm.commands.common.losses import fetch_effects, list_effects, omit_shown
 from swarm.commands.common.progress import WaitOptions
+from swarm.commands.ingress.rollback_warnings import fetch_access_warnings
 from swarm.commands.services.changes import confirm_large_scale_up, print_route_changes, report_and_wait
 from swarm.commands.services.cron_runs import wait_for_run_result
 from swarm.commands.services.file_flags import load_file_flags
@@ -125,8 +126,10 @@ def rollback(
 ) -> None:
     """Roll a service back to its previous revision, or to the given one."""
     revision = None if to_revision is None else RevisionNumber(to_revision)
-    had_routes = not wait.detach and bool(context.ask(GetService(name_or_id)).service.spec.routes)
+    spec = context.ask(GetService(name_or_id)).service.spec
+    had_routes = not wait.detach and bool(spec.routes)
     effects = fetch_effects(context, PreviewServiceRollback(name_or_id, revision))
+    effects += fetch_access_warnings(context, [spec])
     confirm(effects, f"Roll back {name_or_id} anyway?", is_confirmed=is_confirmed)
     written = context.ask(RollbackService(name_or_id, to_revision=revision))
     written = evolve(written, warnings=omit_shown(written.warnings, effects))

@@ -23,6 +23,7 @@ from swarm.commands.common.progress import (
     stream,
     try_wait_for,
 )
+from swarm.commands.ingress.rollback_warnings import fetch_access_warnings
 from swarm.commands.ingress.waiting import wait_for_routes
 from swarm.commands.services.waiting import (
     fetch_placement_advice,
@@ -164,6 +165,8 @@ def roll_back(
 ) -> None:
     """Return a stack to an earlier release, and wait until it is running."""
     services = [view.service for view in context.ask(ListServices())]
+    specs = [service.spec for service in services if service.spec.labels.get(STACK_LABEL) == name]
+    confirm(fetch_access_warnings(context, specs), f"Roll back {name} anyway?", is_confirmed=plan or is_confirmed)
     request, shown = RollbackStack(name, number, plan, timeout_s=wait.timeout_s or 0.0), list[str]()
     if not (plan or is_confirmed) and is_interactive():
         shown = confirm_plan(context.ask(evolve(request, plan_only=True)), f"Roll back {name} anyway?")

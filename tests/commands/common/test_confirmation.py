@@ -19,7 +19,7 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import NodeStatus, Service
 from swarm.model.reports.losses import DataLoss
 from swarm.model.reports.views import FileView
-from swarm.model.specs import ContainerSpec, CsiVolumeSpec, Mount, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, CsiVolumeSpec, Mount, NodeDescription, Route, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind, NodeState
 from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.local import Volume
@@ -166,3 +166,34 @@ def test_background_job_is_a_script(monkeypatch):
     for offset, expected in ((0, True), (1, False)):
         monkeypatch.setattr(os, "tcgetpgrp", lambda _, offset=offset: os.getpgrp() + offset)
         assert is_interactive() is expected
+
+
+def make_rollback_daemon(change, leader_version, **rules):
+    spec = ServiceSpec("x", TaskSpec(ContainerSpec("x")), labels=LABELS, routes=(Route("shop.test", **rules),))
+    values = {
+        (Service, "spec"): spec,
+        (DataLoss, "needs_confirmation"): False,
+        (control.NodeView, "leader"): True,
+        (NodeDescription, "version"): leader_version,
+    }
+    return Daemon(change, values=values)
+
+
+ROLLBACKS = [it[:2] for it in COMMANDS if "rollback" in it[0]]
+
+
+@pytest.mark.parametrize("rules", [{"allow": ("192.0.2.0/24",)}, {"auth": "logins"}])
+@pytest.mark.parametrize(("flag", "answer", "is_changed"), [("", "n\n", False), ("", None, True), ("-y", "n\n", True)])
+@pytest.mark.parametrize(("line", "change"), ROLLBACKS)
+def test_rollback_by_an_older_leader_warns_of_revoked_clients(line, change, flag, answer, is_changed, rules, run):
+    daemon = make_rollback_daemon(change, 12, **rules)
+    _, stderr = run(f"{line} {flag}", daemon, answer)
+    assert (stderr.count("revoked clients to shop.test"), daemon.is_changed) == (1, is_changed)
+
+
+@pytest.mark.parametrize(("leader_version", "rules"), [(12, {}), (13, {"auth": "logins"})])
+@pytest.mark.parametrize(("line", "change"), ROLLBACKS)
+def test_public_host_or_upgraded_leader_needs_no_warning(line, change, leader_version, rules, run):
+    daemon = make_rollback_daemon(change, leader_version, **rules)
+    assert "revoked" not in run(line, daemon, "n\n")[1]
+    assert daemon.is_changed

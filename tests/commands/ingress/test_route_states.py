@@ -24,7 +24,14 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.reports.progress import ServiceProgress
 from swarm.model.users import User
 from swarm.runtime.errors import ErrorCode, SwarmError
-from swarm.wire.messages.control import ExplainService, GetService, RollbackService, ServiceWriteResult, WatchService
+from swarm.wire.messages.control import (
+    ExplainService,
+    GetService,
+    ListNodes,
+    RollbackService,
+    ServiceWriteResult,
+    WatchService,
+)
 from swarm.wire.messages.doctor import ExaminationProgress, ExamineCluster
 from swarm.wire.messages.losses import PreviewServiceRollback
 from swarm.wire.messages.routes import ListRoutes, WatchRoutes
@@ -51,6 +58,7 @@ class WorldContext(Context):
             ExplainService: evolve(
                 explain_service_tasks(world.store, shop, world.now), routes=tuple(world.list_routes(shop))
             ),
+            ListNodes: (),
             PreviewServiceRollback: (),
             RollbackService: ServiceWriteResult(build_service_view(world.store, shop).service),
         }
