@@ -67,7 +67,7 @@ def _wrap_request(node_id: NodeId, request: Request[Any]) -> relays.RelayRequest
 
 
 def _keep_request(node_id: NodeId, request: R) -> R:
-    """Return the request unchanged, because it already names the target node and the actor that handles it relays it."""
+    """Return the request unchanged. Use this for a request that has its own field for the target node."""
     return request
 
 

@@ -34,7 +34,7 @@ _ALERT_ROW_PREFIX = "alert:"
 
 @define
 class RowChanges:
-    """The rows that one stream item changes. The caller builds the other kinds of rows, such as tasks, from `item`."""
+    """The dashboard's node, service, volume and alert rows that changed in one update (`item`) from the leader."""
 
     item: ClusterChanges
     gone: list[str]

@@ -34,7 +34,7 @@ _EVICTED_HOSTS = ""
 
 
 def find_last_rules(view: StoreView, spec: ServiceSpec, host: str) -> list[Route] | None:
-    """Return routes that carry the host's last access rules, or None if those rules are lost.
+    """Return the `auth` and `allow` rules that an unrouted host last had, as routes, or None if they are lost.
 
     The rules come only from the records and revisions that have the same owning stack as `spec`.
     """
@@ -70,7 +70,7 @@ def _list_last_revisions(view: StoreView, host: str) -> Iterable[Revision]:
 
 
 def _outlasts_evicted_records(view: StoreView, revision: Revision, record: LastAccessRule) -> bool:
-    """Return True if `record` is the placeholder for evicted records, and all of them predate the next revision."""
+    """Return True if `record` replaces evicted records that were all written before `revision` was superseded."""
     successor = view.revision(revision.service_id, RevisionNumber(revision.number + 1))
     return record.route.host == _EVICTED_HOSTS and successor is not None and successor.version > record.version
 

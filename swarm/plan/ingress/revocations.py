@@ -133,7 +133,7 @@ def find_heirs(view: StoreView, service: Service, rule: RuleKey) -> dict[Service
 def keep_guarded_hosts(
     view: StoreView, service: Service, spec: ServiceSpec, restored: Iterable[ServiceSpec] = ()
 ) -> tuple[ServiceSpec, list[str]]:
-    """Adjust a rollback's spec to keep the service on each host whose access rule no other service can inherit.
+    """Keep a service's routes in a rollback if removing them would weaken a shared host's `auth` or `allow` rule.
 
     Return the spec and warnings. `restored` holds the other specs of the same rollback, which may enforce such a rule
     themselves.

@@ -22,7 +22,7 @@ from swarm.plan.services.job_triggers import has_different_work
 
 
 def restore_settings(earlier: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
-    """Return `earlier`, paused or resumed like `current`, with its replica count clamped to its own autoscaling range."""
+    """Return the spec to roll back to. Keep the schedule's current pause, and clamp replicas to the autoscaling range."""
     return keep_pause_and_count(strip_pause_and_count(earlier, current), evolve(current, mode=earlier.mode))
 
 

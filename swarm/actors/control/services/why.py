@@ -82,7 +82,7 @@ def _find_newest_per_slot(service: Service, tasks: Iterable[Task]) -> list[Task]
 
 
 def _describe_conditions(view: StoreView, service: Service, tasks: Iterable[Task], now: Instant) -> list[str]:
-    """Describe the conditions of the service and its volumes. Pending ones and route failures are reported separately."""
+    """Describe the problems of the service and its volumes for `svc why`, except route failures and pending conditions."""
     spec = service.spec
     slots = [task.slot for task in tasks] if find_local_volumes(spec) else []
     names = {*find_csi_mounts(spec), *(name for slot in slots for name in expand_volume_names(spec, service.id, slot))}
