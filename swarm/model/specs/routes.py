@@ -78,3 +78,5 @@ class IngressSettings:
     https_port: Shown[int] = 443
     has_access_log: Shown[bool] = False
     """Whether the proxies log every request, and not only the failed ones."""
+    has_proxy_protocol: Shown[bool] = field(default=False, metadata=since(Feature.PROXY_PROTOCOL))
+    """Whether connections from `trusted_proxies` begin with a PROXY protocol header."""

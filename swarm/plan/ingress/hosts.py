@@ -38,6 +38,7 @@ def build_proxy_settings(view: StoreView) -> ProxySettings:
         https_port=settings.https_port,
         trusted_proxies=settings.trusted_proxies,
         has_access_log=settings.has_access_log,
+        has_proxy_protocol=settings.has_proxy_protocol,
         thumbprint="" if account is None else account.thumbprint,
     )
 

@@ -12,9 +12,11 @@ import re
 
 from swarm.classes import frozen
 from swarm.model.addresses.published_ports import PROXY_DESTINATIONS
+from swarm.plan.ingress.proxy_client_rules import CLIENT_RULES, CONNECTION_RULES, FORWARDING_RULES
+from swarm.plan.ingress.proxy_map import MAP_LOOKUP
+from swarm.plan.ingress.proxy_route_rules import BACKEND_RULES, ROUTE_RULES
 from swarm.plan.ingress.proxy_state import LATENCY_BOUNDS_MS
 
-MAP_FILE = "routes.map"
 CERTIFICATE_LIST_FILE = "certificates.list"
 SOCKET_VARIABLE, LOG_VARIABLE = "SWARM_PROXY_SOCKET", "SWARM_PROXY_LOG_FD"
 """The environment variables that hold the name of the runtime API's socket and the file descriptor for the log."""
@@ -27,10 +29,7 @@ SLOT_MS = 200
 """The length of the time slot within which a connection to a task is reused. It must be well below the second between a
 task's removal from the routing mesh and its stop signal.
 """
-TRUSTED_HOPS_MAX = 3
-"""The maximum number of trusted proxies in a row whose entries in `X-Forwarded-For` are followed."""
 
-_LOOKUP = f"map_beg({MAP_FILE})"
 _LOG_TIME = "%[date,utime(%Y-%m-%dT%H:%M:%SZ)]"
 
 
@@ -65,23 +64,11 @@ def _prepare_template(rules: str) -> str:
     return rules.replace("{", "{{").replace("}", "}}").replace("<<", "{").replace(">>", "}")
 
 
-def _render_forwarded_hop(hop: int) -> str:
-    """Return the rules that take the client's address from the `hop`-th last entry of `X-Forwarded-For`."""
-    entry = f"req.hdr_ip(x-forwarded-for,-{hop})"
-    is_last_trusted = "" if hop == 1 else f"{{ str(+trusted:),concat(,txn.address),{_LOOKUP} -m found }} "
-    return f"""\
-    http-request set-var(txn.hop) int({hop}) if {{ var(txn.hop) -m int {hop - 1} }} {is_last_trusted}{{ {entry} -m found }}
-    http-request set-var(txn.client) {entry} if {{ var(txn.hop) -m int {hop} }}
-    http-request set-var(txn.hex) var(txn.client),hex,regsub(^0{{20}}FFFF,) if {{ var(txn.hop) -m int {hop} }}
-    http-request set-var(txn.address) var(txn.hex),length,concat(:,txn.hex) if {{ var(txn.hop) -m int {hop} }}"""
-
-
 def _render_bucket(index: int, bound_ms: int) -> str:
     increment = f"{{ sc_inc_gpc({FIRST_BUCKET_INDEX + index},0) -m found }}"
     return f"    http-after-response allow if {{ var(txn.elapsed) -m int le {bound_ms} }} {increment}"
 
 
-_FORWARDED_HOPS = "\n".join(_render_forwarded_hop(hop) for hop in range(1, TRUSTED_HOPS_MAX + 1))
 _BUCKETS = "\n".join(_render_bucket(index, bound_ms) for index, bound_ms in enumerate(LATENCY_BOUNDS_MS))
 _SLOT_ADDRESS = f"div({SLOT_MS}),mod({PROXY_DESTINATIONS.num_addresses}),add({int(PROXY_DESTINATIONS.network_address)})"
 
@@ -118,101 +105,30 @@ frontend {COUNTER_TABLE}
     bind <<https_addresses>> v6only ssl crt-list {CERTIFICATE_LIST_FILE} alpn h2,http/1.1
     stick-table type string len 17 size 100k store gpc({COUNTER_COUNT})
 
-    # The peer's address in the form of the map's keys.
-    tcp-request session set-var(sess.hex) src,hex
-    tcp-request session set-var(sess.address) var(sess.hex),length,concat(:,sess.hex)
-
+{CONNECTION_RULES}
     # Requests are logged at level info, which is discarded, unless they fail or the access log raises their level.
     log global
     option dontlognull
     option log-separate-errors
     error-log-format "{_LOG_TIME} %ci - %[fc_err_str,regsub(^Success,'invalid or incomplete request')]"
     log-format "{_LOG_TIME} %[var(txn.client)] %[var(txn.host)] %HM %HPO %ST %B %Ta %ts %rc"
-    http-request set-log-level notice if {{ str(+log:),{_LOOKUP} -m found }}
+    http-request set-log-level notice if {{ str(+log:),{MAP_LOOKUP} -m found }}
     http-request set-var(txn.start) date(0,ms)
 
     # A process that has been replaced no longer receives changes. Status 421 tells a client to use a new connection.
-    http-request set-var(txn.deadline) str(+retired:),{_LOOKUP}
+    http-request set-var(txn.deadline) str(+retired:),{MAP_LOOKUP}
     http-request return status 421 if {{ var(txn.deadline),sub(txn.start) -m int lt 0 }}
     http-after-response set-header connection close if {{ var(txn.deadline) -m found }} !{{ status 101 }}
 
-    # The client's address. txn.hop is set only for requests from trusted proxies.
-    http-request set-var(txn.client) src
-    http-request set-var(txn.address) var(sess.address)
-    http-request set-var(txn.hop) int(0) if {{ str(+trusted:),concat(,sess.address),{_LOOKUP} -m found }}
-    acl is_trusted var(txn.hop) -m found
-{_FORWARDED_HOPS}
-    http-request set-var(txn.scheme) ssl_fc,iif(https,http)
-    http-request set-var(txn.scheme) req.hdr(x-forwarded-proto,1),lower \
-        if is_trusted {{ req.hdr(x-forwarded-proto,1) -i http https }}
-
+{CLIENT_RULES}
     # No rule applies inside a tunnel, so a client could send requests for the task's other hosts and paths through it.
     # A task that ignores the method opens one by answering CONNECT with 200. An upgrade is only an offer, and some
     # clients always offer h2c, so that request is served without the header.
     http-request deny deny_status 405 if METH_CONNECT
     http-request del-header upgrade if {{ req.hdr(upgrade) -i -m sub h2 http/ tls/ }}
 
-    # The route. The host is checked first, because a slash in it would become part of the path.
-    acl has_valid_host req.fhdr(host) -m reg '^[A-Za-z0-9._-]+(:[0-9]*)?$'
-    http-request return status 404 content-type text/plain string "no route for this host\n" if !has_valid_host
-    http-request set-var(txn.host) req.fhdr(host),field(1,:),lower,rtrim(.)
-    http-request set-var(txn.path) path
-    http-request set-var(txn.route) var(txn.host),concat(,txn.path,/),{_LOOKUP}
-    acl has_route var(txn.route) -m found
-    http-request set-var(txn.route) var(txn.host),regsub(^[^.]+,*),concat(,txn.path,/),{_LOOKUP} if !has_route
-    http-request return status 404 content-type text/plain string "no route for this host\n" if !has_route
-    http-request set-var(txn.flags) var(txn.route),field(1,|)
-
-    # The answer to an HTTP-01 challenge is the token followed by the account's thumbprint (RFC 8555, section 8.3).
-    acl is_challenge var(txn.path) -m reg '^/\.well-known/acme-challenge/[A-Za-z0-9_-]{{1,256}}$'
-    acl has_account str(+thumbprint:),{_LOOKUP} -m found
-    http-request return status 200 content-type text/plain lf-string "%[path,field(-1,/)].%[str(+thumbprint:),{_LOOKUP}]" \
-        if {{ var(txn.path) -m beg /.well-known/ }} is_challenge {{ var(txn.flags) -m sub c }} has_account
-
-    http-request track-sc0 var(txn.route),field(2,|)
-    acl needs_tls var(txn.flags) -m sub t
-    acl is_plain var(txn.scheme) -m str http
-    # Behind a trusted proxy, clients do not connect to this node's port.
-    http-request redirect code 308 location "https://%[var(txn.host)]%[pathq]" if is_plain needs_tls is_trusted
-    http-request redirect code 308 location "https://%[var(txn.host)]<<https_suffix>>%[pathq]" if is_plain needs_tls
-
-    # Access rules. A rule set that is missing from the map admits nobody.
-    http-request deny if {{ var(txn.flags) -m sub a }} \
-        !{{ var(txn.route),field(6,|),concat(:,txn.address),{_LOOKUP} -m found }}
-    acl needs_login var(txn.flags) -m sub l
-    http-request set-var(txn.login) req.fhdr(authorization),word(2,' '),sha2(256),hex \
-        if needs_login {{ req.fhdr(authorization) -i -m beg 'basic ' }}
-    http-request auth realm restricted if needs_login \
-        !{{ var(txn.route),field(7,|),concat(:,txn.login),{_LOOKUP} -m found }}
-
-    # A task that resolves /api/../admin would serve a path outside its route.
-    http-request deny deny_status 400 if {{ var(txn.flags) -m sub p }} \
-        {{ var(txn.path) -i -m reg '(/|\\|%2f|%5c)(\.|%2e){{2}}(/|\\|;|%2f|%5c|$)' }}
-    http-request return status 404 content-type text/plain string "no route for this path\n" if {{ var(txn.flags) -m sub n }}
-    http-request redirect code 308 \
-        location "%[var(txn.scheme)]://%[var(txn.route),field(3,|)]%[req.fhdr(host),regsub(^[^:]*,)]%[pathq]" \
-        if {{ var(txn.flags) -m sub r }}
-
-    http-request set-var(txn.port) var(txn.route),field(3,|)
-    acl has_canary var(txn.flags) -m sub s
-    http-request set-var(txn.share) var(txn.route),field(5,|) if has_canary
-    http-request set-var(txn.port) var(txn.route),field(4,|) if has_canary {{ rand(100),sub(txn.share) -m int lt 0 }}
-    http-request return status 503 content-type text/plain string "the service has no running task\n" \
-        if {{ var(txn.port) -m str 0 }}
-
-    http-request del-header forwarded if !is_trusted
-    http-request del-header x-forwarded -m beg if !is_trusted
-    # CGI, WSGI and PHP do not distinguish underscores or dots from hyphens. They also turn Proxy into HTTP_PROXY.
-    http-request del-header '^(proxy$|x[_.](forwarded|real.ip)|x-real[_.]ip|x-forwarded.*[_.])' -m reg
-    # A proxy inside the task would remove the headers that Connection names.
-    acl is_upgrade req.fhdr(upgrade) -m found
-    http-request del-header connection if !is_upgrade
-    http-request replace-header connection .* upgrade if is_upgrade
-    http-request set-header x-forwarded-for %[var(txn.client)]
-    http-request set-header x-real-ip %[var(txn.client)]
-    http-request set-header x-forwarded-proto %[var(txn.scheme)]
-    http-request add-header x-forwarded-host %[req.fhdr(host)] if !is_trusted || !{{ req.fhdr(x-forwarded-host) -m found }}
-
+{ROUTE_RULES}
+{FORWARDING_RULES}
     # The pool matches on the destination, so a connection is reused only within its time slot.
     http-request set-dst var(txn.start),{_SLOT_ADDRESS}
     http-request set-dst-port var(txn.port)
@@ -230,11 +146,13 @@ frontend {COUNTER_TABLE}
 # A server without an address connects to the request's destination. Only the first attempt may use the pool: a retry
 # happens after the request's time slot, so it is redispatched to a server that keeps no connections.
 backend http
+{BACKEND_RULES}
     use-server pooled if TRUE
     server pooled 0.0.0.0 weight 0 pool-purge-delay 250ms
     server retry 0.0.0.0 pool-max-conn 0
 
 backend h2c
+{BACKEND_RULES}
     use-server pooled if TRUE
     server pooled 0.0.0.0 proto h2 weight 0 pool-purge-delay 250ms
     server retry 0.0.0.0 proto h2 pool-max-conn 0 max-reuse 0

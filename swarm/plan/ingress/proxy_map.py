@@ -8,6 +8,7 @@ up by prefix, and the longest matching key wins. The map has these kinds of entr
     LOGIN SET:DIGEST        an accepted login
     +trusted:LENGTH:HEX     a range of trusted proxies
     +thumbprint:  +log:     settings
+    +proxy-protocol:        present if trusted proxies begin their connections with a PROXY protocol header
     +retired:               only in a process that has been replaced: the time after which it refuses requests
 
 In a route's entry, FLAGS are `RouteFlag` letters and COUNTER is the key of the route's request counters. ALLOW SET and
@@ -32,6 +33,10 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.specs import RouteProtocol
 from swarm.plan.ingress.proxy_state import ProxySettings, ProxyState, RouteTarget, Site
+
+MAP_FILE = "routes.map"
+MAP_LOOKUP = f"map_beg({MAP_FILE})"
+"""The converter with which the proxy's rules look a key up in the map."""
 
 _HOST_PATTERN = re.compile(r"(?=.{1,253}\Z)(\*\.)?[a-z0-9_-]+(\.[a-z0-9_-]+)*")
 _PATH_PATTERN = re.compile(r"(?=.{0,1024}\Z)(/[A-Za-z0-9._~@+%-]+)*")
@@ -182,6 +187,8 @@ def _render_settings(settings: ProxySettings) -> dict[str, str]:
         entries["+thumbprint:"] = settings.thumbprint
     if settings.has_access_log:
         entries["+log:"] = _PRESENT
+    if settings.has_proxy_protocol:
+        entries["+proxy-protocol:"] = _PRESENT
     return entries
 
 

@@ -64,6 +64,7 @@ class ProxySettings:
     has_access_log: bool = False
     thumbprint: str = ""
     """The thumbprint of the ACME account's key, or empty if there is no account yet."""
+    has_proxy_protocol: bool = False
 
 
 @frozen

@@ -20,8 +20,8 @@ from swarm.plan.ingress.proxy_certificates import (
     format_certificate_path,
     render_certificate_list,
 )
-from swarm.plan.ingress.proxy_config import CERTIFICATE_LIST_FILE, MAP_FILE
-from swarm.plan.ingress.proxy_map import format_map, parse_map
+from swarm.plan.ingress.proxy_config import CERTIFICATE_LIST_FILE
+from swarm.plan.ingress.proxy_map import MAP_FILE, format_map, parse_map
 from swarm.ports.storage import disk
 
 CONFIG_FILE = "haproxy.cfg"

@@ -9,8 +9,8 @@ from pathlib import Path
 import trio
 
 from swarm.plan.ingress.proxy_certificates import format_certificate_path, format_list_entry
-from swarm.plan.ingress.proxy_config import CERTIFICATE_LIST_FILE, COUNTER_TABLE, MAP_FILE
-from swarm.plan.ingress.proxy_map import MapEdit
+from swarm.plan.ingress.proxy_config import CERTIFICATE_LIST_FILE, COUNTER_TABLE
+from swarm.plan.ingress.proxy_map import MAP_FILE, MapEdit
 from swarm.plan.ingress.proxy_output import shorten_reply
 from swarm.ports.ingress.proxy import ProxyError
 from swarm.ports.storage.disk import open_descriptor
