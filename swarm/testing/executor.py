@@ -94,6 +94,16 @@ class SimulatedMachine:
         """Return the workloads that are currently running."""
         return [task.workload for task in self.tasks.values() if task.is_running]
 
+    def find_listener(self, address: str, port: int) -> SimulatedTask | None:
+        """Return the task that accepts a connection to this address and port, or None if the connection is refused.
+
+        An address that no container has is one of the host's own, where its processes listen.
+        """
+        tasks = self.tasks.values()
+        owners = [task for task in tasks if task.published_at == address]
+        owners = owners or [task for task in tasks if task.workload.spec.task.runtime_kind == DEFAULT_RUNTIME_KIND]
+        return next((task for task in owners if task.is_listening(port)), None)
+
     def stop_runtime(self) -> None:
         """Stop the runtime and kill all of its tasks, as stopping Docker Engine stops its containers.
 

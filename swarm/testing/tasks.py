@@ -33,6 +33,12 @@ class TaskScript:
     """Seconds until the health check passes. Applies only to services that have a health check."""
     unhealthy_s: float | None = None
     """Seconds until the task becomes unhealthy, or None for never. Applies only to services that have a health check."""
+    listens_s: float | None = field(default=0.0, kw_only=True)
+    """Seconds until the task accepts connections, or None for never, as when it listens only on loopback."""
+    stops_listening_s: float | None = field(default=None, kw_only=True)
+    """Seconds until the task closes its ports while it keeps running, or None for never."""
+    ports: frozenset[int] | None = field(default=None, kw_only=True)
+    """The ports on which the task listens, or None for all."""
 
 
 @define
@@ -58,6 +64,8 @@ class SimulatedTask:
     """The time at which the task's lease expires. The host then kills the task, regardless of the daemon's state. Each
     renewal extends the lease.
     """
+    published_at: str = field(default="", kw_only=True)
+    """The address at which the host reaches the task's container. Empty for a process, which uses the host's addresses."""
 
     @property
     def exit_time(self) -> float:
@@ -67,6 +75,15 @@ class SimulatedTask:
     @property
     def is_running(self) -> bool:
         return self.started_at is not None and self.exit_time > trio.current_time()
+
+    def is_listening(self, port: int) -> bool:
+        """Return whether the task accepts a connection on the port now."""
+        script = self.script
+        if self.started_at is None or not self.is_running or script.listens_s is None:
+            return False
+        closes_s = inf if script.stops_listening_s is None else script.stops_listening_s
+        is_open = self.started_at + script.listens_s <= trio.current_time() < self.started_at + closes_s
+        return is_open and (script.ports is None or port in script.ports)
 
     def schedule_exit(self, at: float, exit: Exit) -> None:
         """Make the task exit at this time, unless it is already due to exit earlier."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
 
 import trio
@@ -38,6 +38,8 @@ class MemoryDataPlane:
     """The addresses that do not accept connections."""
     why_not: str = ""
     problem: str = ""
+    has_listener: Callable[[str, int], bool] = field(default=lambda address, port: True, kw_only=True, eq=False)
+    """A function that returns whether a program on the host listens on an address and port."""
 
     def is_possible(self) -> bool:
         return not self.why_not
@@ -72,7 +74,7 @@ class MemoryDataPlane:
 
     async def is_listening(self, address: str, port: int) -> bool:
         await trio.lowlevel.checkpoint()
-        return address not in self.silent
+        return address not in self.silent and self.has_listener(address, port)
 
     async def delete_flows(self, targets: AbstractSet[FlowTarget]) -> None:
         await trio.lowlevel.checkpoint()

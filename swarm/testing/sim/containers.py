@@ -49,6 +49,7 @@ class SimulatedContainerController(SimulatedController):
         if not task.addresses:
             task.addresses = tuple(self._allocate_address(network) for network in self._workload.networks)
         address = task.addresses[0].address if task.addresses else _compute_engine_address(self._workload.task_id)
+        task.published_at = address
         return evolve(running, addresses=task.addresses, published_at=address)
 
     def _start_task(self, task: SimulatedTask) -> None:

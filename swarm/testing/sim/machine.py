@@ -145,6 +145,13 @@ class SimMachine:
     on_power_off: Callable[[], None] = field(default=lambda: None, kw_only=True)
     """A callback that runs after a power loss has killed the host's tasks."""
 
+    def __attrs_post_init__(self) -> None:
+        self.plane.has_listener = self._has_listener
+
+    def _has_listener(self, address: str, port: int) -> bool:
+        # The host knows nothing about the tasks of a third-party executor, so those are assumed to listen.
+        return not self.tasks.tasks or self.tasks.find_listener(address, port) is not None
+
     @property
     def address(self) -> str:
         """The `host:port` address of the manager on this host."""
