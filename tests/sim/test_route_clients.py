@@ -140,6 +140,25 @@ def test_only_a_current_client_resets_the_ingress_settings() -> None:
     run_on_cluster(story)
 
 
+def test_only_a_current_client_turns_the_proxy_protocol_off() -> None:
+    async def story(world: World, docker: Docker) -> None:
+        async def write(is_on: bool, *, is_current: bool) -> bool:
+            cluster = await world.ask("m1", GetCluster())
+            ingress = IngressSettings(trusted_proxies=("10.0.1.0/24",), has_proxy_protocol=is_on)
+            request = UpdateClusterSettings(
+                cluster.version, evolve(cluster.settings, ingress=ingress), True, is_current
+            )
+            return (await world.ask("m1", request)).settings.ingress.has_proxy_protocol
+
+        assert await write(True, is_current=True)
+        version = (await docker.get("/swarm"))["Version"]["Index"]
+        await docker.post("/swarm/update", {"Orchestration": {"TaskHistoryRetentionLimit": 1}}, version=version)
+        assert await write(False, is_current=False)
+        assert not await write(False, is_current=True)
+
+    run_on_cluster(story)
+
+
 def test_deployer_keeps_a_hidden_auth_secret_but_cannot_use_it_elsewhere() -> None:
     async def story(world: World) -> None:
         await world.boot(managers=1, workers=0)

@@ -19,6 +19,7 @@ from swarm.plan.certificates.address_check import (
     select_addresses,
 )
 from swarm.plan.certificates.problems import CHALLENGE_PATH
+from swarm.plan.ingress.proxy_client_rules import REDIRECT_PROBE_PATH
 from swarm.ports.network.internet import Internet, InternetError, InternetRequest, InternetResponse, NoRouteError
 
 LOOKUP_TIMEOUT_S = 10.0
@@ -28,7 +29,6 @@ REDIRECT_PROBE_TIMEOUT_S = 2.0
 probe has finished.
 """
 ANSWER_BYTES_MAX = 256
-REDIRECT_PROBE_PATH = "/.well-known/swarm-redirect-check"
 
 
 async def resolve_host(internet: Internet, host: str) -> list[str]:
@@ -98,7 +98,7 @@ async def probe_redirect_loop(
     """Return True if an HTTPS request for the host is redirected to its own URL.
 
     Such a loop occurs if a load balancer or CDN in front of the cluster forwards the request as plain HTTP. The probe
-    may reach the user's service, so it is not sent to `node_addresses`, where no load balancer is involved.
+    is not sent to `node_addresses`, where no load balancer is involved.
     """
     foreign = [each for each in addresses if each not in node_addresses and not is_forbidden_address(each)]
     if not foreign:

@@ -12,6 +12,7 @@ from swarm.model.placement.constraints import NODE_LABEL_PREFIX, parse
 from swarm.model.rules.ingress_settings import PEM_CERTIFICATE_PATTERN, find_ingress_settings_problems
 from swarm.model.specs import IngressSettings
 from swarm.model.text.quote import quote_input
+from swarm.plan.formatting import format_list
 
 RESET_WORDS = ("default", "none")
 """The flag values that restore a setting's default."""
@@ -40,6 +41,9 @@ def parse_ingress_flags(flags: Mapping[str, Any]) -> dict[str, Any]:
         changes["has_access_log"] = has_access_log
     if problems := [*find_ingress_settings_problems(IngressSettings(**changes))]:
         raise ValueError("; ".join(problems))
+    # Only the leader can validate this setting, because it depends on the stored trusted proxies.
+    if (has_proxy_protocol := flags.get("proxy_protocol")) is not None:
+        changes["has_proxy_protocol"] = has_proxy_protocol
     return changes
 
 
@@ -98,11 +102,29 @@ def list_ingress_warnings(changes: Mapping[str, Any]) -> list[str]:
     ]
 
 
+def list_proxy_protocol_warnings(old: IngressSettings, new: IngressSettings) -> list[str]:
+    """Return a warning if the change requires a matching change in the load balancer."""
+    before, after = (each.trusted_proxies if each.has_proxy_protocol else () for each in (old, new))
+    if added := [text for text in after if text not in before]:
+        return [
+            f"connections from {format_list(added)} now fail without a PROXY protocol header: enable it in the load "
+            "balancer, for both ports and for its health checks; `swarm route logs` shows the failures"
+        ]
+    if kept := [text for text in before if text in new.trusted_proxies and not after]:
+        return [
+            f"connections from {format_list(kept)} now fail with a PROXY protocol header: disable it in the load "
+            "balancer. If that forwards TCP, also remove it from --trusted-proxies, or its clients can forge their "
+            "addresses"
+        ]
+    return []
+
+
 def build_ingress_fields(settings: IngressSettings) -> Iterator[tuple[str, str]]:
     """Yield the ingress settings as (name, text) pairs."""
     yield "Ingress nodes", ", ".join(settings.constraints) or "all"
     yield "Ingress ports", f"{settings.http_port} for HTTP, {settings.https_port} for HTTPS"
     yield "Trusted proxies", ", ".join(settings.trusted_proxies) or "none"
+    yield "PROXY protocol", "required from trusted proxies" if settings.has_proxy_protocol else "off"
     yield "Access log", "all requests" if settings.has_access_log else "failed requests only"
     yield "ACME directory", settings.acme_url
     if roots := len(PEM_CERTIFICATE_PATTERN.findall(settings.acme_root)):

@@ -7,7 +7,12 @@ from typing import Any
 
 from attrs import evolve
 
-from swarm.commands.cluster.ingress import build_ingress_fields, list_ingress_warnings, parse_ingress_flags
+from swarm.commands.cluster.ingress import (
+    build_ingress_fields,
+    list_ingress_warnings,
+    list_proxy_protocol_warnings,
+    parse_ingress_flags,
+)
 from swarm.commands.cluster.locks import AUTOLOCK_NOTICE
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, exit_with_usage_error, parse_duration_flag, report_usage_errors
@@ -76,8 +81,9 @@ def update(context: Context, flag_values: dict[str, Any]) -> None:
         warnings[:] = [
             *describe_removed_items("--trusted-proxies", old.trusted_proxies, new.trusted_proxies),
             *describe_removed_items("--ingress-constraint", old.constraints, new.constraints),
+            *list_proxy_protocol_warnings(old, new),
         ]
-        return UpdateClusterSettings(stored.version, settings, supports_routes=True)
+        return UpdateClusterSettings(stored.version, settings, supports_routes=True, supports_proxy_protocol=True)
 
     cluster = context.update_with_retry(build_request)
     if not context.quiet:

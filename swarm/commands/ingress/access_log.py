@@ -26,6 +26,8 @@ POLL_INTERVAL_S = 1.0
 FAILED_POLLS_MAX = 30
 """The number of consecutive polls that may fail, as they do during an election, before `--follow` gives up."""
 ERRORS_ONLY_NOTE = "note: only failed requests are logged; to log all, run `swarm cluster update --access-log`"
+HEADING = "NODE | TIME CLIENT HOST METHOD PATH STATUS BYTES MILLISECONDS TERMINATION RETRIES"
+"""The names of a line's fields. They go to stderr, so that scripts read only lines of the log."""
 SKIPPED_NOTE = "note: some lines were skipped, because there were too many; name a host, or read proxy.log on the nodes"
 
 
@@ -37,6 +39,8 @@ def show_access_log(context: Context, host: str | None, count: int, *, follow: b
     page = context.ask(request)
     if not page.has_all_requests:
         output.note(ERRORS_ONLY_NOTE)
+    if (page.lines or follow) and not (context.json or context.quiet):
+        output.note(HEADING)
     _print_page(context, page, ())
     if not follow:
         return

@@ -101,6 +101,13 @@ def cluster_update(
             "replaces the list)",
         ),
     ] = None,
+    proxy_protocol: Annotated[
+        bool | None,
+        typer.Option(
+            "--proxy-protocol/--no-proxy-protocol",
+            help="Require a PROXY protocol header (version 1 or 2) on every connection from --trusted-proxies",
+        ),
+    ] = None,
     ingress_constraint: Annotated[
         list[str] | None,
         typer.Option(
@@ -136,6 +143,7 @@ def cluster_update(
         "acme_url": acme_url,
         "acme_root": acme_root,
         "trusted_proxies": trusted_proxies,
+        "proxy_protocol": proxy_protocol,
         "ingress_constraint": ingress_constraint,
         "ingress_ports": ingress_ports,
         "access_log": access_log,

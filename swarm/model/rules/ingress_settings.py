@@ -37,6 +37,11 @@ def find_ingress_settings_problems(settings: IngressSettings) -> Iterator[str]:
         yield f"--trusted-proxies: {len(settings.trusted_proxies)} ranges; at most {TRUSTED_PROXIES_MAX} are allowed"
     elif problem := next(filter(None, map(find_address_range_problem, settings.trusted_proxies)), ""):
         yield f"--trusted-proxies: {problem}"
+    if settings.has_proxy_protocol and not settings.trusted_proxies:
+        yield (
+            "the PROXY protocol is accepted only from trusted proxies: name the load balancer's addresses with "
+            "--trusted-proxies, or use --no-proxy-protocol"
+        )
     if len(settings.constraints) > CONSTRAINTS_MAX:
         yield f"--ingress-constraint: {len(settings.constraints)} constraints; at most {CONSTRAINTS_MAX} are allowed"
     elif problem := next(filter(None, map(_find_constraint_problem, settings.constraints)), ""):

@@ -20,7 +20,7 @@ from swarm.plan.conditions.phrases import (
 )
 from swarm.plan.conditions.rules import RECOVERY_HOLD_S, Evaluation, Healthy, Problem, append_reason, condition
 from swarm.plan.conditions.subjects import NODE
-from swarm.plan.ingress.node_health import describe_proxy_failure, is_selected_for_ingress
+from swarm.plan.ingress.node_health import describe_proxy_failure, is_selected_for_ingress, is_too_old_for_ingress
 
 NODE_GRACE_S = 20.0
 """Seconds for which a DOWN node must have been unreachable, including the time for which it was DISCONNECTED."""
@@ -74,7 +74,7 @@ def assess_proxy(view: StoreView, node: Node, now: Instant) -> Evaluation:
     if not (text := describe_proxy_failure(view, node)):
         return Healthy("the node serves routes again", RECOVERY_HOLD_S)
     remedy = f"command -v haproxy || apt-get install haproxy\nss -ltnp; {LOG_COMMAND}"
-    if node.description.version < Feature.ROUTES:
+    if is_too_old_for_ingress(get_ingress_settings(view), node):
         remedy = f"swarm --version; {RESTART_COMMAND}"
     # The report has no timestamp, so a new leader assumes that the grace period is over.
     return Problem(Level.ERROR, "serves no routes", text, remedy, grace_s=INGRESS_GRACE_S, since=NEVER)

@@ -48,10 +48,15 @@ def is_selected_for_ingress(settings: IngressSettings, node: Node) -> bool:
     return has_joined and matches_ingress_constraints(settings, node)
 
 
+def is_too_old_for_ingress(settings: IngressSettings, node: Node) -> bool:
+    """Return True if the node cannot run a proxy, or if its proxy would refuse the load balancer's connections."""
+    return node.description.version < (Feature.PROXY_PROTOCOL if settings.has_proxy_protocol else Feature.ROUTES)
+
+
 def describe_proxy_failure(view: StoreView, node: Node) -> str:
     """Explain why a node that is selected for ingress serves no routes. Return an empty string if it serves them."""
-    description = node.description
-    reason = OLD_NODE_MESSAGE if description.version < Feature.ROUTES else description.proxy_error
+    is_too_old = is_too_old_for_ingress(get_ingress_settings(view), node)
+    reason = OLD_NODE_MESSAGE if is_too_old else node.description.proxy_error
     return (
         reason and f"{format_node_name(view, node.id)} serves no routes: {truncate_text(reason, NODE_TEXT_CHARS_MAX)}"
     )

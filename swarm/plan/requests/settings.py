@@ -12,12 +12,16 @@ from swarm.model.changes import Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import Version
-from swarm.model.objects import Cluster, JoinTokens, ManagerLock
+from swarm.model.objects import Cluster, JoinTokens, ManagerLock, Node
 from swarm.model.reports.views import UnlockKeyView
 from swarm.model.rules.validate import find_settings_problems
-from swarm.model.specs import ClusterSettings
+from swarm.model.specs import ClusterSettings, IngressSettings
 from swarm.model.states import Role
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.plan.formatting import format_list
+from swarm.plan.ingress.node_health import is_too_old_for_ingress
+from swarm.plan.ingress.nodes import is_ingress_node
 from swarm.plan.requests.lookup import require_cluster
 from swarm.plan.requests.parameters import RandomBytesSource
 from swarm.plan.requests.published_ports import check_data_path_port
@@ -49,7 +53,27 @@ def update_settings(
     if settings.data_path_port != cluster.settings.data_path_port:
         check_data_path_port(view, settings.data_path_port)
     check_ingress_ports(view, settings.ingress)
+    _check_ingress_versions(view, cluster.settings.ingress, settings.ingress)
     return (Update(apply_autolock(view, evolve(cluster, settings=settings), entropy)),)
+
+
+def _check_ingress_versions(view: StoreView, old: IngressSettings, new: IngressSettings) -> None:
+    """Raise PRECONDITION if the change would have a load balancer send the PROXY protocol to a node that refuses it.
+
+    A node that already has this problem does not block other changes; `describe_proxy_failure` reports it.
+    """
+
+    def is_refusing(settings: IngressSettings, node: Node) -> bool:
+        return is_ingress_node(settings, node) and is_too_old_for_ingress(settings, node)
+
+    older = [node.id for node in view.nodes() if is_refusing(new, node) and not is_refusing(old, node)]
+    if older:
+        names = format_list(sorted(format_node_name(view, id) for id in older))
+        raise SwarmError(
+            ErrorCode.PRECONDITION,
+            f"not every ingress node supports the PROXY protocol: an older version of swarm runs on {names}",
+            {"hint": "upgrade these nodes first, or exclude them with --ingress-constraint"},
+        )
 
 
 def apply_autolock(view: StoreView, cluster: Cluster, entropy: RandomBytesSource) -> Cluster:

@@ -421,6 +421,8 @@ class UpdateClusterSettings(Request[Cluster]):
     """Whether the client knows about the ingress settings. An older client drops them when it reads the cluster's
     settings, so if this is False, default ingress settings in the request leave the stored ones unchanged.
     """
+    supports_proxy_protocol: bool = field(default=False, metadata=ungated("an older leader does not have the setting"))
+    """Whether the client knows about `has_proxy_protocol`. If this is False, the request cannot turn that setting off."""
 
 
 @frozen

@@ -10,7 +10,12 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from swarm.ca.certificates import create_root_certificate
-from swarm.commands.cluster.ingress import build_ingress_fields, list_ingress_warnings, parse_ingress_flags
+from swarm.commands.cluster.ingress import (
+    build_ingress_fields,
+    list_ingress_warnings,
+    list_proxy_protocol_warnings,
+    parse_ingress_flags,
+)
 from swarm.commands.cluster.settings import apply_changes
 from swarm.model.rules.validate import find_settings_problems
 from swarm.model.specs import ClusterSettings, IngressSettings
@@ -35,12 +40,14 @@ def test_each_setting_is_set_shown_kept_and_cleared(tmp_path: Path) -> None:
         ingress_constraint=["node.labels.edge==true"],
         ingress_ports="8080,8443",
         access_log=True,
+        proxy_protocol=True,
     )
     assert settings.ingress.acme_root == ROOT and find_settings_problems(settings) == []
     assert dict(build_ingress_fields(settings.ingress)) == {
         "Ingress nodes": "node.labels.edge==true",
         "Ingress ports": "8080 for HTTP, 8443 for HTTPS",
         "Trusted proxies": "10.0.0.0/8, 192.0.2.7/32, 2001:db8::/32",
+        "PROXY protocol": "required from trusted proxies",
         "Access log": "all requests",
         "ACME directory": "https://ca.example/directory",
         "ACME root": "1 custom certificate",
@@ -48,7 +55,13 @@ def test_each_setting_is_set_shown_kept_and_cleared(tmp_path: Path) -> None:
     assert apply_flags(settings) == settings
     lists = {"trusted_proxies": ["none"], "ingress_constraint": ["none"]}
     cleared = apply_flags(
-        settings, acme_url="default", acme_root="none", ingress_ports="default", access_log=False, **lists
+        settings,
+        acme_url="default",
+        acme_root="none",
+        ingress_ports="default",
+        access_log=False,
+        proxy_protocol=False,
+        **lists,
     )
     assert cleared == ClusterSettings()
 
@@ -98,3 +111,26 @@ def test_forgeable_constraint_and_trust_in_everyone_cause_warnings() -> None:
     changes = parse_ingress_flags({"ingress_constraint": constraints, "trusted_proxies": ["0.0.0.0/0,10.0.0.0/10"]})
     hostname, everyone = list_ingress_warnings(changes)
     assert "node.hostname" in hostname and "0.0.0.0/0" in everyone
+
+
+def test_proxy_protocol_needs_trusted_proxies() -> None:
+    enabled = apply_flags(apply_flags(ClusterSettings(), trusted_proxies=["10.0.1.5"]), proxy_protocol=True)
+    assert find_settings_problems(enabled) == []
+    for wrong in (apply_flags(ClusterSettings(), proxy_protocol=True), apply_flags(enabled, trusted_proxies=["none"])):
+        (problem,) = find_settings_problems(wrong)
+        assert "--trusted-proxies" in problem and "--no-proxy-protocol" in problem
+
+
+def test_change_that_the_load_balancer_must_follow_causes_a_warning() -> None:
+    off = IngressSettings(trusted_proxies=("10.0.1.0/24",))
+    on = IngressSettings(trusted_proxies=("10.0.1.0/24",), has_proxy_protocol=True)
+    wider = IngressSettings(trusted_proxies=("10.0.1.0/24", "10.0.2.0/24"), has_proxy_protocol=True)
+    for old, new, text in (
+        (off, on, "from 10.0.1.0/24 now fail without"),
+        (on, wider, "from 10.0.2.0/24 now fail without"),
+        (on, off, "can forge"),
+    ):
+        (warning,) = list_proxy_protocol_warnings(old, new)
+        assert text in warning
+    for old, new in ((on, on), (off, off), (wider, on), (IngressSettings(), off), (on, IngressSettings())):
+        assert list_proxy_protocol_warnings(old, new) == []

@@ -50,6 +50,7 @@ def test_follow_continues_at_its_offsets_after_an_election(
     printed = capfd.readouterr()
     assert printed.out == "w1 | first\nw1 | second\nw1 | third\n"
     assert printed.err.count("node w2 does not respond") == printed.err.count(access_log.SKIPPED_NOTE) == 1
+    assert printed.err.count(access_log.HEADING) == 1
 
 
 def test_follow_gives_up_without_a_leader(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:

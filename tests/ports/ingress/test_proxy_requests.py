@@ -133,6 +133,7 @@ def test_forwarding_headers_count_only_from_trusted_proxies(rig: Rig) -> None:
         "x-real-ip": "127.0.0.1",
         "proto": "http",
         "host": "a.test",
+        "port": "80",
     }
     believed = {"for": "192.0.2.1", "x-real-ip": "192.0.2.1", "proto": "https", "host": "front.test"}
     assert list_forwarded("127.0.0.2") == believed | {"port": "1", "forwarded": "for=x"}

@@ -112,9 +112,12 @@ async def send_backup(store: Ref, clock: Clock, sink: Sink[api.BackupPart]) -> N
 
 
 def _complete_settings(view: StoreView, request: api.UpdateClusterSettings) -> ClusterSettings:
-    """Return the cluster settings to store. A client that predates routes omits the ingress settings from its request,
-    so the stored ingress settings are kept in that case.
+    """Return the cluster settings to store. An older client omits the ingress settings that it does not know, so their
+    stored values are kept.
     """
-    if request.supports_routes or request.settings.ingress != IngressSettings():
-        return request.settings
-    return evolve(request.settings, ingress=lookup.require_cluster(view).settings.ingress)
+    stored, ingress = lookup.require_cluster(view).settings.ingress, request.settings.ingress
+    if not request.supports_routes and ingress == IngressSettings():
+        ingress = stored
+    elif not request.supports_proxy_protocol and stored.has_proxy_protocol:
+        ingress = evolve(ingress, has_proxy_protocol=True)
+    return evolve(request.settings, ingress=ingress)

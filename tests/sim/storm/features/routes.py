@@ -121,8 +121,11 @@ class Routes(Feature):
         ingress = evolve(
             cluster.settings.ingress, constraints=self.draw.pick(CONSTRAINTS), has_access_log=self.draw.one_in(2)
         )
+        # Follows the access log instead of a draw of its own, so that recorded seeds keep their stories.
+        ingress = evolve(ingress, trusted_proxies=("192.0.2.0/24",), has_proxy_protocol=ingress.has_access_log)
         settings = evolve(cluster.settings, ingress=ingress)
-        await self.story.ask_as_admin(UpdateClusterSettings(cluster.version, settings, supports_routes=True))
+        request = UpdateClusterSettings(cluster.version, settings, supports_routes=True, supports_proxy_protocol=True)
+        await self.story.ask_as_admin(request)
 
     async def read_traffic(self) -> None:
         requests: list[Request[Any]] = [GetTraffic(), GetAccessLog(10)]
