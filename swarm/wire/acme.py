@@ -25,6 +25,8 @@ from swarm.plan.certificates.renewal import RenewalWindow
 from swarm.ports.network.internet import Internet, InternetError, InternetFailure, InternetRequest, InternetResponse
 
 REQUEST_TIMEOUT_S = 15.0
+CHALLENGE_TIMEOUT_S = 45.0
+"""The timeout of the request that starts a validation. step-ca responds only after the validation, which takes up to 30 s."""
 BAD_NONCE_ATTEMPTS_MAX = 20
 NOT_FOUND_ATTEMPTS_MAX, NOT_FOUND_DELAY_S = 5, 1.0
 """The maximum number of attempts for a request that gets status 404, and the delay between attempts in seconds. Let's
@@ -121,6 +123,7 @@ class AcmeClient:
         """Complete an order, starting from its current state, and return the certificate chain."""
         deadline, backoff = trio.current_time() + POLL_DURATION_S_MAX, Backoff(POLL_DELAY_S, POLL_DELAY_S_MAX)
         while True:
+            challenge_error: Mapping[str, Any] = {}
             response = await self._post(account.key, account.url, order_url)
             order = _parse_json(response)
             if order.get("status") == "ready":
@@ -132,20 +135,24 @@ class AcmeClient:
                 url = _require_url(order.get("certificate"), "the certificate")
                 return (await self._post(account.key, account.url, url)).body
             if status in ("pending", "invalid"):
-                response = await self._answer_challenge(account, order, is_pending=status == "pending")
+                response, challenge_error = await self._answer_challenge(account, order, is_pending=status == "pending")
             if status not in ("pending", "ready", "processing"):
                 raise _convert_problem(_get_object(order, "error"), "the order has expired or failed", ends_order=True)
             delay_s = max(backoff.next_delay_s(), _parse_retry_after_s(response))
             if trio.current_time() + delay_s > deadline:
-                raise AcmeError("the CA has not completed the order yet", retry_after_s=delay_s)
+                error = _convert_problem(challenge_error, "the CA has not completed the order yet", ends_order=False)
+                error.retry_after_s = delay_s
+                raise error
             await trio.sleep(delay_s)
 
     async def _answer_challenge(
         self, account: AcmeAccount, order: Mapping[str, Any], *, is_pending: bool
-    ) -> InternetResponse:
-        """Ask the CA to validate the order's HTTP-01 challenge, unless validation has already begun. Return the
-        response that describes the order's authorization. Raise `AcmeError` with the CA's reason if validation has
-        failed.
+    ) -> tuple[InternetResponse, Mapping[str, Any]]:
+        """Ask the CA to validate the order's HTTP-01 challenge, unless validation has already begun. Raise `AcmeError`
+        with the CA's reason if validation has failed.
+
+        Return the response that describes the order's authorization, and the error of the last attempt if the CA is
+        still repeating the validation (RFC 8555, section 8.2).
         """
         url = _require_url(next(iter(_get_list(order, "authorizations")), None), "the order's authorization")
         response = await self._post(account.key, account.url, url)
@@ -155,12 +162,15 @@ class AcmeClient:
         if "invalid" in (authorization.get("status"), challenge.get("status")):
             raise _convert_problem(_get_object(challenge, "error"), "the validation failed", ends_order=True)
         if not is_pending or authorization.get("status") != "pending":
-            return response
+            return response, {}
         if not challenge:
             raise AcmeError("the CA offers no HTTP-01 challenge for this host", "rejectedIdentifier", ends_order=True)
         if challenge.get("status") == "pending":
-            await self._post(account.key, account.url, _require_url(challenge.get("url"), "the challenge"), {})
-        return response
+            url = _require_url(challenge.get("url"), "the challenge")
+            answered = _parse_json(await self._post(account.key, account.url, url, {}, CHALLENGE_TIMEOUT_S))
+            if answered.get("status") == "pending" and (error := _get_object(answered, "error")):
+                raise _convert_problem(error, "the validation failed", ends_order=True)
+        return response, _get_object(challenge, "error")
 
     async def fetch_renewal_window(self, certificate_id: str) -> RenewalWindow | None:
         """Return the period in which the CA wants the certificate renewed, or None if the CA has no such service."""
@@ -175,7 +185,12 @@ class AcmeClient:
         return RenewalWindow(start, end, _parse_retry_after_s(response))
 
     async def _post(
-        self, key: str, account_url: str, url: str, payload: Mapping[str, object] | None = None
+        self,
+        key: str,
+        account_url: str,
+        url: str,
+        payload: Mapping[str, object] | None = None,
+        timeout_s: float = REQUEST_TIMEOUT_S,
     ) -> InternetResponse:
         bad_nonces = not_found = 0
         while True:
@@ -186,7 +201,7 @@ class AcmeClient:
             # The newest nonce is used first. After a badNonce error, that is the one which came with the error.
             body = sign_request(key, account_url, url, self._nonces.pop(), payload)
             try:
-                return await self._send("POST", url, body)
+                return await self._send("POST", url, body, timeout_s)
             except AcmeError as error:
                 if error.type == "badNonce" and (bad_nonces := bad_nonces + 1) < BAD_NONCE_ATTEMPTS_MAX:
                     continue
@@ -194,13 +209,15 @@ class AcmeClient:
                     raise
             await trio.sleep(NOT_FOUND_DELAY_S)
 
-    async def _send(self, method: str, url: str, body: bytes = b"") -> InternetResponse:
+    async def _send(
+        self, method: str, url: str, body: bytes = b"", timeout_s: float = REQUEST_TIMEOUT_S
+    ) -> InternetResponse:
         request = InternetRequest(method, url, body, "application/jose+json" if body else "", roots=self.roots)
         try:
-            with trio.fail_after(REQUEST_TIMEOUT_S):
+            with trio.fail_after(timeout_s):
                 response = await self._internet.send(request)
         except trio.TooSlowError:
-            raise AcmeError(f"the CA at {self.directory_url} did not respond within {REQUEST_TIMEOUT_S:g} s") from None
+            raise AcmeError(f"the CA at {self.directory_url} did not respond within {timeout_s:g} s") from None
         except InternetError as error:
             text = f"cannot reach the CA at {self.directory_url}: {error}"
             if error.failure is InternetFailure.CERTIFICATE:

@@ -53,12 +53,14 @@ class ScriptedCa:
     def __init__(self, **script: list[InternetResponse]) -> None:
         self.script = {"directory": [make_json(DIRECTORY)], "newNonce": [InternetResponse(200)], **script}
         self.requests: list[tuple[str, float, bytes]] = []
+        self.delays_s: dict[str, float] = {}
         self.headers = {"date": DATE, "replay-nonce": "nonce"}
         self.internet = SimInternet(servers={"ca.test": self._serve})
 
     async def _serve(self, request: InternetRequest) -> InternetResponse:
         path = request.url.removeprefix(BASE).partition("/")[0]
         self.requests.append((path, trio.current_time(), request.body))
+        await trio.sleep(self.delays_s.get(path, 0))
         responses = self.script[path]
         response = responses.pop(0) if len(responses) > 1 else responses[0]
         return response if path == "directory" else evolve(response, headers={**self.headers, **response.headers})
@@ -93,6 +95,35 @@ def test_challenge_is_answered_once() -> None:
         chain=[CHAIN],
     )
     assert ca.complete_order() == b"chain" and ca.list_payloads("challenge") == [{}]
+
+
+UNREACHABLE = {"type": "urn:ietf:params:acme:error:connection", "detail": "could not connect"}
+
+
+@pytest.mark.parametrize("duration_s", [0, 30])
+def test_challenge_that_stays_pending_with_an_error_fails_the_order(duration_s: float) -> None:
+    """step-ca validates during the request, and leaves it to the client to try again."""
+    failed = make_json({"status": "pending", "error": UNREACHABLE})
+    ca = ScriptedCa(order=[make_order("pending")], authz=[make_authorization("pending", "pending")], challenge=[failed])
+    ca.delays_s["challenge"] = duration_s
+    with pytest.raises(AcmeError, match="says: could not connect") as failure:
+        ca.complete_order()
+    assert (failure.value.type, failure.value.ends_order, len(ca.list_times("challenge"))) == ("connection", True, 1)
+
+
+@pytest.mark.parametrize("status", ["pending", "processing"])
+def test_ca_that_repeats_a_validation_gets_time_and_then_its_error_is_reported(status: str) -> None:
+    script = {"challenge": [make_json({"status": "processing"})], "chain": [CHAIN]}
+    authorizations = [
+        make_authorization("pending", "pending"),
+        make_authorization("pending", status, error=UNREACHABLE),
+    ]
+    ca = ScriptedCa(order=[*[make_order("pending")] * 3, make_order("valid")], authz=[*authorizations], **script)
+    assert ca.complete_order() == b"chain"
+    ca = ScriptedCa(order=[make_order("pending")], authz=authorizations, **script)
+    with pytest.raises(AcmeError, match="says: could not connect") as failure:
+        ca.complete_order()
+    assert (failure.value.type, failure.value.ends_order) == ("connection", False)
 
 
 def test_order_and_chain_that_have_not_reached_a_database_replica_are_requested_again() -> None:

@@ -48,6 +48,9 @@ class ProbeOutcome(Enum):
     """The address was not contacted; see `is_forbidden_address`."""
 
 
+_SILENT_OUTCOMES = (ProbeOutcome.NO_RESPONSE, ProbeOutcome.NO_ROUTE)
+
+
 @frozen
 class ProbeResult:
     """The result of fetching the challenge from one address."""
@@ -104,10 +107,14 @@ def evaluate_probes(
         if result.outcome is ProbeOutcome.REDIRECT_LOOP:
             return problems.describe_redirect_loop(host)
     first = failed[0]
-    is_silent = first.outcome in (ProbeOutcome.NO_RESPONSE, ProbeOutcome.NO_ROUTE)
-    if len(failed) < len(tested) and not (is_silent and first.address in node_addresses):
-        return problems.describe_stale_record(host, first.address)
-    if is_silent:
+    if len(failed) < len(tested):
+        # Only a wrong answer proves that an address is another server's. Behind NAT, the leader's own public address
+        # may be silent for the leader alone.
+        if foreign := [result for result in failed if result.outcome not in _SILENT_OUTCOMES]:
+            return problems.describe_stale_record(host, foreign[0].address)
+        if first.address not in node_addresses:
+            return problems.describe_silent_address(first.address)
+    if first.outcome in _SILENT_OUTCOMES:
         return problems.describe_closed_port(first.address, http_port)
     # None of the addresses points at this cluster. That is normal for a service that is deployed before its DNS records
     # are changed.

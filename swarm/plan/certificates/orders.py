@@ -84,6 +84,8 @@ def record_failed_check(view: StoreView, host: str, problem: Problem, now: Insta
         record = evolve(_mark_failing(view, record, now), awaits_check=True, next_attempt_at=Instant(now + HOUR_S))
     elif record.problem_kind in _PROBLEMS_HIDDEN_FROM_CHECK:
         return ()  # keep the CA's error, which is more reliable than the address check
+    elif record.failures and record.problem_kind is problem.kind is CertificateProblem.PORT_CLOSED:
+        return ()  # behind NAT the check always fails, and only the CA's error names the cause
     elif now < record.changed_at + PROBLEM_REWRITE_DELAY_S and _rank_problem(problem.kind) <= _rank_problem(
         record.problem_kind
     ):

@@ -117,7 +117,9 @@ async def test_elections_do_not_reset_the_backoff(harness: Harness = NO_HARNESS)
     for _ in range(90):
         await trio.sleep(20)
         harness.elect()
-    assert harness.get().problem == 'a CAA record of example.com excludes this CA: add 0 issue "letsencrypt.org"'
+    assert harness.get().problem.startswith(
+        'a CAA record of example.com excludes this CA: add 0 issue "letsencrypt.org"'
+    )
     assert len(harness.ca.orders) == 5, "the orders come after 0, 1, 3, 7 and 15 minutes"
     harness.ca.caa_excluded.clear()
     await renew_now(harness)
@@ -156,10 +158,36 @@ async def test_check_that_fails_from_inside_only_does_not_delay_the_order(harnes
     await obtain_certificate(harness)
 
 
+@scenario
+async def test_one_address_that_is_silent_from_inside_does_not_delay_the_order(harness: Harness = NO_HARNESS) -> None:
+    harness.internet.records[HOST] = (ADDRESS, OTHER_ADDRESS)
+    servers = {**harness.internet.servers, OTHER_ADDRESS: harness.internet.servers[ADDRESS]}
+    harness.ca.internet = evolve(harness.internet, servers=servers)
+    await harness.route(HOST, has_dns=False)
+    await trio.sleep(10)
+    assert harness.get().chain and not harness.get().problem
+
+
+@scenario
+async def test_silent_check_does_not_replace_the_reason_of_the_ca(harness: Harness = NO_HARNESS) -> None:
+    harness.internet.records[HOST] = (ADDRESS, "2001:db8::7")
+    await harness.route(HOST, has_dns=False)
+    await trio.sleep(HOUR_S - 60)
+    assert len(harness.ca.orders) == 1 and "the CA says: 2001:db8::7: Fetching" in harness.get().problem
+    harness.internet.records[HOST] = (ADDRESS,)
+    await trio.sleep(40)
+    assert harness.get().chain
+
+
 @pytest.mark.parametrize(
     ("addresses", "respond", "expected"),
     [
-        ((ADDRESS, "2001:db8::7"), None, f"{HOST} also leads to 2001:db8::7, which is not this cluster: correct or"),
+        ((ADDRESS, "2001:db8::7"), None, "[2001:db8::7]:80 does not answer: the CA needs port 80"),
+        (
+            (ADDRESS, OTHER_ADDRESS),
+            lambda _: InternetResponse(404),
+            f"{HOST} also leads to {OTHER_ADDRESS}, which is not",
+        ),
         ((OTHER_ADDRESS,), None, f"{OTHER_ADDRESS}:80 does not answer: the CA needs port 80, also for renewals"),
         ((OTHER_ADDRESS,), lambda _: InternetResponse(404, {"server": "canary"}, b"canary"), "answers with status 404"),
         ((OTHER_ADDRESS,), redirect_to_https, f"{HOST} redirects to itself"),
@@ -202,7 +230,7 @@ async def test_check_accepts_an_answer_at_the_configured_port(harness: Harness =
     await harness.configure(http_port=8080, https_port=8443)
     await harness.route(HOST)
     await trio.sleep(2)
-    assert harness.get().problem.endswith("forward it to port 8080 of the nodes") and not harness.get().awaits_check
+    assert "forward it to port 8080 of the nodes" in harness.get().problem and not harness.get().awaits_check
 
 
 @scenario

@@ -27,7 +27,13 @@ GOOD = ProbeResult("203.0.113.6", ProbeOutcome.ANSWERED, 200)
         ([], Kind.NO_DNS, "has no address yet"),
         ([ProbeResult(OTHER, ProbeOutcome.WRONG_ANSWER, 404)], Kind.NO_DNS, "(it answers with status 404)"),
         ([ProbeResult(OTHER, ProbeOutcome.FORBIDDEN)], Kind.NO_DNS, "which is not this cluster: point it"),
-        ([GOOD, ProbeResult(IPV6, ProbeOutcome.NO_RESPONSE)], Kind.WRONG_ADDRESS, "remove that AAAA record"),
+        ([GOOD, ProbeResult(IPV6, ProbeOutcome.NO_RESPONSE)], Kind.PORT_CLOSED, "does not answer from the leader"),
+        ([ProbeResult(OTHER, ProbeOutcome.NO_RESPONSE), GOOD], Kind.PORT_CLOSED, "does not answer from the leader"),
+        (
+            [ProbeResult(OTHER, ProbeOutcome.NO_RESPONSE), GOOD, ProbeResult(IPV6, ProbeOutcome.WRONG_ANSWER, 404)],
+            Kind.WRONG_ADDRESS,
+            "remove that AAAA record",
+        ),
         ([GOOD, ProbeResult(OTHER, ProbeOutcome.WRONG_ANSWER, 200)], Kind.WRONG_ADDRESS, "remove that A record"),
         ([GOOD, ProbeResult(NODE, ProbeOutcome.NO_RESPONSE)], Kind.PORT_CLOSED, f"{NODE}:80 does not answer"),
         ([ProbeResult(IPV6, ProbeOutcome.NO_ROUTE)], Kind.PORT_CLOSED, f"[{IPV6}]:80 does not answer"),
@@ -65,18 +71,46 @@ def test_addresses_are_sorted_and_limited() -> None:
         ("externalAccountRequired", "", Kind.CA_ERROR, "external account binding"),
         ("dns", "NXDOMAIN looking up A", Kind.NO_DNS, "no public address"),
         ("dns", "DNSSEC: Bogus", Kind.CA_ERROR, "DNSSEC"),
-        ("connection", f"the CA says: {NODE}: Fetching http://x: Timeout", Kind.PORT_CLOSED, f"{NODE}:80 does not"),
+        ("connection", f"the CA says: {NODE}: Fetching http://x: Timeout during connect", Kind.PORT_CLOSED, f"{NODE}:80 does"),
         ("connection", f'Get "http://x": dial tcp {NODE}:80: i/o timeout', Kind.PORT_CLOSED, f"{NODE}:80 does not answer"),
         ("connection", 'Get "http://x": dial tcp [2001:db8::7]:80: refused', Kind.PORT_CLOSED, "[2001:db8::7]:80 does not"),
         ("connection", "refused", Kind.PORT_CLOSED, "needs port 80"),
         ("unauthorized", f"{OTHER}: Invalid response from https://x: 526", Kind.FRONT_PROXY, "answers 526"),
         ("unauthorized", f"{IPV6}: Invalid response from http://x: 404", Kind.WRONG_ADDRESS, f"also leads to {IPV6}"),
-        ("incorrectResponse", "wrong answer", Kind.WRONG_ADDRESS, "another server; wrong answer"),
+        ("incorrectResponse", "wrong answer", Kind.WRONG_ADDRESS, "proxy in front; wrong answer"),
     ],
 )  # fmt: skip
 def test_error_of_the_ca_is_explained(type: str, detail: str, kind: Kind, text: str) -> None:
     problem = explain_acme_error(AcmeError(detail, type), HOST, "ca.test", 80)
     assert problem.kind is kind and text in problem.text
+
+
+@pytest.mark.parametrize(
+    ("type", "detail", "advice"),
+    [
+        ("connection", f"During secondary validation: {NODE}: Fetching http://x: Timeout during connect", "countries"),
+        ("connection", f"{NODE}: Fetching https://x/a: Connection refused", "cannot fetch"),
+        ("connection", f"{NODE}: Fetching http://x/a: Redirect loop detected", "cannot fetch"),
+        ("connection", f"{NODE}: Fetching http://x/a: Timeout after connect (your server may be slow)", "cannot fetch"),
+        ("unauthorized", f"{IPV6}: Invalid response from http://x/a: 403", "a proxy in front"),
+        ("unauthorized", f"{IPV6}: Invalid response from http://x/a: 522", "a proxy in front"),
+        ("unauthorized", f"During secondary validation: {IPV6}: Invalid response from http://x/a: 403", "countries"),
+        ("caa", "Rechecking CAA: DNS problem: query timed out looking up CAA for example.com", "the CA says"),
+    ],
+)
+def test_error_with_another_cause_gets_no_wrong_advice(type: str, detail: str, advice: str) -> None:
+    text = explain_acme_error(AcmeError(f"the CA says: {detail}", type), HOST, "ca.test", 80).text
+    assert advice in text
+    assert not any(wrong in text for wrong in ("does not answer", "remove that", "excludes this CA"))
+
+
+@given(
+    st.sampled_from(["caa", "dns", "connection", "unauthorized", "rejectedIdentifier", "externalAccountRequired", ""]),
+    st.lists(st.sampled_from([f"{NODE}:", f"{IPV6}:", "CAA record for a.test", "Connection refused", "404", "526"])),
+)
+def test_problem_always_ends_with_the_text_of_the_ca(type: str, words: list[str]) -> None:
+    error = AcmeError(" ".join(["the CA says:", *words[:8]]), type)
+    assert explain_acme_error(error, HOST, "ca.test", 80).text.endswith(error.text)
 
 
 @given(st.sampled_from(["caa", "dns", "connection", "unauthorized", ""]), st.text(), st.text(), st.integers(1, 300))
