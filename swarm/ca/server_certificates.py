@@ -100,12 +100,24 @@ def _check_chain(chain: list[x509.Certificate], key: AuthorityKey) -> None:
             raise CertificateError("a certificate in the chain is signed with SHA-1 or MD5, which clients refuse")
 
 
-def _check_host(leaf: x509.Certificate, host: str) -> None:
+def list_certificate_names(chain_pem: bytes) -> list[str]:
+    """Return the hosts and wildcards for which a chain is valid, or an empty list if it cannot be read."""
+    try:
+        return _list_names(x509.load_pem_x509_certificates(chain_pem)[0])
+    except _PARSE_ERRORS:
+        return []
+
+
+def _list_names(leaf: x509.Certificate) -> list[str]:
     try:
         alternatives = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        names = [name.lower() for name in alternatives.get_values_for_type(x509.DNSName)]
     except x509.ExtensionNotFound:
-        names = []
+        return []
+    return [name.lower() for name in alternatives.get_values_for_type(x509.DNSName)]
+
+
+def _check_host(leaf: x509.Certificate, host: str) -> None:
+    names = _list_names(leaf)
     if not names:
         raise CertificateError(
             "the certificate has no DNS name in its subject alternative names, which clients require"

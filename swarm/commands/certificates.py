@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from functools import partial
 
@@ -10,8 +11,10 @@ from swarm.commands.common.context import Context, exit_with_usage_error
 from swarm.commands.common.input import SECRET_BYTES_MAX, describe_read_error, read_at_most
 from swarm.commands.common.listing import Listing
 from swarm.commands.common.progress import Done, Failed, Goal, Pending, Status, WaitOptions, poll, wait_for
-from swarm.model.ingress.names import normalize_host
+from swarm.model.certificates import to_wildcard
+from swarm.model.ingress.names import find_host_problem, normalize_host
 from swarm.model.released_phrases import is_released_polling_problem
+from swarm.plan.formatting import format_list
 from swarm.wire.messages.certificates import (
     CertificateView,
     ListCertificates,
@@ -86,6 +89,27 @@ def set_certificate(context: Context, host: str, chain_source: str, key_source: 
         unused = "" if certificate.is_used else "; no route uses it yet"
         expiry = output.format_time(certificate.not_after)
         output.note(f"the certificate expires at {expiry} and is not renewed automatically{unused}")
+        if names := _list_unserved_names(context, certificate, chain):
+            files = f"--cert {shlex.quote(chain_source)} --key {shlex.quote(key_source)}"
+            output.note(
+                f"note: the certificate is also valid for {format_list(names)}, but is used only for {certificate.host}; "
+                f"to use it for another name, run `swarm cert set {shlex.quote(names[0])} {files}`"
+            )
+
+
+def _list_unserved_names(context: Context, stored: CertificateView, chain: bytes) -> list[str]:
+    """Return the other names in the chain that have no certificate, or only a custom one that expires earlier."""
+    from swarm.ca.server_certificates import list_certificate_names  # slow to import
+
+    names = [name for name in dict.fromkeys(list_certificate_names(chain)) if not find_host_problem(name)]
+    candidates = {name: (name, to_wildcard(name)) for name in names if stored.host not in (name, to_wildcard(name))}
+    if not candidates:
+        return []
+    found = context.ask(ListCertificates(tuple({host for hosts in candidates.values() for host in hosts})))
+    served = {
+        each.host for each in found if each.not_after >= stored.not_after or (each.not_after and not each.is_custom)
+    }
+    return [name for name, hosts in candidates.items() if served.isdisjoint(hosts)]
 
 
 def remove_certificates(context: Context, hosts: Sequence[str]) -> None:

@@ -7,6 +7,9 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
+from attrs import evolve
+
+from swarm.ca.server_certificates import list_certificate_names
 from swarm.model.certificates import CertificateProblem, HostCertificate, to_wildcard
 from swarm.model.ids import Instant
 from swarm.model.reports.routes import CertificateState, ProblemKind, RouteProblem, Severity
@@ -68,6 +71,11 @@ def assess_certificate(view: StoreView, host: str, now: Instant) -> tuple[Certif
     record, certificate = view.certificates.get(host), view.certificates.find_covering(host)
     if certificate is None:
         problem = _explain_missing_certificate(host, record, now)
+        if problem.severity != Severity.PENDING and (related := _find_related_certificate(view, host, now)):
+            advice = (
+                f"the certificate of {related.host} is valid for it: run `swarm cert set '{host}'` with the same files"
+            )
+            problem = evolve(problem, text=f"{problem.text}; {advice}")
         return CertificateState.PENDING if problem.severity == Severity.PENDING else CertificateState.MISSING, [problem]
     is_expiring = now >= get_expiring_time(certificate)
     texts = [describe_expiry(certificate, now)] if is_expiring or is_renewal_failing(certificate) else []
@@ -78,6 +86,20 @@ def assess_certificate(view: StoreView, host: str, now: Instant) -> tuple[Certif
     state = CertificateState.EXPIRING if is_expiring else CertificateState.VALID
     problems = [RouteProblem(ProblemKind.CERTIFICATE, Severity.WARNING, text) for text in texts]
     return CertificateState.EXPIRED if now >= certificate.not_after else state, problems
+
+
+def _find_related_certificate(view: StoreView, host: str, now: Instant) -> HostCertificate | None:
+    """Return a custom certificate that was set for another name but is valid for this host, or None.
+
+    Only the names that usually share a certificate are tried, because each one has to be parsed.
+    """
+    for name in (f"*.{host}", f"www.{host}", host.partition(".")[2]):
+        related = view.certificates.get(name)
+        if related is None or not related.is_custom or related.not_after <= now:
+            continue
+        if {host, to_wildcard(host)}.intersection(list_certificate_names(related.chain.encode())):
+            return related
+    return None
 
 
 def _explain_missing_certificate(host: str, record: HostCertificate | None, now: Instant) -> RouteProblem:
