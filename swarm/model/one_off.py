@@ -3,7 +3,8 @@
 A one-off task refers to a revision of its service like any other task, but it is not a replica. The store keeps it out
 of the service's slots, so the planners that count or replace replicas never see it. The command and its environment
 (`OneOffSpec`) are not stored. They travel from the client to the task's node, so the task cannot start without its
-client, and a password in `--env` never reaches the Raft log.
+client, and a password in `--env` never reaches the Raft log. A detached task starts in the same way, and only then
+stops depending on its client.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from __future__ import annotations
 from attrs import evolve, field
 
 from swarm.classes import frozen
-from swarm.model.features import Feature, class_since
+from swarm.model.features import Feature, Reader, class_since, since
 from swarm.model.ids import NodeId
 from swarm.model.restrictions import Unrestricted
 from swarm.model.specs import ContainerSpec, HealthCheck, LogDriver, ProcessSpec, Replicated, ServiceSpec
@@ -43,6 +44,13 @@ class OneOff:
     """The command, shortened and with credentials masked. Empty if the task runs the service's own command."""
     renewals: Shown[int] = 0
     """The number of times that the client's manager has renewed the task's lease. See `plan/one_off.py`."""
+    is_detached: Shown[bool] = field(default=False, metadata=since(Feature.DETACHED_RUNS, needs=Reader.NODE))
+    """Whether the task outlives its client once it has started. Its output is logged, and its record is kept."""
+
+    @property
+    def feature(self) -> Feature:
+        """The feature that the managers and the task's node must support."""
+        return Feature.DETACHED_RUNS if self.is_detached else Feature.ONE_OFF_TASKS
 
 
 @class_since(Feature.ONE_OFF_TASKS)
@@ -65,6 +73,8 @@ class OneOffSpec:
     """The initial width of the terminal (`rows` is the height), or 0 if unknown."""
     slot: Unrestricted[str] = ""
     """The slot whose volumes and placeholders the task gets, or a node's name for a global service."""
+    is_detached: Unrestricted[bool] = field(default=False, metadata=since(Feature.DETACHED_RUNS, needs=Reader.NODE))
+    """Whether the client leaves once the task has started. Such a task has no input and no terminal."""
 
 
 def build_one_off_spec(spec: ServiceSpec) -> ServiceSpec:
@@ -104,5 +114,6 @@ def apply_overrides(spec: ServiceSpec, overrides: OneOffSpec) -> ServiceSpec:
         open_stdin=overrides.has_input,
         labels=ONE_OFF_CONTAINER_LABELS,
     )
-    # The output may be a database dump, which must neither fill the node's disk nor reach a log collector.
-    return evolve(spec, task=evolve(spec.task, runtime=container, log_driver=_NO_LOG_DRIVER))
+    # A client's output may be a database dump, which must neither fill the node's disk nor reach a log collector.
+    log_driver = spec.task.log_driver if overrides.is_detached else _NO_LOG_DRIVER
+    return evolve(spec, task=evolve(spec.task, runtime=container, log_driver=log_driver))

@@ -6,23 +6,28 @@ state has a lease, which the manager renews. The planner measures the lease from
 clocks of different leaders are never compared, and a new leader starts every lease afresh.
 
 A drain lets a started task finish, as it does for jobs.
+
+A detached task has no client to take its result, so its record is kept for a while after it has ended. It is never
+replaced, so stopping it on a node that is down would only lose its work. It is stopped only if something waits for it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 
 from attrs import define, field
 
 from swarm.model.changes import Advance, Kind
 from swarm.model.events import Event
-from swarm.model.ids import IdGenerator, Instant, TaskId
+from swarm.model.ids import IdGenerator, Instant, ServiceId, TaskId
 from swarm.model.objects import Node, Task
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.base import Plan
+from swarm.plan.nodes.leases import get_strictest_spec
 from swarm.plan.quarantine import working_on
 from swarm.plan.scheduler.one_off_exclusion import describe_one_off_task
 
@@ -30,6 +35,11 @@ ONE_OFF_LEASE_S = 45.0
 """Seconds after which a one-off task that is not running is removed, unless its lease is renewed."""
 ONE_OFF_RENEWAL_INTERVAL_S = 10.0
 CLIENT_GONE_REASON = TaskReason(ReasonCode.NOT_RESTARTED, "the client has disconnected")
+DETACHED_RECORD_RETENTION_S = 7 * 86_400.0
+"""Seconds for which the record and the logs of a finished detached task are kept."""
+DETACHED_RECORDS_MAX = 20
+"""The maximum number of finished detached tasks that one service keeps. Each has a stopped container on its node."""
+_RECORD_EXPIRED_REASON = TaskReason(ReasonCode.NOT_RESTARTED, "the task's record has expired")
 
 
 @define
@@ -70,7 +80,8 @@ class OneOffPlanner:
         self, view: StoreView, keys: Collection[str], memory: OneOffMemory, now: Instant, ids: IdGenerator
     ) -> Plan[OneOffMemory]:
         """Stop or remove the tasks whose client, service or node is gone, and set a timer for each lease."""
-        changes: list[Advance] = []
+        changes: dict[str, Advance] = {}
+        services_with_records: dict[ServiceId, None] = {}
         wake: dict[str, Instant] = {}
         for id in map(TaskId, keys):
             task, lease = view.task(id), memory.leases.pop(id, None)
@@ -82,12 +93,35 @@ class OneOffPlanner:
             seen = task.one_off.renewals, is_running
             since = min(lease[1], now) if lease is not None and lease[0] == seen else now
             memory.leases[id] = seen, since
-            if not is_running:
+            if is_finished_detached_task(task):
+                wake[id] = Instant(_get_end_time(task) + DETACHED_RECORD_RETENTION_S)
+                services_with_records[task.service_id] = None
+            elif not is_running:
                 wake[id] = Instant(since + ONE_OFF_LEASE_S)
             with working_on(task.service_id):
-                changes += filter(None, [_decide_change(view, task, is_expired=id in wake and wake[id] <= now)])
+                if change := _decide_change(view, task, is_expired=id in wake and wake[id] <= now):
+                    changes[id] = change
+        for service_id in services_with_records:
+            changes.update((change.task_id, change) for change in _remove_surplus_records(view, service_id))
         future = {id: at for id, at in wake.items() if at > now}
-        return Plan(memory, tuple([(change,) for change in changes]), future)
+        return Plan(memory, tuple([(change,) for change in changes.values()]), future)
+
+
+def is_finished_detached_task(task: Task) -> bool:
+    """Return True if the task is only the record of a detached task that has ended."""
+    return task.one_off is not None and task.one_off.is_detached and task.status.state.is_terminal
+
+
+def _get_end_time(task: Task) -> Instant:
+    return task.status.applied_at or task.status.at
+
+
+def _remove_surplus_records(view: StoreView, service_id: ServiceId) -> Iterator[Advance]:
+    """Remove the service's finished detached tasks, except those that ended last."""
+    tasks = view.one_off_tasks_of(service_id)
+    records = [task for task in tasks if is_finished_detached_task(task) and task.desired is not TaskState.REMOVE]
+    for task in sorted(records, key=lambda task: (_get_end_time(task), task.id))[:-DETACHED_RECORDS_MAX]:
+        yield Advance(task.id, TaskState.REMOVE, reason=_RECORD_EXPIRED_REASON)
 
 
 def _get_watched_node_fields(node: Node) -> object:
@@ -102,16 +136,30 @@ def _decide_change(view: StoreView, task: Task, *, is_expired: bool) -> Advance 
             task.id, TaskState.REMOVE, reason=TaskReason(ReasonCode.SERVICE_REMOVED, "the service was removed")
         )
     if is_expired:
-        return Advance(task.id, TaskState.REMOVE, reason=CLIENT_GONE_REASON)
+        reason = _RECORD_EXPIRED_REASON if is_finished_detached_task(task) else CLIENT_GONE_REASON
+        return Advance(task.id, TaskState.REMOVE, reason=reason)
     if task.status.state.is_terminal:
         # The record stays until the client has its result. If the leader ended the task, its node has yet to stop it.
         return Advance(task.id, TaskState.SHUTDOWN) if task.is_live else None
     if not task.is_on_node:
         return None
-    name = format_node_name(view, task.node_id)
     if node is None or node.status.state is NodeState.DOWN:
-        return Advance(task.id, TaskState.REMOVE, reason=TaskReason(ReasonCode.NODE_DOWN, f"node {name} is down"))
+        return _decide_node_loss_change(view, task, node)
     return _decide_drain_change(view, task, node) if task.is_live else None
+
+
+def _decide_node_loss_change(view: StoreView, task: Task, node: Node | None) -> Advance | None:
+    """Remove a task that depends on its client. Stop a detached one if a drain or another task may be waiting for it."""
+    assert task.one_off is not None, "the task must be a one-off task"
+    reason = TaskReason(ReasonCode.NODE_DOWN, f"node {format_node_name(view, task.node_id)} is down")
+    if node is None or not task.one_off.is_detached or task.status.state is not TaskState.RUNNING:
+        return Advance(task.id, TaskState.REMOVE, reason=reason)
+    # A local volume is not a reason: it leaves the node only once the node's tasks are known to have ended.
+    specs = filter(None, (view.spec_of(task), get_strictest_spec(view, task)))
+    is_awaited = node.spec.availability is Availability.DRAIN or any(
+        spec.at_most_one or find_csi_mounts(spec) for spec in specs
+    )
+    return Advance(task.id, TaskState.SHUTDOWN, reason=reason) if is_awaited and task.is_live else None
 
 
 def _decide_drain_change(view: StoreView, task: Task, node: Node) -> Advance | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import pty
 import select
@@ -241,6 +242,19 @@ def check_one_off_task(cluster: LocalCluster, name: str) -> None:
     for command, expected in (("/no/such/program", 127), ("/etc", 126)):
         code, _, errors = run(cluster, "run", name, command)
         assert code == expected and command.encode() in errors, errors
+    check_detached_task(cluster, name)
+
+
+def check_detached_task(cluster: LocalCluster, name: str) -> None:
+    code, output, _ = run(cluster, "run", "-d", "-e", "MORE=x", name, "sh", "-c", "echo $MORE; sleep 1; exit 9")
+    [id] = output.decode().splitlines()
+    assert code == 0 and cluster.run("svc", "logs", "--follow", "--raw", id, node="m") == "x\n"
+    [view] = json.loads(cluster.run("task", "inspect", id, "--format", "json", node="m"))
+    assert view["task"]["status"]["exit_code"] == 9
+    cluster.run("task", "rm", id, node="m")
+    assert run(cluster, "run", "-d", name, "/no/such/program")[:2] == (127, b"")
+    for flag in ("-i", "-t", "--rm"):
+        assert run(cluster, "run", "-d", flag, name, "true")[:2] == (2, b"")
 
 
 def test_one_off_process_task(cluster: LocalCluster) -> None:

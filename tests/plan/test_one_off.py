@@ -9,6 +9,7 @@ from attrs import evolve
 
 from swarm.model.changes import Assign, Update
 from swarm.model.errors import SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId, TaskId
 from swarm.model.objects import Task
 from swarm.model.one_off import OneOff, OneOffSpec, apply_overrides
@@ -31,7 +32,13 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, MountType, NodeState, TaskState
 from swarm.model.users import Quota, User, UserRole
-from swarm.plan.one_off import CLIENT_GONE_REASON, ONE_OFF_LEASE_S, OneOffPlanner
+from swarm.plan.one_off import (
+    CLIENT_GONE_REASON,
+    DETACHED_RECORD_RETENTION_S,
+    DETACHED_RECORDS_MAX,
+    ONE_OFF_LEASE_S,
+    OneOffPlanner,
+)
 from swarm.plan.progress.counts import count_service_tasks
 from swarm.plan.progress.drain import compute_drain_progress
 from swarm.plan.requests import one_off as requests
@@ -50,8 +57,9 @@ def make_world(service: ServiceSpec, nodes: str = "a b", **description: Any) -> 
     return world
 
 
-def start(world: World, id: str = "once", slot: str = "", by: str = "a") -> Task:
-    world.commit(*requests.create_one_off_task(world.store, TaskId(id), "web", slot, OneOff(NodeId(by)), world.now))
+def start(world: World, id: str = "once", slot: str = "", by: str = "a", *, detach: bool = False) -> Task:
+    one_off = OneOff(NodeId(by), is_detached=detach)
+    world.commit(*requests.create_one_off_task(world.store, TaskId(id), "web", slot, one_off, world.now))
     world.run()
     return world.task(id)
 
@@ -252,6 +260,82 @@ def test_other_runtimes_and_too_many_one_off_tasks_are_refused(monkeypatch: pyte
     start(world)
     with pytest.raises(SwarmError, match="which is the limit"):
         start(world, "second")
+
+
+def test_record_of_a_detached_task_outlasts_its_lease_and_a_leader_but_expires() -> None:
+    world = make_world(spec(replicas=0))
+    start(world, detach=True)
+    world.report("once", TaskState.FAILED, exit_code=7)
+    world.pass_time(DETACHED_RECORD_RETENTION_S / 2)
+    world.new_leader()
+    world.pass_time(DETACHED_RECORD_RETENTION_S / 2 - 5)
+    assert [(task.status.exit_code, task.is_live) for task in world.store.tasks()] == [(7, False)]
+    world.pass_time(10)
+    assert not world.store.tasks()
+
+
+def test_only_the_detached_tasks_that_ended_last_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(requests, "ONE_OFF_TASKS_PER_SERVICE_MAX", 2)  # records do not count
+    world = make_world(spec(replicas=0))
+    start(world, "long", detach=True)
+    ids = [f"short{number}" for number in range(DETACHED_RECORDS_MAX + 3)]
+    for id in ids:
+        start(world, id, detach=True)
+        world.report(id, TaskState.COMPLETE)
+        world.pass_time(1)
+    world.report("long", TaskState.COMPLETE)
+    world.pass_time(1)
+    assert {task.id for task in world.store.tasks()} == {"long", *ids[4:]}
+    world.remove()
+    world.pass_time(2)
+    assert not world.store.tasks()
+
+
+def test_detached_task_that_has_not_started_depends_on_its_client() -> None:
+    world = make_world(spec(replicas=0, placement=Placement(("node.labels.zone==east",))))
+    start(world, detach=True)
+    world.pass_time(ONE_OFF_LEASE_S + 1)
+    assert not world.store.tasks()
+
+
+@pytest.mark.parametrize(
+    ("service", "availability", "is_stopped"),
+    [
+        (spec(replicas=0), Availability.ACTIVE, False),
+        (container(Mount("/d", "data"), replicas=0), Availability.ACTIVE, False),
+        (spec(replicas=0), Availability.DRAIN, True),
+        (evolve(spec(replicas=0), at_most_one=True), Availability.ACTIVE, True),
+    ],
+)
+def test_detached_task_on_a_lost_node_is_stopped_only_if_something_waits_for_it(
+    service: ServiceSpec, availability: Availability, is_stopped: bool
+) -> None:
+    world = make_world(service)
+    node = start(world, detach=True).node_id
+    world.silent.add(node)
+    world.set_node(node, state=NodeState.DOWN, availability=availability)
+    world.pass_time(2 * ONE_OFF_LEASE_S)
+    assert [task.desired for task in world.store.tasks()] == [TaskState.SHUTDOWN if is_stopped else TaskState.RUNNING]
+    world.report("once", TaskState.ORPHANED)
+    world.pass_time(2 * ONE_OFF_LEASE_S)
+    assert [task.desired for task in world.store.tasks()] == [TaskState.SHUTDOWN]
+
+
+def test_detached_task_is_not_placed_on_a_node_that_would_stop_it() -> None:
+    world = make_world(spec(replicas=0), version=Feature.DETACHED_RUNS - 1)
+    assert start(world).node_id and not start(world, "second", detach=True).node_id
+
+
+def test_finished_detached_task_holds_neither_quota_nor_at_most_one() -> None:
+    world = make_world(evolve(spec(replicas=0), at_most_one=True))
+    assert world.store.cluster is not None
+    ann = User("ann", UserRole.DEPLOYER, ("web",), quota=Quota(tasks=1))
+    world.commit(Update(evolve(world.store.cluster, people=(ann,))))
+    start(world, by="@ann", detach=True)
+    with pytest.raises(SwarmError, match="the quota is 1"):
+        start(world, "second", by="@ann", detach=True)
+    world.report("once", TaskState.COMPLETE)
+    assert start(world, "second", by="@ann", detach=True).is_up
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ import trio
 from swarm.executors.base import OUT_OF_MEMORY, Exit
 from swarm.model.objects import Task
 from swarm.model.one_off import OneOffSpec
+from swarm.model.states import TaskState
 from swarm.plan.one_off import ONE_OFF_LEASE_S
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import Inlet
@@ -33,6 +34,14 @@ async def run_cat(
         assert await output.receive() == ExecOutput()
         await trio.sleep(1)
         yield lambda data: keyboard.type(session, ExecInput(data)), output
+
+
+async def run_detached(world: World, manager: str) -> str:
+    """Start a detached task, and return its ID."""
+    get_keyboard(world)
+    request = RunExec("web", OneOffSpec(("work",), is_detached=True), f"{manager}-{trio.current_time()}")
+    async with world.stream(manager, request, to="exec") as output:
+        return [item async for item in output][-1].task_id
 
 
 def list_one_off_tasks(world: World) -> list[Task]:
@@ -93,3 +102,48 @@ def test_one_off_task_is_stopped_after_a_daemon_on_its_path_crashes(victim: str)
         assert not list_one_off_tasks(world) and not list_hosts(world)
 
     assert_no_violations(f"one-off {victim}", story)
+
+
+@pytest.mark.parametrize("absence_s", [1, 120])
+def test_detached_task_survives_the_crash_of_every_daemon(absence_s: float) -> None:
+    async def story(world: World) -> None:
+        await boot_with_web_service(world, 3, 1, 3)
+        id = await run_detached(world, get_leader_name(world))
+        hosts = list_hosts(world)
+        for name in dict.fromkeys([*hosts, get_leader_name(world), *world.nodes]):
+            await world.crash(name)
+            await trio.sleep(absence_s)
+            world.start(name)
+            await trio.sleep(ONE_OFF_LEASE_S)
+        assert [(task.id, task.is_up) for task in list_one_off_tasks(world)] == [(id, True)]
+        assert len(hosts) == 1 and list_hosts(world) == hosts
+        await world.ask("m2", RemoveOneOffTask(id))
+        await trio.sleep(5)
+        assert not list_one_off_tasks(world) and not list_hosts(world)
+
+    assert_no_violations(f"detached {absence_s}", story)
+
+
+def test_detached_task_is_not_run_again_after_a_power_failure() -> None:
+    async def story(world: World) -> None:
+        await boot_with_web_service(world, 3, 1, 3)
+        await run_detached(world, "m1")
+        [host] = list_hosts(world)
+        await world.crash(host, power=True)
+        world.start(host)
+        await trio.sleep(3 * ONE_OFF_LEASE_S)
+        assert [task.status.state for task in list_one_off_tasks(world)] == [TaskState.FAILED]
+        assert not list_hosts(world)
+
+    assert_no_violations("detached power", story)
+
+
+def test_daemon_refuses_a_detached_task_with_a_terminal() -> None:
+    async def story(world: World) -> None:
+        await boot_with_web_service(world, 1, 0, 1)
+        request = RunExec("web", OneOffSpec(has_terminal=True, is_detached=True), "session")
+        async with world.stream("m1", request, to="exec") as output:
+            with pytest.raises(SwarmError, match="cannot have standard input or a terminal"):
+                await output.receive()
+
+    assert_no_violations("detached terminal", story)

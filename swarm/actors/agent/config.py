@@ -67,5 +67,5 @@ class AgentConfig:
             generic=task.generic,
             description=description,
             files_dir=files_dir,
-            one_off=None if task.one_off is None else OneOffSpec(),
+            one_off=None if task.one_off is None else OneOffSpec(is_detached=task.one_off.is_detached),
         )

@@ -36,7 +36,7 @@ class OneOffApi(OperatorApiActor):
             # The client's manager has authorized the request, but the service may have gained privileges since then.
             if (user := find_author(view, author)) is not None:
                 authorize_message(view, user, RunExec(request.service, OneOffSpec(), ""))
-            one_off, now = OneOff(author, request.text), self._clock.now()
+            one_off, now = OneOff(author, request.text, is_detached=request.is_detached), self._clock.now()
             return create_one_off_task(view, request.task_id, request.service, request.slot, one_off, now), None
 
         self.answer_in_job(turn, self._commit_with_retry, decide, author)

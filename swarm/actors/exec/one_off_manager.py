@@ -3,11 +3,14 @@
 The manager has the leader create the task, waits for the scheduler, and then relays the client's streams to the task's
 node as for an exec process. It renews the task's lease meanwhile, and removes the task afterward. Only the requests to
 the leader are retried. The streams are opened once, so a lost connection never runs the command again.
+
+A detached task is left running only once the store shows that it has started. Until then, any failure removes it.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
@@ -15,6 +18,7 @@ import trio
 from attrs import define
 
 from swarm.actors.context import ManagerContext, NodeContext
+from swarm.actors.exec.one_off_node import NOTICE_INTERVAL_S
 from swarm.backoff import Backoff
 from swarm.model.ids import TaskId
 from swarm.model.objects import Task
@@ -54,13 +58,16 @@ class OneOffRun:
     task_id: TaskId
     sink: Sink[ExecOutput]
     is_released: bool = False
+    """Whether this manager no longer has to remove the task."""
 
     async def create(self, service_name: str, spec: OneOffSpec, person: str) -> None:
         """Have the leader create the task. Raises `SwarmError` if it refuses."""
-        check_cluster_supports_one_off_tasks(self.manager.view())
+        if spec.is_detached and (spec.has_input or spec.has_terminal):
+            raise SwarmError(ErrorCode.INVALID, "a detached one-off task cannot have standard input or a terminal")
+        check_cluster_supports_one_off_tasks(self.manager.view(), is_detached=spec.is_detached)
         check_one_off_command(self.manager.view(), service_name, spec)
         text = format_command((*filter(None, spec.entrypoint), *spec.command))
-        request = CreateOneOffTask(self.task_id, service_name, spec.slot, text, person)
+        request = CreateOneOffTask(self.task_id, service_name, spec.slot, text, person, spec.is_detached)
         for attempts_left in reversed(range(CREATE_ATTEMPTS_MAX)):
             try:
                 await self._ask_leader(request)
@@ -70,11 +77,16 @@ class OneOffRun:
                     raise
 
     async def run(self, relay: Callable[[Task], Awaitable[None]]) -> None:
-        """Wait until the task has a node, call `relay` with it to serve the client, and then remove the task."""
+        """Wait until the task has a node, call `relay` with it to serve the client, and then remove or detach the task."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._renew_lease)
-            await relay(await self._wait_for_node())
+            task = await self._wait_for_node()
+            await relay(task)
+            if task.one_off is not None and task.one_off.is_detached:
+                await self._detach()
             nursery.cancel_scope.cancel()
+        if self.is_released:
+            return
         # The client waits for the end of the stream, so its next command finds the quota and `--at-most-one` free again.
         with trio.move_on_after(RELEASE_TIMEOUT_S):
             await self.release()
@@ -86,6 +98,26 @@ class OneOffRun:
             self.is_released = True
         except SwarmError as error:
             log.info("one-off task %s will be removed when its lease expires: %s", self.task_id, error.text)
+
+    async def _detach(self) -> None:
+        """Give the client the ID of a task that its node has started, once the store has that status.
+
+        The node persists a status before it reports it, so from then on the task survives a restart of any daemon.
+        """
+        backoff, notice_at = Backoff(POLL_INTERVAL_MIN_S, POLL_INTERVAL_MAX_S), trio.current_time() + NOTICE_INTERVAL_S
+        while (task := self.manager.view().task(self.task_id)) is not None and task.desired is not TaskState.REMOVE:
+            if task.status.state >= TaskState.RUNNING:
+                await self.sink.send(ExecOutput(task_id=task.id))
+                self.is_released = True
+                return
+            if trio.current_time() >= notice_at:
+                notice_at = math.inf
+                await self.sink.send(
+                    ExecOutput(notice=f"task {task.id} has started; waiting for the leader to record it")
+                )
+            await trio.sleep(backoff.next_delay_s())
+        reason = f": {task.reason.text}" if task is not None and task.reason is not None else ""
+        raise SwarmError(ErrorCode.PRECONDITION, f"the one-off task was removed just after it had started{reason}")
 
     async def _wait_for_node(self) -> Task:
         """Return the task once it is assigned, and tell the client what it is waiting for until then."""

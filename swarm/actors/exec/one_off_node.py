@@ -31,6 +31,7 @@ async def serve_one_off_client(
     sink: Sink[ExecOutput],
 ) -> None:
     """Claim the task's session and relay its streams until it exits. The task is stopped when this function returns.
+    For a detached task, return once the task has started, and leave it running.
 
     Raises `SwarmError` if the task fails to start, or is stopped before its command exits.
     """
@@ -42,6 +43,8 @@ async def serve_one_off_client(
     session.claim(spec)
     try:
         await _wait_for_start(session, sink)
+        if session.is_detached:
+            return
         assert session.streams is not None, "a one-off task must be attached to before it starts"
         await sink.send(ExecOutput())
         async with trio.open_nursery() as nursery:

@@ -14,6 +14,7 @@ import termios
 import tty
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
+from typing import NoReturn
 
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error, fail, get_exit_code
@@ -23,7 +24,7 @@ from swarm.model.one_off import EXEC_FAILURE_EXIT_CODES, EXIT_CODE_DETAIL, OneOf
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.descriptors import DescriptorInbox
 from swarm.ports.storage.default_paths import CONTEXT_SCHEME
-from swarm.runtime.errors import SwarmError
+from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.exec_client import ExecClient
 from swarm.wire.messages.exec import ExecInput
 
@@ -41,6 +42,7 @@ FORWARDED_SIGNALS = (
 _UNKNOWN_SERVICE_HINT = (
     "`swarm run` takes a service from `swarm svc ls`; to run an image, use `swarm svc create --name NAME --image IMAGE`"
 )
+_LOST_CONTACT_CODES = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.TIMEOUT, ErrorCode.ACTOR_DIED})
 
 
 def run_exec(context: Context, name_or_id: str, exec_spec: ExecSpec) -> None:
@@ -83,17 +85,48 @@ def run_one_off_task(context: Context, service: str, spec: OneOffSpec) -> None:
             with suppress(BrokenPipeError):
                 for item in client.output:  # the task's last output may have arrived together with the error
                     _write_all(STDERR if item.is_error else STDOUT, item.data)
-            if has_cause(error, ErrorCause.NO_SUCH_SERVICE):
-                exit_with_error(error.text, get_exit_code(error), _UNKNOWN_SERVICE_HINT)
-            if (reported := error.details.get(EXIT_CODE_DETAIL, "")) in map(str, EXEC_FAILURE_EXIT_CODES):
-                output.note(f"error: {error.text}")
-                sys.exit(int(reported))
-            fail(error)
+            _fail_one_off_task(error)
         except BrokenPipeError:  # The reader of the output is gone.
             sys.exit(128 + signal.SIGPIPE)
         with suppress(SwarmError):  # the stream ends once the task is marked for removal
             client.next_output()
     sys.exit(code)
+
+
+def start_detached_task(context: Context, service: str, spec: OneOffSpec) -> None:
+    """Start a detached one-off task, and print its ID once it has started."""
+    unknown_outcome_hint = f"the task may have started: check `swarm svc ps {service}` before you run the command again"
+    with ExecClient(context.socket) as client:
+        try:
+            client.start(service, spec)
+        except SwarmError as error:
+            fail(error)
+        try:
+            while (item := client.next_output()) is not None and not item.task_id:
+                if item.notice:
+                    output.note(item.notice)
+        except SwarmError as error:
+            # The ID may have arrived together with the error.
+            if (item := next((it for it in client.output if it.task_id), None)) is None:
+                if error.code in _LOST_CONTACT_CODES:
+                    exit_with_error(error.text, get_exit_code(error), unknown_outcome_hint)
+                _fail_one_off_task(error)
+    if item is None:
+        exit_with_error("the connection to the daemon was closed", ExitCode.UNREACHABLE, unknown_outcome_hint)
+    output.print_lines([item.task_id])
+    if os.isatty(STDOUT):
+        output.flush_stdout()
+        short_id = item.task_id[: output.SHORT_ID_LENGTH]
+        output.note(f"follow it with `swarm svc logs -f {short_id}`, or stop it with `swarm task rm {short_id}`")
+
+
+def _fail_one_off_task(error: SwarmError) -> NoReturn:
+    if has_cause(error, ErrorCause.NO_SUCH_SERVICE):
+        exit_with_error(error.text, get_exit_code(error), _UNKNOWN_SERVICE_HINT)
+    if (reported := error.details.get(EXIT_CODE_DETAIL, "")) in map(str, EXEC_FAILURE_EXIT_CODES):
+        output.note(f"error: {error.text}")
+        sys.exit(int(reported))
+    fail(error)
 
 
 def resolve_env_flags(entries: Iterable[str]) -> tuple[str, ...]:

@@ -58,6 +58,7 @@ def _build_task_fields(view: TaskView, now: float) -> Iterable[tuple[str, str]]:
     yield "Runs", view.image
     if task.one_off is not None:
         yield "One-off command", task.one_off.text or "the service's command"
+        yield "Detached", "yes" * task.one_off.is_detached
     yield "Node", f"{view.node_name} ({task.node_id})" if task.node_id else "not placed"
     yield "Desired state", task.desired.name.lower()
     yield "Current state", format_state(view, now)
@@ -103,7 +104,7 @@ def _build_task_rows(views: Sequence[TaskView], now: float, context: Context) ->
         yield (
             task.id if context.whole else task.id[: output.SHORT_ID_LENGTH],
             f" \\_ {view.name}" if is_older else view.name,
-            format_image_name(view.image),
+            _describe_program(view),
             _format_node(view, context),
             task.desired.name.capitalize(),
             format_state(view, now),
@@ -111,6 +112,14 @@ def _build_task_rows(views: Sequence[TaskView], now: float, context: Context) ->
             format_published_ports(task.status),
             *(format_usage(view.usage) if is_measured else ()),
         )
+
+
+def _describe_program(view: TaskView) -> str:
+    """Return the task's image or command line. Detached tasks share a name, so their commands tell them apart."""
+    one_off = view.task.one_off
+    return (
+        one_off.text if one_off is not None and one_off.is_detached and one_off.text else format_image_name(view.image)
+    )
 
 
 def _format_node(view: TaskView, context: Context) -> str:

@@ -109,6 +109,9 @@ def run_one_off_task(
         list[str] | None,
         typer.Argument(metavar="[--] [COMMAND ARG...]", help="Command to run (default: the service's)"),
     ] = None,
+    detach: Annotated[
+        bool, typer.Option("--detach", "-d", help="Print the task's ID once it has started, and leave it running")
+    ] = False,
     interactive: Annotated[bool, typer.Option("--interactive", "-i", help="Keep standard input open")] = False,
     tty: Annotated[bool, typer.Option("--tty", "-t", help="Allocate a pseudo-TTY")] = False,
     user: Annotated[
@@ -127,22 +130,29 @@ def run_one_off_task(
     """Run a command in a one-off task with a service's image and settings.
 
     The task has the service's environment, secrets, configs, networks and volumes, and gets no traffic. Exits with the
-    command's exit code. The task is removed when the command or swarm run exits.
+    command's exit code. The task is removed when the command or swarm run exits. With --detach, it runs on, and its logs
+    and exit code are kept.
     """
     import shlex
 
-    from swarm.commands.common.context import parse_name_argument, report_usage_errors
+    from swarm.commands.common.context import exit_with_usage_error, parse_name_argument, report_usage_errors
     from swarm.commands.exec import terminal
     from swarm.model.one_off import OneOffSpec
     from swarm.model.specs import NO_ENTRYPOINT
 
+    if detach and (interactive or tty):
+        exit_with_usage_error("--detach cannot be combined with -i or -t: a detached task has no input and no terminal")
+    if detach and rm:
+        exit_with_usage_error("--detach cannot be combined with --rm: remove the task with `swarm task rm` instead")
     name, _, slot = parse_name_argument("SERVICE", service).partition(".")
     with report_usage_errors("--entrypoint"):
         words = () if entrypoint is None else tuple(shlex.split(entrypoint)) or NO_ENTRYPOINT
     rows, columns = terminal.get_terminal_size() if tty else (0, 0)
     variables = terminal.resolve_env_flags(env or ())
-    spec = OneOffSpec(tuple(command or ()), tty, interactive, user, workdir, variables, words, rows, columns, slot)
-    terminal.run_one_off_task(build_context(socket), name, spec)
+    arguments = tuple(command or ())
+    spec = OneOffSpec(arguments, tty, interactive, user, workdir, variables, words, rows, columns, slot, detach)
+    run_task = terminal.start_detached_task if detach else terminal.run_one_off_task
+    run_task(build_context(socket), name, spec)
 
 
 @app.command()

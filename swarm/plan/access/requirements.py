@@ -141,7 +141,8 @@ def get_sidecar_target(spec: ServiceSpec) -> str:
 def list_running_specs(view: StoreView, service: Service) -> list[ServiceSpec]:
     """Return the service's current spec, followed by the spec of each revision that has unfinished tasks."""
     running = {task.revision: task for task in view.tasks_of_service(service.id) if not task.status.state.is_terminal}
-    one_offs = (view.revision(service.id, task.revision) for task in view.one_off_tasks_of(service.id))
+    unfinished = (task for task in view.one_off_tasks_of(service.id) if not task.status.state.is_terminal)
+    one_offs = (view.revision(service.id, task.revision) for task in unfinished)
     return [
         service.spec,
         *filter(None, map(view.spec_of, running.values())),

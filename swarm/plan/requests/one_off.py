@@ -17,6 +17,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
 from swarm.model.users import User, UserRole
 from swarm.model.volumes.mounts import expand_volume_names
+from swarm.plan.one_off import is_finished_detached_task
 from swarm.plan.quotas import describe_one_off_quota_excess, find_missing_limits
 from swarm.plan.requests.authorization import find_author
 from swarm.plan.requests.lookup import find_node, find_service, find_task
@@ -25,15 +26,18 @@ from swarm.plan.scheduler.one_off_exclusion import describe_one_off_task
 from swarm.plan.volumes.writer_checks import check_one_off_writer
 
 ONE_OFF_TASKS_PER_SERVICE_MAX = 64
-"""The maximum number of one-off tasks that one service may have at a time."""
+"""The maximum number of one-off tasks that one service may have at a time, apart from finished detached ones."""
 SLOT_DIGITS_MAX = 9
 
 
-def check_cluster_supports_one_off_tasks(view: StoreView) -> None:
-    """Raise PRECONDITION if any manager runs a version without one-off tasks."""
+def check_cluster_supports_one_off_tasks(view: StoreView, *, is_detached: bool = False) -> None:
+    """Raise PRECONDITION if any manager runs a version without this kind of one-off task."""
     if older := view.versions.list_older_managers(Feature.ONE_OFF_TASKS):
         text = f"one-off tasks need a newer version of swarm on these managers: {', '.join(older)}"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "upgrade every manager, or use `swarm exec`"})
+    if is_detached and (older := view.versions.list_older_managers(Feature.DETACHED_RUNS)):
+        text = f"--detach needs a newer version of swarm on these managers: {', '.join(older)}"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "upgrade every manager, or omit --detach"})
 
 
 def check_one_off_command(view: StoreView, service_name: str, overrides: OneOffSpec) -> None:
@@ -59,12 +63,16 @@ def create_one_off_task(
     """
     if view.task(id) is not None:
         return ()
+    check_cluster_supports_one_off_tasks(view, is_detached=one_off.is_detached)
     service = find_service(view, service_name)
     name = service.spec.name
     if isinstance(service.spec.task.runtime, GenericSpec):
         text = f"service {name} has the runtime {service.spec.task.runtime_kind}, which cannot run one-off tasks"
         raise SwarmError(ErrorCode.PRECONDITION, text)
-    if len(view.one_off_tasks_of(service.id)) >= ONE_OFF_TASKS_PER_SERVICE_MAX:
+    if (
+        sum(not is_finished_detached_task(task) for task in view.one_off_tasks_of(service.id))
+        >= ONE_OFF_TASKS_PER_SERVICE_MAX
+    ):
         text = f"service {name} already has {ONE_OFF_TASKS_PER_SERVICE_MAX} one-off tasks, which is the limit"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": f"list them with `swarm svc ps {name}`"})
     slot, node_id = _choose_slot(view, service, slot_name)

@@ -3,7 +3,8 @@
 A one-off task passes the same filters as its service's replicas, with three differences:
 
 1. It goes where its slot's data is, and never creates a second, empty instance of a volume.
-2. Its node must run a version that knows one-off tasks. An older node would start a replica instead.
+2. Its node must run a version that knows its kind of one-off task. An older node would start a replica instead, or
+   stop a detached task.
 3. With `--at-most-one`, it waits until no other task of the service is on a node (see `plan/scheduler/one_off_exclusion.py`).
 
 There are few one-off tasks and a user is waiting for each, so a blocked task is simply retried on a timer.
@@ -15,7 +16,6 @@ from functools import reduce
 
 from attrs import evolve
 
-from swarm.model.features import Feature
 from swarm.model.ids import Instant
 from swarm.model.objects import Service, Task
 from swarm.model.placement_reasons import ReasonCode, TaskReason
@@ -60,7 +60,8 @@ def place_one_off_task(scheduler_run: SchedulerRun, task: Task) -> bool:
     memory.polled.discard(task.id)
     if service is None or spec is None:
         return True
-    demand = PlacementDemand(memory.get_versioned_requirements(spec, view, Feature.ONE_OFF_TASKS))
+    assert task.one_off is not None, "the task must be a one-off task"
+    demand = PlacementDemand(memory.get_versioned_requirements(spec, view, task.one_off.feature))
     affinity = _compute_affinity(view, service, spec, task, scheduler_run.claims)
     placer = prepare_placer(scheduler_run, demand, affinity, GroupNodeCounts(service.id))
     if placer is None:

@@ -103,6 +103,8 @@ class ExecOutput:
     """Whether the process's terminal was passed directly to the client, over the socket that the client named in `inbox`."""
     notice: Redacted[str] = ""
     """A progress message, such as why a one-off task has not started yet. Such an item does not signal the start."""
+    task_id: Shown[str] = ""
+    """The ID of a detached one-off task that no longer depends on the client. Set only in the last item."""
 
 
 @wire_message("exec.input", to="exec", at=At.NODE, roles=NODES, lane=Lane.BULK)
@@ -123,7 +125,7 @@ def describe_exec(kind: str, name: str, operation: object) -> AuditOperation:
             return describe_access(f"{kind}.exec", name, detail=options + format_command(command[:COMMAND_ARGS_MAX]))
         case OneOffSpec(command=command, entrypoint=entrypoint, user=user):
             text = format_command((*filter(None, entrypoint[:COMMAND_ARGS_MAX]), *command[:COMMAND_ARGS_MAX]))
-            options = f"as {user}: " if user else ""
+            options = "detached: " * operation.is_detached + (f"as {user}: " if user else "")
             return describe_access("service.one-off", name, detail=options + (text or "the service's command"))
         case FileCopySpec(path=path, is_written=is_written):
             return describe_access(f"{kind}.copy-{'in' if is_written else 'out'}", name, detail=path)

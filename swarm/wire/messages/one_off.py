@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from attrs import field
+
 from swarm.classes import frozen
+from swarm.model.features import Feature, since
 from swarm.model.ids import TaskId
 from swarm.model.restrictions import Unrestricted
 from swarm.model.users import UserRole
@@ -24,6 +27,7 @@ class CreateOneOffTask(Request[None]):
     """The command as it is shown to other users."""
     person: str = ""
     """The name of the user. Empty for an operator of the calling node."""
+    is_detached: bool = field(default=False, metadata=since(Feature.DETACHED_RUNS))
 
 
 @wire_message("one-off.lease", to="control", at=At.LEADER, roles=MANAGERS)

@@ -3,6 +3,8 @@
 The supervisor cannot prepare the task until a client has claimed the session, because only the client has the command.
 A session can be claimed once, and exists only in memory. When it closes, the supervisor stops the task. The task
 therefore never runs twice, and never runs on without its client, even if the node cannot reach a manager.
+
+The exception is a detached task: once it has started, its session can no longer be closed.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from collections.abc import Callable
 import trio
 
 from swarm.executors.attach import AttachedStreams
-from swarm.model.objects import TaskStatus
+from swarm.model.objects import Task, TaskStatus
 from swarm.model.one_off import OneOffSpec
 from swarm.model.states import TaskState
 from swarm.runtime import ErrorCode, SwarmError
@@ -24,7 +26,8 @@ CLAIM_TIMEOUT_S = 30.0
 class OneOffSession:
     """The state that a one-off task's supervisor shares with the `exec` job that serves the task's client."""
 
-    def __init__(self, *, is_closed: bool = False) -> None:
+    def __init__(self, *, is_closed: bool = False, is_detached: bool = False) -> None:
+        self.is_detached = is_detached
         self.spec: OneOffSpec | None = None
         """The client's command, or None until the session is claimed."""
         self.streams: AttachedStreams | None = None
@@ -40,7 +43,7 @@ class OneOffSession:
 
     def claim(self, spec: OneOffSpec) -> None:
         """Make the caller the task's client. Raises PRECONDITION if the task has or had a client."""
-        if self.spec is not None or self.is_closed:
+        if self.spec is not None or self.is_closed or self.has_started:
             raise SwarmError(ErrorCode.PRECONDITION, "the one-off task is no longer waiting for a client")
         self.spec = spec
         self._notify()
@@ -53,6 +56,8 @@ class OneOffSession:
 
     def close(self) -> None:
         """End the session, because the client is gone or the task is being removed."""
+        if self.is_detached and self.has_started:
+            return
         self.is_closed = True
         self._notify()
 
@@ -72,3 +77,16 @@ class OneOffSession:
     def _notify(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
+
+
+def open_one_off_session(task: Task, status: TaskStatus) -> OneOffSession:
+    """Return the session of a one-off task that this daemon begins to supervise. `status` is the node's own.
+
+    A task that is past ASSIGNED is left from before a restart or a restore, so its client is gone.
+    """
+    assert task.one_off is not None, "the task must be a one-off task"
+    session = OneOffSession(is_detached=task.one_off.is_detached)
+    session.record_status(status)
+    if status.state > TaskState.ASSIGNED:
+        session.close()
+    return session

@@ -224,7 +224,7 @@ class TaskOperations:
             case TaskOperation.START:
                 controller = await self._provide_resources(controller, last_error)
                 await self._check_start_gate(is_starting=True)
-                if self._session is not None:
+                if self._session is not None and not self._session.is_detached:
                     await self._attach_client(controller, self._session)
                 return await controller.start()
             case TaskOperation.WAIT:

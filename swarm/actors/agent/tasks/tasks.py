@@ -12,7 +12,7 @@ from attrs import define, evolve, field
 
 from swarm.actors.agent.reporter import ForgetTask, StatusChanged
 from swarm.actors.agent.tasks.csi_mounts import VolumeUse
-from swarm.actors.agent.tasks.one_off_session import OneOffSession
+from swarm.actors.agent.tasks.one_off_session import OneOffSession, open_one_off_session
 from swarm.actors.agent.tasks.operations import SupervisorDependencies
 from swarm.actors.agent.tasks.supervisor import (
     SUPERVISOR_CRASHES_MAX,
@@ -218,8 +218,7 @@ class AgentTasks:
         known_task, ports = self.known[id], self.ports
         workload = self.workload_of(known_task.stored)
         if known_task.stored.task.one_off is not None and known_task.session is None:
-            # A task that is past ASSIGNED is left from before a restart or a restore, so its client is gone.
-            known_task.session = OneOffSession(is_closed=known_task.status.state > TaskState.ASSIGNED)
+            known_task.session = open_one_off_session(known_task.stored.task, known_task.status)
 
         def make_supervisor() -> TaskActor:
             task = known_task.stored.task

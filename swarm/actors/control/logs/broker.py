@@ -92,7 +92,7 @@ class _LogTarget:
         """Return all tasks that the subscription currently covers, yielding to the event loop along the way."""
         if self.task_id is not None:
             task = view.task(self.task_id)
-            return () if task is None or task.one_off is not None else (task,)
+            return () if task is None else (task,)
         return [
             task
             for id in [*self._iter_service_ids(view)]
@@ -105,8 +105,8 @@ class _LogTarget:
             return False
         if (self.only and task.id not in self.only) or (self.run and task.job_iteration != self.run - 1):
             return False
-        if task.one_off is not None:  # its output goes only to its client
-            return False
+        if task.one_off is not None:  # its output is not the service's, and is logged only if it has no client
+            return task.one_off.is_detached and task.id == self.task_id
         if self.stack:
             service = view.service(task.service_id)
             return service is not None and service.spec.labels.get(STACK_LABEL) == self.stack

@@ -1,8 +1,9 @@
-"""One-off tasks, whose clients finish, vanish or are overruled. `swarm.testing.checks.one_off` checks every start."""
+"""One-off tasks, whose clients finish, detach, vanish or are overruled. `testing.checks.one_off` checks every start."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 import trio
 from attrs import evolve
@@ -11,6 +12,7 @@ from swarm.executors.base import Workload
 from swarm.model.one_off import OneOffSpec
 from swarm.model.specs import Replicated
 from swarm.plan.one_off import ONE_OFF_LEASE_S
+from swarm.runtime.errors import SwarmError
 from swarm.testing.executor import TaskScript
 from swarm.testing.faults import pick_manager
 from swarm.wire.messages.exec import RunExec
@@ -33,17 +35,22 @@ class OneOffTasks(Feature):
         return evolve(script, runs_s=None if self.draw.one_in(3) else self.draw.uniform(0.0, 5.0))
 
     def actions(self) -> Sequence[Action]:
-        return (self.run, self.run, self.run_beside_stopped_service, self.run_and_remove)
+        return (self.run, self.run, self.run_detached, self.run_beside_stopped_service, self.run_and_remove)
 
     async def run(self) -> None:
         await self._run(self.pick_service().spec.name)
+
+    async def run_detached(self) -> None:
+        await self._run(self.pick_service().spec.name, is_detached=True)
 
     async def run_beside_stopped_service(self) -> None:
         """Scale an at-most-one service to 0, and scale it up again while a one-off task runs."""
         spec = self.pick_service(lambda spec: spec.at_most_one and isinstance(spec.mode, Replicated)).spec
         await self.story.update(spec.name, lambda current: evolve(current, mode=Replicated(0), autoscale=None))
         await self._run(
-            spec.name, lambda: self.story.update(spec.name, lambda current: evolve(current, mode=spec.mode))
+            spec.name,
+            lambda: self.story.update(spec.name, lambda current: evolve(current, mode=spec.mode)),
+            is_detached=self.draw.one_in(2),
         )
 
     async def run_and_remove(self) -> None:
@@ -52,12 +59,12 @@ class OneOffTasks(Feature):
         async def remove() -> None:
             await self.story.ask(RemoveOneOffTask(self.draw.pick(list(self.store.one_off_tasks_of(service.id))).id))
 
-        await self._run(service.spec.name, remove)
+        await self._run(service.spec.name, remove, is_detached=self.draw.one_in(2))
 
-    async def _run(self, name: str, meanwhile: Action | None = None) -> None:
+    async def _run(self, name: str, meanwhile: Action | None = None, *, is_detached: bool = False) -> None:
         """Run a one-off task, and disconnect after a while. `meanwhile` runs when the first item has arrived."""
         get_keyboard(self.world)
-        request = RunExec(name, OneOffSpec(("once",)), self.draw.new())
+        request = RunExec(name, OneOffSpec(("once",), is_detached=is_detached), self.draw.new())
         with trio.move_on_after(self.draw.uniform(0.0, PATIENCE_S)):
             async with self.world.stream(pick_manager(self.world), request, to="exec") as output:
                 async for _ in output:
@@ -66,10 +73,14 @@ class OneOffTasks(Feature):
                         meanwhile = None
 
     async def heal(self) -> None:
-        """Check that no one-off task outlives its client for long. All clients have disconnected by now."""
+        """Stop the detached tasks, and check that no other one-off task outlives its client for long."""
         deadline = trio.current_time() + REMOVAL_S
         while left := [task.id for task in self.store.tasks() if task.one_off is not None and task.is_live]:
             if trio.current_time() > deadline:
                 self.world.checkers.fail(f"the one-off tasks {left} have outlived their clients by {REMOVAL_S:g} s")
                 return
+            for task in filter(None, map(self.store.task, left)):
+                if task.one_off is not None and task.one_off.is_detached and task.is_up:
+                    with suppress(SwarmError):  # the next round tries again
+                        await self.story.ask_as_admin(RemoveOneOffTask(task.id))
             await trio.sleep(1)
