@@ -12,7 +12,13 @@ from ipaddress import ip_address
 import pytest
 import trio
 
+from swarm.actors.certificates.probes import probe_challenge
+from swarm.model.certificates import CertificateProblem, HostCertificate
+from swarm.model.ids import Instant
+from swarm.plan.certificates.address_check import evaluate_probes
+from swarm.plan.certificates.orders import should_order
 from swarm.plan.ingress.proxy_client_rules import HEALTH_PATH, REDIRECT_PROBE_PATH
+from swarm.wire.internet import SystemInternet
 from tests.ports.ingress.rig import TIMEOUT_S, Reply, Rig, fetch, make_site
 from tests.ports.ingress.test_proxy_requests import wait_until
 
@@ -99,6 +105,14 @@ def test_proxy_protocol_is_required_from_trusted_proxies_and_refused_from_others
     read_log(rig, f" {BALANCER} - Received something which does not look like a PROXY protocol header")
     for own_connection in (V2_SIGNATURE + b"\x20\0\0\0", b"PROXY UNKNOWN\r\n"):
         assert send(own_connection, "", HEALTH_PATH).status == 200
+
+
+def test_certificate_is_ordered_although_the_leader_is_in_the_trusted_range(rig: Rig) -> None:
+    rig.apply(*SITES, trusted_proxies=("127.0.0.0/8",), has_proxy_protocol=True)
+    results = trio.run(probe_challenge, SystemInternet(), "a.test", ["127.0.0.1"], 80, "token", "THUMB")
+    problem = evaluate_probes("a.test", results, {"127.0.0.1"}, 80)
+    assert problem is not None and problem.kind is CertificateProblem.PORT_CLOSED
+    assert should_order(HostCertificate("a.test"), problem, Instant(1))
 
 
 def test_client_is_found_in_each_form_of_forwarding_header(rig: Rig) -> None:
