@@ -75,6 +75,11 @@ def format_image_name(image: str) -> str:
     return name if ":" in name.rpartition("/")[2] else image
 
 
+def has_same_tag(first: str, second: str) -> bool:
+    """Return True if two references have the same name and tag, whatever their digests."""
+    return to_familiar_name(format_image_name(first)) == to_familiar_name(format_image_name(second))
+
+
 def get_registry_host(image: str) -> str:
     """Return the HOST[:PORT] of a valid reference's registry, or an empty string for the default, Docker Hub."""
     first, slash, _ = image.partition("/")

@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from enum import StrEnum
-from functools import cache
+from functools import cache, partial
 
 from attrs import evolve
 
@@ -26,14 +26,17 @@ from swarm.commands.common.context import (
 from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH
 from swarm.model.image import (
     SHORT_DIGEST_LENGTH,
+    abbreviate_image,
     add_default_tag,
     find_image_problem,
     format_image_name,
     get_registry_host,
+    has_same_tag,
     is_immutable_reference,
 )
 from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ContainerSpec, ImagePlatforms, ServiceSpec
+from swarm.model.specs.services import get_image
 from swarm.ports.storage.default_paths import CONTEXT_SCHEME
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.images import (
@@ -78,19 +81,26 @@ class ImageFrom(StrEnum):
 
 
 def resolve_image(
-    context: Context, spec: ServiceSpec, unresponsive_registries: set[str], source: str = "", *, plan_only: bool = False
+    context: Context,
+    spec: ServiceSpec,
+    unresponsive_registries: set[str],
+    source: str = "",
+    on_note: Callable[[str], None] | None = None,
+    *,
+    plan_only: bool = False,
 ) -> ServiceSpec:
     """Return the spec with its image pinned to a digest. The digest comes from the locally built image, from an
     image that was pushed to the cluster, or from the registry.
 
-    `source` is the value of `--image-from`. See `pin_registry_digest` for `unresponsive_registries`.
+    `source` is the value of `--image-from`. See `pin_registry_digest` for `unresponsive_registries` and `on_note`.
     """
     if source not in ("", *ImageFrom):
         exit_with_usage_error(f"--image-from {source!r} is not valid: use one of {', '.join(ImageFrom)}")
     if not _has_mutable_image(spec):
         return _add_pinned_image_platforms(context, spec, unresponsive_registries)
+    ask_registry = partial(pin_registry_digest, spec, unresponsive_registries, context)
     if source == ImageFrom.REGISTRY:
-        return pin_registry_digest(spec, unresponsive_registries, context)
+        return ask_registry(on_note=on_note)
     pinned = pin_local_image(
         context, spec, unresponsive_registries, plan_only=plan_only, is_local_image=source == ImageFrom.HERE
     )
@@ -99,17 +109,43 @@ def resolve_image(
     image = get_container(spec).image
     if get_registry_host(image):
         # The cluster may hold an earlier build of this name. It must not stand in for an unreachable registry.
-        return pin_registry_digest(spec, unresponsive_registries, context)
+        return ask_registry(on_note=on_note)
     if _is_named_after_stack(image, spec.name):
         # On Docker Hub, such a name would belong to a stranger.
-        return pin_cluster_image(context, spec) or pin_registry_digest(spec, unresponsive_registries, context)
-    notes: list[str] = []
-    pinned = pin_registry_digest(spec, unresponsive_registries, context, on_note=notes.append)
+        return pin_cluster_image(context, spec) or ask_registry(on_note=on_note)
+    reasons: list[str] = []
+    pinned = ask_registry(on_note=reasons.append)
     if pinned is spec and (cluster_image := pin_cluster_image(context, spec)) is not None:
         return cluster_image
-    for note in notes:
-        output.note(note)
+    for reason in reasons:
+        (on_note or partial(_note_unresolved_image, image))(reason)
     return pinned
+
+
+def resolve_updated_image(
+    context: Context,
+    old: ServiceSpec,
+    new: ServiceSpec,
+    unresponsive_registries: set[str],
+    source: str,
+    *,
+    plan_only: bool,
+) -> ServiceSpec:
+    """Resolve the image of an update like `resolve_image`. Exit with an error if the service is pinned under the same
+    tag and the lookup fails: without the digest, a node could start an older image that it has under that tag.
+    """
+    before, image = get_image(old), get_image(new)
+
+    def refuse(reason: str) -> None:
+        exit_with_error(
+            f"no registry resolved {image} to a digest ({reason}); {old.name} stays on {abbreviate_image(before)}",
+            hint="try again once the registry answers, or add --no-resolve-image to let each node use its own image",
+        )
+
+    is_pinned = "@" in before and has_same_tag(before, image)
+    return resolve_image(
+        context, new, unresponsive_registries, source, refuse if is_pinned else None, plan_only=plan_only
+    )
 
 
 def _add_pinned_image_platforms(context: Context, spec: ServiceSpec, unresponsive_registries: set[str]) -> ServiceSpec:
@@ -314,7 +350,7 @@ def pin_registry_digest(
     unresponsive_registries: set[str],
     context: Context | None = None,
     *,
-    on_note: Callable[[str], None] = output.note,
+    on_note: Callable[[str], None] | None = None,
 ) -> ServiceSpec:
     """Return the spec with its image's digest and platforms, which are resolved through the local Docker Engine. Return
     the spec unchanged if the digest cannot be resolved.
@@ -323,7 +359,8 @@ def pin_registry_digest(
     cluster's credentials.
 
     `unresponsive_registries` collects the registries (see `get_registry_host`) that did not respond during this
-    command, so that the command never waits for the same registry twice. `on_note` receives the reason if there is no digest.
+    command, so that the command never waits for the same registry twice. `on_note` receives the reason if there is no
+    digest. By default, a note is printed.
     """
     if not _has_mutable_image(spec):
         return spec
@@ -332,7 +369,7 @@ def pin_registry_digest(
         runtime,
         unresponsive_registries,
         context,
-        on_error=lambda reason: on_note(_describe_unresolved_image(runtime.image, reason)),
+        on_error=on_note or partial(_note_unresolved_image, runtime.image),
     )
     return spec if found is None else _record_platforms(_pin_digest(spec, found.digest), found)
 
@@ -375,5 +412,11 @@ def _inspect_with_cluster_login(context: Context, image: str) -> ImagePlatforms 
     return None
 
 
-def _describe_unresolved_image(image: str, reason: str) -> str:
-    return f"note: no registry resolved {image} to a digest ({reason}); each node uses its local image or pulls the image itself"
+def _note_unresolved_image(image: str, reason: str) -> None:
+    output.note(describe_unresolved_image(image, reason))
+
+
+def describe_unresolved_image(
+    image: str, reason: str, effect: str = "each node uses its local image or pulls the image itself"
+) -> str:
+    return f"note: no registry resolved {image} to a digest ({reason}); {effect}"

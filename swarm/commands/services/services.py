@@ -45,7 +45,7 @@ def update(
     is_confirmed: bool = False,
 ) -> None:
     """Apply the given changes to the latest version of a service."""
-    from swarm.commands.services.image_digests import add_registry_credentials, resolve_image
+    from swarm.commands.services.image_digests import add_registry_credentials, resolve_updated_image
 
     if not flags and not command:
         exit_with_usage_error(
@@ -71,7 +71,7 @@ def update(
             new = add_registry_credentials(new)
         if not should_resolve:
             return new
-        return resolve_image(context, new, silent, flags.get("image_from", ""), plan_only=plan_only)
+        return resolve_updated_image(context, spec, new, silent, flags.get("image_from", ""), plan_only=plan_only)
 
     def review(service: Service, request: UpdateService) -> None:
         old, new = (getattr(spec.task.runtime, "mounts", ()) for spec in (service.spec, request.spec))

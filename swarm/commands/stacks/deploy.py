@@ -8,14 +8,16 @@ from attrs import evolve
 
 from swarm.classes import frozen
 from swarm.commands.common import output
-from swarm.commands.common.confirmation import is_interactive
+from swarm.commands.common.confirmation import confirm, is_interactive
 from swarm.commands.common.context import Context, exit_with_error
 from swarm.commands.common.losses import omit_shown
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.secrets import warn_about_trailing_newline
 from swarm.commands.stacks import releases
 from swarm.commands.stacks.images import ResolveImagePolicy, build_images, pin_images, should_build
-from swarm.commands.stacks.sources import load_compose_files, load_environment, load_stack
+from swarm.commands.stacks.overrides import describe_override
+from swarm.commands.stacks.sources import are_files_named, load_compose_files, load_environment, load_stack
+from swarm.commands.stacks.unresolved_tags import require_resolved_tags
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import FailurePolicy, StackDeclaration, StackFile
 from swarm.model.states import FileKind
@@ -40,6 +42,10 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
     environment = load_environment(options.env_files) if options.env_files else None
     sources = load_compose_files(files, environment)
     stack = load_stack(name, sources, environment)
+    if len(sources) > 1 and not are_files_named(files, environment):
+        deployed = [view.service.spec for view in context.ask(ListServices())]
+        effects = describe_override(stack, sources, environment, deployed)
+        confirm(effects, f"Deploy {name} with {sources[1].name}?", is_confirmed=options.plan or options.is_confirmed)
     if options.build and should_build(context, plan=options.plan):
         build_images(stack, ["-" if file.is_stdin else file.name for file in sources], environment)
     views = context.ask(ListServices())
@@ -71,6 +77,8 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
         result = _deploy_stepwise(context, declaration, options, result)
     else:
         _show_plan(context, declaration, evolve(result, warnings=omit_shown(result.warnings, shown)))
+    if not result.steps and options.resolve is ResolveImagePolicy.AUTO:
+        require_resolved_tags(declaration.services, services)
     if not options.plan:
         releases.wait_for_deploy(context, name, result, services, wait)
 

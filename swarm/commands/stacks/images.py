@@ -9,8 +9,9 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 
 import yaml
@@ -30,6 +31,7 @@ from swarm.commands.services.image_digests import (
     resolve_image,
     uses_login,
 )
+from swarm.commands.stacks.unresolved_tags import report_unresolved_tags
 from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH, get_registry_auth, replace_registry_auth
 from swarm.model.image import add_default_tag, format_image_name, is_immutable_reference, to_familiar_name
 from swarm.model.objects import Service
@@ -78,12 +80,15 @@ def pin_images(
 
     `services` are the services that the cluster stores now. With `build`, the caller must have run `build_images` if
     `should_build` says so. With `plan`, nothing is uploaded. `databases` names the services with exclusive data.
+    Exit with an error if the deploy relies on a lookup that has failed.
     """
     if with_auth:
         stack = evolve(stack, services=tuple(map(add_registry_credentials, stack.services)))
-    resolved = tuple(_resolve_images(context, stack, services, resolve, build, plan))
+    failures: dict[str, str] = {}
+    resolved = tuple(_resolve_images(context, stack, services, resolve, build, plan, failures))
     if resolve is ResolveImagePolicy.AUTO:
         resolved = tuple(_keep_database_images(stack, resolved, services, databases))
+    report_unresolved_tags(resolved, services, failures, is_strict=resolve is ResolveImagePolicy.ALWAYS)
     stack = evolve(stack, services=resolved)
     if with_auth:
         stack = evolve(stack, services=tuple(_omit_unchanged_logins(context, stack, services)))
@@ -100,9 +105,18 @@ def should_build(context: Context, *, plan: bool) -> bool:
 
 
 def _resolve_images(
-    context: Context, stack: Stack, services: Sequence[Service], resolve: ResolveImagePolicy, build: bool, plan: bool
+    context: Context,
+    stack: Stack,
+    services: Sequence[Service],
+    resolve: ResolveImagePolicy,
+    build: bool,
+    plan: bool,
+    failures: dict[str, str],
 ) -> Iterator[ServiceSpec]:
-    """Yield the stack's service specs, with current image digests added. Each image is resolved once."""
+    """Yield the stack's service specs, with current image digests added. Each image is resolved once.
+
+    `failures` collects the error of each failed lookup, by image name with its tag.
+    """
     stored = {service.spec.name: service.spec.task.runtime for service in services}
     # A service without a `build` section may use the image that another service builds.
     built = {add_default_tag(get_container(spec).image) for spec in stack.services if spec.name in stack.built}
@@ -118,7 +132,9 @@ def _resolve_images(
                 if is_fresh:
                     pinned = _pin_fresh_build(context, spec, plan)
                 else:
-                    pinned = resolve_image(context, spec, silent, plan_only=plan)
+                    # If the stack builds the image, another source is tried next, so the reason is printed at once.
+                    on_note = None if image in built else partial(failures.__setitem__, image)
+                    pinned = resolve_image(context, spec, silent, "", on_note, plan_only=plan)
                     pinned = _require_earlier_build(context, stack, pinned, plan) if image in built else pinned
                 resolved[image] = pinned
             spec = replace_image(spec, get_container(resolved[image]).image)
@@ -214,11 +230,11 @@ def _has_registry_login(context: Context, service: Service, login: str) -> bool:
 def build_images(stack: Stack, files: Sequence[str], environment: Mapping[str, str] | None = None) -> None:
     """Build the stack's images under the names that the stack expects. Exit with an error if that fails.
 
-    `environment` holds the variables that the files were read with, if they differ from this process's.
+    `environment` holds the variables that the files were read with, if env files have replaced `.env`.
     """
     if "-" in files:
         exit_with_error("--build needs a file: standard input has already been read")
-    environment = {
+    variables = {
         # A provenance attestation holds the time of the build. With the containerd store, it would give an unchanged
         # image a new digest, and every deploy on a node would replace the tasks.
         "BUILDX_NO_DEFAULT_ATTESTATIONS": "1",
@@ -227,13 +243,30 @@ def build_images(stack: Stack, files: Sequence[str], environment: Mapping[str, s
         "COMPOSE_COMPATIBILITY": "false",
     }
     compose = _find_compose_command()
-    with _write_image_name_override(stack, files, compose) as overrides:
+    with (
+        _write_image_name_override(stack, files, compose) as overrides,
+        nullcontext(()) if environment is None else _hide_dotenv(compose) as env_options,
+    ):
         file_options = (word for file in (*files, *overrides) for word in ("-f", file))
-        command = [*compose, "-p", stack.name.lower(), *file_options, "build"]
+        command = [*compose, "-p", stack.name.lower(), *file_options, *env_options, "build"]
         output.note(f"$ {' '.join(command)}")
-        done = subprocess.run(command, check=False, env=environment, stdout=STDERR_FD)
+        done = subprocess.run(command, check=False, env=variables, stdout=STDERR_FD)
     if done.returncode:
         exit_with_error(f"the images were not built (exit code {done.returncode}); nothing was deployed")
+
+
+@contextmanager
+def _hide_dotenv(compose: Sequence[str]) -> Iterator[tuple[str, ...]]:
+    """Yield the options that keep Compose from reading `.env`.
+
+    They name an empty file instead of the user's env files, whose variables are already in the environment. Those files
+    may be pipes that cannot be read again, and Compose 1 accepts only one.
+    """
+    if not _is_old_compose(compose):
+        yield ("--env-file", os.devnull)
+        return
+    with tempfile.NamedTemporaryFile(prefix="swarm-empty-", suffix=".env") as file:  # Compose 1 needs a regular file.
+        yield ("--env-file", file.name)
 
 
 @contextmanager

@@ -59,9 +59,7 @@ def load_compose_files(files: Sequence[str], environment: Mapping[str, str] | No
     `environment` replaces the process's environment and `.env` as the source of `COMPOSE_FILE`.
     """
     sources = []
-    for file in files or _find_default_files(
-        {**_read_dotenv(), **read_process_environment()} if environment is None else environment
-    ):
+    for file in files or _find_default_files(_read_compose_settings(environment)):
         try:
             data = read_file(file)
             name, directory = ("standard input", Path.cwd()) if file == "-" else (file, Path(file).absolute().parent)
@@ -69,6 +67,15 @@ def load_compose_files(files: Sequence[str], environment: Mapping[str, str] | No
         except (OSError, ValueError) as error:
             exit_with_usage_error(f"{file}: {describe_read_error(error)}")
     return sources
+
+
+def are_files_named(files: Sequence[str], environment: Mapping[str, str] | None) -> bool:
+    """Return True if the user has chosen the Compose files, with -f or with `COMPOSE_FILE`."""
+    return bool(files or _read_compose_settings(environment).get(COMPOSE_FILE_VARIABLE))
+
+
+def _read_compose_settings(environment: Mapping[str, str] | None) -> Mapping[str, str]:
+    return {**_read_dotenv(), **read_process_environment()} if environment is None else environment
 
 
 def read_file(path: str) -> bytes:
@@ -112,10 +119,15 @@ def _exit_with_compose_errors(error: ComposeError) -> NoReturn:
     raise SystemExit(int(ExitCode.USAGE))
 
 
+def parse_stack(name: str, files: Sequence[ComposeFile], environment: Mapping[str, str] | None) -> Stack:
+    """Return the stack that the files describe, without printing anything. Raises `ComposeError`."""
+    variables = environment or read_process_environment()
+    return read_stack(name, files, variables, read_file, reads_dotenv=environment is None)
+
+
 def load_stack(name: str, files: Sequence[ComposeFile], environment: Mapping[str, str] | None) -> Stack:
     try:
-        variables = environment or read_process_environment()
-        stack = read_stack(name, files, variables, read_file, reads_dotenv=environment is None)
+        stack = parse_stack(name, files, environment)
     except ComposeError as error:
         _exit_with_compose_errors(error)
     output.warn(stack.warnings)

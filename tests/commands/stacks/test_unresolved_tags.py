@@ -1,0 +1,144 @@
+"""Tests that a failed registry lookup is never taken for a tag that has not moved."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from attrs import evolve
+
+from swarm.commands.common.progress import WaitOptions
+from swarm.commands.services import services
+from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
+from swarm.commands.stacks.images import ResolveImagePolicy
+from swarm.executors.base import ExecutorError
+from swarm.executors.docker import image_pulls
+from swarm.model.specs import ImagePlatforms
+from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.wire.messages.control import GetService, ListServices, ServiceView
+from swarm.wire.messages.images import GetImageOrigin, InspectRegistryImage, LookUpImage
+from tests.commands.stacks.test_releases import Cluster
+
+OLD, NEW = (f"sha256:{digit * 64}" for digit in "12")
+AUTO, ALWAYS, CHANGED = ResolveImagePolicy.AUTO, ResolveImagePolicy.ALWAYS, ResolveImagePolicy.CHANGED
+REFUSAL = ExecutorError("toomanyrequests")
+Registry = dict[str, str | ExecutorError]
+
+
+class RegistryCluster(Cluster):
+    """A cluster without local images and registry credentials, in which `shop_db` is a database."""
+
+    def ask_or_raise(self, request: Any, timeout_s: float) -> Any:
+        match request:
+            case GetImageOrigin() | InspectRegistryImage():
+                raise SwarmError(ErrorCode.NOT_FOUND, "not here")
+            case LookUpImage():
+                return ""
+            case GetService():
+                return ServiceView(self.world.service("shop_web"), 1, 1)
+        reply = super().ask_or_raise(request, timeout_s)
+        if isinstance(request, ListServices):
+            return [evolve(view, has_exclusive_data=view.service.spec.name == "shop_db") for view in reply]
+        return reply
+
+
+@pytest.fixture
+def registry(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Registry:
+    """Return the registry's answers by image name. The default is `OLD`."""
+    answers: Registry = {}
+
+    def inspect(image: str, *_: object) -> ImagePlatforms:
+        if isinstance(answer := answers.get(image, OLD), ExecutorError):
+            raise answer
+        return ImagePlatforms(answer)
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(image_pulls, "inspect_registry_image", inspect)
+    return answers
+
+
+def deploy(cluster: Cluster, images: dict[str, str], setting: str = "a", **options: Any) -> int:
+    lines = [f"  {name}: {{image: '{it}', network_mode: bridge, user: {setting}}}" for name, it in images.items()]
+    Path("compose.yaml").write_text("\n".join(["services:", *lines]))
+    try:
+        deploy_stack(cluster, "shop", (), DeployOptions(**options), WaitOptions())
+    except SystemExit as end:
+        return int(end.code or 0)
+    return 0
+
+
+@pytest.mark.parametrize("plan", [False, True])
+@pytest.mark.parametrize(
+    ("image", "setting", "resolve", "code"),
+    [
+        ("r.test/web:latest", "a", AUTO, 1),
+        ("r.test/web", "b", AUTO, 1),  # the new setting may be meant for the new image
+        ("acme/web:main", "b", AUTO, 1),
+        ("r.test/web:1", "a", AUTO, 1),  # only a moved tag could have been released
+        ("r.test/web:1", "b", AUTO, 0),
+        ("r.test/web:1.2.3", "a", AUTO, 0),
+        ("r.test/web:sha-0a1b2c3", "a", AUTO, 0),
+        ("redis:alpine", "a", AUTO, 0),
+        ("redis:7", "b", ALWAYS, 1),
+    ],
+)
+def test_failed_lookup_fails_the_deploy_that_relies_on_it(
+    image: str,
+    setting: str,
+    resolve: ResolveImagePolicy,
+    code: int,
+    plan: bool,
+    registry: Registry,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    cluster = RegistryCluster("socket")
+    assert deploy(cluster, {"web": image}) == 0
+    registry[image] = REFUSAL
+    assert deploy(cluster, {"web": image}, setting, resolve=resolve, plan=plan) == code
+    assert cluster.world.release.number == (2 if setting == "b" and not code and not plan else 1)
+    said = capsys.readouterr().err
+    assert "toomanyrequests" in said and "shop_web" in said and OLD[:19] in said and "pulls the image" not in said
+    assert deploy(cluster, {"web": image}, setting, resolve=CHANGED) == 0
+
+
+@pytest.mark.parametrize("error", [REFUSAL, image_pulls.RegistryTimeout("no answer")])
+def test_new_migration_is_not_released_with_the_old_application(error: ExecutorError, registry: Registry) -> None:
+    cluster, images = RegistryCluster("socket"), {"migrate": "r.test/migrate:2", "web": "r.test/web:2"}
+    deploy(cluster, images)
+    registry |= {"r.test/migrate:2": NEW, "r.test/web:2": error}
+    assert deploy(cluster, images) == 1 and cluster.world.release.number == 1
+
+
+def test_unrelated_image_does_not_hold_up_a_moved_tag(registry: Registry) -> None:
+    cluster, images = RegistryCluster("socket"), {"web": "r.test/web:latest", "charts": "acme/charts:11"}
+    deploy(cluster, images)
+    registry |= {"r.test/web:latest": NEW, "acme/charts:11": REFUSAL}
+    assert deploy(cluster, images) == 0 and cluster.world.images("web") == [f"r.test/web:latest@{NEW}"]
+
+
+def test_database_that_keeps_its_image_anyway_needs_no_lookup(
+    registry: Registry, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster, images = RegistryCluster("socket"), {"db": "r.test/db:latest"}
+    deploy(cluster, images)
+    registry["r.test/db:latest"] = REFUSAL
+    assert deploy(cluster, images) == 0 and "toomanyrequests" not in capsys.readouterr().err
+
+
+def test_image_that_no_registry_ever_had_is_still_deployed(
+    registry: Registry, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster, images = RegistryCluster("socket"), {"web": "acme/loaded:latest"}
+    registry["acme/loaded:latest"] = REFUSAL
+    assert deploy(cluster, images) == 0 and "each node uses its local image" in capsys.readouterr().err
+    assert deploy(cluster, images) == 0 and "no task is replaced for a newer image" in capsys.readouterr().err
+
+
+def test_service_update_does_not_drop_the_digest(registry: Registry, capsys: pytest.CaptureFixture[str]) -> None:
+    cluster = RegistryCluster("socket")
+    deploy(cluster, {"web": "r.test/web"})
+    registry["r.test/web"] = REFUSAL
+    with pytest.raises(SystemExit, match="1"):
+        services.update(cluster, "shop_web", {"image": "r.test/web"}, (), False, WaitOptions())
+    assert "--no-resolve-image" in capsys.readouterr().err
