@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NoReturn
 
 from attrs import evolve
@@ -39,6 +39,7 @@ from swarm.model.stack_fragments import batch_declaration
 from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult, ReleaseStep, StepVerb
 from swarm.model.text.quantities import pluralize
 from swarm.model.users import UserRole, is_in_stack
+from swarm.ports.clock import monotonic_seconds
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import ListServices
 from swarm.wire.messages.stacks import (
@@ -57,6 +58,8 @@ REQUEST_BYTES_MAX = 1024 * 1024
 """The size above which a declaration is sent in several requests. A request may have 2 MiB."""
 DETACH_WAIT_S = 10.0
 """The longest time that `--detach` waits for the leader to apply the steps that have nothing to wait for."""
+JOB_QUIET_PERIOD_S = 30.0
+"""Seconds for which a release's own job may run before the command shows its output and how to stop it."""
 CHANGES_SHOWN_MAX = 4
 """The number of changes that a row of the history names. `--format json` and `--no-trunc` show all of them."""
 
@@ -231,7 +234,8 @@ def _wait_for_start(context: Context, request: WatchRelease) -> None:
         if progress.release.result is ReleaseResult.FAILED and progress.release.phase is ReleasePhase.PREPARE:
             _exit_with_release_error(context, progress)
         if progress.text and not context.quiet:
-            output.note(f"note: {goal.subject} has changed no service yet: {progress.text}; {goal.hint}")
+            way_out = f" (`swarm svc rm {progress.job}` stops it)" if progress.job else ""
+            output.note(f"note: {goal.subject} has changed no service yet: {progress.text}{way_out}; {goal.hint}")
         return Done() if progress.has_started else Pending()
 
     # The result is ignored: the release is stored, and continues regardless.
@@ -243,9 +247,58 @@ def _build_goal(request: WatchRelease) -> Goal:
     return Goal(f"release {request.number} of {name}", f"run `swarm stack history {name}` to see its result")
 
 
+def _is_own_job(progress: ReleaseProgress) -> bool:
+    """Return True if the release needs the result of the job that it is waiting for, rather than just its end."""
+    return any(step.name == progress.job for step in progress.services)
+
+
+class _JobReporter:
+    """Shows the output of the job that a release is waiting for, and how to stop it. Each job is reported once."""
+
+    def __init__(self, context: Context, display: ProgressDisplay, *, is_quiet: bool) -> None:
+        self._context, self._display, self._is_quiet = context, display, is_quiet
+        self._progress: ReleaseProgress | None = None
+        self._due_s = 0.0
+        self._reported: set[str] = set()
+
+    def observe(self, progress: ReleaseProgress) -> None:
+        if self._progress is None or self._progress.job_task != progress.job_task:
+            # Any other job belongs to an earlier release, and has had its time.
+            self._due_s = monotonic_seconds() + (JOB_QUIET_PERIOD_S if _is_own_job(progress) else 0.0)
+        self._progress = progress
+        self.report_if_due()
+
+    def report_if_due(self) -> None:
+        if not self._is_quiet and monotonic_seconds() >= self._due_s:
+            self.report()
+
+    def report(self) -> None:
+        progress = self._progress
+        if progress is None or not progress.job or progress.job in self._reported:
+            return
+        self._reported.add(progress.job)
+        self._display.end()
+        print_log_tail(self._context, progress.job_task)
+        release, job = progress.release, progress.job
+        sequel = "and this release fails" if _is_own_job(progress) else "and this release continues"
+        output.note(
+            f"note: release {release.number} is waiting for {job}; `swarm svc logs -f {job}` follows its output. "
+            f"If it hangs, `swarm svc rm {job}` stops it, {sequel}"
+        )
+        self._display.show(_format_release_progress(progress))
+
+
 def _follow_release(context: Context, request: WatchRelease, wait: WaitOptions) -> None:
     """Show a release's progress until it ends. Exit with an error unless it succeeds."""
     display, converged, is_rolling_back = ProgressDisplay(wait.quiet), set[str](), False
+    jobs = _JobReporter(context, display, is_quiet=wait.quiet)
+
+    def watch(wait: WaitOptions, idle: Callable[[], None]) -> Iterator[ReleaseProgress]:
+        def on_idle() -> None:
+            jobs.report_if_due()
+            idle()
+
+        return stream(context, request)(wait, on_idle)
 
     def describe(progress: ReleaseProgress) -> Status:
         nonlocal is_rolling_back
@@ -261,11 +314,14 @@ def _follow_release(context: Context, request: WatchRelease, wait: WaitOptions) 
                 converged.add(step.name)
                 display.show(format_service_progress(step.name, step.progress, False))
                 display.end()
+        jobs.observe(progress)
         return Pending(_format_release_progress(progress)) if progress.release.is_running else Done()
 
-    result = try_wait_for(stream(context, request), describe, wait, _build_goal(request), display)
+    result = try_wait_for(watch, describe, wait, _build_goal(request), display)
     waiting = [step for step in (result.state.services if result.state else ()) if not step.progress.converged]
-    if result.has_timed_out and waiting:
+    if result.has_timed_out and result.state is not None and result.state.job:
+        jobs.report()
+    elif result.has_timed_out and waiting:
         print_log_tail(context, waiting[0].progress.failed_task)
     command = f"swarm svc why {waiting[0].name}" if waiting else f"swarm stack history {request.name}"
     last = result.get_or_exit("not converged" if waiting else "", f"see `{command}`; the cluster keeps trying")

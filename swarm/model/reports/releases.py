@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from swarm.classes import frozen
+from swarm.model.ids import TaskId
 from swarm.model.objects import Service
 from swarm.model.reports.losses import DataLoss
 from swarm.model.reports.progress import ServiceProgress
@@ -64,3 +65,7 @@ class ReleaseProgress:
     """A description of anything else that the release is waiting for, such as an image."""
     has_started: Shown[bool] = False
     """Whether the leader has applied every step that does not have to wait."""
+    job: Shown[str] = ""
+    """The name of an executing job that the release is waiting for."""
+    job_task: Shown[TaskId] = TaskId("")
+    """The ID of a task that is executing for `job`."""

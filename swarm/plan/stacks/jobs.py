@@ -11,6 +11,7 @@ from swarm.model.ids import Instant
 from swarm.model.objects import Service, Task
 from swarm.model.specs import ServiceSpec, StartCondition
 from swarm.model.specs.services import is_job
+from swarm.model.stacks import ReleaseStep, StackDeclaration, StepStage, StepVerb
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.cron import history
@@ -36,10 +37,25 @@ def _list_current_tasks(view: StoreView, job: Service) -> list[Task]:
 
 def is_job_executing(view: StoreView, job: Service) -> bool:
     """Return True if a program of the job's current run is executing."""
-    return any(
-        task.is_live and TaskState.STARTING <= task.status.state <= TaskState.RUNNING
-        for task in _list_current_tasks(view, job)
-    )
+    return find_executing_task(view, job) is not None
+
+
+def find_executing_task(view: StoreView, job: Service) -> Task | None:
+    """Return a task of the job's current run whose program is executing, or None."""
+    live = (task for task in _list_current_tasks(view, job) if task.is_live)
+    return next((task for task in live if TaskState.STARTING <= task.status.state <= TaskState.RUNNING), None)
+
+
+def adapt_to_removed_job(view: StoreView, declaration: StackDeclaration, step: ReleaseStep) -> ReleaseStep:
+    """Return the step, or one that creates its job if the step was to change an awaited job that has been removed.
+
+    Removing the job is the way to stop a hanging migration, so it must not fail the release that was waiting for it.
+    """
+    is_change = step.kind == "service" and step.stage is StepStage.JOBS and step.verb in (StepVerb.UPDATE, StepVerb.RUN)
+    if not is_change or view.get_service_by_name(step.name) is not None:
+        return step
+    is_job_step = any(spec.name == step.name and is_unscheduled_job(spec) for spec in declaration.services)
+    return evolve(step, verb=StepVerb.CREATE) if is_job_step else step
 
 
 def needs_retry(view: StoreView, service: Service) -> bool:

@@ -32,6 +32,7 @@ from swarm.model.stacks import (
     ReleaseResult,
     ReleaseStep,
     Stack,
+    StackDeclaration,
     StackPart,
     StepStage,
     StepVerb,
@@ -49,9 +50,16 @@ from swarm.plan.stacks.apply import StepContext, build_step_skipping_routes, bui
 from swarm.plan.stacks.declarations import load_parts
 from swarm.plan.stacks.handovers import find_old_writer
 from swarm.plan.stacks.inventory import read_inventory
+from swarm.plan.stacks.jobs import adapt_to_removed_job
 from swarm.plan.stacks.monitor import STALL_RECHECK_S, ReleaseMonitor, ReleaseStatus, StepFailure
 from swarm.plan.stacks.prepare import PREPARE_TIMEOUT_S, ImagePulls, find_executing_job
-from swarm.plan.stacks.rollback import build_automatic_rollback, find_lost_images, find_previous_release
+from swarm.plan.stacks.rollback import (
+    build_automatic_rollback,
+    find_lost_images,
+    find_previous_release,
+    load_started_services,
+    warn_about_lost_images,
+)
 from swarm.plan.stacks.steps import find_current_stage, only_creates_services, plan_steps
 
 QUIET_PERIOD_S = 2.0
@@ -74,6 +82,8 @@ class _Attempt:
     pulls: ImagePulls = field(factory=ImagePulls)
     held_since: dict[int, Instant] = field(factory=dict)
     """For each step that has waited for an old writer to stop, the start of that wait."""
+    awaited_job: Service | None = None
+    """The last job whose run the release has waited for before its first step."""
 
 
 @define
@@ -285,12 +295,11 @@ def _prepare(view: StoreView, ctx: StepContext, attempt: _Attempt) -> _Outcome |
     requests: Transaction = ()
     # An automatic rollback returns to images that ran a moment ago, and has nothing better to fall back on.
     if release.phase is ReleasePhase.PREPARE:
-        pulled = attempt.pulls.advance(view, release, ctx.declaration)
+        pulled = attempt.pulls.advance(view, release, load_started_services(view, release))
         if isinstance(pulled, StepFailure):
             return pulled
         requests, waits_for = tuple(pulled), next((f"image {image}" for image in attempt.pulls.pending), "")
-    if not waits_for and (job := find_executing_job(view, release)):
-        waits_for = f"the current run of {job} to finish (`swarm svc rm {job}` stops it)"
+    waits_for = waits_for or _describe_awaited_job(view, release, attempt)
     if not waits_for:
         return None
     timeout_s = max(PREPARE_TIMEOUT_S, release.timeout_s)
@@ -301,9 +310,25 @@ def _prepare(view: StoreView, ctx: StepContext, attempt: _Attempt) -> _Outcome |
     return _Outcome((requests,), Instant(attempt.began_at + timeout_s))
 
 
+def _describe_awaited_job(view: StoreView, release: Release, attempt: _Attempt) -> str:
+    """Describe the run of a job that must end before the release begins, or return an empty string if there is none."""
+    if name := find_executing_job(view, release):
+        attempt.awaited_job = view.get_service_by_name(name)
+        return f"the current run of {name} to finish (`swarm svc rm {name}` stops it)"
+    # If the job was removed, a deploy creates it again, and its two runs must not overlap.
+    job = None if release.is_restoring else attempt.awaited_job
+    if (
+        job is not None
+        and view.service(job.id) is None
+        and any(not task.status.state.is_terminal for task in view.tasks_of_service(job.id))
+    ):
+        return f"the removed job {job.spec.name} to stop"
+    return ""
+
+
 def _apply_step(view: StoreView, stack: Stack, ctx: StepContext, index: int, *, skips_routes: bool) -> Transaction:
     """Return the transaction that applies a step and records that it was applied. Raises `SwarmError`."""
-    release, step = ctx.release, ctx.release.steps[index]
+    release, step = ctx.release, adapt_to_removed_job(view, ctx.declaration, ctx.release.steps[index])
     build = build_step_skipping_routes if skips_routes else build_step_transaction
     changes, warnings = build(view, ctx, step)
     # A transaction may update the stack only once, and the step may have changed its `last_rules`.
@@ -388,18 +413,23 @@ def _fail(view: StoreView, stack: Stack, ctx: StepContext, failure: StepFailure)
     wants_rollback = policy is FailurePolicy.ROLLBACK or (policy is FailurePolicy.AUTO and failure.wants_rollback)
     if wants_rollback and stack.applied and release.kind is ReleaseKind.DEPLOY:
         target = find_previous_release(view, stack.name, release.number)
-        lost = None if target is None else next(find_lost_images(view, target), None)
-        if target is not None and lost is None:
-            return _start_rollback(view, tracked, evolve(ctx, release=release), target)
-        reason = "there is no earlier release" if lost is None else lost.text
+        reason = "there is no earlier release"
+        if target is not None:
+            restored = build_automatic_rollback(view, tracked, release, target)
+            lost = next(find_lost_images(view, target, restored.left_out), None)
+            if lost is None:
+                return _start_rollback(view, tracked, evolve(ctx, release=release), target, restored)
+            reason = lost.text
         release = evolve(release, error=f"{text}; the stack was not rolled back: {reason}")
     return ((*history.end_release(release, ReleaseResult.FAILED, ctx.now), Update(tracked)),)
 
 
-def _start_rollback(view: StoreView, stack: Stack, ctx: StepContext, target: Release) -> tuple[Transaction, ...]:
-    """Replace the release's remaining steps with those that restore `target`."""
+def _start_rollback(
+    view: StoreView, stack: Stack, ctx: StepContext, target: Release, restored: StackDeclaration
+) -> tuple[Transaction, ...]:
+    """Replace the release's remaining steps with those that apply `restored`, the declaration for `target`."""
     locks = RuleLocks(view, evolve(ctx.release, phase=ReleasePhase.ROLLBACK), ctx.now)
-    declaration, warnings = locks.limit_declaration(build_automatic_rollback(view, stack, ctx.release, target))
+    declaration, warnings = locks.limit_declaration(restored)
     inventory = run_to_completion(read_inventory(view, declaration, None, ctx.now))
     if ctx.release.phase is not ReleasePhase.ROLLOUT:
         inventory = evolve(inventory, stale={})  # no service has received this release's secrets and configs
@@ -410,7 +440,9 @@ def _start_rollback(view: StoreView, stack: Stack, ctx: StepContext, target: Rel
         ctx.release,
         phase=ReleasePhase.ROLLBACK,
         phase_at=ctx.now,
-        error=_append_warnings(ctx.release.error, warnings),
+        error=_append_warnings(
+            ctx.release.error, (*warnings, *warn_about_lost_images(view, target, restored.left_out))
+        ),
         restores=target.number,
         rollback_steps=steps,
         parts=part_ids,

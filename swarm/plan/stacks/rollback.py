@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import pairwise
+from collections.abc import Container, Iterable, Iterator, Sequence
+from itertools import filterfalse, pairwise
 
 from attrs import evolve
 
 from swarm.model.cluster_files import list_used_files, replace_file_versions
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.image import abbreviate_image
 from swarm.model.labels import STACK_LABEL
 from swarm.model.reports.releases import StackProblem
 from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, Replicated, ServiceSpec
@@ -32,6 +33,7 @@ from swarm.plan.stacks.access_rules import restore_follower_rules, undo_grants
 from swarm.plan.stacks.declarations import load_parts
 from swarm.plan.stacks.history import is_restorable
 from swarm.plan.stacks.inventory import has_same_content
+from swarm.plan.stacks.jobs import find_awaited_names
 from swarm.plan.stacks.specs import get_file_key, strip_operational_state
 
 
@@ -74,19 +76,20 @@ def _find_current_release(view: StoreView, releases: Sequence[Release]) -> Relea
     """Return the entry that a rollback undoes. It skips entries that only scaled, paused or restarted a service, or
     rotated an external secret.
     """
-
-    def describe(release: Release) -> list[ServiceSpec]:
-        stored = load_parts(view, release.stack, release.parts).services
-        specs = [strip_operational_state(_unpin_external_secrets(view, release.stack, spec)) for spec in stored]
-        return [evolve(spec, mode=Replicated()) if isinstance(spec.mode, Replicated) else spec for spec in specs]
-
     for entry, earlier in pairwise(reversed(releases)):
         if entry.kind is not ReleaseKind.OUTSIDE:
             return entry
         # An earlier entry without a snapshot has failed, and is the one to undo.
-        if is_restorable(earlier) and describe(entry) != describe(earlier):
+        if is_restorable(earlier) and list_snapshot_settings(view, entry) != list_snapshot_settings(view, earlier):
             return entry
     return releases[0]
+
+
+def list_snapshot_settings(view: StoreView, release: Release) -> list[ServiceSpec]:
+    """Return the specs of a snapshot without replica counts, operational state and versions of external secrets."""
+    stored = load_parts(view, release.stack, release.parts).services
+    specs = [strip_operational_state(_unpin_external_secrets(view, release.stack, spec)) for spec in stored]
+    return [evolve(spec, mode=Replicated()) if isinstance(spec.mode, Replicated) else spec for spec in specs]
 
 
 def build_restored_declaration(view: StoreView, target: Release) -> StackDeclaration:
@@ -111,7 +114,8 @@ def build_automatic_rollback(view: StoreView, stack: Stack, release: Release, ta
       if an earlier failure has left the stack in a mixed state.
     - It removes only services that this release, or one that it superseded, has created. A service that an earlier
       failed release added may have been in use for weeks.
-    - It does not recreate a service that an operator has removed.
+    - It does not recreate a service that an operator has removed, except for a job that services wait for. Removing
+      that job is how a hanging migration is stopped, and without it they could start no task.
     """
     restored = undo_grants(view, release, build_restored_declaration(view, target))
     applied = [release.changes[index] for index in stack.applied]
@@ -127,6 +131,7 @@ def build_automatic_rollback(view: StoreView, stack: Stack, release: Release, ta
     # A service that made way for its successor must return, since the rollback removes that successor.
     displaced = [step for step in superseded if step.stage is not StepStage.CLEANUP]
     left_out = declared - existing - _collect_service_names([*applied, *displaced], StepVerb.REMOVE)
+    left_out -= find_awaited_names(restored.services) & _collect_service_names(attempted)
     left_out |= existing - declared - _collect_service_names([*applied, *superseded], StepVerb.CREATE)
     left_out |= existing - _collect_service_names(attempted if release.phase is ReleasePhase.ROLLOUT else applied)
     changed = {(step.kind, step.name) for step in attempted}
@@ -186,13 +191,43 @@ def _restore_spec(view: StoreView, stack: str, spec: ServiceSpec) -> ServiceSpec
     return strip_operational_state(replace_file_versions(spec, choose_version), service.spec)
 
 
-def find_lost_images(view: StoreView, target: Release) -> Iterator[StackProblem]:
-    """Yield a problem for each image that the rollback needs, that came from no registry, and that no node has."""
+def is_started_by_rollback(spec: ServiceSpec) -> bool:
+    """Return True if restoring the spec starts tasks. A rollback needs the images of no other specs."""
+    return not is_job(spec) and (spec.mode != Replicated(0) or spec.autoscale is not None)
+
+
+def load_started_services(view: StoreView, release: Release) -> StackDeclaration:
+    """Return a running release's declaration, reduced to the services whose images must be fetched before it begins."""
+    declaration = load_parts(view, release.stack, release.parts)
+    if not release.is_restoring:
+        return declaration
+    return evolve(declaration, services=tuple(filter(is_started_by_rollback, declaration.services)))
+
+
+def find_lost_images(view: StoreView, target: Release, left_out: Container[str] = ()) -> Iterator[StackProblem]:
+    """Yield a problem for each lost image that the rollback would run. It does not restore the services in `left_out`."""
+    for spec in filter(is_started_by_rollback, _iter_specs_with_lost_image(view, target, left_out)):
+        text = f"service {spec.name} needs image {get_image(spec)}, which no node has anymore"
+        hint = (
+            "build that version again and deploy it, choose another release with --to, or roll back single services "
+            "with `swarm svc rollback`"
+        )
+        yield StackProblem(ErrorCode.PRECONDITION.value, text, hint)
+
+
+def warn_about_lost_images(view: StoreView, target: Release, left_out: Container[str] = ()) -> Iterator[str]:
+    """Yield a warning for each lost image that the rollback restores without running it."""
+    for spec in filterfalse(is_started_by_rollback, _iter_specs_with_lost_image(view, target, left_out)):
+        image = abbreviate_image(get_image(spec))
+        yield f"{spec.name} cannot run until you deploy it again, because no node has its image {image} anymore"
+
+
+def _iter_specs_with_lost_image(view: StoreView, target: Release, left_out: Container[str]) -> Iterator[ServiceSpec]:
+    """Yield the specs that would return to an image that came from no registry, and that no node has."""
     replicas = find_image_replicas(view)
     for part in filter(None, map(view.stacks.get_part, target.parts)):
         for spec in part.content.services if part.is_image_local else ():
             image, service = get_image(spec), view.get_service_by_name(spec.name)
-            if extract_digest(image) not in replicas and (service is None or get_image(service.spec) != image):
-                text = f"service {spec.name} needs image {image}, which no node has anymore"
-                hint = "build that version again and deploy it, or choose another release with --to"
-                yield StackProblem(ErrorCode.PRECONDITION.value, text, hint)
+            is_changed = spec.name not in left_out and (service is None or get_image(service.spec) != image)
+            if is_changed and extract_digest(image) not in replicas:
+                yield spec

@@ -49,7 +49,13 @@ from swarm.plan.stacks.conflicts import (
 )
 from swarm.plan.stacks.declarations import find_declaration_problem
 from swarm.plan.stacks.inventory import Inventory, find_obsolete_services, read_inventory
-from swarm.plan.stacks.rollback import build_restored_declaration, choose_rollback_target, find_lost_images
+from swarm.plan.stacks.rollback import (
+    build_restored_declaration,
+    choose_rollback_target,
+    find_lost_images,
+    warn_about_lost_images,
+)
+from swarm.plan.stacks.rollback_warnings import list_rollback_warnings
 from swarm.plan.stacks.steps import RestoreHiddenFields, list_ready_steps, plan_steps, resolve_declaration
 from swarm.plan.store_copy import build_store_copy
 from swarm.plan.volumes.writer_checks import describe_rename_conflict
@@ -178,10 +184,13 @@ def propose_rollback(
     lost_images = tuple(find_lost_images(scratch, target))
     conflicts = list(find_name_conflicts(declaration, inventory))
     draft = evolve(draft, changes=steps, restores=target.number)
+    # These read the state before the rollback, which validation replaces.
+    cautions = yield from list_rollback_warnings(scratch, draft, target, declaration, is_default_target=number is None)
+    cautions += warn_about_lost_images(scratch, target)
     proposal = yield from _validate(scratch, draft, declaration, inventory, conflicts, checks, ids)
     if lost_images:
         return Proposal(evolve(proposal.result, release=0, problems=(*lost_images, *proposal.result.problems)))
-    warnings = tuple(dict.fromkeys((*kept_rules, *proposal.result.warnings)))
+    warnings = tuple(dict.fromkeys((*kept_rules, *proposal.result.warnings, *cautions)))
     return evolve(proposal, result=evolve(proposal.result, warnings=warnings))
 
 

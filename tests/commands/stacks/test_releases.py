@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,7 +20,8 @@ from swarm.commands.stacks.images import ResolveImagePolicy
 from swarm.model.stacks import FailurePolicy
 from swarm.plan.stacks.monitor import ReleaseMonitor
 from swarm.plan.stacks.progress import build_release_progress
-from swarm.wire.messages.control import ListServices, ServiceView
+from swarm.runtime.errors import ErrorCode, SwarmError
+from swarm.wire.messages.control import FollowLogs, ListServices, ServiceView
 from swarm.wire.messages.stacks import DeployStack, ListReleases, ReleaseView, RollbackStack, WatchRelease
 from tests.plan.stacks.world import StackWorld
 
@@ -147,3 +150,36 @@ def test_detach_says_when_no_service_has_been_changed(cluster: Cluster, capsys: 
     assert deploy(cluster, "1") == 0
     assert deploy(cluster, "2", WaitOptions(detach=True)) == 0
     assert "release 2 of shop has changed no service yet: fetching" in capsys.readouterr().err
+
+
+class HangingCluster(Cluster):
+    """A cluster whose jobs print a line and never end. Each wait times out after half a minute."""
+
+    def stream(self, request: Any, timeout_s: float | None = None, idle: Any = None) -> Iterator[Any]:
+        if isinstance(request, FollowLogs):
+            assert self.world.task(request.who).is_up
+            yield SimpleNamespace(line=SimpleNamespace(data=b"waiting for lock"), task_name="job", node_name="a")
+            return
+        for progress in islice(super().stream(request), 15):
+            yield progress
+            idle()
+        raise SwarmError(ErrorCode.PRECONDITION if timeout_s is None else ErrorCode.TIMEOUT, "the wait is over")
+
+
+@pytest.mark.parametrize("command", ["rollback", "deploy with a timeout", "long deploy"])
+def test_hanging_migration_shows_its_output_and_the_way_out(
+    command: str, cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    deploy(cluster, "1")
+    cluster.world.lasting = True
+    hanging = HangingCluster("socket", world=cluster.world)
+    if command == "long deploy":
+        monkeypatch.setattr(releases, "JOB_QUIET_PERIOD_S", 0.0)
+    wait = WaitOptions(timeout_s=0.0) if command == "deploy with a timeout" else WaitOptions()
+    assert deploy(hanging, "2", wait) != 0
+    if command == "rollback":
+        assert "svc rm" not in capsys.readouterr().err  # a migration may take a moment
+        with pytest.raises(SystemExit):
+            releases.roll_back(hanging, "shop", None, False, wait)
+    said = capsys.readouterr().err
+    assert said.count("job@a | waiting for lock") == said.count("`swarm svc rm shop_migrate`") == 1
