@@ -8,7 +8,7 @@ unavailable.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from typing import Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from attrs import field
 
@@ -16,6 +16,9 @@ from swarm.classes import frozen
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import ClusterId, NodeId, TaskId
 from swarm.model.specs import NodeDescription
+
+if TYPE_CHECKING:
+    from swarm.plan.images.pulled import PullRecord
 
 
 @frozen
@@ -195,6 +198,40 @@ class SharesImages(Protocol):
 
     def use_images(self, images: ClusterImages) -> None:
         """Make the executor look for images in `images` before it contacts a registry."""
+        ...
+
+
+class PulledImages(Protocol):
+    """The records of the images that an executor has pulled from registries for tasks."""
+
+    on_change: Callable[[], object]
+
+    @property
+    def records(self) -> Collection[PullRecord]: ...
+
+    async def refresh(self) -> None:
+        """Forget the images that are gone or have become the user's. Raises `ExecutorError`."""
+        ...
+
+    def mark_needed(self, image_ids: Collection[str], now: float) -> None:
+        """Record that these images are needed at the Unix time `now`."""
+        ...
+
+    async def remove(self, image_id: str) -> None:
+        """Delete a recorded image, unless a container uses it or it has become the user's. Raises `ExecutorError`."""
+        ...
+
+
+@runtime_checkable
+class RecordsPulledImages(Protocol):
+    """The capability of an executor that can tell the images that it has pulled from the user's own."""
+
+    @property
+    def pulled_images(self) -> PulledImages: ...
+
+    @property
+    def data_directory(self) -> str:
+        """The directory in which the runtime stores its images."""
         ...
 
 

@@ -125,24 +125,24 @@ def is_locally_built(name: str, description: Mapping[str, Any]) -> bool | None:
     Other repositories prove nothing about who owns the name. They include the loopback registry through which nodes
     share images, and the source of an image that was renamed with `docker tag`.
     """
-    repository = _get_repository(name)
+    repository = get_repository(name)
     if identity := description.get("Identity"):
         # Engine 29.2 or later with the containerd store. `Pull` also lists the repositories that were pushed to.
-        sources = {_get_repository(str(source.get("Repository"))) for source in identity.get("Pull") or ()}
+        sources = {get_repository(str(source.get("Repository"))) for source in identity.get("Pull") or ()}
         # containerd records a registry without its port.
-        if identity.get("Build") or _get_repository(_REGISTRY_PORT_PATTERN.sub("", repository)) not in sources:
+        if identity.get("Build") or get_repository(_REGISTRY_PORT_PATTERN.sub("", repository)) not in sources:
             return True
         # BuildKit also lists the name of a local image that it has used in `FROM`, as if it had pulled it. That must
         # not hand the name to a stranger on Docker Hub. A registry that the name spells out is the user's own choice.
         return False if get_registry_host(repository) else None
-    references = [str(item) for item in description.get("RepoDigests") or () if _get_repository(item) == repository]
+    references = [str(item) for item in description.get("RepoDigests") or () if get_repository(item) == repository]
     if not references:
         return True
     # With the containerd store, every name has a digest, even that of a built image. The digest equals the image's ID.
     return None if any(reference.endswith(f"@{description['Id']}") for reference in references) else False
 
 
-def _get_repository(image: str) -> str:
+def get_repository(image: str) -> str:
     """Return a reference without its tag and digest, as the Docker client shows it."""
     return to_familiar_name(image.partition("@")[0]).rpartition(":")[0]
 

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import pytest
 import trio
+from attrs import evolve
 
+from swarm.actors.images.node_images import NodeImages
 from swarm.model.ids import RevisionNumber
+from swarm.model.specs import PulledImage
 from swarm.model.states import UpdateState
 from swarm.plan.images.needs import IMAGE_DELETION_SETTLE_S
 from swarm.testing.sim.images import build_image, make_sharing_executors
 from swarm.testing.world import World
 from swarm.wire.messages.control import GetService, RollbackService, UpdateService
-from swarm.wire.messages.images import PruneAllImages
+from swarm.wire.messages.images import ImageInstructions, ListImages, PruneAllImages, PruneImages, RemoveImages
 from tests.sim.plants.images import DELETED_S, check_image_replicas, deploy, make_spec, prune_images_under_faults
 from tests.sim.scenario_helpers import assert_no_violations
 
@@ -71,3 +74,26 @@ def test_update_to_a_missing_image_stops_no_task() -> None:
 
 def test_prune_all_removes_user_builds_but_keeps_rollback_images() -> None:
     assert_no_violations("1", prune_all_then_roll_back)
+
+
+def test_pulled_images_are_listed_pruned_and_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+    pulled, orders = PulledImage("sha256:" + "d" * 64, "registry.example/web:1", 5), []
+
+    async def record_order(_: NodeImages, order: object) -> None:
+        orders.append(order)
+
+    monkeypatch.setattr(NodeImages, "described", lambda _, base: evolve(base, pulled_images=(pulled,)))
+    monkeypatch.setattr(NodeImages, "_execute_instructions", record_order)
+
+    async def story(world: World) -> None:
+        world.executors = make_sharing_executors(world)
+        await world.boot(managers=1, workers=0)
+        await world.converge(within_s=30, stays_s=5)
+        [view] = await world.ask("m1", ListImages(), to="images")
+        assert (view.name, view.nodes, view.is_pulled) == (pulled.name, ("m1",), True)
+        for request in (PruneImages(plan_only=True), PruneImages(), RemoveImages((pulled.name,))):
+            assert [image.digest for image in await world.ask("m1", request, to="images")] == [pulled.digest]
+        await trio.sleep(1)
+        assert orders == [ImageInstructions(clean_pulled=True), ImageInstructions(forget_pulled=(pulled.digest,))]
+
+    assert_no_violations("1", story)

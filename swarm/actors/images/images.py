@@ -35,6 +35,7 @@ from swarm.plan.images.needs import (
     plan_image_replicas,
 )
 from swarm.plan.images.platforms import can_run_image
+from swarm.plan.images.pulled import find_prunable_pulled_images, list_pulled_images
 from swarm.plan.images.registry_credentials import (
     REGISTRY_HOST_LABEL,
     REGISTRY_USER_LABEL,
@@ -369,7 +370,7 @@ class ImagesActor(OperatorApiActor):
         self._serve_read(
             turn,
             False,
-            lambda view: tuple([self._build_image_view(view, image) for image in list_cluster_images(view)]),
+            lambda view: tuple([self._build_image_view(view, image) for image in _list_all_images(view)]),
         )
 
     def _build_image_view(self, view: StoreView, image: ClusterImage) -> api.ImageView:
@@ -377,10 +378,12 @@ class ImagesActor(OperatorApiActor):
         errors = [
             f"{format_node_name(view, node)}: {text}"
             for (of, node), text in self._errors.items()
-            if of == digest and node not in have
+            if of == digest and node not in have and not image.is_pulled
         ]
         names = tuple([format_node_name(view, node.id) for node in image.nodes])
-        return api.ImageView(image.image.name, digest, image.image.size_bytes, names, image.services, tuple(errors))
+        return api.ImageView(
+            image.image.name, digest, image.image.size_bytes, names, image.services, tuple(errors), image.is_pulled
+        )
 
     @handles(api.SpreadImage)
     def spread_image(self, request: api.SpreadImage, turn: Turn[tuple[str, ...]]) -> None:
@@ -421,20 +424,21 @@ class ImagesActor(OperatorApiActor):
         """Tell all nodes to remove the images. Fails if a service revision needs one of them."""
 
         def build_reply(view: StoreView) -> tuple[api.ImageView, ...]:
-            images, selected = list_cluster_images(view), dict[str, ClusterImage]()
+            distributed, pulled = list_cluster_images(view), list_pulled_images(view)
+            selected: dict[tuple[str, bool], ClusterImage] = {}
             for text in dict.fromkeys(request.images):
-                meant = [*match_images(images, text)]
+                meant = [*match_images(distributed, text)] or [*match_images(pulled, text)]
                 if not meant:
                     hint = (
-                        "run `swarm image ls` to list the distributed images; to delete any other image, run "
+                        "run `swarm image ls` to list the cluster's images; to delete any other image, run "
                         "`docker image rm` on its node"
                     )
                     raise SwarmError(
                         ErrorCode.NOT_FOUND,
-                        f"no distributed image matches {quote_input(text)}",
+                        f"no distributed or pulled image matches {quote_input(text)}",
                         {"hint": hint},
                     )
-                selected.update({image.image.digest: image for image in meant})
+                selected.update({(image.image.digest, image.is_pulled): image for image in meant})
             needed = [
                 f"{image.image.name} by {'; '.join(image.services)}" for image in selected.values() if image.needs
             ]
@@ -444,25 +448,36 @@ class ImagesActor(OperatorApiActor):
                     "services first"
                 )
                 raise SwarmError(ErrorCode.PRECONDITION, text)
-            self._pushes = {key: order for key, order in self._pushes.items() if key[0] not in selected}
-            for image in selected.values():
+            self._pushes = {key: order for key, order in self._pushes.items() if (key[0], False) not in selected}
+            for (digest, is_pulled), image in selected.items():
+                order = (
+                    api.ImageInstructions(forget_pulled=(digest,))
+                    if is_pulled
+                    else api.ImageInstructions(forget=(digest,))
+                )
                 for node in image.nodes:
-                    self._send_image_instructions(node.id, api.ImageInstructions(forget=(image.image.digest,)))
+                    self._send_image_instructions(node.id, order)
             return tuple([self._build_image_view(view, image) for image in selected.values()])
 
         self._serve_read(turn, False, build_reply)
 
     @handles(api.PruneImages)
     def prune(self, request: api.PruneImages, turn: Turn[tuple[api.PrunableImage, ...]]) -> None:
-        """Tell all nodes to delete the distributed images that they no longer need to keep."""
+        """Tell all nodes to delete the distributed and pulled images that they no longer need to keep."""
 
         def build_reply(view: StoreView) -> tuple[api.PrunableImage, ...]:
-            prunable = self._find_prunable_images(view)
-            if not request.plan_only:
-                for node in view.nodes():
-                    if any(image.node == format_node_name(view, node.id) for image in prunable):
-                        self._send_image_instructions(node.id, api.ImageInstructions(clean=True))
-            return prunable
+            distributed = self._find_prunable_images(view)
+            pulled = [
+                api.PrunableImage(format_node_name(view, node.id), image.name, image.digest, image.size_bytes)
+                for node, image in find_prunable_pulled_images(view)
+            ]
+            with_distributed, with_pulled = ({image.node for image in images} for images in (distributed, pulled))
+            for node in () if request.plan_only else view.nodes():
+                name = format_node_name(view, node.id)
+                order = api.ImageInstructions(clean=name in with_distributed, clean_pulled=name in with_pulled)
+                if order.clean or order.clean_pulled:
+                    self._send_image_instructions(node.id, order)
+            return (*distributed, *pulled)
 
         self._serve_read(turn, False, build_reply)
 
@@ -519,6 +534,12 @@ class ImagesActor(OperatorApiActor):
     def find_needed_images(self, request: api.FindNeededImages, turn: Turn[tuple[str, ...]]) -> None:
         """Reply with the subset of the requested image references that some service revision needs."""
         self._serve_read(turn, False, lambda view: tuple(sorted(filter_needed_references(view, request.references))))
+
+
+def _list_all_images(view: StoreView) -> list[ClusterImage]:
+    """Return the pulled and the distributed images, sorted by name and digest."""
+    images = [*list_pulled_images(view), *list_cluster_images(view)]
+    return sorted(images, key=lambda entry: (entry.image.name, entry.image.digest))
 
 
 @define

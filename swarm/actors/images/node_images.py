@@ -17,8 +17,9 @@ from attrs import evolve
 
 from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.context import NodeContext
+from swarm.actors.images.pulled_images import PulledImageCleaner
 from swarm.executors.base import ExecutorError, TemporaryError
-from swarm.executors.capabilities import ClusterRegistryCredentials, SharedImage
+from swarm.executors.capabilities import ClusterRegistryCredentials, RecordsPulledImages, SharedImage
 from swarm.model.image import add_default_tag, format_image_name
 from swarm.model.specs import HostedImage, ImagePlatforms, NodeDescription
 from swarm.plan.images.holders import explain_unreachable_holders
@@ -94,6 +95,7 @@ class NodeImages:
         managers: ManagerPool,
         transfer_service: TransferService,
         refresh_description: Callable[[], object],
+        puller: RecordsPulledImages | None = None,
     ) -> None:
         self._node = node
         self._managers = managers
@@ -112,6 +114,10 @@ class NodeImages:
         """The latest list of removed nodes from the leader."""
         self._open_uploads: dict[str, str] = {}
         """The image names of the uploads that accept data, by upload ID."""
+        self._pulled: PulledImageCleaner | None = None
+        if puller is not None:
+            self._pulled = PulledImageCleaner(puller, node.clock, self._send_leader_request)
+            puller.pulled_images.on_change = refresh_description
 
     # --- the process -----------------------------------------------------------------------------------------------
     async def run(self) -> None:
@@ -164,6 +170,8 @@ class NodeImages:
         """Carry out the leader's image requests, and periodically delete images that are no longer needed."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._run_cleanup_loop)
+            if self._pulled is not None:
+                nursery.start_soon(self._pulled.run_refresh_loop)
 
             def handle_request(instructions: ImageInstructions) -> None:
                 if instructions.removed_nodes:
@@ -187,9 +195,14 @@ class NodeImages:
             await self._call_transfer_process(transfer.ReleaseImage(digest))
         if instructions.clean:
             await self._delete_unused_images(unused_s=0.0)
+        if self._pulled is not None and (instructions.clean_pulled or instructions.forget_pulled):
+            await self._pulled.delete_unused(0.0, only=instructions.forget_pulled)
         if instructions.ticket:
             await self._prune_all(instructions)
-        await self._refresh_served_images()
+        if self._pulled is not None and instructions.clean_all:
+            await self._pulled.refresh()
+        if self._is_wanted.is_set():
+            await self._refresh_served_images()
 
     async def _fetch_requested_image(self, image: str) -> None:
         try:
@@ -207,8 +220,14 @@ class NodeImages:
         due_at = trio.current_time()
         while True:
             await trio.sleep(CLEANUP_CHECK_INTERVAL_S)
-            if self._unused and (self._is_full or trio.current_time() >= due_at):
+            if is_due := trio.current_time() >= due_at:
                 due_at = trio.current_time() + CLEANUP_INTERVAL_S
+            # Pulled images go first, because their registry still has them.
+            if self._pulled is not None and self._pulled.is_disk_full:
+                await self._pulled.delete_unused(0.0, until_free=True)
+            elif self._pulled is not None and is_due:
+                await self._pulled.delete_unused(UNUSED_IMAGE_RETENTION_S)
+            if self._unused and (self._is_full or is_due):
                 await self._delete_unused_images(0.0 if self._is_full else UNUSED_IMAGE_RETENTION_S)
                 await self._refresh_served_images()
 
@@ -292,10 +311,10 @@ class NodeImages:
 
     # --- for the executor ------------------------------------------------------------------------------------------
     def described(self, base: NodeDescription) -> NodeDescription:
-        if not self._port:
-            return base
-        images = tuple([image for _, (image, _) in sorted(self._held.items())])
-        return evolve(base, images=images, images_port=self._port)
+        if self._port:
+            images = tuple([image for _, (image, _) in sorted(self._held.items())])
+            base = evolve(base, images=images, images_port=self._port)
+        return base if self._pulled is None else self._pulled.describe(base)
 
     async def bring(self, image: str) -> SharedImage | None:
         name, _, digest = image.partition("@")

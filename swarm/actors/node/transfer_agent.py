@@ -21,7 +21,7 @@ from swarm.actors.volumes.node_archives import NodeArchives
 from swarm.actors.volumes.node_directories import NodeDirectories
 from swarm.actors.volumes.node_inventory import NodeInventory
 from swarm.actors.volumes.node_volumes import NodeVolumes
-from swarm.executors.capabilities import PrefetchesImages, SharesImages
+from swarm.executors.capabilities import PrefetchesImages, RecordsPulledImages, SharesImages
 from swarm.executors.data_mounts import KeepsDataInventory
 from swarm.model.specs import ImagePlatforms
 from swarm.model.volumes.markers import VolumeDirectory
@@ -137,7 +137,8 @@ def prepare_transfer_agent(
 
     `on_images_changed` is called when the node's description must be sent to the managers again.
     """
-    images = NodeImages(node, managers, node.ports.make_image_mover(executor, node.state), on_images_changed)
+    puller = executor if isinstance(executor, RecordsPulledImages) else None
+    images = NodeImages(node, managers, node.ports.make_image_mover(executor, node.state), on_images_changed, puller)
     executor.use_images(images)
     get_restic = cache(lambda: node.ports.make_restic(node.state))
     backups = NodeBackupJobs(

@@ -1,4 +1,4 @@
-"""Implements the `swarm image` commands, which manage the images that nodes distribute to each other."""
+"""Implements the `swarm image` commands, which manage the images that nodes distribute or pull for tasks."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ def _wait_for_distribution(
 
     def fetch(ask: Ask) -> Status:
         try:
-            views = {view.digest: view for view in ask(ListImages()) if view.digest in images}
+            views = {view.digest: view for view in ask(ListImages()) if view.digest in images and not view.is_pulled}
         except SwarmError:
             interrupted[:] = [(digest, name) for digest, names in target_nodes.items() for name in names]
             raise
@@ -196,5 +196,5 @@ def _show_prunable_images(context: Context, images: Sequence[PrunableImage], *, 
         output.print_lines(["nothing to prune: all images are needed"])
         return
     output.print_table(("NODE", "IMAGE", "DIGEST", "SIZE"), rows)
-    verb = "would be deleted" if dry_run else "are being deleted"
+    verb = "would be deleted" if dry_run else "is being deleted" if len(rows) == 1 else "are being deleted"
     output.note(f"{pluralize(len(rows), 'image')} {verb}; layers shared with other images are kept")

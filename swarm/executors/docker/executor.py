@@ -40,6 +40,7 @@ from swarm.executors.docker.container_exec import ContainerExecRunner
 from swarm.executors.docker.controller import DockerController
 from swarm.executors.docker.creation import ControllerDependencies
 from swarm.executors.docker.engine_events import ContainerChangeNotifier, EngineEventWatcher
+from swarm.executors.docker.image_ledger import PulledImageLedger
 from swarm.executors.docker.image_pulls import ImagePuller
 from swarm.executors.docker.inspection import is_running
 from swarm.executors.docker.inventory.inventory import DockerInventory
@@ -111,7 +112,8 @@ class DockerExecutor(LeaseGuardMixin):
         self._events = EngineEventWatcher(
             engine, node_id, self._changes, self._handle_container_start, self._dns_clients.forget_container
         )
-        self._images = ImagePuller(engine)
+        self.pulled_images = PulledImageLedger(engine, f"{directory}/pulled-images.json")
+        self._images = ImagePuller(engine, self.pulled_images)
         self._logs = ContainerLogReader(engine)
         self._stats = ContainerStatsCollector(engine)
         self._programs = ContainerExecRunner(RawEngineClient(engine.dial))

@@ -14,6 +14,7 @@ import base64
 import binascii
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -24,6 +25,7 @@ from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.capabilities import ClusterImages, SharedImage
 from swarm.executors.docker.connection.engine import Engine, apply_docker_context
 from swarm.executors.docker.image_access import is_local_tag
+from swarm.executors.docker.image_ledger import PulledImageLedger
 from swarm.executors.docker.registry_credentials import EngineAuthConfig, load_registry_credentials
 from swarm.model.image import add_default_tag, get_registry_host, parse_registry_image
 from swarm.model.specs import ImagePlatforms
@@ -60,8 +62,9 @@ class _PendingPull:
 class ImagePuller:
     """Pulls images into one engine. Pulls run in the executor's nursery."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, ledger: PulledImageLedger | None = None) -> None:
         self._engine = engine
+        self._ledger = ledger
         self.cluster: ClusterImages | None = None
         self._limiter = trio.CapacityLimiter(CONCURRENT_PULLS_MAX)
         self._in_progress: dict[tuple[str, str], _PendingPull] = {}
@@ -96,7 +99,9 @@ class ImagePuller:
                 pending_pull.brought = await self.cluster.bring(image)
             # A 404 on container creation can also refer to a network or a plugin, so the image may already exist.
             if pending_pull.brought is None and not await is_local_tag(self._engine, image):
-                await self._pull_from_registry(image, auth)
+                # Without a cluster, nothing would clean up the records.
+                async with self._ledger.recording_pull(image) if self._ledger and self.cluster else nullcontext():
+                    await self._pull_from_registry(image, auth)
             pending_pull.error = None
             self.pulled += 1
         except ExecutorError as error:

@@ -64,6 +64,19 @@ class HostedImage:
 
 
 @frozen(weakref_slot=False)
+class PulledImage:
+    """An image that a node has pulled from a registry for a task, and will delete once nothing needs it."""
+
+    digest: Shown[str]
+    name: Shown[str]
+    """The image's name as the service gave it, with a tag."""
+    size_bytes: Shown[int]
+    """The image's size as the engine reports it."""
+    aliases: Shown[tuple[str, ...]] = ()
+    """The tags and other digests that refer to the image on this node."""
+
+
+@frozen(weakref_slot=False)
 class NodeSpec:
     """The settings that operators choose for a node."""
 
@@ -189,6 +202,8 @@ class NodeDescription:
     """The names of the CDI devices that the node's engine can attach."""
     limitations: Shown[tuple[str, ...]] = field(default=(), metadata=ungated("older versions know these reasons"))
     """The reasons in `lacks`, `refused_ports` and `refused_certificates` that are a `Limitation`, sorted."""
+    pulled_images: Shown[tuple[PulledImage, ...]] = field(default=(), metadata=ungated("nodes keep their own records"))
+    """The images that the node has pulled for tasks, sorted by digest. A very long list is cut short."""
 
 
 # --- the cluster ---------------------------------------------------------------------------------------------------

@@ -9,7 +9,7 @@ delete it.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 
 from swarm.classes import frozen
 from swarm.model.ids import NodeId, RevisionNumber
@@ -73,18 +73,23 @@ def filter_needed_references(view: StoreView, references: Collection[str]) -> se
     }
 
 
-def find_image_consumers(view: StoreView) -> dict[str, list[ImageConsumer]]:
-    """Return the revisions that need each image, by image digest. Services are in order of creation."""
+def find_image_consumers(
+    view: StoreView, identify: Callable[[str], str] = extract_digest
+) -> dict[str, list[ImageConsumer]]:
+    """Return the revisions that need each image, by image digest. Services are in order of creation.
+
+    `identify` maps an image reference to another key, or to an empty string in order to skip it.
+    """
     consumers: dict[str, list[ImageConsumer]] = defaultdict(list)
     for service in view.services():
         recent = (service.revision, service.previous)
         for revision in view.revisions_of(service.id):
             runtime = revision.spec.task.runtime
-            if isinstance(runtime, ContainerSpec) and (digest := extract_digest(runtime.image)):
+            if isinstance(runtime, ContainerSpec) and (digest := identify(runtime.image)):
                 consumers[digest].append(ImageConsumer(service.spec.name, revision.number, revision.number in recent))
     for release, spec in iter_release_specs(view):
         runtime = spec.task.runtime
-        digest = extract_digest(runtime.image) if isinstance(runtime, ContainerSpec) else ""
+        digest = identify(runtime.image) if isinstance(runtime, ContainerSpec) else ""
         if digest and all(need.service != spec.name for need in consumers[digest]):
             consumers[digest].append(ImageConsumer(spec.name, RevisionNumber(0), release.is_running, release.number))
     return consumers

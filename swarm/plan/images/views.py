@@ -20,6 +20,8 @@ class ClusterImage:
     image: HostedImage
     nodes: tuple[Node, ...]
     needs: tuple[ImageConsumer, ...]
+    is_pulled: bool = False
+    """Whether the nodes have pulled the image from a registry. They do not serve such an image to each other."""
 
     @property
     def services(self) -> tuple[str, ...]:

@@ -95,6 +95,10 @@ class ImageInstructions:
     """Whether to also delete the unused images that swarm did not distribute between nodes."""
     removed_nodes: tuple[str, ...] = ()
     """The IDs of all removed nodes, whose connections the transfer process must reject. Empty if the list has not changed."""
+    clean_pulled: bool = False
+    """Whether to delete every pulled image that no revision needs. It is sent only to nodes that report such images."""
+    forget_pulled: tuple[str, ...] = ()
+    """The digests of some pulled images to delete, unless a revision needs them."""
 
 
 @wire_message("images.follow", to="images", at=At.LEADER, roles=NODES)
@@ -142,7 +146,7 @@ class GetRegistryLogin(Request[RegistryLoginReply]):
 # --- for operators -------------------------------------------------------------------------------------------------
 @frozen
 class ImageView:
-    """An image that nodes can fetch from each other."""
+    """An image that nodes can fetch from each other, or that they have pulled for tasks."""
 
     name: Shown[str]
     digest: Shown[str]
@@ -155,6 +159,8 @@ class ImageView:
     """The services and stored revisions that need the image. Each entry is a service name followed by its revision
     numbers, newest first, such as `web 3, 2`.
     """
+    is_pulled: Shown[bool] = False
+    """Whether the nodes have pulled the image from a registry."""
 
 
 @wire_message("images.list", to="images", at=At.LEADER, roles=OPERATORS)
@@ -162,7 +168,7 @@ class ImageView:
 @audited(AuditScope.DENIALS)
 @frozen
 class ListImages(Request[tuple[ImageView, ...]]):
-    """List all images that a node can serve to other nodes, sorted by name."""
+    """List all images that a node can serve to other nodes or has pulled for a task, sorted by name."""
 
 
 @wire_message("images.lookup", to="images", at=At.LEADER, roles=OPERATORS)

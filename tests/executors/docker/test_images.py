@@ -8,7 +8,8 @@ import os
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 
 import pytest
 import trio
@@ -177,3 +178,44 @@ async def test_image_missing_from_registry_fails_prepare(harness: DockerHarness,
             ExecutorError, match=r"test:v2 is not on this node and cannot be pulled: .*(manifest|not found)"
         ):
             await executor.controller(harness.container(ContainerSpec(image))).prepare()
+
+
+@pytest.mark.parametrize("is_pinned", [True, False])
+async def test_only_an_image_that_swarm_alone_has_pulled_is_deleted(
+    harness: DockerHarness, registry: Registry, is_pinned: bool
+) -> None:
+    repository, api = f"127.0.0.1:{registry.server.server_port}/swarm/test", harness.engine.api
+    image = f"{repository}:v1" + f"@{digest(registry.manifests['v1'][1])}" * is_pinned
+    mine = f"{repository}-mine:v1"
+
+    async def pull() -> list[str]:
+        """Pull the image for a task, and return the IDs that a restarted daemon finds recorded."""
+        async with running_executor(harness.executor()) as executor:
+            executor.use_images(cast(Any, SimpleNamespace(bring=find_nothing, login=find_nothing)))
+            await executor.prefetch_image(image, "")
+        return [record.image.id for record in harness.executor().pulled_images.records]
+
+    async def find_nothing(_: str) -> None:
+        return None
+
+    async def is_kept_by_cleanup(id: str) -> bool:
+        await harness.executor().pulled_images.remove(id)
+        return id in api.images(quiet=True)
+
+    [id] = await pull()
+    try:
+        container = api.create_container(id)
+        is_kept = await is_kept_by_cleanup(id)
+        api.remove_container(container)
+        assert is_kept and not await is_kept_by_cleanup(id)
+        api.pull(mine)  # the user has the image first, under another name
+        assert not await pull() and await is_kept_by_cleanup(id)
+        api.remove_image(id, force=True)
+        assert await pull() == [id]
+        api.tag(id, mine)
+        assert await is_kept_by_cleanup(id) and api.inspect_image(image)
+        await harness.executor().pulled_images.refresh()
+        assert not harness.executor().pulled_images.records
+    finally:
+        if id in api.images(quiet=True):
+            api.remove_image(id, force=True)
