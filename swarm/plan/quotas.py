@@ -15,7 +15,7 @@ from swarm.model.objects import Service
 from swarm.model.specs import OverlapPolicy, Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.specs.services import is_job
 from swarm.model.store.view import StoreView
-from swarm.model.text.quantities import format_size
+from swarm.model.text.quantities import format_size, pluralize
 from swarm.model.users import CPU, QuotaUsage, User, owns_name
 from swarm.plan.cron.history import CONCURRENT_RUNS_MAX
 from swarm.plan.formatting import format_cores
@@ -165,4 +165,4 @@ def _describe_excess(user: User, total: QuotaUsage, requested: QuotaUsage, befor
     ):
         yield f"{format_size(total.memory_bytes)} of memory, but the quota is {format_size(limit)}"
     if (limit := user.quota.tasks) is not None and requested.tasks > before.tasks and total.tasks > limit:
-        yield f"{total.tasks} tasks, but the quota is {limit}"
+        yield f"{pluralize(total.tasks, 'task')}, but the quota is {limit}"

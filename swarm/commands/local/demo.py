@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm.commands.common.progress import Done, Goal, Pending, WaitOptions, poll_locally, try_wait_for
+from swarm.model.text.quantities import pluralize
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.ports.network.free_ports import free_port, is_port_free
 
@@ -235,7 +236,7 @@ def fetch_replica_pages(demo: Demo, port_prefix: int, count: int) -> None:
             raise DemoFailed(f"port {port_prefix}{slot} returned an unexpected page: {pages[0]}")
         count -= 1
     if count:
-        raise DemoFailed(f"{count} replicas are missing")
+        raise DemoFailed(f"the service lacks {pluralize(count, 'replica')}")
 
 
 def _try_fetch_page(port: int, pages: list[str]) -> bool:

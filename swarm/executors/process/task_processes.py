@@ -65,9 +65,8 @@ class TaskProcesses:
             self._send_sigkill(remaining)
             first = first or len(remaining)
             await trio.sleep(backoff.next_delay_s())
-        raise TemporaryError(
-            f"{len(remaining)} processes of the task are still running after SIGKILL: {_format_pids(remaining)}"
-        )
+        count, verb = ("1 process", "is") if len(remaining) == 1 else (f"{len(remaining)} processes", "are")
+        raise TemporaryError(f"{count} of the task {verb} still running after SIGKILL: {_format_pids(remaining)}")
 
     def _find_shell_session(self) -> int | None:
         leader = None if self.shell is None else processes.stat(self.shell.pid)

@@ -10,6 +10,7 @@ from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster
 from swarm.model.states import NodeState, Role
+from swarm.model.text.quantities import pluralize
 from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, UNLOCK_COMMAND, quote_for_shell
 from swarm.plan.doctor.facts import Check, Finding, TimedNodeFacts
 from swarm.plan.doctor.node_findings import ExaminedNode
@@ -124,7 +125,7 @@ def _check_root_certificate(
         and (remaining_s := parse_root_validity(cluster.root_certificate).not_after - now) < ROOT_VALIDITY_MIN_S
     ):
         text = (
-            f"the cluster's root certificate expires in {max(0.0, remaining_s) / 86400:.0f} days, after which all "
-            "connections will fail"
+            f"the cluster's root certificate expires in {pluralize(round(max(0.0, remaining_s) / 86400), 'day')}, after "
+            "which all connections will fail"
         )
         yield Finding(Check.ROOT, text, "swarm ca rotate")

@@ -44,6 +44,7 @@ from swarm.model.specs import ClusterSettings, NetworkAttachment, ServiceSpec
 from swarm.model.states import NetworkMode
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.text.quantities import pluralize
 from swarm.model.text.quote import quote_input
 from swarm.plan.networks.directory import is_discoverable, is_node_attached
 from swarm.plan.networks.virtual_ips import compute_virtual_address
@@ -238,8 +239,8 @@ def _warn_about_chosen_subnet(network: Network) -> Iterator[str]:
         )
     if (containers := compute_containers_max(network)) < CONTAINERS_PER_NODE_WARNING_THRESHOLD:
         yield (
-            f"subnet {subnet} has addresses for only {containers} containers per node, on up to "
-            f"{compute_node_number_max(network)} nodes"
+            f"subnet {subnet} has addresses for only {pluralize(containers, 'container')} per node, on up to "
+            f"{pluralize(compute_node_number_max(network), 'node')}"
         )
 
 
@@ -248,7 +249,7 @@ def _warn_if_too_few_nodes_fit(view: StoreView, network: Network) -> Iterator[st
     subnet, nodes_max, node_count = network.subnet, compute_node_number_max(network), len(view.nodes())
     if nodes_max < node_count:
         yield (
-            f"subnet {subnet} has addresses for {nodes_max} nodes, but the cluster has {node_count}; "
+            f"subnet {subnet} has addresses for {pluralize(nodes_max, 'node')}, but the cluster has {node_count}; "
             f"only {nodes_max} can run tasks on this network"
         )
 
