@@ -9,6 +9,7 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.features import Feature, since
 from swarm.model.ids import NEVER, ClusterId, Instant, Version
+from swarm.model.ingress.maintenance import Maintenance
 from swarm.model.limited_tokens import LimitedToken
 from swarm.model.specs import ClusterSettings
 from swarm.model.union_tags import union_tag
@@ -91,6 +92,8 @@ class Cluster:
     """
     people: Withheld[tuple[User, ...]] = field(default=(), metadata=since(Feature.USER_ACCOUNTS))
     """The users who may access the cluster from their own machines."""
+    maintenance: Withheld[dict[str, Maintenance]] = field(factory=dict, metadata=since(Feature.ROUTE_OPTIONS))
+    """The maintenance records, keyed by host. `plan/ingress/maintenance.py` decides which of them apply."""
 
     @property
     def trusted_roots(self) -> bytes:

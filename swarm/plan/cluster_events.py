@@ -527,7 +527,7 @@ def _build_file_event(view: StoreView, file: ClusterFile, change: Event, now: In
 
 
 def _build_cluster_events(cluster: Cluster, change: Event, now: Instant) -> Iterator[ClusterEvent]:
-    """Yield an event if the cluster's settings, join tokens, CA or autolock changed.
+    """Yield an event if the cluster's settings, join tokens, CA, autolock or maintenance pages changed.
 
     Other changes to the cluster object, such as recording a node's removal, produce no event.
     """
@@ -547,6 +547,8 @@ def _build_cluster_events(cluster: Cluster, change: Event, now: Instant) -> Iter
             texts.append("certificate authority")
         if before.lock != after.lock:
             texts.append("manager autolock")
+        if before.maintenance != after.maintenance:
+            texts.append("maintenance pages")
         if not texts:
             return
     yield _make_event(

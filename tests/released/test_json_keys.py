@@ -96,6 +96,7 @@ network inspect x
 network ls
 route logs
 route ls
+route maintenance on x
 network rm x
 node activate x
 node demote x

@@ -197,6 +197,7 @@ def list_reads(world: World) -> Iterator[Any]:
     yield alerts.ListAlerts(includes_resolved=True)
     yield from (certificates.ListCertificates(), traffic.GetTraffic(), traffic.GetAccessLog(10))
     yield from (routes.ListRoutes(), routes.WatchRoutes(tuple([service.id for service in store.services()])))
+    yield routes.SetMaintenance(tuple(sorted(store.routes.list_hosts())), is_on=False)
     yield from (networks.ListNetworks(), networks.InspectNetwork("bank_net"), volumes.ListVolumes())
     yield from (data_mounts.ListAnonymousVolumes(), data_mounts.PruneAnonymousVolume("0123456789ab"))
     yield from (volumes.InspectVolume("bank_disk"), volumes.ListVolumeDirectories("bank_data"))

@@ -1,23 +1,33 @@
-"""Handles the `control` actor's requests about the state of routes. `plan/ingress/status.py` computes that state."""
+"""Handles the `control` actor's requests about the state of routes, and about maintenance pages."""
 
 from __future__ import annotations
+
+import trio
 
 from swarm.actors.control.requests import OperatorApiActor
 from swarm.actors.control.slices import run_in_slices
 from swarm.actors.control.streams.progress import stream_progress
+from swarm.actors.ingress.waiting import wait_for_proxies
+from swarm.model.changes import Transaction
 from swarm.model.ids import ServiceId
-from swarm.model.reports.routes import RouteProgress, RouteStatus
+from swarm.model.reports.routes import MaintenanceResult, RouteProgress, RouteStatus
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.ingress.progress import RouteWait
 from swarm.plan.ingress.status import RouteAssessor, list_routed_services
+from swarm.plan.requests.authorization import find_author
+from swarm.plan.requests.route_maintenance import end_maintenance, start_maintenance
 from swarm.runtime.actor import handles
 from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
-from swarm.wire.messages.routes import ListRoutes, WatchRoutes
+from swarm.wire.messages.routes import ListRoutes, SetMaintenance, WatchRoutes
+
+MAINTENANCE_WAIT_S = 8.0
+"""Seconds for which a change of maintenance waits for the ingress nodes. It is shorter than a client's timeout."""
 
 
 class RoutesApi(OperatorApiActor):
-    """The request handlers behind `swarm route ls` and the commands that wait for routes."""
+    """The request handlers behind `swarm route` and the commands that wait for routes."""
 
     @handles(ListRoutes)
     def list_routes(self, request: ListRoutes, turn: Turn[tuple[RouteStatus, ...]]) -> None:
@@ -28,6 +38,26 @@ class RoutesApi(OperatorApiActor):
             )
 
         self.answer_in_job(turn, build_reply)
+
+    @handles(SetMaintenance)
+    def set_maintenance(self, request: SetMaintenance, turn: Turn[MaintenanceResult]) -> None:
+        author = self._get_author(turn)
+
+        async def decide(view: StoreView) -> tuple[Transaction, None]:
+            user = find_author(view, author)
+            if request.is_on:
+                return start_maintenance(view, request.hosts, request.page, user, self._clock.now()), None
+            return end_maintenance(view, request.hosts, user), None
+
+        async def apply() -> MaintenanceResult:
+            await self._commit_with_retry(decide, author)
+            deadline, pending = trio.current_time() + MAINTENANCE_WAIT_S, set[str]()
+            for host in request.hosts:
+                nodes = await wait_for_proxies(self._manager, host, deadline - trio.current_time())
+                pending |= {format_node_name(self._local_view(), node.id) for node in nodes}
+            return MaintenanceResult(request.hosts, request.is_on, tuple(sorted(pending)))
+
+        self.answer_in_job(turn, apply)
 
     @handles(WatchRoutes)
     def watch_routes(self, request: WatchRoutes, turn: StreamTurn[RouteProgress]) -> None:

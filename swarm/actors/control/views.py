@@ -163,11 +163,13 @@ def build_dry_run_reply(
 
 
 def redact_cluster(cluster: Cluster) -> Cluster:
-    """Return the cluster object without its keys, tokens and users."""
+    """Return the cluster object without its keys, tokens, users and maintenance pages."""
     none = JoinTokens("", "")
     rotation = None if cluster.rotation is None else evolve(cluster.rotation, root_key=b"", tokens=none)
     lock = evolve(cluster.lock, key=b"")
-    return evolve(cluster, root_key=b"", tokens=none, rotation=rotation, lock=lock, limited_tokens=(), people=())
+    return evolve(
+        cluster, root_key=b"", tokens=none, rotation=rotation, lock=lock, limited_tokens=(), people=(), maintenance={}
+    )
 
 
 # --- names for shell completion ------------------------------------------------------------------------------------

@@ -91,8 +91,7 @@ class IngressDistributor(Actor):
                 self._due.update(dict.fromkeys(self._streams))
             elif event.kind is Kind.NODE:
                 self._due[NodeId(event.object.id)] = None
-            elif event.kind in WATCHED_KINDS:
-                self._directory.mark_stale(list_affected_hosts(message.view, event))
+            self._directory.mark_stale(list_affected_hosts(message.view, event))
         self._push()
 
     @handles(FollowIngress)

@@ -179,6 +179,11 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         allow="a client address range, or a list of them",
         redirect="another host, instead of `port`",
         tls="`off` for plain HTTP",
+        auth_scope="the path that `auth` protects, or a list of them; by default the whole host",
+        allow_scope="the same for `allow`",
+        strip_prefix="`true` removes `path` from requests",
+        timeout="how long a response or a WebSocket may be idle",
+        compress="`true` compresses text responses",
     ),
     "services.NAME.x-autoscale": _mark_supported("", replicas="`2..10`", metrics="same syntax as `--autoscale-on`"),
     "services.NAME.depends_on.SERVICE": _mark_supported(

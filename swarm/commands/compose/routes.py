@@ -12,6 +12,7 @@ from swarm.commands.compose.values import ComposeSection, ComposeValue
 from swarm.model.ingress.label import split_routes_label
 from swarm.model.ingress.syntax import (
     ACCESS_KEYS,
+    LIST_KEYS,
     ROUTE_KEYS,
     build_route,
     format_route,
@@ -72,7 +73,7 @@ def _parse_mapping(item: ComposeValue) -> Route | None:
         (key, value.text())
         for key, element in item.entries().items()
         if key in ROUTE_KEYS
-        for value in ((element.items() or [element.derive("")]) if key == "allow" else [element])
+        for value in ((element.items() or [element.derive("")]) if key in LIST_KEYS else [element])
     ]
     if len(item.findings.problems) > known_problems:
         return None
@@ -98,4 +99,6 @@ def export_route(route: Route) -> str | dict[str, Any]:
     if not options:
         return format_route(route)
     item = {"host": route.host, "path": route.path, "port": route.port, **options}
-    return {key: value for key, value in (item | {"share": route.share, "allow": [*route.allow]}).items() if value}
+    item |= {"share": route.share, "strip_prefix": route.strips_prefix, "compress": route.compresses}
+    item |= {key: [*getattr(route, key)] for key in LIST_KEYS}
+    return {key: value for key, value in item.items() if value}

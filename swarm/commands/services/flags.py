@@ -232,7 +232,8 @@ SERVICE_FLAGS = _add_plain_flags(
         *_make_list_flags(
             "--route",
             "an HTTPS route",
-            "HOST[/PATH]:PORT[,KEY=VALUE...]; keys: protocol, share, auth, allow, redirect, tls",
+            "HOST[/PATH]:PORT[,KEY=VALUE...]; keys: protocol, share, auth, auth_scope, allow, allow_scope, redirect, "
+            "tls, strip_prefix, timeout, compress",
             "HOST[/PATH]",
         ),
         ServiceFlag(

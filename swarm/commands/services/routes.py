@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from attrs import evolve
 
 from swarm.commands.services.flag_values import Flags, apply_list_flags
+from swarm.model.ingress.access import copy_rule
 from swarm.model.ingress.label import apply_routes_label
 from swarm.model.ingress.syntax import ACCESS_KEYS, get_route_address, parse_route, split_route
 from swarm.model.labels import ROUTES_LABEL
@@ -34,7 +35,7 @@ def _keep_access_rules(stored: Sequence[Route], routes: Sequence[Route], removal
     """Return the new `routes`, adjusted so that no host loses an `auth` or `allow` rule of the `stored` routes by
     accident. `removals` holds the values of `--route-rm`.
 
-    A rule protects the whole host, but is written on one route. If that route is removed, the rule is copied to the
+    A rule belongs to the host, but is written on one route. If that route is removed, the rule is copied to the
     host's remaining routes. If the route is replaced by one without the rule, raise `ValueError`, unless the same
     command also removes the route with `--route-rm`. That combination is how a user drops a rule on purpose.
     """
@@ -54,14 +55,8 @@ def _keep_access_rules(stored: Sequence[Route], routes: Sequence[Route], removal
                     f"--route-add would leave {old.host} without its {key} rule: repeat {key}=... in the route, or "
                     f"add --route-rm '{old.address}' to remove the rule"
                 )
-        routes = [_copy_rule(key, inherited.get(route.host, route), route) for route in routes]
+        routes = [copy_rule(key, inherited.get(route.host, route), route) for route in routes]
     return tuple(routes)
-
-
-def _copy_rule(key: str, source: Route, route: Route) -> Route:
-    if key == "auth":
-        return evolve(route, auth=source.auth, auth_number=source.auth_number)
-    return evolve(route, allow=source.allow)
 
 
 def _matches_route(text: str, route: Route) -> bool:

@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from swarm.commands.tree.decorators import pass_list_context
+from swarm.commands.tree.decorators import pass_context, pass_list_context
 from swarm.commands.tree.options import GROUP_SETTINGS, Follow, Format, Socket, build_context, now
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
 
-app = typer.Typer(help="Show the routes to services, and their access log.", **GROUP_SETTINGS)
+app = typer.Typer(help="Show routes and their access log, and set maintenance pages.", **GROUP_SETTINGS)
 
 
 @app.command("ls")
 @pass_list_context
 def ls(context: Context) -> None:
-    """List routes with their certificates, states and problems.
+    """List routes with their certificates, states, access rules, options and problems.
 
     Routes belong to services: see `swarm svc create --route` and `swarm svc update --route-add`.
 
@@ -27,6 +28,30 @@ def ls(context: Context) -> None:
     from swarm.commands.ingress import routes
 
     routes.list_routes(context, now())
+
+
+class Switch(StrEnum):
+    ON = "on"
+    OFF = "off"
+
+
+@app.command("maintenance")
+@pass_context
+def maintenance(
+    context: Context,
+    switch: Annotated[Switch, typer.Argument(metavar="on|off", help="Start or end the maintenance")],
+    hosts: Annotated[list[str], typer.Argument(metavar="HOST...", help="One or more routed hosts")],
+    page: Annotated[
+        str | None, typer.Option("--page", metavar="FILE", help="Your own HTML, at most 12 kB (-: standard input)")
+    ] = None,
+) -> None:
+    """Answer a host's requests with a maintenance page and status 503.
+
+    The tasks keep running. The page stays through deploys and rollbacks, until you turn it off.
+    """
+    from swarm.commands.ingress import routes
+
+    routes.set_maintenance(context, hosts, page, is_on=switch is Switch.ON)
 
 
 @app.command("logs")

@@ -15,6 +15,7 @@ _TONES: dict[str, Tone] = {
     RouteState.ACTIVE: Tone.GOOD,
     RouteState.PENDING: Tone.BUSY,
     RouteState.DEGRADED: Tone.WAITING,
+    RouteState.MAINTENANCE: Tone.WAITING,
     RouteState.UNAVAILABLE: Tone.BAD,
 }
 

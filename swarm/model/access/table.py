@@ -307,6 +307,7 @@ SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
     Route: {
         "auth": FieldRule(FieldRuleKind.OWN_NAMES, _check_route_auth),
         **allow_fields("host port path protocol share auth_number allow redirect has_tls hidden_port"),
+        **allow_fields("auth_scope allow_scope strips_prefix timeout_s compresses"),
     },
     LogDriver: allow_fields("name options"),  # checked together, as `TaskSpec.log_driver`
     Autoscale: {"metrics": NESTED_FIELDS_RULE, **allow_fields("replicas_min replicas_max")},

@@ -21,7 +21,7 @@ from swarm.model.specs import Labels, Route, ServiceSpec
 
 LABEL_LENGTH_MAX = 512 << 10
 """The maximum length of the label's value, which is checked before the value is parsed."""
-_SEPARATOR_PATTERN = re.compile(r"[ ;]|,(?![a-zA-Z]+=)")
+_SEPARATOR_PATTERN = re.compile(r"[ ;]|,(?![a-zA-Z][a-zA-Z_-]*=)")
 """The separators between routes: a space, a semicolon, or a comma that is not followed by `KEY=`."""
 
 

@@ -15,15 +15,21 @@ import re
 from collections.abc import Iterable, Mapping
 
 from swarm.model.ingress.names import normalize_address_range, normalize_host, normalize_route_path
-from swarm.model.ingress.validation import SHARE_MAX, SHARE_MIN, find_route_problem
+from swarm.model.ingress.validation import SHARE_MAX, SHARE_MIN, TIMEOUT_RANGE_TEXT, find_route_problem
 from swarm.model.specs import Route, RouteProtocol
+from swarm.model.text.durations import format_exact_duration, parse_duration_s
 from swarm.model.text.quote import quote_input
 
-ROUTE_KEYS = ("host", "path", "port", "protocol", "share", "auth", "allow", "redirect", "tls")
-"""The keys of a route. Only `allow` may be repeated."""
+ROUTE_KEYS = (
+    *("host", "path", "port", "protocol", "share", "auth", "allow", "redirect", "tls"),
+    *("auth_scope", "allow_scope", "strip_prefix", "timeout", "compress"),
+)
+"""The keys of a route."""
+LIST_KEYS = ("allow", "auth_scope", "allow_scope")
+"""The keys that may be repeated."""
 ACCESS_KEYS = ("auth", "allow")
 """The keys that restrict access to a route's host."""
-_TLS_VALUES = {"on": True, "true": True, "yes": True, "off": False, "false": False, "no": False}
+_SWITCH_VALUES = {"on": True, "true": True, "yes": True, "off": False, "false": False, "no": False}
 _NUMBER_PATTERN = re.compile(r"[0-9]{1,9}")
 
 
@@ -72,7 +78,7 @@ def get_route_address(values: Mapping[str, str]) -> str:
 def build_route(pairs: Iterable[tuple[str, str]]) -> Route:
     """Build a normalized route from (key, value) pairs. Raises `ValueError` if they do not describe a valid route."""
     values: dict[str, str] = {}
-    ranges: list[str] = []
+    lists: dict[str, list[str]] = {key: [] for key in LIST_KEYS}
     for key, value in pairs:
         if key not in ROUTE_KEYS:
             raise ValueError(f"unknown key {quote_input(key)}: use {', '.join(ROUTE_KEYS)}")
@@ -81,8 +87,8 @@ def build_route(pairs: Iterable[tuple[str, str]]) -> Route:
         # An unset variable in `auth=$LOGINS` must not leave the host unprotected.
         if not value and key != "path":
             raise ValueError(f"{key} is empty")
-        if key == "allow":
-            ranges.append(normalize_address_range(value))
+        if key in lists:
+            lists[key].append(value)
         else:
             values[key] = value
     route = Route(
@@ -92,9 +98,14 @@ def build_route(pairs: Iterable[tuple[str, str]]) -> Route:
         protocol=_parse_protocol(values.get("protocol", RouteProtocol.HTTP)),
         share=_parse_share(values["share"]) if "share" in values else 0,
         auth=values.get("auth", ""),
-        allow=tuple(dict.fromkeys(ranges)),
+        allow=tuple(dict.fromkeys(map(normalize_address_range, lists["allow"]))),
         redirect=normalize_host(values.get("redirect", "")),
-        has_tls=_parse_tls(values.get("tls", "on")),
+        has_tls=_parse_switch("tls", values.get("tls", "on")),
+        auth_scope=_parse_scope(lists["auth_scope"]),
+        allow_scope=_parse_scope(lists["allow_scope"]),
+        strips_prefix=_parse_switch("strip_prefix", values.get("strip_prefix", "off")),
+        timeout_s=_parse_timeout_s(values["timeout"]) if "timeout" in values else 0.0,
+        compresses=_parse_switch("compress", values.get("compress", "off")),
     )
     if problem := find_route_problem(route):
         raise ValueError(problem)
@@ -122,10 +133,25 @@ def _parse_protocol(text: str) -> RouteProtocol:
         raise ValueError(f"protocol {quote_input(text)} is not valid: use http, or h2c for gRPC") from None
 
 
-def _parse_tls(text: str) -> bool:
-    if text.lower() not in _TLS_VALUES:
-        raise ValueError(f"tls {quote_input(text)} is not valid: use on or off")
-    return _TLS_VALUES[text.lower()]
+def _parse_switch(key: str, text: str) -> bool:
+    if text.lower() not in _SWITCH_VALUES:
+        raise ValueError(f"{key} {quote_input(text)} is not valid: use on or off")
+    return _SWITCH_VALUES[text.lower()]
+
+
+def _parse_scope(texts: Iterable[str]) -> tuple[str, ...]:
+    return tuple(sorted({text.lower().removesuffix("/") for text in texts}))
+
+
+def _parse_timeout_s(text: str) -> float:
+    try:
+        timeout_s = round(parse_duration_s(text), 3)
+    except ValueError:
+        raise ValueError(f"timeout {quote_input(text)} is not a duration such as 30s, 10m or 2h") from None
+    # A stored timeout of 0 means the default, whereas the user probably means no limit.
+    if not timeout_s:
+        raise ValueError(f"timeout must be {TIMEOUT_RANGE_TEXT}")
+    return timeout_s
 
 
 def format_route(route: Route) -> str:
@@ -141,7 +167,12 @@ def list_route_options(route: Route) -> list[tuple[str, str]]:
         ("protocol", "" if route.protocol is RouteProtocol.HTTP else route.protocol.value),
         ("share", str(route.share or "")),
         ("auth", route.auth),
+        *(("auth_scope", path) for path in route.auth_scope),
         *(("allow", address_range) for address_range in route.allow),
+        *(("allow_scope", path) for path in route.allow_scope),
         ("tls", "" if route.has_tls else "off"),
+        ("strip_prefix", "on" if route.strips_prefix else ""),
+        ("timeout", format_exact_duration(route.timeout_s) if route.timeout_s else ""),
+        ("compress", "on" if route.compresses else ""),
     ]
     return [(key, value) for key, value in options if value]

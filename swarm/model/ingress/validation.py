@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarm.model.ingress.access import get_scope
 from swarm.model.ingress.names import (
     WILDCARD_PREFIX,
     find_address_range_problem,
@@ -22,6 +23,11 @@ RANGES_PER_ROUTE_MAX = 256
 """The maximum number of address ranges in a route's `allow` list. Each becomes a map entry on every ingress node."""
 SHARE_MIN, SHARE_MAX = 1, 99
 """The range of a canary's share, in percent."""
+SCOPE_PATHS_MAX = 32
+"""The maximum number of paths in `auth_scope` or `allow_scope`."""
+TIMEOUT_S_MIN, TIMEOUT_S_MAX = 1, 24 * 3600
+"""The range of a route's timeout. The maximum frees the connections of clients that have vanished."""
+TIMEOUT_RANGE_TEXT = "between 1s and 24h"
 _PORT_MAX = 65_535
 
 
@@ -43,6 +49,26 @@ def _check_route(route: Route) -> Iterator[str]:
     if len(route.allow) > RANGES_PER_ROUTE_MAX:
         yield f"allow has {len(route.allow)} ranges; at most {RANGES_PER_ROUTE_MAX} are allowed"
     yield from (f"allow: {problem}" for problem in map(find_address_range_problem, route.allow) if problem)
+    for key in ("auth", "allow"):
+        yield from _check_scope(key, route)
+
+
+def _check_scope(key: str, route: Route) -> Iterator[str]:
+    scope = get_scope(key, route)
+    if scope and not getattr(route, key):
+        yield f"{key}_scope protects nothing by itself: add {key} to the same route"
+    if len(scope) > SCOPE_PATHS_MAX:
+        yield f"{key}_scope has {len(scope)} paths; at most {SCOPE_PATHS_MAX} are allowed"
+    for path in scope:
+        if not path:
+            yield f"{key}_scope cannot be /: omit it to protect the whole host"
+        # The proxy ignores case when it matches a scope, but only that of ASCII letters.
+        if "%" in path or not path.isascii():
+            yield f"{key}_scope {quote_input(path)} must consist of ASCII characters, without percent-encoding"
+        if problem := find_path_problem(path):
+            yield f"{key}_scope: {problem}"
+        if path != path.lower():
+            yield f"{key}_scope {quote_input(path)} must be in lowercase"
 
 
 def _check_backend(route: Route) -> Iterator[str]:
@@ -52,11 +78,19 @@ def _check_backend(route: Route) -> Iterator[str]:
         yield f"port {route.port} must be between 1 and {_PORT_MAX}"
     if route.share and not SHARE_MIN <= route.share <= SHARE_MAX:
         yield f"share is {route.share}; it must be between {SHARE_MIN} and {SHARE_MAX} percent"
+    if route.strips_prefix and not route.path:
+        yield "strip_prefix needs a path to remove: write HOST/PATH:PORT"
+    if route.compresses and route.protocol is not RouteProtocol.HTTP:
+        yield "compress needs protocol http; gRPC has its own compression"
+    if route.timeout_s and not TIMEOUT_S_MIN <= route.timeout_s <= TIMEOUT_S_MAX:
+        yield f"timeout must be {TIMEOUT_RANGE_TEXT}"
 
 
 def _check_redirect(route: Route) -> Iterator[str]:
     if route.port or route.share or route.protocol is not RouteProtocol.HTTP:
         yield "a redirect reaches no task, so it cannot have a port, protocol or share"
+    if route.strips_prefix or route.timeout_s or route.compresses:
+        yield "a redirect reaches no task, so it cannot have strip_prefix, timeout or compress"
     if "/" in route.redirect or ":" in route.redirect or route.redirect.startswith(WILDCARD_PREFIX):
         yield f"redirect {quote_input(route.redirect)} must be a plain host name; the path and query are kept"
     if problem := find_host_problem(route.redirect):

@@ -25,6 +25,8 @@ class RouteState(StrEnum):
     """No request reaches the service."""
     STOPPED = "stopped"
     """The service is scaled to 0."""
+    MAINTENANCE = "maintenance"
+    """The proxies answer the host's requests with a maintenance page."""
 
 
 class CertificateState(StrEnum):
@@ -66,6 +68,8 @@ class ProblemKind(StrEnum):
     PORT_CLOSED = "port-closed"
     NO_DNS = "no-dns"
     CERTIFICATE = "certificate"
+    MAINTENANCE = "maintenance"
+    NODE_OUTDATED = "node-outdated"
 
 
 @frozen
@@ -80,6 +84,20 @@ class RouteProblem:
     """A sentence that names the host, task or node. Parts of it come from nodes and from the CA."""
     node: Shown[str] = ""
     """The name of the node whose proxy has the problem, or empty."""
+
+
+@frozen
+class RouteOptions:
+    """The access rules of a route's host, as merged from all of its services, and the options of the route's path."""
+
+    has_auth: Shown[bool] = False
+    auth_scope: Shown[tuple[str, ...]] = ()
+    """The path prefixes that need a login. If empty, `has_auth` applies to the whole host."""
+    allow: Shown[tuple[str, ...]] = ()
+    allow_scope: Shown[tuple[str, ...]] = ()
+    strips_prefix: Shown[bool] = False
+    timeout_s: Shown[float] = 0.0
+    compresses: Shown[bool] = False
 
 
 @frozen
@@ -102,6 +120,7 @@ class RouteStatus:
     share: Shown[int] = 0
     problems: Shown[tuple[RouteProblem, ...]] = ()
     """The problems, most severe first."""
+    options: Shown[RouteOptions] = RouteOptions()
 
 
 @frozen
@@ -121,3 +140,13 @@ class RouteProgress:
     omitted_problems: Shown[int] = 0
     terms: Redacted[str] = ""
     """A sentence that names the CA's terms of service, if these are the cluster's first routes with automatic certificates."""
+
+
+@frozen
+class MaintenanceResult:
+    """The result of starting or ending the maintenance of hosts."""
+
+    hosts: Shown[tuple[str, ...]]
+    is_on: Shown[bool]
+    pending_nodes: Shown[tuple[str, ...]] = ()
+    """The names of the reachable ingress nodes that have not applied the change yet."""

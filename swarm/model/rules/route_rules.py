@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
+from swarm.model.ingress.access import get_scope
+from swarm.model.ingress.syntax import ACCESS_KEYS
 from swarm.model.ingress.validation import find_route_problem
 from swarm.model.labels import ROUTES_LABEL
 from swarm.model.rules.secret_rules import find_file_name_problems
@@ -45,7 +47,7 @@ def find_route_conflicts(routes: Sequence[Route]) -> Iterator[str]:
         if (route.host, route.path) in by_address:
             yield f"route {quote_input(route.address)} is given twice"
         by_address[route.host, route.path] = route
-        # `auth` and `allow` cover the whole host, so it is enough for one of its routes to set them.
+        # `auth` and `allow` belong to the host, so it is enough for one of its routes to set them.
         for key, value in (
             ("tls", route.has_tls),
             ("auth", route.auth.casefold() or None),
@@ -53,6 +55,13 @@ def find_route_conflicts(routes: Sequence[Route]) -> Iterator[str]:
         ):
             if value is not None and host_settings.setdefault((route.host, key), value) != value:
                 yield f"the routes of {quote_input(route.host)} differ in {key}, which applies to the whole host"
+        for key in ACCESS_KEYS:
+            scope = frozenset(get_scope(key, route))
+            if getattr(route, key) and host_settings.setdefault((route.host, f"{key}_scope"), scope) != scope:
+                yield (
+                    f"the routes of {quote_input(route.host)} differ in {key}_scope: a host has one {key} rule, so "
+                    f"write it on one route, and repeat {key}_scope for each path"
+                )
     yield from _find_redirect_cycles(by_address)
 
 

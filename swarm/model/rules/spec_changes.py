@@ -8,7 +8,9 @@ import attrs
 
 from swarm.model.canonical_form import canonicalize_file_reference, canonicalize_route, canonicalize_spec
 from swarm.model.image import abbreviate_image
+from swarm.model.ingress.access import get_scope
 from swarm.model.specs import ContainerSpec, Route, ServiceSpec, TaskSpec
+from swarm.model.text.durations import format_exact_duration
 
 _ITEMIZED_FIELDS = ("runtime", "files", "networks")
 """The fields of a task spec whose changes are described individually."""
@@ -122,4 +124,14 @@ def _describe_route_settings(old: Route, new: Route) -> list[str]:
         changes.append(f"auth version {old.auth_number} to {new.auth_number or 'latest'}")
     if old.has_tls != new.has_tls:
         changes.append(f"tls {'on' if new.has_tls else 'off'}")
+    for key in ("auth", "allow"):
+        if getattr(new, key) and get_scope(key, old) != get_scope(key, new):
+            changes.append(f"{key}_scope {', '.join(get_scope(key, new)) or 'removed'}")
+    if old.strips_prefix != new.strips_prefix:
+        changes.append(f"strip_prefix {'on' if new.strips_prefix else 'off'}")
+    if old.timeout_s != new.timeout_s:
+        before, after = (format_exact_duration(it.timeout_s) if it.timeout_s else "default" for it in (old, new))
+        changes.append(f"timeout {before} to {after}")
+    if old.compresses != new.compresses:
+        changes.append(f"compress {'on' if new.compresses else 'off'}")
     return changes

@@ -40,7 +40,7 @@ class Route:
     """
     auth: Annotated[str, Visibility.SECRET_NAME] = ""
     """The name of a secret with `user:password` lines for HTTP Basic authentication, or empty. The login is required
-    for the whole host, not only for this route's path.
+    for all paths in `auth_scope`, whatever this route's path is.
     """
     auth_number: Shown[FileNumber] = FileNumber(0)
     """The version of the `auth` secret. The leader replaces 0 with the latest version."""
@@ -55,6 +55,16 @@ class Route:
 
     The leader sets this field whenever it creates a revision, and ignores the value that a client sends.
     """
+    auth_scope: Shown[tuple[str, ...]] = field(default=(), metadata=since(Feature.ROUTE_OPTIONS))
+    """The host's path prefixes that `auth` covers, in lowercase and sorted. If empty, it covers the whole host."""
+    allow_scope: Shown[tuple[str, ...]] = field(default=(), metadata=since(Feature.ROUTE_OPTIONS))
+    """The same as `auth_scope`, for `allow`."""
+    strips_prefix: Shown[bool] = field(default=False, metadata=since(Feature.ROUTE_OPTIONS))
+    """Whether the proxy removes `path` from a request, and passes it in `X-Forwarded-Prefix`."""
+    timeout_s: Shown[float] = field(default=0.0, metadata=since(Feature.ROUTE_OPTIONS))
+    """Seconds for which a response or a WebSocket may be idle, or 0 for the proxy's defaults."""
+    compresses: Shown[bool] = field(default=False, metadata=since(Feature.ROUTE_OPTIONS))
+    """Whether the proxy compresses text responses."""
 
     @property
     def address(self) -> str:

@@ -17,6 +17,7 @@ from attrs import evolve
 from swarm.classes import frozen
 from swarm.model.certificates import to_wildcard
 from swarm.model.ids import FileNumber, ServiceId
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.specs import Route
 from swarm.model.store.route_table import RouteUse, make_route_key
@@ -67,7 +68,9 @@ def find_conflicts(view: StoreView, service: Service, departing: DepartingRoutes
             # A canary is promoted by removing its `share` and the other service's primary route. A rollback may restore
             # the `share`, so it must be accepted although there is no primary route anymore.
             was_promoted = route.share > 0 and route.address in old_keys and route.address in list_former_canaries()
-            yield from _check_new_route(route, map_other_routes(route.host), needs_primary=not was_promoted)
+            others = map_other_routes(route.host)
+            for conflict in _check_new_route(route, others, needs_primary=not was_promoted):
+                yield _suggest_prune(view, service, others.get(make_route_key(route)), conflict)
     redirects = [route for route in changed if route.redirect]
     if redirects:
         yield from _RedirectGraph(view, service, departing).find_cycles(redirects)
@@ -97,6 +100,20 @@ def _check_new_route(route: Route, others: dict[str, RouteUse], *, needs_primary
         reason = "is a redirect" if primary.route.redirect else f"uses protocol {primary.route.protocol}"
         text = f"{route.address} cannot have this canary, because the route of service {primary.service_name} {reason}"
         yield RouteConflict(route.host, text)
+
+
+def _suggest_prune(
+    view: StoreView, service: Service, duplicate: RouteUse | None, conflict: RouteConflict
+) -> RouteConflict:
+    """Return the conflict with a hint for a renamed service, if the duplicate route is in the service's own stack."""
+    stack, other = service.spec.labels.get(STACK_LABEL), duplicate and view.service(duplicate.service_id)
+    if not stack or not other or other.spec.labels.get(STACK_LABEL) != stack:
+        return conflict
+    hint = (
+        f"if {service.spec.name} replaces {other.spec.name} in the Compose file, deploy with --prune, which moves the "
+        "route without downtime; otherwise choose another path"
+    )
+    return evolve(conflict, hint=hint if duplicate and duplicate.route.share else f"{hint}, or add `share`")
 
 
 def rank_routes(view: StoreView, service: Service) -> dict[str, int]:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from swarm.model.certificates import HostCertificate, to_wildcard
 from swarm.model.changes import Kind
 from swarm.model.events import Event
-from swarm.model.objects import Service
+from swarm.model.objects import Cluster, Service
 from swarm.model.store.view import StoreView
+from swarm.plan.ingress.ownership import get_owning_stack
 from swarm.plan.ingress.proxy_state import ProxySettings, ServerCertificate
 from swarm.plan.ingress.sites import build_site
 from swarm.plan.ingress.updates import RoutedHost
@@ -53,8 +54,10 @@ def list_affected_hosts(view: StoreView, event: Event) -> list[str]:
     if isinstance(changed, Service) and event.alters(Service, _get_site_inputs):
         services = [each for each in (event.before, event.after) if isinstance(each, Service)]
         return [route.host for service in services for route in service.spec.routes]
+    if isinstance(changed, Cluster) and event.alters(Cluster, lambda cluster: cluster.maintenance):
+        return [host for each in (event.before, event.after) if isinstance(each, Cluster) for host in each.maintenance]
     return []
 
 
 def _get_site_inputs(service: Service) -> object:
-    return service.spec.name, service.spec.routes, service.route_ranks
+    return service.spec.name, service.spec.routes, service.route_ranks, get_owning_stack(service.spec)

@@ -15,10 +15,11 @@ from attrs import evolve
 from swarm.model.changes import Delete, Kind, Transaction, Update
 from swarm.model.features import Feature
 from swarm.model.ids import RevisionNumber, ServiceId, Version
+from swarm.model.ingress.access import copy_rule
 from swarm.model.ingress.syntax import ACCESS_KEYS
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Revision, Service
-from swarm.model.specs import Route, ServiceSpec
+from swarm.model.specs import LATEST_FILE_NUMBER, Route, ServiceSpec
 from swarm.model.stacks import LastAccessRule, Stack
 from swarm.model.store.view import StoreView
 from swarm.plan.ingress.ownership import get_owning_stack
@@ -168,8 +169,9 @@ def _add_records(view: StoreView, stack: Stack, hosts: set[str], is_locked: Call
         added = []
         for key in ACCESS_KEYS:
             release = stack.release if is_locked((host, key)) else 0
-            values = dict.fromkeys(getattr(use.route, key) for use in view.routes.list_uses(host))
-            added += [LastAccessRule(Route(host, **{key: it}), view.version, release) for it in values if it]
+            routes = [use.route for use in view.routes.list_uses(host) if getattr(use.route, key)]
+            rules = [evolve(copy_rule(key, it, Route(host)), auth_number=LATEST_FILE_NUMBER) for it in routes]
+            added += [LastAccessRule(it, view.version, release) for it in dict.fromkeys(rules)]
         records += added or [LastAccessRule(Route(host), view.version)]
     return evolve(stack, last_rules=_evict_records(records))
 

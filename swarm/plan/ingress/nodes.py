@@ -27,6 +27,12 @@ def is_ingress_node(settings: IngressSettings, node: Node) -> bool:
     )
 
 
+def list_nodes_without_route_options(view: StoreView) -> list[Node]:
+    """Return the reachable ingress nodes that ignore the scopes of access rules, the options of routes, and maintenance."""
+    outdated = [node for node in list_ingress_nodes(view) if node.description.version < Feature.ROUTE_OPTIONS]
+    return [node for node in outdated if not node.status.state.is_unreachable]
+
+
 def list_ingress_nodes(view: StoreView) -> list[Node]:
     """Return the cluster's ingress nodes, including the unreachable ones."""
     cluster = view.cluster

@@ -1,6 +1,6 @@
 """Finds the hosts that a change to one service would leave without their `auth` or `allow` rule. Pure.
 
-These access rules cover the whole host, so one service may rely on a rule that another service sets. For example, a
+These access rules belong to the host, so one service may rely on a rule that another service sets. For example, a
 canary may rely on the rule of the primary route. A rule must therefore not end merely because the service that sets it
 stops routing the host. Instead, the services that still route the host inherit the rule. If a service removes the rule
 but keeps routing the host, the removal is deliberate, and the rule ends with a warning.
@@ -16,6 +16,7 @@ from attrs import evolve
 from swarm.classes import frozen
 from swarm.model.canonical_form import canonicalize_route
 from swarm.model.ids import ServiceId
+from swarm.model.ingress.access import copy_rule, get_scope, list_uncovered_paths
 from swarm.model.ingress.syntax import ACCESS_KEYS
 from swarm.model.objects import Service
 from swarm.model.specs import Route, ServiceSpec
@@ -32,7 +33,7 @@ AccessRules: TypeAlias = dict[RuleKey, Route | None]
 
 @frozen
 class LostRule:
-    """An access rule that a host would lose although it is still routed."""
+    """An access rule that a host would lose, entirely or on some paths, although it is still routed."""
 
     key: str
     """Either `auth` or `allow`."""
@@ -42,6 +43,10 @@ class LostRule:
     """The other services that route the host."""
     is_abandoned: bool
     """True if the service stops routing the host. False if it keeps routing the host and only removes the rule."""
+    paths: tuple[str, ...] = ("",)
+    """The paths that would lose the rule. The empty path stands for the whole host."""
+    remains: bool = False
+    """Whether the rule would still cover other paths of the host."""
 
 
 def find_lost_rules(view: StoreView, service: Service, routes: Sequence[Route]) -> list[LostRule]:
@@ -52,13 +57,14 @@ def find_lost_rules(view: StoreView, service: Service, routes: Sequence[Route]) 
         return []
     lost, hosts = [], {route.host for route in routes}
     for key in ACCESS_KEYS:
-        protected = {route.host for route in routes if getattr(route, key)}
-        sources = {it.host: it for it in service.spec.routes if getattr(it, key) and it.host not in protected}
+        kept = {route.host: [route] for route in routes if getattr(route, key)}
+        sources = {it.host: it for it in service.spec.routes if list_uncovered_paths(key, it, kept.get(it.host, ()))}
         for host, source in sorted(sources.items()):
             others = [use for use in view.routes.list_uses(host) if use.service_id != service.id]
-            if (others or host in hosts) and not any(getattr(use.route, key) for use in others):
+            remaining = [*kept.get(host, ()), *(use.route for use in others if getattr(use.route, key))]
+            if (others or host in hosts) and (paths := list_uncovered_paths(key, source, remaining)):
                 dependents = tuple(dict.fromkeys(use.service_id for use in others))
-                lost.append(LostRule(key, source, dependents, is_abandoned=host not in hosts))
+                lost.append(LostRule(key, source, dependents, host not in hosts, tuple(paths), bool(remaining)))
     return lost
 
 
@@ -66,8 +72,10 @@ def replace_rules(spec: ServiceSpec, rules: AccessRules) -> ServiceSpec:
     """Return the spec with these rules set on, or removed from, all of its routes on their hosts."""
 
     def replace(route: Route) -> Route:
-        auth, allow = (rules.get((route.host, key), route) or Route(route.host) for key in ("auth", "allow"))
-        return evolve(route, auth=auth.auth, auth_number=auth.auth_number, allow=allow.allow)
+        for key in ACCESS_KEYS:
+            if (route.host, key) in rules:
+                route = copy_rule(key, rules[route.host, key], route)
+        return route
 
     return evolve(spec, routes=tuple(map(replace, spec.routes)))
 
@@ -78,9 +86,11 @@ def map_rules(spec: ServiceSpec) -> AccessRules:
 
 
 def is_same_rule(key: str, one: Route | None, other: Route | None) -> bool:
-    """Return True if both routes have the same `allow` list, or the same version of the same `auth` secret."""
+    """Return True if both routes have the same `allow` list or version of an `auth` secret, with the same scope."""
     if one is None or other is None:
         return one is other
+    if set(get_scope(key, one)) != set(get_scope(key, other)):
+        return False
     one, other = canonicalize_route(one), canonicalize_route(other)
     return (
         one.allow == other.allow if key == "allow" else (one.auth, one.auth_number) == (other.auth, other.auth_number)
@@ -102,9 +112,13 @@ def describe_lost_rules(rules: Sequence[LostRule]) -> list[str]:
     """Return one warning about the hosts that lose `auth` and one about the hosts that lose `allow`, if there are any."""
     warnings = []
     for key, effect in (("auth", "no login is required"), ("allow", "clients may connect from any address")):
-        if hosts := [rule.source.host for rule in rules if rule.key == key]:
+        if hosts := [_name_lost_path(rule, path) for rule in rules if rule.key == key for path in rule.paths]:
             warnings.append(f"`{key}` no longer protects {format_hosts(hosts)}: {effect}")
     return warnings
+
+
+def _name_lost_path(rule: LostRule, path: str) -> str:
+    return f"the rest of {rule.source.host}" if rule.remains and not path else rule.source.host + path
 
 
 def format_hosts(hosts: Sequence[str]) -> str:

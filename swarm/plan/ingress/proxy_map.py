@@ -3,9 +3,11 @@
 All routes, access rules and settings are in a single map, so that they can be replaced atomically. HAProxy looks keys
 up by prefix, and the longest matching key wins. The map has these kinds of entries:
 
-    HOST/PATH/              FLAGS|COUNTER|PORT or HOST|CANARY PORT|SHARE|ALLOW SET|LOGIN SET
+    HOST/PATH/              FLAGS|COUNTER|PORT or HOST|CANARY PORT|SHARE|ALLOW SET|LOGIN SET|SCOPE SET|TIMEOUT|PATH|PAGE
     ALLOW SET:LENGTH:HEX    an allowed range, as the leading hex digits of addresses with LENGTH digits
     LOGIN SET:DIGEST        an accepted login
+    SCOPE SET:/PATH/        the flags of the access rules that do not cover this path; also with `.` for the last `/`
+    PAGE:NUMBER             a part of a maintenance page, in base64
     +trusted:LENGTH:HEX     a range of trusted proxies
     +thumbprint:  +log:     settings
     +proxy-protocol:        present if trusted proxies begin their connections with a PROXY protocol header
@@ -14,7 +16,8 @@ up by prefix, and the longest matching key wins. The map has these kinds of entr
 In a route's entry, FLAGS are `RouteFlag` letters and COUNTER is the key of the route's request counters. ALLOW SET and
 LOGIN SET are the names of the host's set of allowed address ranges and its set of logins. Because the entry refers to
 these sets, a route never exists without its access rules. A set's name is the digest of its content, so changing a
-host's rules switches each route from one complete set to another.
+host's rules switches each route from one complete set to another. The same holds for SCOPE SET and PAGE. The last four
+fields are present only if one of them is used, and TIMEOUT is in milliseconds.
 
 The leader has validated all text, but it is checked again here, because it becomes lines of a file and arguments of
 runtime commands. Invalid text is left out in a way that never widens access and never affects another host.
@@ -24,6 +27,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from base64 import b64encode
 from collections.abc import Iterable, Iterator, Mapping
 from enum import StrEnum
 from ipaddress import ip_network
@@ -31,15 +35,20 @@ from ipaddress import ip_network
 from attrs import field
 
 from swarm.classes import frozen
+from swarm.model.ingress.maintenance import PAGE_BYTES_MAX
 from swarm.model.specs import RouteProtocol
 from swarm.plan.ingress.proxy_state import ProxySettings, ProxyState, RouteTarget, Site
 
 MAP_FILE = "routes.map"
 MAP_LOOKUP = f"map_beg({MAP_FILE})"
 """The converter with which the proxy's rules look a key up in the map."""
+PAGE_PART_BYTES = 3000
+"""The size of a part of a maintenance page. Its entry must fit into a runtime command that is almost full."""
+PAGE_PART_COUNT = -(-PAGE_BYTES_MAX // PAGE_PART_BYTES)
 
 _HOST_PATTERN = re.compile(r"(?=.{1,253}\Z)(\*\.)?[a-z0-9_-]+(\.[a-z0-9_-]+)*")
 _PATH_PATTERN = re.compile(r"(?=.{0,1024}\Z)(/[A-Za-z0-9._~@+%-]+)*")
+_SCOPE_PATTERN = re.compile(r"(?=.{1,1024}\Z)(/[a-z0-9._~@+-]+)+")
 _LOGIN_PATTERN = re.compile(r"[0-9A-F]{64}")
 _THUMBPRINT_PATTERN = re.compile(r"[A-Za-z0-9_-]{1,128}")
 _PRESENT = "1"
@@ -58,6 +67,11 @@ class RouteFlag(StrEnum):
     REDIRECT = "r"
     SHARE = "s"
     H2C = "2"
+    SCOPES = "o"
+    MAINTENANCE = "m"
+    STRIP_PREFIX = "x"
+    TIMEOUT = "w"
+    COMPRESS = "z"
 
 
 class EditKind(StrEnum):
@@ -208,12 +222,17 @@ def _render_site(site: Site, empty_ports: frozenset[int]) -> dict[str, str]:
     login_set = f"+login-{_compute_digest(logins)}" if site.logins is not None else "-"
     entries = {f"{allow_set}:{prefix}": _PRESENT for prefix in prefixes}
     entries.update({f"{login_set}:{login}": _PRESENT for login in logins})
+    scope_set, scope_entries = _name_set("scope", _list_exemptions(site))
+    page, page_entries = _name_set("page", _split_page(site.maintenance_page))
+    entries |= scope_entries | page_entries
     site_flags = _join_flags(
         {
             RouteFlag.TLS: site.has_tls,
             RouteFlag.CHALLENGES: site.answers_challenges,
             RouteFlag.ALLOW: bool(site.allow),
             RouteFlag.LOGIN: site.logins is not None,
+            RouteFlag.SCOPES: bool(scope_entries),
+            RouteFlag.MAINTENANCE: bool(page_entries),
         }
     )
     # The root always has an entry, so that the host's other paths do not fall back to a wildcard.
@@ -221,10 +240,42 @@ def _render_site(site: Site, empty_ports: frozenset[int]) -> dict[str, str]:
     for target in site.targets:
         if _PATH_PATTERN.fullmatch(target.path):
             destinations[target.path] = _render_destination(target, empty_ports)
+    timeouts_ms = {target.path: round(target.timeout_s * 1000) for target in site.targets}
     for path, (flags, destination) in destinations.items():
         key = f"{site.host}{path}/"
         entries[key] = f"{site_flags}{flags}-|{_compute_digest([key])[:16]}|{destination}|{allow_set}|{login_set}"
+        if scope_entries or page_entries or RouteFlag.STRIP_PREFIX in flags or RouteFlag.TIMEOUT in flags:
+            entries[key] += f"|{scope_set}|{timeouts_ms.get(path, 0):d}|{path or '-'}|{page}"
     return entries
+
+
+def _name_set(kind: str, members: Mapping[str, str]) -> tuple[str, dict[str, str]]:
+    """Return the name of a set with these keys and values, and its map entries. An empty set has the name `-`."""
+    name = f"+{kind}-{_compute_digest(f'{key} {value}' for key, value in members.items())}" if members else "-"
+    return name, {f"{name}:{key}": value for key, value in members.items()}
+
+
+def _list_exemptions(site: Site) -> dict[str, str]:
+    """Return, for each path prefix, the flags of the access rules that do not cover it, or {} if no rule has a scope.
+
+    The map lists exemptions instead of covered paths, so that a missing entry protects a path. A prefix also ends at a
+    dot, because Rails and other frameworks serve `/admin.json` as `/admin`.
+    """
+    scopes = {
+        flag: scope if all(map(_SCOPE_PATTERN.fullmatch, scope)) else ()
+        for flag, scope in ((RouteFlag.ALLOW, site.allow_scope), (RouteFlag.LOGIN, site.login_scope))
+    }
+    prefixes = {flag: [path + end for path in scope for end in "/."] for flag, scope in scopes.items() if scope}
+    return {
+        key: "".join(flag for flag, covered in prefixes.items() if not key.startswith(tuple(covered))) + "-"
+        for key in sorted({key for covered in prefixes.values() for key in ("/", *covered)})
+    }
+
+
+def _split_page(page: str) -> dict[str, str]:
+    data = page.encode()[:PAGE_BYTES_MAX]
+    parts = [data[start : start + PAGE_PART_BYTES] for start in range(0, len(data), PAGE_PART_BYTES)]
+    return {str(number): b64encode(part).decode() for number, part in enumerate(parts)}
 
 
 def _render_destination(target: RouteTarget, empty_ports: frozenset[int]) -> tuple[str, str]:
@@ -243,6 +294,9 @@ def _render_destination(target: RouteTarget, empty_ports: frozenset[int]) -> tup
         RouteFlag.PATH: bool(target.path),
         RouteFlag.SHARE: share > 0,
         RouteFlag.H2C: target.protocol is RouteProtocol.H2C,
+        RouteFlag.STRIP_PREFIX: target.strips_prefix and bool(target.path),
+        RouteFlag.TIMEOUT: target.timeout_s > 0,
+        RouteFlag.COMPRESS: target.compresses and target.protocol is RouteProtocol.HTTP,
     }
     return _join_flags(flags), f"{port:d}|{canary_port:d}|{share:d}"
 

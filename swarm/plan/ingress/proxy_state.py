@@ -27,6 +27,10 @@ class RouteTarget:
     """The host to redirect to."""
     service: str = ""
     """The name of the service that has the route."""
+    strips_prefix: bool = False
+    timeout_s: float = 0.0
+    """Seconds for which a response or a WebSocket may be idle, or 0 for the proxy's defaults."""
+    compresses: bool = False
 
 
 @frozen(weakref_slot=False)
@@ -43,6 +47,14 @@ class Site:
     """The client address ranges that may reach the host. If empty, all clients may."""
     logins: tuple[str, ...] | None = field(default=None, repr=False)
     """The results of `hash_login` for the accepted logins, or None if the host needs no login. An empty tuple admits nobody."""
+    allow_scope: tuple[str, ...] = ()
+    """The path prefixes that `allow` covers, or none for the whole host. An older node ignores this field, and therefore
+    protects the whole host.
+    """
+    login_scope: tuple[str, ...] = ()
+    """The same as `allow_scope`, for `logins`."""
+    maintenance_page: str = field(default="", repr=False)
+    """The HTML with which the proxy answers the host's requests, or empty if the host is not in maintenance."""
 
 
 @frozen(weakref_slot=False)

@@ -19,6 +19,7 @@ from attrs import evolve
 
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import ServiceId
+from swarm.model.ingress.access import get_scope
 from swarm.model.ingress.syntax import format_route
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
@@ -163,7 +164,8 @@ def describe_kept_rules(spec: ServiceSpec, kept: AccessRules) -> list[str]:
     wanted, groups = map_rules(spec), dict[tuple[str, str], list[str]]()
     for (host, key), route in kept.items():
         other = wanted.get((host, key))
-        secret = route.auth if key == "auth" and route and other and route.auth == other.auth else ""
+        has_same_scope = route and other and get_scope(key, route) == get_scope(key, other)
+        secret = route.auth if key == "auth" and route and other and has_same_scope and route.auth == other.auth else ""
         groups.setdefault((key, secret), []).append(host)
     return [
         f"the current `{key}` is kept for {format_hosts(hosts)}, so that no denied client regains access; to change it, "

@@ -1,9 +1,9 @@
 """Merges the routes of all services on a host into one `Site`, the configuration that the proxies use for that host.
 Pure.
 
-`auth`, `allow` and `tls` cover the whole host. Where routes disagree, the strictest setting wins: a client must satisfy
-the `auth` and `allow` rules of every route, and one route with TLS turns TLS on. A route can therefore never weaken the
-protection of another.
+`auth`, `allow` and `tls` belong to the host. Where routes disagree, the strictest setting wins: a rule admits only the
+clients that every route admits, it covers the paths that any route covers, and one route with TLS turns TLS on. A route
+can therefore never weaken the protection of another.
 """
 
 from __future__ import annotations
@@ -15,20 +15,22 @@ from itertools import groupby
 from attrs import evolve
 
 from swarm.model.cluster_files import make_auth_reference
+from swarm.model.ingress.access import list_uncovered_paths, merge_scopes, replace_scope, unite_scopes
 from swarm.model.ingress.validation import RANGES_PER_ROUTE_MAX
 from swarm.model.specs import LATEST_FILE_NUMBER, Route
 from swarm.model.states import FileKind
 from swarm.model.store.route_table import RouteUse
 from swarm.model.store.view import StoreView
 from swarm.plan.ingress.logins import hash_logins
+from swarm.plan.ingress.maintenance import DEFAULT_PAGE, find_maintenance
 from swarm.plan.ingress.proxy_state import RouteTarget, Site
 
 
 def build_site(view: StoreView, host: str) -> Site | None:
     """Return the merged routes and access rules of a host or wildcard, or None if no service routes it.
 
-    The result changes only when a service that routes the host changes, or a custom certificate that covers it. Callers
-    need not watch secrets, because a route refers to an immutable version of its `auth` secret.
+    The result changes only when a service that routes the host changes, a custom certificate that covers it, or its
+    maintenance record. Callers need not watch secrets, because a route refers to an immutable version of its secret.
     """
     uses = view.routes.list_uses(host)
     if not uses:
@@ -36,18 +38,37 @@ def build_site(view: StoreView, host: str) -> Site | None:
     routes = [use.route for use in uses]
     has_tls = any(route.has_tls for route in routes)
     allow, logins = _intersect_allow_lists(routes), _intersect_logins(view, routes)
+    allow_scope, login_scope = merge_scopes("allow", routes), merge_scopes("auth", routes)
     if allow == ():
         # The `allow` lists have no address in common, so every client must be denied. An empty `allow` list would admit
         # every client, so deny them with an empty list of logins instead.
+        login_scope = allow_scope if logins is None else unite_scopes([allow_scope, login_scope])
         allow, logins = next(route.allow for route in routes if route.allow), ()
+    targets = tuple([_build_target(primary, canary) for primary, canary in choose_serving_routes(uses)])
+    maintenance = find_maintenance(view, host)
     return Site(
         host,
-        tuple([_build_target(primary, canary) for primary, canary in choose_serving_routes(uses)]),
+        targets,
         has_tls=has_tls,
         answers_challenges=has_tls and view.certificates.is_automatic(host),
         allow=allow or (),
         logins=logins,
+        allow_scope=_add_stripped_aliases(allow_scope, targets),
+        login_scope=_add_stripped_aliases(login_scope, targets),
+        maintenance_page="" if maintenance is None else maintenance.page or DEFAULT_PAGE,
     )
+
+
+def _add_stripped_aliases(scope: tuple[str, ...], targets: Sequence[RouteTarget]) -> tuple[str, ...]:
+    """Return the scope with the other names that its paths have on the host.
+
+    If one port serves both `/` and, without its prefix, `/v1`, then its tasks receive `/v1/admin` as `/admin`.
+    """
+    if not scope:
+        return scope
+    ports = {target.port for target in targets if not target.strips_prefix}
+    prefixes = [target.path.lower() for target in targets if target.strips_prefix and target.port in ports]
+    return tuple(sorted({prefix + path for prefix in ("", *prefixes) for path in scope}))
 
 
 def choose_serving_routes(uses: Iterable[RouteUse]) -> list[tuple[RouteUse, RouteUse | None]]:
@@ -80,17 +101,23 @@ def _build_target(primary: RouteUse, canary: RouteUse | None) -> RouteTarget:
         canary_share=0 if canary is None else canary.route.share,
         redirect=route.redirect,
         service=primary.service_name,
+        strips_prefix=route.strips_prefix,
+        timeout_s=route.timeout_s,
+        compresses=route.compresses,
     )
 
 
 def is_at_least_as_strict(view: StoreView, key: str, routes: Sequence[Route], others: Sequence[Route]) -> bool:
-    """Return True if every client that satisfies all `routes` also satisfies all `others`.
+    """Return True if every request that satisfies all `routes` also satisfies all `others`.
 
     `key` selects the rule to compare, `auth` or `allow`. A secret that is not pinned is compared at its latest version.
     """
     admitted, limits = _list_clients(view, key, routes), _list_clients(view, key, others)
     if admitted is None or limits is None:
         return limits is None
+    widest = replace_scope(key, next(it for it in others if getattr(it, key)), merge_scopes(key, others))
+    if list_uncovered_paths(key, widest, routes):
+        return False
     if key == "auth" or admitted == limits:
         return set(admitted) <= set(limits)
     inner, outer = ([ip_network(text, strict=False) for text in it] for it in (admitted, limits))
@@ -103,7 +130,9 @@ def admits_nobody(view: StoreView, key: str, routes: Sequence[Route]) -> bool:
 
 
 def merge_rules(view: StoreView, key: str, routes: Sequence[Route]) -> Route | None:
-    """Return a route whose `auth` or `allow` admits the same clients as all `routes` together, or None if no rule does."""
+    """Return a route whose `auth` or `allow` admits the same requests as all `routes` together, or None if no rule does."""
+    scope = merge_scopes(key, routes)
+    routes = [replace_scope(key, route, scope) if getattr(route, key) else route for route in routes]
     for route in routes:
         if is_at_least_as_strict(view, key, [route], routes):
             return route

@@ -25,6 +25,8 @@ from swarm.model.text.quantities import pluralize
 from swarm.plan.formatting import format_list
 from swarm.plan.ingress.certificate_health import assess_certificate
 from swarm.plan.ingress.node_health import IngressHealth, assess_ingress_nodes
+from swarm.plan.ingress.nodes import list_nodes_without_route_options
+from swarm.plan.ingress.option_status import check_options, describe_options
 from swarm.plan.ingress.proxy_state import Site
 from swarm.plan.ingress.sites import build_site, choose_serving_routes
 from swarm.plan.slices import Slices
@@ -79,6 +81,10 @@ class RouteAssessor:
     def _node_problems(self) -> list[RouteProblem]:
         return _limit_node_problems(self.health.problems)
 
+    @cached_property
+    def _outdated_nodes(self) -> list[Node]:
+        return list_nodes_without_route_options(self._view)
+
     def assess_services(self, services: Iterable[Service]) -> Slices[list[RouteStatus]]:
         """Return the status of each route of the services, sorted by host and path.
 
@@ -132,6 +138,7 @@ class RouteAssessor:
             route.redirect,
             route.share,
             tuple(problems),
+            describe_options(facts.site, facts.serving[route.path][0].route),
         )
 
     def _format_url(self, route: Route, *, has_tls: bool) -> str:
@@ -158,7 +165,7 @@ class RouteAssessor:
                 "its routes have nothing in common"
             )
             problems.append(RouteProblem(ProblemKind.CONFLICT, Severity.WARNING, text))
-        problems += self._check_confirmations(host)
+        problems += [*check_options(view, site, self._outdated_nodes), *self._check_confirmations(host)]
         serving = {pair[0].route.path: pair for pair in choose_serving_routes(view.routes.list_uses(host))}
         if certificate is None:
             return _HostFacts(site, serving, state, NEVER, False, problems)
@@ -318,6 +325,8 @@ def _limit_node_problems(problems: Iterable[RouteProblem]) -> list[RouteProblem]
 
 def _choose_state(problems: Sequence[RouteProblem]) -> RouteState:
     severities, kinds = {problem.severity for problem in problems}, {problem.kind for problem in problems}
+    if ProblemKind.MAINTENANCE in kinds:
+        return RouteState.MAINTENANCE
     if Severity.OUTAGE in severities:
         return RouteState.UNAVAILABLE
     if ProblemKind.STOPPED in kinds:

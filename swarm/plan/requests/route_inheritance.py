@@ -12,14 +12,17 @@ from attrs import evolve
 
 from swarm.model.changes import Change, Delete, Kind, Transaction, Update
 from swarm.model.ids import Instant, ServiceId
+from swarm.model.ingress.access import get_scope, merge_scopes, replace_scope
 from swarm.model.ingress.syntax import ACCESS_KEYS
 from swarm.model.objects import Service
 from swarm.model.specs import Route, ServiceSpec
 from swarm.model.states import UpdateState
 from swarm.model.store.view import StoreView
+from swarm.plan.ingress.conflicts import strip_assigned_numbers
 from swarm.plan.ingress.last_rules import record_last_rules
 from swarm.plan.ingress.protection import (
     AccessRules,
+    LostRule,
     RuleKey,
     describe_lost_rules,
     find_lost_rules,
@@ -27,7 +30,7 @@ from swarm.plan.ingress.protection import (
     replace_rules,
 )
 from swarm.plan.ingress.revocations import describe_kept_rules, find_heirs
-from swarm.plan.requests.routes import WARNINGS_MAX
+from swarm.plan.requests.routes import WARNINGS_MAX, warn_about_rules_on_paths
 from swarm.plan.services.revise import revise_service
 
 
@@ -89,11 +92,17 @@ def _choose_heirs(
     for lost in find_lost_rules(view, service, routes):
         if lost.is_abandoned and (rule := (lost.source.host, lost.key)) not in heirs:
             services = filter(None, map(view.service, lost.dependents))
-            heirs[rule] = {it.id: lost.source for it in services if (it.spec.name, *rule) not in exempt}
+            heirs[rule] = {it.id: _extend_rule(it.spec, lost) for it in services if (it.spec.name, *rule) not in exempt}
             if not heirs[rule]:
                 ended.append(lost)
     kept: AccessRules = {rule: None for rule in locked if heirs[rule]}
     return heirs, [*describe_kept_rules(service.spec, kept), *describe_lost_rules(ended)]
+
+
+def _extend_rule(heir: ServiceSpec, lost: LostRule) -> Route:
+    """Return the rule that a service inherits. If it has one of its own, that rule takes over the lost paths."""
+    own = map_rules(heir).get((lost.source.host, lost.key))
+    return lost.source if own is None else replace_scope(lost.key, own, merge_scopes(lost.key, [own, lost.source]))
 
 
 def _revise_heirs(
@@ -127,8 +136,11 @@ def warn_about_shared_rules(view: StoreView, spec: ServiceSpec) -> list[str]:
         for rule in ([] if stored is None else find_lost_rules(view, stored, spec.routes))
         for heir in filter(None, map(view.service, rule.dependents if rule.is_abandoned else ()))
     ]
+    old = set() if stored is None else set(map(strip_assigned_numbers, stored.spec.routes))
+    warnings += warn_about_rules_on_paths(view, [spec], lambda route: strip_assigned_numbers(route) not in old)
     for key in ACCESS_KEYS:
-        for host in sorted({route.host for route in spec.routes if getattr(route, key)}):
+        roots = [route for route in spec.routes if not route.path]
+        for host in sorted({route.host for route in roots if getattr(route, key) and not get_scope(key, route)}):
             uses = view.routes.list_uses(host)
             others = [use.service_name for use in uses if use.service_name != spec.name]
             if others and not any(getattr(use.route, key) for use in uses):
@@ -152,9 +164,11 @@ def _iter_route_changes(view: StoreView, transaction: Transaction) -> Iterator[t
 
 
 def _list_declared_without_rules(specs: Iterable[ServiceSpec]) -> set[tuple[str, str, str]]:
-    """Return (service name, host, "auth" or "allow") for each host that one of the specs routes without setting that rule."""
+    """Return (service name, host, "auth" or "allow") for each host that one of the specs routes without setting that
+    rule for the whole host.
+    """
     rules = [
-        ((spec.name, route.host, key), bool(getattr(route, key)))
+        ((spec.name, route.host, key), bool(getattr(route, key)) and not get_scope(key, route))
         for spec in specs
         for route in spec.routes
         for key in ACCESS_KEYS

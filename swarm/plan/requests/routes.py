@@ -6,7 +6,7 @@ routes is an automatic rollback, which applies the same rules through `plan/ingr
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 
@@ -15,9 +15,12 @@ from attrs import evolve
 from swarm.model.changes import Create, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import ServiceId
+from swarm.model.ingress.access import get_scope
+from swarm.model.ingress.syntax import ACCESS_KEYS
 from swarm.model.objects import Service
 from swarm.model.published_ports import list_hidden_ports
 from swarm.model.specs import IngressSettings, Route, ServiceSpec
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.route_checks import (
     find_proxy_port_conflicts,
     find_route_port_conflicts,
@@ -27,11 +30,13 @@ from swarm.model.store.route_checks import (
 from swarm.model.store.route_table import RouteUse
 from swarm.model.store.view import StoreView
 from swarm.model.users import User, UserRole, owns_name
+from swarm.plan.formatting import format_list
 from swarm.plan.ingress.claims import record_route_claims
 from swarm.plan.ingress.conflicts import DepartingRoutes, find_conflicts, strip_assigned_numbers
 from swarm.plan.ingress.hidden_ports import HIDDEN_PORT_COUNT
+from swarm.plan.ingress.nodes import list_nodes_without_route_options
 from swarm.plan.ingress.ownership import HostOwnership, describe_foreign_hold, get_owning_stack, list_claimed_hosts
-from swarm.plan.ingress.protection import describe_lost_rules, find_lost_rules
+from swarm.plan.ingress.protection import describe_lost_rules, find_lost_rules, map_rules
 from swarm.plan.ingress.sites import can_split_requests
 from swarm.plan.networks.stacks import find_stack
 from swarm.plan.nodes.manager_addresses import list_manager_ports
@@ -43,6 +48,14 @@ HIDDEN_PORTS_PER_DEPLOYER_MAX = HIDDEN_PORT_COUNT // 4
 """The maximum numbers of hosts and hidden ports for all stacks of one deployer, so that one user cannot exhaust them."""
 WARNINGS_MAX = 10
 """The maximum number of warnings about the routes of one service."""
+_OPTION_FIELDS = {
+    "auth_scope": "auth_scope",
+    "allow_scope": "allow_scope",
+    "strip_prefix": "strips_prefix",
+    "timeout": "timeout_s",
+    "compress": "compresses",
+}
+"""The keys that older proxies ignore, with their fields in `Route`."""
 
 
 def admit_routes(
@@ -53,7 +66,7 @@ def admit_routes(
 
     `user` is None for an operator on a node. Raises DENIED if a deployer routes another stack's host or exceeds a
     per-user limit, EXISTS if a route or port conflicts with another, and PRECONDITION if the cluster would route too
-    many hosts.
+    many hosts, or if an ingress node is too old for a new option.
     """
     deployer = None if user is None or user.access is UserRole.ADMIN else user
     for change in transaction:
@@ -83,9 +96,33 @@ def _check_routes(view: StoreView, service: Service, deployer: User | None, depa
         raise SwarmError(ErrorCode.EXISTS, text, {"hint": conflict.hint} if conflict.hint else {})
     if old_spec is None or not old_spec.routes:
         _check_manager_ports(view, get_ingress_settings(view))
+    if options := _list_new_options(view, service.spec.routes):
+        require_current_proxies(view, f"`{options[0]}`")
     _check_host_limits(view, service, deployer, hosts)
     if deployer is not None:
         _check_hidden_port_limit(view, service, deployer)
+
+
+def _list_new_options(view: StoreView, routes: Sequence[Route]) -> list[str]:
+    """Return the keys that need `Feature.ROUTE_OPTIONS`, and that no stored revision has used on the same host.
+
+    A rollback or an inherited rule therefore never has a new one.
+    """
+
+    def list_options(routes: Iterable[Route]) -> set[tuple[str, str]]:
+        return {(it.host, key) for it in routes for key, name in _OPTION_FIELDS.items() if getattr(it, name)}
+
+    options = list_options(routes)
+    revisions = {it.id: it for host in {host for host, _ in options} for it in view.routes.list_revisions(host)}
+    return sorted({key for _, key in options - list_options(r for it in revisions.values() for r in it.spec.routes)})
+
+
+def require_current_proxies(view: StoreView, feature: str) -> None:
+    """Raise PRECONDITION if a reachable ingress node would ignore `feature`, which needs `Feature.ROUTE_OPTIONS`."""
+    if names := [format_node_name(view, node.id) for node in list_nodes_without_route_options(view)]:
+        text = f"an older version of swarm, which does not support {feature}, serves routes on {format_list(names)}"
+        hint = "upgrade every ingress node, or exclude the older ones with `swarm cluster update --ingress-constraint`"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
 
 
 def _authorize_host(view: StoreView, ownership: HostOwnership, host: str) -> None:
@@ -162,7 +199,7 @@ def _check_manager_ports(view: StoreView, settings: IngressSettings) -> None:
 def warn_about_routes(view: StoreView, spec: ServiceSpec) -> list[str]:
     """Return up to `WARNINGS_MAX` warnings about the hosts whose routes `spec` changes.
 
-    The warnings cover removed `auth` and `allow` rules, hosts that become shared with another stack, settings that
+    The warnings cover removed or widened `auth` and `allow` rules, hosts that become shared with another stack, settings that
     differ from those of other services on the host, and canaries that would receive all requests or none.
     """
     stored = view.get_service_by_name(spec.name)
@@ -179,6 +216,7 @@ def warn_about_routes(view: StoreView, spec: ServiceSpec) -> list[str]:
     def warn() -> Iterator[str]:
         lost = [] if stored is None else find_lost_rules(view, stored, spec.routes)
         yield from describe_lost_rules([rule for rule in lost if not rule.is_abandoned])
+        yield from () if stored is None else _warn_about_dropped_scopes(stored.spec, spec)
         for host, routes in routes_by_host.items():
             hold = ownership.find_foreign_hold(host) if routes and host not in claimed else None
             if hold is not None and get_owning_stack(hold.service.spec) != spec.name.casefold():
@@ -190,6 +228,38 @@ def warn_about_routes(view: StoreView, spec: ServiceSpec) -> list[str]:
     return list(islice(warn(), WARNINGS_MAX))
 
 
+def warn_about_rules_on_paths(
+    view: StoreView, specs: Sequence[ServiceSpec], is_new: Callable[[Route], bool] = lambda route: True
+) -> list[str]:
+    """Return a warning for each rule that is written on a route with a path, but covers the whole host.
+
+    `specs` are as the user wrote them, and replace the stored services of the same names. A rule that the host's root
+    route has as well causes no warning.
+    """
+    routes, names = [route for spec in specs for route in spec.routes], {spec.name for spec in specs}
+    warnings = []
+    for key in ACCESS_KEYS:
+        unscoped = [route for route in routes if getattr(route, key) and not get_scope(key, route)]
+        deliberate = {route.host for route in unscoped if not route.path}
+        for host, route in {it.host: it for it in unscoped if it.host not in deliberate and is_new(it)}.items():
+            others = [use.route for use in view.routes.list_uses(host) if use.service_name not in names]
+            if not any(getattr(it, key) and not it.path and not get_scope(key, it) for it in others):
+                warnings.append(
+                    f"`{key}` covers the whole host {host}, not only {route.path}; to protect only that path, add "
+                    f"{key}_scope={route.path} to the route"
+                )
+    return warnings[:WARNINGS_MAX]
+
+
+def _warn_about_dropped_scopes(old_spec: ServiceSpec, spec: ServiceSpec) -> Iterator[str]:
+    old = map_rules(old_spec)
+    for (host, key), route in map_rules(spec).items():
+        before = old.get((host, key))
+        if before and route and get_scope(key, before) and not get_scope(key, route):
+            paths = format_list(get_scope(key, before))
+            yield f"`{key}` now covers the whole host {host} instead of {paths}, because the route has no {key}_scope"
+
+
 def _warn_about_host_settings(name: str, routes: list[Route], others: list[RouteUse]) -> Iterator[str]:
     if not routes:
         return
@@ -199,7 +269,7 @@ def _warn_about_host_settings(name: str, routes: list[Route], others: list[Route
         theirs = next((use for use in others if read(use.route) not in ("", own)), None)
         if theirs is not None and own:
             yield describe_rule_difference(name, theirs.service_name, key, host)
-        elif theirs is not None:
+        elif theirs is not None and not get_scope(key, theirs.route):
             yield f"`{key}` of service {theirs.service_name} also protects the routes of {name} on {host}"
     if theirs := next((use for use in others if use.route.has_tls != routes[0].has_tls), None):
         yield f"services {name} and {theirs.service_name} differ in `tls` for {host}, which is served over HTTPS"
@@ -223,8 +293,21 @@ def _warn_about_canaries(routes: list[Route], others: list[RouteUse]) -> Iterato
         elif not can_split_requests(primary, canary.route):
             reason = "a redirect cannot have one" if primary.redirect else "it uses another protocol"
             yield f"the canary of {address}, service {canary.service_name}, receives no requests: {reason}"
+    counterparts = {(use.route.path, not use.route.share): use for use in others}
+    for route in routes:
+        other = counterparts.get((route.path, bool(route.share)))
+        if other is not None and _read_request_options(other.route) != _read_request_options(route):
+            yield (
+                f"service {other.service_name} has other strip_prefix, timeout or compress settings for "
+                f"{route.address}; those of the primary route apply to the canary's requests too"
+            )
+
+
+def _read_request_options(route: Route) -> tuple[bool, float, bool]:
+    return route.strips_prefix, route.timeout_s, route.compresses
 
 
 def describe_rule_difference(service: str, other_service: str, key: str, host: str) -> str:
     """Return the warning that two services have different `auth` or `allow` rules for a host."""
-    return f"services {service} and {other_service} differ in `{key}` for {host}; clients must satisfy both"
+    difference = f"services {service} and {other_service} differ in `{key}` for {host}"
+    return f"{difference}; clients must satisfy both, wherever either applies"

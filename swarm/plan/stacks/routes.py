@@ -13,6 +13,8 @@ from functools import partial
 from attrs import evolve
 
 from swarm.model.ids import ServiceId
+from swarm.model.ingress.access import copy_rule
+from swarm.model.ingress.syntax import ACCESS_KEYS
 from swarm.model.objects import Service
 from swarm.model.specs import Route, ServiceSpec
 from swarm.model.stacks import ReleaseStep, StackDeclaration, StepVerb
@@ -30,23 +32,20 @@ def spread_access_rules(declaration: StackDeclaration) -> StackDeclaration:
     Otherwise a service would be unprotected if it was created before the service with the rules, or removed after it.
     """
     routes = [route for spec in declaration.services for route in spec.routes]
-    auth = {route.host: route.auth for route in reversed(routes) if route.auth}
-    allow = {route.host: route.allow for route in reversed(routes) if route.allow}
+    rules = {(route.host, key): route for route in reversed(routes) for key in ACCESS_KEYS if getattr(route, key)}
 
     def protect(spec: ServiceSpec) -> ServiceSpec:
-        with_auth = {route.host for route in spec.routes if route.auth}
-        with_allow = {route.host for route in spec.routes if route.allow}
+        own = map_rules(spec)
 
         def protect_route(route: Route) -> Route:
-            return evolve(
-                route,
-                auth=route.auth if route.host in with_auth else auth.get(route.host, ""),
-                allow=route.allow if route.host in with_allow else allow.get(route.host, ()),
-            )
+            for key in ACCESS_KEYS:
+                if (rule := (route.host, key)) in rules and rule not in own:
+                    route = evolve(copy_rule(key, rules[rule], route), auth_number=route.auth_number)
+            return route
 
         return evolve(spec, routes=tuple(map(protect_route, spec.routes)))
 
-    return evolve(declaration, services=tuple(map(protect, declaration.services))) if auth or allow else declaration
+    return evolve(declaration, services=tuple(map(protect, declaration.services))) if rules else declaration
 
 
 def find_undeclared_followers(declared: Mapping[str, ServiceSpec], stored: Mapping[str, ServiceSpec]) -> set[str]:

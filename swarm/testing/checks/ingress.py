@@ -6,7 +6,7 @@ every change to a proxy, even during faults:
 - For each routed host name, a proxy serves only configurations that were committed to the store, and never returns to
   an earlier one. Having no routes counts as a configuration, so a proxy must not lose routes when its daemon restarts
   or the leader changes.
-- A host name is never served without access control while one of its routes has `auth` or `allow`, and its requests
+- A host name or path is never served without access control while one of its routes has `auth` or `allow`, and its requests
   never go to another service's port.
 - Only a node that is or has been an ingress node receives routes and keys.
 - A proxy is not stopped while it has routes to serve.
@@ -76,6 +76,10 @@ def _find_difference(store: Store, node: Node, proxy: MemoryProxy) -> str:
     return "" if served.settings == build_proxy_settings(store) else f"has the outdated settings {served.settings}"
 
 
+def _covers(scope: tuple[str, ...], other: tuple[str, ...]) -> bool:
+    return not scope or (bool(other) and set(other) <= set(scope))
+
+
 class ProxyChecker:
     """A checker that verifies the module's invariants after every change to a proxy. Create it before the first route
     exists, and pass each simulated machine to `watch`.
@@ -124,7 +128,9 @@ class ProxyChecker:
     def _check_protection(self, host: str, site: Site | None) -> None:
         routes = [route for each in self._checkers.store.services() for route in each.spec.routes if route.host == host]
         if site is not None and any(
-            (route.auth and site.logins is None) or (route.allow and not site.allow) for route in routes
+            (route.auth and (site.logins is None or not _covers(site.login_scope, route.auth_scope)))
+            or (route.allow and (not site.allow or not _covers(site.allow_scope, route.allow_scope)))
+            for route in routes
         ):
             self._checkers.fail(f"{host} is open although one of its routes protects it")
 

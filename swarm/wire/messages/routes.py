@@ -1,12 +1,16 @@
-"""The CLI's requests about the state of routes."""
+"""The CLI's requests about the state of routes, and about maintenance pages."""
 
 from __future__ import annotations
 
+from attrs import field
+
 from swarm.classes import frozen
-from swarm.model.reports.routes import RouteProgress, RouteStatus
+from swarm.model.ingress.names import find_host_problem
+from swarm.model.reports.routes import MaintenanceResult, RouteProgress, RouteStatus
+from swarm.model.restrictions import Unrestricted
 from swarm.model.users import UserRole
 from swarm.runtime.message import Request, Subscribe
-from swarm.wire.audit_rules import AuditScope, audited
+from swarm.wire.audit_rules import AuditOperation, AuditScope, audited, describe_change
 from swarm.wire.permissions import allow
 from swarm.wire.registry import OPERATORS, At, wire_message
 
@@ -30,3 +34,21 @@ class WatchRoutes(Subscribe[RouteProgress]):
     """The IDs of the services. Those that no longer exist are ignored."""
     patience_s: float = 0.0
     """Seconds after which routes that serve no requests are reported as failed, or 0 to wait without a limit."""
+
+
+def _describe_maintenance(request: SetMaintenance) -> AuditOperation:
+    hosts = [host for host in request.hosts if not find_host_problem(host)]
+    return describe_change("route.maintenance", *hosts, detail="on" if request.is_on else "off")
+
+
+@wire_message("routes.set_maintenance", to="control", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.DEPLOYER)  # `plan/requests/route_maintenance.py` checks who owns the hosts
+@audited(_describe_maintenance)
+@frozen
+class SetMaintenance(Request[MaintenanceResult]):
+    """Start or end the maintenance of routed hosts, and wait briefly until the ingress nodes have applied the change."""
+
+    hosts: Unrestricted[tuple[str, ...]]
+    is_on: Unrestricted[bool]
+    page: Unrestricted[bytes | None] = field(default=None, repr=False)
+    """An HTML file, or None for the current or default page."""

@@ -31,7 +31,7 @@ AROUND = {
         configs: {own: {content: c}}, secrets: {theirs: {environment: KEY}}
     }""",
     "services.NAME": "{image: nginx}",
-    "services.NAME.x-routes[]": "{host: a.example, port: 80}",
+    "services.NAME.x-routes[]": "{host: a.example, path: /p, port: 80, auth: theirs, allow: 192.0.2.7}",
     "services.NAME.x-autoscale": "{replicas: 1..5, metrics: [cpu=70%]}",
     f"{GPU}.discrete_resource_spec": "{kind: gpu, value: 1}",
     "services.NAME.x-schedule": "{times: '@daily'}",
@@ -82,8 +82,8 @@ VALUES: dict[str, str] = {
         volumes_from: [other], x-routes: ['a.example:80']
     }""",
     "services.NAME.x-routes[]": """{
-        host: b.example, path: /api, port: 81, protocol: h2c, share: 10, auth: theirs, allow: [10.0.0.0/8], tls: off,
-        redirect: c.example
+        host: b.example, path: /api, port: 81, protocol: h2c, share: 10, auth: undeclared, allow: [10.0.0.0/8], tls: off,
+        redirect: c.example, auth_scope: /a, allow_scope: [/b], strip_prefix: true, timeout: 10m, compress: true
     }""",
     "services.NAME.x-autoscale": "{replicas: 1..6, metrics: [cpu=80%]}",
     "services.NAME.depends_on.SERVICE": "{condition: service_healthy, required: false, restart: true}",
@@ -163,6 +163,7 @@ VALUES: dict[str, str] = {
 WITHOUT_EFFECT = {("", "version")}
 REFUSES_OTHERS = {
     ("services.NAME", "memswap_limit"),
+    ("services.NAME.x-routes[]", "auth"),
     ("services.NAME.x-routes[]", "redirect"),
     ("services.NAME.env_file[]", "format"),
     ("services.NAME.volumes[].volume", "subpath"),

@@ -155,7 +155,8 @@ def test_route_list_formats_and_filters(capsys: pytest.CaptureFixture[str]) -> N
     world.describe_nodes("w2", proxy_error="\x1b[2Jboom")
     list_routes(WorldContext(world=world), world.now)
     out, err = capsys.readouterr()
-    assert out.split() == f"HOST PATH SERVICE CERTIFICATE STATE {HOST} / shop:8000 valid, 89 days left degraded".split()
+    columns = "HOST PATH SERVICE CERTIFICATE STATE OPTIONS"
+    assert out.split() == f"{columns} {HOST} / shop:8000 valid, 89 days left degraded".split()
     assert "boom" in err and "\x1b" not in err
     list_routes(WorldContext(world=world, filters=("state=active",)), world.now)
     assert "boom" not in "".join(capsys.readouterr())

@@ -157,9 +157,13 @@ def test_failed_release_leaves_its_rules_on_the_host_and_says_so(world: RouteWor
 
 def test_request_says_which_other_services_a_rule_covers(world: RouteWorld) -> None:
     world.put("shop_web", "a.test:80")
+    assert warn_about_shared_rules(world.store, make_spec("shop_new", "a.test:80,share=5,allow=10.0.0.0/8")) == [
+        "`allow` covers all of a.test, including the routes of service shop_web"
+    ]
     admin = make_spec("shop_admin", "a.test/admin:80,allow=10.0.0.0/8")
     assert warn_about_shared_rules(world.store, admin) == [
-        "`allow` covers all of a.test, including the routes of service shop_web"
+        "`allow` covers the whole host a.test, not only /admin; to protect only that path, add allow_scope=/admin to "
+        "the route"
     ]
     world.put("shop_admin", "a.test/admin:80,allow=10.0.0.0/8")
     assert warn_about_shared_rules(world.store, admin) == []

@@ -21,7 +21,10 @@ from tests.plan.stacks.world import OPERATOR, declare, secret
 ADDRESSES = {"a": "10.0.1.0/24", "b": "10.0.3.0/24", "c": "10.0.5.0/24", "d": "10.0.7.0/24"}
 """The address range of each client. A group of clients is written as a string, such as `ab`."""
 KINDS = ["allow", "auth", "rotation"]
-"""The ways to admit a group: by addresses, by a secret of its own, or by the content of the stack's one secret."""
+"""The ways to admit a group: by addresses, by a secret of its own, or by the content of the stack's one secret.
+
+With the further kind `scope`, each client stands for a stranger's requests for one path, such as `/a`.
+"""
 
 
 def format_logins(group: str) -> bytes:
@@ -38,6 +41,9 @@ class RevocationWorld(RouteWorld):
     def format_route(self, name: str, group: str) -> str:
         if self.kind == "allow":
             return f"a.test/{name}:80," + ",".join(f"allow={ADDRESSES[client]}" for client in group)
+        if self.kind == "scope":
+            covered = [client for client in "abcde" if client not in group]
+            return f"a.test/{name}:80,allow=192.0.2.0/24," + ",".join(f"allow_scope=/{it}" for it in covered)
         if self.kind == "auth" and not self.secrets(f"shop_{group}"):
             self.put_secret(f"shop_{group}", format_logins(group))
         return f"a.test/{name}:80,auth=shop_{group if self.kind == 'auth' else 'logins'}"
@@ -84,6 +90,8 @@ class RevocationWorld(RouteWorld):
     def admitted(self) -> str:
         """The clients that the proxies admit."""
         site = build_site(self.store, "a.test")
+        if self.kind == "scope" and site is not None and site.allow:
+            return "".join(client for client in ADDRESSES if site.allow_scope and f"/{client}" not in site.allow_scope)
         return "".join(
             client
             for client, address in ADDRESSES.items()

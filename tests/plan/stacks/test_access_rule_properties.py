@@ -62,7 +62,7 @@ class Story:
 
 
 @settings(deadline=None, phases=[Phase.generate], report_multiple_bugs=False)  # shrinking would take minutes
-@given(st.sampled_from(KINDS), layouts, layouts, events, st.sampled_from(["", "app:2", "web:2"]), st.data())
+@given(st.sampled_from([*KINDS, "scope"]), layouts, layouts, events, st.sampled_from(["", "app:2", "web:2"]), st.data())
 def test_no_revoked_client_regains_access(kind, old, new, events, broken, data):
     world, author = RevocationWorld(kind), data.draw(st.sampled_from([OPERATOR, ANNA]))
     cluster, limit = world.store.cluster, data.draw(st.sampled_from([10, 1]))

@@ -87,7 +87,7 @@ def test_canary_gets_its_share_unless_it_has_no_task(rig: Rig) -> None:
     rig.apply(site, empty_ports=(61001,))
     assert {fetch("a.test").seen["port"] for _ in range(50)} == {61000}
     rig.apply(site, empty_ports=(61000, 61001))
-    assert fetch("a.test").body == b"the service has no running task\n"
+    assert fetch("a.test").body == b"This site is temporarily unavailable. Please try again later.\n"
 
 
 def test_logins_are_valid_only_for_their_host(rig: Rig) -> None:

@@ -120,14 +120,15 @@ def _merge_routes(base: Value, override: Value) -> list[Value]:
 
 
 def _inherit_access_rules(earlier: Value, later: Value) -> Value:
-    """Return the route `later`, adding the `auth` and `allow` keys of the replaced route `earlier` where `later` lacks them.
+    """Return the route `later`, adding the `auth` and `allow` rules of the replaced route `earlier` that `later` lacks.
 
     An override file that only changes a route's port must not leave the host unprotected.
     """
     old, new = _convert_route_to_mapping(earlier), _convert_route_to_mapping(later)
     if old is None or new is None:
         return later
-    inherited = {key: value for key, value in old.items() if key in ACCESS_KEYS and key not in new}
+    keys = {key for rule in ACCESS_KEYS if rule not in new for key in (rule, f"{rule}_scope")}
+    inherited = {key: value for key, value in old.items() if key in keys and key not in new}
     return {**new, **inherited} if inherited else later
 
 

@@ -10,12 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import product
 
 import trio
 from attrs import evolve
 
 from swarm.model.cluster_files import make_auth_reference
 from swarm.model.events import Event
+from swarm.model.ingress.access import list_uncovered_paths
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.specs import Route, ServiceSpec
@@ -104,6 +106,9 @@ class Revocations(Feature):
             before, after = self._map_clients(old.spec, host), self._map_clients(new.spec, host)
             if any(key not in after or not after[key] <= clients for key, clients in before.items()):
                 self.world.checkers.fail(f"a rollback of {new.spec.name} opened {host} from {before} to {after}")
+            for key, route in product(before, [it for it in old.spec.routes if it.host == host]):
+                if paths := list_uncovered_paths(key, route, [it for it in new.spec.routes if it.host == host]):
+                    self.world.checkers.fail(f"a rollback of {new.spec.name} took `{key}` off {paths} of {host}")
             if host == HOST and self._oldest:
                 self.world.checkers.probe("rollback after a revocation")
 

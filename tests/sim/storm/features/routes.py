@@ -1,5 +1,5 @@
-"""Routes that are created, changed, moved between services, split with canaries and removed, on a changing set of
-ingress nodes whose proxies crash or are not installed.
+"""Routes that are created, changed, moved between services, split with canaries, put in maintenance and removed, on a
+changing set of ingress nodes whose proxies crash or are not installed.
 
 `ProxyChecker` checks every change of a proxy, and `World.converge` compares each proxy with the store. The feature
 `rollbacks` rolls routes back.
@@ -24,6 +24,7 @@ from swarm.testing.faults import WorldAction
 from swarm.testing.sim.machine import SimMachine
 from swarm.testing.world import World
 from swarm.wire.messages.control import RollbackService, UpdateClusterSettings
+from swarm.wire.messages.routes import SetMaintenance
 from swarm.wire.messages.secrets import CreateFile, UpdateFile
 from swarm.wire.messages.traffic import GetAccessLog, GetTraffic
 from tests.sim.storm.features.base import Action, Feature
@@ -32,6 +33,7 @@ from tests.sim.storm.features.containers import is_container
 HOSTS = ("www", "api", "staging", "*")
 """The first labels of the hosts. Each stack has its own domain, so that most routes are admitted."""
 PATHS = ("", "", "/a", "/a/b")
+SCOPES = ((), (), ("/a",), ("/a/b", "/admin"))
 LOGINS_SECRET = "route-logins"
 CONSTRAINTS = ((), (), ("node.role==manager",), ("node.role==worker",), ("node.labels.zone!=b",))
 MISSING_PROXY = "apt-get install haproxy (2.6 or newer)"
@@ -71,17 +73,21 @@ class Routes(Feature):
         route = Route(f"{self.draw.pick(HOSTS)}.{domain}", self.draw.pick((80, 8000)), self.draw.pick(PATHS))
         match self.draw.integer(0, 5):
             case 0 if STACK_LABEL not in spec.labels:
-                return evolve(route, auth=LOGINS_SECRET)
+                return evolve(route, auth=LOGINS_SECRET, auth_scope=self.draw.pick(SCOPES))
             case 1:
-                return evolve(route, allow=("192.0.2.0/24",))
+                return evolve(route, allow=("192.0.2.0/24",), allow_scope=self.draw.pick(SCOPES))
             case 2:
                 return evolve(route, port=0, redirect=domain)
+            case 3:
+                timeout_s, compresses = self.draw.pick((0.0, 30.0)), self.draw.one_in(2)
+                return evolve(route, strips_prefix=bool(route.path), timeout_s=timeout_s, compresses=compresses)
         return route
 
     def actions(self) -> Sequence[Action]:
         return (
             self.change_routes, self.change_routes, self.move_route, self.add_canary, self.remove_routes,
             self.roll_back_routes, self.change_logins, self.change_settings, self.read_traffic,
+            self.switch_maintenance,
         )  # fmt: skip
 
     async def change_routes(self) -> None:
@@ -111,6 +117,10 @@ class Routes(Feature):
 
     async def roll_back_routes(self) -> None:
         await self.story.ask(RollbackService(self.pick_service(lambda spec: spec.routes).id, None))
+
+    async def switch_maintenance(self) -> None:
+        host = self.draw.pick(self.pick_service(lambda spec: spec.routes).spec.routes).host
+        await self.story.ask(SetMaintenance((host,), not self.draw.one_in(3), self.draw.pick((None, b"<p>Back soon"))))
 
     async def change_logins(self) -> None:
         await self.story.ask_as_admin(UpdateFile(FileKind.SECRET, LOGINS_SECRET, f"anna:{self.draw.new()}\n".encode()))
