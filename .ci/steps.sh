@@ -48,7 +48,7 @@ step_tools() { use_tools; }
 step_root() {
     local arguments=""
     # A test fails, and is not skipped, without one of these.
-    local required=engine,browser,haproxy,restic,restic-0.18,sshd${whole:+,netns,pebble,tmpfs,ext4,xfs,btrfs}
+    local required=engine,browser,curl,haproxy,restic,restic-0.18,sshd${whole:+,netns,pebble,tmpfs,ext4,xfs,btrfs}
     use_tools
     ! command -v weed >/dev/null || required=$required${whole:+,seaweedfs}
     if $is_full; then echo tests/; else select_for_gate files; fi >"$state/files"
@@ -73,6 +73,17 @@ step_missing_tools() {
 step_old_nft() {
     use_tools
     SWARM_LAB=$lab run .venv/bin/python -m tests.machines nft bullseye
+}
+
+# The proxy's tests with the HAProxy of Debian 13 and the two newer ones that Debian has. `root` uses the machine's own.
+step_haproxy() {
+    local directory status=0
+    use_tools
+    run .ci/haproxy "$state/haproxy" trixie sid experimental
+    for directory in "$state"/haproxy/*; do
+        PATH="$directory:$PATH" run make unit TESTERS=2 PYTEST_ARGS="--require=haproxy,curl,browser tests/ports/ingress" || status=1
+    done
+    return "$status"
 }
 
 # The benchmarks' smoke tests and the directed simulations. In the full run, `slow` and `coverage` include them.

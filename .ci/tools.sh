@@ -46,6 +46,8 @@ install_tools() {
     need chromium chromium
     need certutil libnss3-tools
     need haproxy haproxy
+    need curl curl
+    need patchelf patchelf
     need debootstrap debootstrap
     need strip binutils
     need mkfs.ext4 e2fsprogs

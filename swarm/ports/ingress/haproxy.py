@@ -54,7 +54,7 @@ DRAIN_S = 1.0
 """Seconds for which a replaced process asks active clients to reconnect, before it closes its idle connections."""
 STALE_RULES_S_MAX = 15.0
 """Seconds for which a replaced process, which no longer receives rule changes, still serves requests on its open
-connections. This must exceed the ten seconds that a new connection may take to send its first request.
+connections. It covers the connections that browsers open in advance, which they use within ten seconds or not at all.
 """
 STOP_GRACE_S = 2.0
 """The grace period, in seconds, for requests in progress when the proxy is stopped permanently."""
@@ -332,8 +332,9 @@ class HAProxy:
 
 def _render_config(settings: ProxySettings) -> str:
     has_ipv6, account = proxy_process.probe_ipv6(), proxy_process.choose_account()
+    open_files_max = proxy_process.read_open_files_limit()
     try:
-        return render_config(ProxyConfig(settings.http_port, settings.https_port, has_ipv6, account))
+        return render_config(ProxyConfig(settings.http_port, settings.https_port, has_ipv6, account, open_files_max))
     except ValueError as error:
         raise ProxyError(str(error)) from None
 

@@ -14,6 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from swarm.plan.ingress.proxy_aborts import ABORT_FILTER, ABORT_FILTER_FILE
 from swarm.plan.ingress.proxy_certificates import (
     CERTIFICATE_DIRECTORY,
     DEFAULT_CERTIFICATE_FILE,
@@ -41,9 +42,10 @@ class ProxyFiles:
         return self._read(CONFIG_FILE)
 
     def write_config(self, text: str) -> None:
-        """Write the configuration, and the default certificate if it is missing."""
+        """Write the configuration with its Lua filter, and the default certificate if it is missing."""
         if not self._read(DEFAULT_CERTIFICATE_FILE):
             self._write(DEFAULT_CERTIFICATE_FILE, _generate_default_bundle())
+        self._write(ABORT_FILTER_FILE, ABORT_FILTER)
         self._write(CONFIG_FILE, text)
 
     def read_map(self) -> dict[str, str]:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import resource
 import socket
 import subprocess
 from collections.abc import Iterator, Sequence
@@ -121,6 +122,11 @@ def probe_ipv6() -> bool:
     return True
 
 
+def read_open_files_limit() -> int:
+    """Return the hard limit on open files, which HAProxy inherits."""
+    return resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+
+
 def find_processes(directory: Path) -> list[ProxyProcess]:
     """Return the processes that were started in the directory, oldest first, and remove the files of exited ones."""
     found = []
@@ -152,6 +158,8 @@ def start_process(
     arguments = [*command, "-D", "-f", CONFIG_FILE, "-p", str(directory / f"{name}.pid")]
     if predecessor is not None:
         arguments += ["-x", predecessor.socket.name]
+    # HAProxy connects to the relay's socket after it has dropped its privileges. Each file has its own permissions.
+    directory.chmod(0o711)
     with open_log_pipe(log_path) as log_descriptor:
         variables = {SOCKET_VARIABLE: f"{name}.sock", LOG_VARIABLE: str(log_descriptor)}
         result = _run(arguments, directory, variables, (log_descriptor,))

@@ -12,7 +12,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from itertools import count
 from pathlib import Path
@@ -112,13 +112,13 @@ class Page:
 
 
 @asynccontextmanager
-async def open_page(url: str) -> AsyncIterator[Page]:
+async def open_page(url: str, *extra_flags: str, netns_prefix: Sequence[str] = ()) -> AsyncIterator[Page]:
     """Open `url` in a new browser process and yield the page."""
     program = chromium()
     assert program is not None, f"this test needs a browser: install one of {', '.join(NAMES)}"
     flags = [*FLAGS, *(["--no-sandbox"] if os.geteuid() == 0 else [])]  # the browser does not start as root otherwise
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
-        command = [program, *flags, f"--user-data-dir={folder}", "about:blank"]
+        command = [*netns_prefix, program, *flags, *extra_flags, f"--user-data-dir={folder}", "about:blank"]
         child = await trio.lowlevel.open_process(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:
             port = trio.Path(folder, "DevToolsActivePort")

@@ -7,6 +7,7 @@ import json
 import socket
 import ssl
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
@@ -33,6 +34,14 @@ from swarm.ports.ingress.proxy_process import ProxyProcess, find_processes
 from tests.ports.spaces import Space, new_space
 
 TIMEOUT_S = 60
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    """Poll until the condition holds."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
 
 
 def make_site(host: str, port: int = 61000, *more: RouteTarget, has_tls: bool = False, **options: Any) -> Site:
@@ -203,15 +212,20 @@ class Rig:
         """Simulate a daemon restart by replacing the `HAProxy` object. The HAProxy processes keep running."""
         self.proxy = HAProxy(self.state_dir, netns_prefix=self.space.inside)
 
-    def serve(self, port: int, *, is_h2c: bool = False) -> Server:
+    def serve(self, port: int, *, is_h2c: bool = False, kind: type[Server] = Server) -> Server:
         """Start a server on the hidden port."""
-        server = Server(port, is_h2c=is_h2c)
+        server = kind(port, is_h2c=is_h2c)
         self._stack.callback(server.close)
         return server
 
     def apply(self, *items: Site | ServerCertificate, **options: Any) -> Mapping[str, str]:
         """Apply the state that `make_state` returns for the arguments."""
         return trio.run(self.proxy.apply, make_state(*items, **options))
+
+    def read_log(self, path: str) -> list[list[str]]:
+        """Return the fields of each line that the proxy has logged for the path."""
+        log = self.state_dir / "proxy.log"
+        return [line.split() for line in log.read_text().splitlines() if f" {path} " in line] if log.exists() else []
 
     @property
     def directory(self) -> Path | None:

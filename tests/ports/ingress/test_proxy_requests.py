@@ -7,7 +7,6 @@ import threading
 import time
 from base64 import b64encode
 from collections import Counter
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from ipaddress import ip_address
 
@@ -22,18 +21,11 @@ from swarm.model.specs import RouteProtocol
 from swarm.plan.ingress.logins import hash_login
 from swarm.plan.ingress.proxy_config import SLOT_MS
 from swarm.plan.ingress.proxy_state import LATENCY_BOUNDS_MS, RouteTarget, Site
-from tests.ports.ingress.rig import TIMEOUT_S, Rig, connect_tls, fetch, make_site
+from tests.ports.ingress.rig import TIMEOUT_S, Rig, connect_tls, fetch, make_site, wait_until
 
 pytestmark = pytest.mark.needs("netns", "haproxy")
 
 both_protocols = pytest.mark.parametrize("protocol", list(RouteProtocol))
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 def compute_slot() -> int:

@@ -1,0 +1,116 @@
+"""Tests the limits of `docs/limits.md` and the connection pool with the real HAProxy."""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import h2.connection
+import pytest
+
+from swarm.model.specs import RouteProtocol
+from swarm.plan.ingress import proxy_config
+from swarm.plan.ingress.proxy_relay import LOST_NODE_TIMEOUT_S
+from swarm.plan.ingress.proxy_state import RouteTarget, Site
+from swarm.ports.ingress import proxy_process
+from tests.ports.ingress.rig import TIMEOUT_S, Rig, connect_tls, fetch, make_site, wait_until
+from tests.ports.ingress.test_proxy_lifecycle import open_websocket
+
+pytestmark = pytest.mark.needs("netns", "haproxy")
+
+
+def read_head(connection: socket.socket) -> bytes:
+    head = b""
+    while b"\r\n\r\n" not in head:
+        data = connection.recv(65536)
+        assert data
+        head += data
+    return head
+
+
+@pytest.mark.needs("curl")
+@pytest.mark.parametrize("version", ["--http1.1", "--http2"])
+@pytest.mark.parametrize(("count", "size"), [(12, 4000), (900, 1)])
+def test_large_and_many_headers_pass_in_both_directions(rig: Rig, version: str, count: int, size: int) -> None:
+    rig.apply(make_site("a.test", 61001))
+    headers = [f"x-{number}: {'v' * size}" for number in range(count)]
+    command = ["curl", "-ski", version, "--noproxy", "*", "--resolve", "a.test:443:127.0.0.1", "https://a.test/"]
+    command += [f"-H{header}" for header in headers]
+    with (
+        socket.create_server(("0.0.0.0", 61001)) as listener,
+        subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as client,
+    ):
+        listener.settimeout(TIMEOUT_S)
+        with listener.accept()[0] as connection:
+            assert set(headers) <= set(read_head(connection).decode().splitlines())
+            connection.sendall("\r\n".join(["HTTP/1.1 204 ", *headers, "", ""]).encode())
+            assert set(headers) <= set(client.communicate()[0].splitlines())
+
+
+def test_http2_client_may_send_two_megabytes_in_a_round_trip(rig: Rig) -> None:
+    rig.apply(make_site("a.test"))
+    client = h2.connection.H2Connection()
+    client.initiate_connection()
+    with connect_tls("a.test", protocol="h2") as connection:
+        connection.sendall(client.data_to_send())
+        client.receive_data(connection.recv(65536))
+    assert client.remote_settings.initial_window_size >= 2 << 20
+    assert client.remote_settings.max_concurrent_streams == 250
+
+
+@pytest.mark.parametrize("protocol", list(RouteProtocol))
+def test_concurrent_requests_share_few_connections_to_the_task(rig: Rig, protocol: RouteProtocol) -> None:
+    clients = 8
+    server = rig.serve(61001, is_h2c=protocol is RouteProtocol.H2C)
+    rig.apply(Site("a.test", (RouteTarget(port=61001, protocol=protocol),), has_tls=False))
+    connections: Counter[tuple[str, int]] = Counter()
+
+    def send_requests() -> bool:
+        """Return True once a time slot has had four requests for each of its connections."""
+        with ThreadPoolExecutor(clients) as pool:
+            replies = list(pool.map(lambda _: fetch("a.test").seen, range(400)))
+        connections.update((seen["address"], seen["connection"]) for seen in replies)
+        slots = Counter(address for address, _ in connections)
+        requests = Counter(address for address, _ in connections.elements())
+        return any(requests[address] >= max(4 * opened, 4 * clients) for address, opened in slots.items())
+
+    wait_until(send_requests)
+    wait_until(lambda: not server.open_connections)
+
+
+def test_connections_to_a_task_end_if_its_node_is_lost(rig: Rig) -> None:
+    """Waiting for the timeout would take too long, so this reads the keepalive timer of the proxy's socket."""
+    rig.apply(make_site("a.test"))
+    with open_websocket("a.test"), open("/proc/thread-self/net/tcp") as table:
+        (row,) = [row for row in map(str.split, table) if row[2].endswith(f":{61000:04X}") and row[3] == "01"]
+    kind, ticks = row[5].split(":")
+    assert kind == "02"
+    assert int(ticks, 16) / 100 < LOST_NODE_TIMEOUT_S
+
+
+def test_websocket_reaches_an_h2c_task_without_extended_connect(rig: Rig) -> None:
+    server = rig.serve(61001, is_h2c=True)
+    serve_h2c = server._serve
+
+    def serve_both(connection: socket.socket, describe: object) -> None:
+        is_h2c = connection.recv(3, socket.MSG_PEEK) == b"PRI"
+        (serve_h2c if is_h2c else server._serve_http)(connection, describe)
+
+    server._serve = serve_both
+    rig.apply(Site("a.test", (RouteTarget(port=61001, protocol=RouteProtocol.H2C),), has_tls=False))
+    with open_websocket("a.test") as websocket:
+        websocket.sendall(b"frame")
+        assert websocket.recv(100) == b"frame"
+
+
+def test_clients_at_the_connection_limit_leave_room_for_the_relay(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    limit = 10
+    monkeypatch.setattr(proxy_process, "read_open_files_limit", lambda: proxy_config._RESERVED_FILES + 4 * limit)
+    rig.apply(make_site("a.test"))
+    with ExitStack() as stack:
+        clients = [stack.enter_context(socket.create_connection(("127.0.0.1", 80), TIMEOUT_S)) for _ in range(300)]
+        clients[0].sendall(b"GET / HTTP/1.1\r\nHost: a.test\r\n\r\n")
+        assert clients[0].recv(100).startswith(b"HTTP/1.1 200")
