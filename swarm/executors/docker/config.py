@@ -64,15 +64,16 @@ CPU_QUOTA_US_MIN = 1_000
 """The smallest CPU quota that the kernel accepts, in microseconds."""
 NANOSECONDS_PER_SECOND = 1_000_000_000
 RESOLVER_FILE = "/etc/resolv.conf"
+HOSTS_FILE = "/etc/hosts"
 
 
 def build_container_config(
-    workload: Workload, spec: ContainerSpec, network: str = "", resolver_file: str = ""
+    workload: Workload, spec: ContainerSpec, network: str = "", resolver_file: str = "", hosts_file: str = ""
 ) -> JsonObject:
     """Return the container configuration for a task whose placeholders have been expanded.
 
     `network` is the engine's name for the task's first cluster network, and `resolver_file` is the resolv.conf for its
-    networks. Raises `ExecutorError` if the spec is invalid.
+    networks. `hosts_file`, unless empty, replaces the engine's /etc/hosts. Raises `ExecutorError` if the spec is invalid.
     """
     if not spec.image:
         raise ExecutorError("the service has no image")
@@ -82,7 +83,7 @@ def build_container_config(
         "Labels": _build_labels(workload, spec),
         **_build_plain_settings(spec, ""),
         "StopTimeout": math.ceil(get_stop_grace_s(spec)),  # used by `docker stop` and on engine shutdown
-        "HostConfig": _build_host_config(workload, spec, network, resolver_file),
+        "HostConfig": _build_host_config(workload, spec, network, resolver_file, hosts_file),
     }
     if spec.command:
         config["Entrypoint"] = [] if spec.command == NO_ENTRYPOINT else list(spec.command)
@@ -180,7 +181,9 @@ def _build_resource_env(workload: Workload) -> list[str]:
     ]
 
 
-def _build_host_config(workload: Workload, spec: ContainerSpec, network: str, resolver_file: str) -> JsonObject:
+def _build_host_config(
+    workload: Workload, spec: ContainerSpec, network: str, resolver_file: str, hosts_file: str
+) -> JsonObject:
     requirements = workload.spec.task.resources
     limits = requirements.limits
     bridge = get_stack_network_name(workload) or "default"
@@ -220,6 +223,7 @@ def _build_host_config(workload: Workload, spec: ContainerSpec, network: str, re
             [
                 *map(_format_short_mount, filter(_needs_short_mount_syntax, spec.mounts)),
                 *_build_resolv_conf_binds(spec, network, resolver_file),
+                *_build_hosts_binds(workload, spec, hosts_file),
             ],
         ),
     ]
@@ -276,6 +280,14 @@ def _build_resolv_conf_binds(spec: ContainerSpec, network: str, resolver_file: s
     """
     is_own = spec.network is NetworkMode.HOST or any(mount.target == RESOLVER_FILE for mount in spec.mounts)
     return [f"{resolver_file}:{RESOLVER_FILE}:ro,z"] if network and not is_own else []
+
+
+def _build_hosts_binds(workload: Workload, spec: ContainerSpec, hosts_file: str) -> list[Json]:
+    """Return the bind mount of the node's hosts file. Like the engine's file, it is writable unless the root file system
+    is read-only. A confined task may not write to it either, because the file is in the node's state directory.
+    """
+    mode = "ro" if spec.read_only or workload.spec.confinement is not None else "rw"
+    return [f"{hosts_file}:{HOSTS_FILE}:{mode},z"] if hosts_file else []
 
 
 def _format_port_key(port: Port) -> str:

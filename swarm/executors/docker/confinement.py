@@ -13,7 +13,7 @@ from typing import Any
 from attrs import evolve
 
 from swarm.executors.base import ExecutorError, Workload
-from swarm.executors.docker.config import RESOLVER_FILE, get_stack_network_name
+from swarm.executors.docker.config import HOSTS_FILE, RESOLVER_FILE, get_stack_network_name
 from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.gpus import plan_device_access
 from swarm.executors.docker.sidecars import CONTAINER_MODE_PREFIX
@@ -101,7 +101,7 @@ def apply_quota_caps(workload: Workload) -> Workload:
 
 
 def find_privileged_settings(
-    workload: Workload, config: Mapping[str, Any], resolver_file: str
+    workload: Workload, config: Mapping[str, Any], resolver_file: str, hosts_file: str = ""
 ) -> Iterator[tuple[str, Privilege]]:
     """Yield each container setting that requires a host privilege, together with that privilege. Volumes, and the
     container whose network a sidecar shares, are checked separately.
@@ -111,9 +111,8 @@ def find_privileged_settings(
         if key == "NetworkMode":
             privileges = _require_privilege_unless_allowed(_is_task_network(workload, value), Privilege.HOST_NAMESPACES)
         elif key == "Binds":
-            privileges = _require_privilege_unless_allowed(
-                value == [f"{resolver_file}:{RESOLVER_FILE}:ro,z"], Privilege.BINDS
-            )
+            agent_binds = {f"{resolver_file}:{RESOLVER_FILE}:ro,z", f"{hosts_file}:{HOSTS_FILE}:ro,z"}
+            privileges = _require_privilege_unless_allowed(agent_binds.issuperset(value), Privilege.BINDS)
         elif key == "Mounts":
             privileges = _require_privilege_unless_allowed(
                 all(_is_volume_or_agent_mount(workload, mount) for mount in value), Privilege.BINDS
@@ -180,7 +179,12 @@ def check_new_volume(workload: Workload, name: str, driver: str, options: Mappin
 
 
 async def check_container(
-    engine: Engine, workload: Workload, config: Mapping[str, Any], resolver_file: str, generated: Collection[str]
+    engine: Engine,
+    workload: Workload,
+    config: Mapping[str, Any],
+    resolver_file: str,
+    generated: Collection[str],
+    hosts_file: str = "",
 ) -> None:
     """Raise `ExecutorError` if the container's configuration violates the task's confinement.
 
@@ -190,7 +194,7 @@ async def check_container(
     confinement = _get_confinement(workload)
     if confinement is None:
         return
-    for setting, privilege in find_privileged_settings(workload, config, resolver_file):
+    for setting, privilege in find_privileged_settings(workload, config, resolver_file, hosts_file):
         _check_privilege_granted(confinement, f"the container's {setting}", privilege)
     for mount in config["HostConfig"].get("Mounts", ()):
         if mount["Type"] == "volume":

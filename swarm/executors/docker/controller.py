@@ -176,7 +176,7 @@ class DockerController:
             await self._engine.call(lambda api: api.put_archive(container, "/", archive))
         self._last_observation = None
         try:
-            await self._engine.call(lambda api: api.start(container), failing_is_final=True)
+            await self._own.start(container)
         except EngineRefused as error:
             if error.is_missing and self._workload.networks:  # another node on this host has just removed the network
                 raise TemporaryError(str(error)) from None
@@ -259,6 +259,7 @@ class DockerController:
         container_info = (await self._observe_container_cached()).found
         if container_info is not None:
             await self._services.inventory.remove_container(container_info, self._workload)
+        self._services.static_addresses.remove_hosts_file(self._workload.task_id)
         self._services.changes.notify(self._workload.task_id)
         await self._services.stack_bridges.release(get_stack_network_name(self._workload))
 

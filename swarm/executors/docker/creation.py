@@ -15,7 +15,9 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.executors.base import ExecutorError, LogOptions, TemporaryError, Workload
 from swarm.executors.capabilities import SharedImage
+from swarm.executors.docker.cluster_networks.hosts_file import build_hosts_file, needs_hosts_file
 from swarm.executors.docker.cluster_networks.networks import DockerNetworks
+from swarm.executors.docker.cluster_networks.static_addresses import StaticAddressStarter
 from swarm.executors.docker.config import (
     LABEL_CLUSTER_ID,
     LABEL_TASK_ID,
@@ -94,6 +96,11 @@ class ControllerDependencies:
     prune_guard_file: str = ""
     """The path of the file that exists while new volumes get the prune guard."""
     writer_gate: WriterGate = field(init=False)
+    static_addresses: StaticAddressStarter = field(init=False)
+
+    @static_addresses.default
+    def _create_static_address_starter(self) -> StaticAddressStarter:
+        return StaticAddressStarter(self.engine, self.state)
 
     @writer_gate.default
     def _create_writer_gate(self) -> WriterGate:
@@ -114,8 +121,11 @@ class TaskContainer:
         self.name = workload.name
         self._networks = [format_bridge_name(network.number) for network in workload.networks]
         self._resolver_file = services.networks.get_resolv_conf_path(workload.networks, spec.dns_options)
+        self._hosts_file = (
+            services.static_addresses.get_hosts_path(workload.task_id) if needs_hosts_file(workload, spec) else ""
+        )
         self._config = build_container_config(
-            apply_quota_caps(workload), spec, "".join(self._networks[:1]), self._resolver_file
+            apply_quota_caps(workload), spec, "".join(self._networks[:1]), self._resolver_file, self._hosts_file
         )
         labels = self._config["Labels"]
         assert isinstance(labels, dict), "the container configuration must have a Labels object"
@@ -131,6 +141,13 @@ class TaskContainer:
         await self._attach_extra_networks()
         await initialize_volume_directories(self._engine, self._workload)
 
+    async def start(self, container_id: str) -> None:
+        """Ask the engine to start the created container. Raises the errors of `Engine.call`."""
+        if self._hosts_file:
+            await self._services.static_addresses.start(self._workload, self._spec, container_id)
+        else:
+            await self._engine.call(lambda api: api.start(container_id), failing_is_final=True)
+
     async def _provision_container(self, service_containers: Collection[Mapping[str, Any]]) -> None:
         """Set up the container's files, networks, volumes, and image, and create it. `service_containers` are the
         service's existing containers on this engine.
@@ -139,6 +156,8 @@ class TaskContainer:
         if self._services.state:
             make_directory(self._services.state)
         await self._services.networks.prepare_for_container(self._workload.networks, self._spec.dns_options)
+        if self._hosts_file:  # if the file were missing, a copy to or from the container would create a directory there
+            self._services.static_addresses.write_hosts_file(self._workload.task_id, build_hosts_file(self._spec))
         await create_task_volumes(
             self._engine, self._spec, self._workload, guards=is_file(self._services.prune_guard_file)
         )
@@ -248,7 +267,9 @@ class TaskContainer:
             return
         assert isinstance(runtime, ContainerSpec), "expected a container spec"
         shares = {mount.source for mount in self._spec.mounts} - {mount.source for mount in runtime.mounts}
-        await check_container(self._engine, self._workload, config, self._resolver_file, {*shares, *inherited})
+        await check_container(
+            self._engine, self._workload, config, self._resolver_file, {*shares, *inherited}, self._hosts_file
+        )
         if Privilege.CHOSEN_IMAGE not in confinement.granted:
             await check_image(self._engine, self._workload, str(config["Image"]))
 

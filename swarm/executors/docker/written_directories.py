@@ -13,6 +13,7 @@ from typing import Any
 
 from swarm.classes import frozen
 from swarm.executors.docker.archives import has_container_path
+from swarm.executors.docker.config import HOSTS_FILE
 from swarm.executors.docker.connection.calls import RawEngineClient
 from swarm.executors.docker.connection.engine import Engine
 from swarm.model.volumes.contents import DATABASE_MARKERS, DirectoryContent, recognize_database
@@ -49,7 +50,7 @@ class DirectoryReader:
         return [
             await self._identify(mount)
             for mount in container.get("Mounts") or ()
-            if mount.get("RW", True) and mount.get("Type") in ("volume", "bind")
+            if mount.get("RW", True) and mount.get("Type") in ("volume", "bind") and mount["Destination"] != HOSTS_FILE
         ]
 
     async def _identify(self, mount: Mapping[str, Any]) -> MountedDirectory:

@@ -312,15 +312,19 @@ def build_resolv_conf(places: Sequence[NodeNetwork], options: Sequence[str]) -> 
     return "\n".join([*servers, "search .", f"options {' '.join(['ndots:0', *options])}", ""])
 
 
+def rank_networks(names: Iterable[str], places: Iterable[NodeNetwork]) -> list[str]:
+    """Sort the engine's names for a container's networks. The routing mesh reaches the container on the first one.
+    Internal networks come last, because the engine forwards nothing into them.
+    """
+    internal = {format_bridge_name(network.number) for network in places if network.is_internal}
+    return sorted(names, key=lambda name: (name in internal, name))
+
+
 def find_reachable_address(found: Mapping[str, Any], places: Iterable[NodeNetwork]) -> str:
     """Return the address at which the host can reach an inspected container, preferring a network that is not internal."""
     networks = found["NetworkSettings"].get("Networks") or {}
-    internal = {format_bridge_name(network.number) for network in places if network.is_internal}
     addresses = {name: str(network.get("IPAddress") or "") for name, network in networks.items()}
-    return next(
-        (addresses[name] for name in sorted(addresses, key=lambda name: (name in internal, name)) if addresses[name]),
-        "",
-    )
+    return next((addresses[name] for name in rank_networks(addresses, places) if addresses[name]), "")
 
 
 def list_container_addresses(found: Mapping[str, Any], places: Iterable[NodeNetwork]) -> tuple[TaskAddress, ...]:
