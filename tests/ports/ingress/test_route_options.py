@@ -11,7 +11,9 @@ import pytest
 from attrs import evolve
 
 from swarm.model.ingress.maintenance import PAGE_BYTES_MAX, prepare_page
+from swarm.plan.ingress import proxy_config
 from swarm.plan.ingress.logins import hash_login
+from swarm.plan.ingress.proxy_route_rules import CLIENT_TIMEOUT_MS
 from swarm.plan.ingress.proxy_state import RouteTarget, Site
 from tests.ports.ingress.rig import TIMEOUT_S, Rig, fetch, make_site
 
@@ -88,6 +90,18 @@ def test_timeout_applies_only_to_its_route(rig: Rig) -> None:
     rig.apply(make_site("a.test", 61001, RouteTarget("/short", 61001, timeout_s=0.2)))
     assert (fetch("a.test", "/short").status, fetch("a.test", "/").status) == (504, 200)
     released.set()
+
+
+def test_timeout_outlasts_the_defaults_while_the_request_is_open(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    template, default = proxy_config._TEMPLATE, f"{CLIENT_TIMEOUT_MS // 60_000}m"
+    for setting in (f"timeout client {default}", f"timeout server {default}", f"gt {CLIENT_TIMEOUT_MS}"):
+        assert setting in template
+        template = template.replace(setting, f"{setting.rpartition(' ')[0]} 500")
+    monkeypatch.setattr(proxy_config, "_TEMPLATE", template)
+    rig.serve(61001).on_request = lambda path: time.sleep(1.2)
+    rig.apply(make_site("a.test", 61000, RouteTarget("/long", 61001, timeout_s=TIMEOUT_S)))
+    for headers in ({}, {"Content-Length": "9"}):
+        assert fetch("a.test", "/long", headers, method="POST").status == 200
 
 
 def test_timeout_ends_an_idle_websocket(rig: Rig) -> None:
