@@ -16,7 +16,7 @@ from swarm.plan.ingress.proxy_client_rules import CLIENT_RULES, CONNECTION_RULES
 from swarm.plan.ingress.proxy_map import MAP_LOOKUP
 from swarm.plan.ingress.proxy_relay import H2C_SOCKET_FILE, HTTP_SOCKET_FILE, RELAY_SECTIONS
 from swarm.plan.ingress.proxy_relay import SLOT_MS as SLOT_MS
-from swarm.plan.ingress.proxy_route_rules import BACKEND_RULES, ROUTE_RULES
+from swarm.plan.ingress.proxy_route_rules import BACKEND_RULES, COMPRESSION_CONDITION, COMPRESSION_RULES, ROUTE_RULES
 from swarm.plan.ingress.proxy_state import LATENCY_BOUNDS_MS
 
 CERTIFICATE_LIST_FILE = "certificates.list"
@@ -166,8 +166,11 @@ frontend {COUNTER_TABLE}
     http-request set-header swarm-port %[var(txn.port)]
     use_backend to_h2c_websocket if {{ var(txn.flags) -m sub 2 }} {{ req.hdr(upgrade) -m found }}
     use_backend to_h2c if {{ var(txn.flags) -m sub 2 }}
-    use_backend to_http_upload if {{ req.hdr_val(content-length) ge {_UPLOAD_BYTES_MIN} }}
-    use_backend to_http_upload if {{ req.hdr(transfer-encoding) -m found }}
+    acl is_upload req.hdr_val(content-length) ge {_UPLOAD_BYTES_MIN}
+    acl is_upload req.hdr(transfer-encoding) -m found
+    use_backend to_http_upload_compressed if is_upload {COMPRESSION_CONDITION}
+    use_backend to_http_upload if is_upload
+    use_backend to_http_compressed if {COMPRESSION_CONDITION}
     default_backend to_http
     http-response set-var(txn.outcome) res.fhdr(swarm-outcome)
     http-response set-log-level notice if {{ res.fhdr(swarm-outcome) -m beg + }}
@@ -175,7 +178,7 @@ frontend {COUNTER_TABLE}
 
     # Unlike http-response rules, these also see the proxy's own responses. HAProxy 2.6 has no action that counts here,
     # so the conditions do it as a side effect. "allow" skips the remaining rules.
-    http-after-response allow if {{ var(txn.elapsed) -m found }}
+    http-after-response allow if {{ var(txn.elapsed) -m found }}  # the Lua filter's second response
     http-after-response set-var(txn.errors) sc_inc_gpc({CLIENT_ERRORS_INDEX},0) if {{ status 400:499 }}
     http-after-response set-var(txn.errors) sc_inc_gpc({SERVER_ERRORS_INDEX},0) if {{ status ge 500 }}
     http-after-response set-var(txn.elapsed) date(0,ms),sub(txn.start)
@@ -186,9 +189,19 @@ backend to_http
 {_RELAY_CLIENT}
     server http unix@{HTTP_SOCKET_FILE}
 
+backend to_http_compressed
+{_RELAY_CLIENT}
+{COMPRESSION_RULES}
+    server http unix@{HTTP_SOCKET_FILE}
+
 # Over HTTP/1.1, HAProxy 3.0 leaves the relay's connection hanging if the task answers or fails during an upload.
 backend to_http_upload
 {_RELAY_CLIENT}
+    server http-single {_H2C_RELAY}
+
+backend to_http_upload_compressed
+{_RELAY_CLIENT}
+{COMPRESSION_RULES}
     server http-single {_H2C_RELAY}
 
 backend to_h2c

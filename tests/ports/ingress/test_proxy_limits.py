@@ -33,7 +33,7 @@ def read_head(connection: socket.socket) -> bytes:
 
 @pytest.mark.needs("curl")
 @pytest.mark.parametrize("version", ["--http1.1", "--http2"])
-@pytest.mark.parametrize(("count", "size"), [(12, 4000), (900, 1)])
+@pytest.mark.parametrize(("count", "size"), [(15, 4000), (990, 1)])
 def test_large_and_many_headers_pass_in_both_directions(rig: Rig, version: str, count: int, size: int) -> None:
     rig.apply(make_site("a.test", 61001))
     headers = [f"x-{number}: {'v' * size}" for number in range(count)]
@@ -114,3 +114,24 @@ def test_clients_at_the_connection_limit_leave_room_for_the_relay(rig: Rig, monk
         clients = [stack.enter_context(socket.create_connection(("127.0.0.1", 80), TIMEOUT_S)) for _ in range(300)]
         clients[0].sendall(b"GET / HTTP/1.1\r\nHost: a.test\r\n\r\n")
         assert clients[0].recv(100).startswith(b"HTTP/1.1 200")
+
+
+@pytest.mark.needs("curl")
+@pytest.mark.parametrize("body", ["x", "x" * 40_000], ids=["small", "upload"])
+def test_compressed_route_passes_the_relay(rig: Rig, body: str) -> None:
+    rig.apply(Site("a.test", (RouteTarget(port=61001, compresses=True),), has_tls=False))
+    command = ["curl", "-ski", "--compressed", "--noproxy", "*", "--resolve", "a.test:443:127.0.0.1", "-d", body]
+    with (
+        socket.create_server(("0.0.0.0", 61001)) as listener,
+        subprocess.Popen([*command, "https://a.test/"], stdout=subprocess.PIPE, text=True) as client,
+    ):
+        listener.settimeout(TIMEOUT_S)
+        with listener.accept()[0] as connection:
+            request = read_head(connection)
+            while not request.endswith(body.encode()):
+                request += connection.recv(65536)
+            connection.sendall(
+                b"HTTP/1.1 200 \r\nContent-Type: text/html\r\nContent-Length: 9000\r\n\r\n" + b"y" * 9000
+            )
+            output = client.communicate()[0]
+    assert (client.returncode, "content-encoding: gzip" in output, output.count("y" * 9000)) == (0, True, 1)
