@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
+from swarm.actors.control.views import build_task_view
 from swarm.model.changes import Assign, Update
 from swarm.model.errors import SwarmError
 from swarm.model.features import Feature
@@ -316,6 +317,7 @@ def test_detached_task_on_a_lost_node_is_stopped_only_if_something_waits_for_it(
     world.set_node(node, state=NodeState.DOWN, availability=availability)
     world.pass_time(2 * ONE_OFF_LEASE_S)
     assert [task.desired for task in world.store.tasks()] == [TaskState.SHUTDOWN if is_stopped else TaskState.RUNNING]
+    assert build_task_view(world.store, world.task("once")).is_node_down
     world.report("once", TaskState.ORPHANED)
     world.pass_time(2 * ONE_OFF_LEASE_S)
     assert [task.desired for task in world.store.tasks()] == [TaskState.SHUTDOWN]

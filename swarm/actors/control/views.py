@@ -80,13 +80,14 @@ def build_task_view(view: StoreView, task: Task) -> TaskView:
     """Return a task with its human-readable service, node and task names."""
     spec = view.spec_of(task)
     service, node = spec.name if spec is not None else task.service_id, format_node_name(view, task.node_id)
+    host = view.node(task.node_id) if task.is_on_node else None
+    is_node_down = host is not None and host.status.state is NodeState.DOWN
     if task.one_off is not None:
-        return TaskView(task, service, node, describe_workload(spec), f"{service}.{ONE_OFF_NAME_SUFFIX}")
+        name = f"{service}.{ONE_OFF_NAME_SUFFIX}"
+        return TaskView(task, service, node, describe_workload(spec), name, is_node_down=is_node_down)
     part = spec.format_task_suffix(task.slot, node) if spec is not None else task.slot or node
     if task.prefetch is not None and task.prefetch.registry_auth:  # only the task's node needs the credentials
         task = evolve(task, prefetch=evolve(task.prefetch, registry_auth=""))
-    host = view.node(task.node_id) if task.is_on_node else None
-    is_node_down = host is not None and host.status.state is NodeState.DOWN
     return TaskView(task, service, node, describe_workload(spec), f"{service}.{part}", is_node_down=is_node_down)
 
 

@@ -42,6 +42,7 @@ from swarm.wire.messages.control import (
     UpdateService,
 )
 from swarm.wire.messages.events import EventBatch, FollowEvents
+from swarm.wire.messages.one_off import RemoveOneOffTask
 from swarm.wire.messages.secrets import FileView, ListFiles
 from swarm.wire.permissions import get_rule
 from tests.plan.requests.world import World
@@ -68,6 +69,10 @@ def read_as(person: User, value: Any) -> Any:
 
 def change_container(service: ServiceSpec, **fields: Any) -> ServiceSpec:
     return evolve(service, task=evolve(service.task, runtime=evolve(service.task.runtime, **fields)))
+
+
+def test_deployer_learns_which_task_was_removed() -> None:
+    assert filter_reply(ANNA, RemoveOneOffTask("k3j2"), "k3j2abc") == "k3j2abc"
 
 
 def test_unlisted_class_is_withheld() -> None:
