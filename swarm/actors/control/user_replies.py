@@ -49,6 +49,7 @@ from swarm.wire.messages.images import LookUpImage, SpreadImage
 from swarm.wire.messages.names import GetNames
 from swarm.wire.messages.one_off import RemoveOneOffTask
 from swarm.wire.messages.secrets import ListFiles
+from swarm.wire.messages.users import RevokeAccessTokens
 
 T = TypeVar("T")
 
@@ -74,8 +75,8 @@ def filter_reply(user: User, message: Any, reply: Any) -> Any:
         return reply if message.what in PUBLIC_NAME_KINDS else tuple([name for name in reply if owns_name(user, name)])
     if isinstance(message, CompleteUpload | LookUpImage | SpreadImage):
         return reply  # a digest or node names, which `swarm image ls` shows to every user
-    if isinstance(message, RemoveOneOffTask):
-        return reply  # the ID of a task that the user owns
+    if isinstance(message, RemoveOneOffTask | RevokeAccessTokens):
+        return reply  # the IDs of a task or of tokens that the user owns
     if isinstance(message, ListFiles):
         reply = tuple([file for file in reply if is_visible_file(user, file)])
     if isinstance(message, ListAnonymousVolumes):

@@ -44,6 +44,7 @@ from swarm.wire.messages.control import (
 from swarm.wire.messages.events import EventBatch, FollowEvents
 from swarm.wire.messages.one_off import RemoveOneOffTask
 from swarm.wire.messages.secrets import FileView, ListFiles
+from swarm.wire.messages.users import RevokeAccessTokens
 from swarm.wire.permissions import get_rule
 from tests.plan.requests.world import World
 
@@ -71,7 +72,8 @@ def change_container(service: ServiceSpec, **fields: Any) -> ServiceSpec:
     return evolve(service, task=evolve(service.task, runtime=evolve(service.task.runtime, **fields)))
 
 
-def test_deployer_learns_which_task_was_removed() -> None:
+def test_deployer_learns_which_of_their_objects_were_removed() -> None:
+    assert filter_reply(ANNA, RevokeAccessTokens("anna", ("3dc6",)), ("3dc69a",)) == ("3dc69a",)
     assert filter_reply(ANNA, RemoveOneOffTask("k3j2"), "k3j2abc") == "k3j2abc"
 
 
