@@ -162,8 +162,6 @@ class Feature(IntEnum):
     """The warnings of a release that has succeeded. Only managers need to support it."""
     LAST_ACCESS_RULES = 13
     """The records of the access rules of the hosts that services have left. Only managers need to support them."""
-    SAFE_RELEASES = 13
-    """Nodes check that a routed task listens, and let its open requests end before they stop it."""
     ROUTE_OPTIONS = 13
     """Prefix stripping, timeouts, compression, maintenance pages and access rules for one path. An older proxy would
     ignore them.

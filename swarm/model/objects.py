@@ -48,6 +48,7 @@ from swarm.model.ids import (
 from swarm.model.one_off import OneOff
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult
+from swarm.model.readiness import Readiness
 from swarm.model.specs import GenericResource, Labels, NodeDescription, NodeSpec, ServiceSpec
 from swarm.model.specs.networks import EVEN_SPLIT_PREFIX_MIN
 from swarm.model.stacks import Release, Stack, StackPart
@@ -137,6 +138,19 @@ class TaskStatus:
     """The other writer that a STARTING task is waiting for."""
     is_volume_error: Shown[bool] = field(default=False, metadata=ungated("the task is then reported as missing"))
     """Whether `error` is the reason why the node is waiting for one of the task's volumes."""
+    readiness: Shown[Readiness | None] = field(default=None, metadata=ungated("a running task then counts as ready"))
+    """The state of the task's routed ports. None if it has none, or if its node has not checked them."""
+
+    @property
+    def is_unready(self) -> bool:
+        """Whether the task's routed ports were not ready when they were last checked."""
+        return self.readiness is not None and not self.readiness.is_ready
+
+    @property
+    def was_ready(self) -> bool:
+        """Whether the task is ready, or has been at some time."""
+        has_run = self.state == RUNNING or bool(self.running_at)
+        return has_run and (self.readiness is None or self.readiness.was_ready)
 
 
 INITIAL_TASK_STATUS = TaskStatus()
@@ -213,6 +227,16 @@ class Task:
     def is_up(self) -> bool:
         """Whether the task is running and is meant to be running."""
         return self.status.state == RUNNING and self.desired <= COMPLETE
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the task is up and, if it has routes, serves them. This is unrelated to the state READY."""
+        return self.is_up and not self.status.is_unready
+
+    @property
+    def is_unreachable(self) -> bool:
+        """Whether the task is up, but a routed port has been closed for longer than a slow start explains."""
+        return self.is_up and self.status.readiness is not None and self.status.readiness.is_overdue
 
     def has_reason(self, code: ReasonCode) -> bool:
         """Return True if the latest decision about the task has this reason code."""

@@ -39,6 +39,8 @@ class TaskScript:
     """Seconds until the task closes its ports while it keeps running, or None for never."""
     ports: frozenset[int] | None = field(default=None, kw_only=True)
     """The ports on which the task listens, or None for all."""
+    responds: bool = field(default=True, kw_only=True)
+    """Whether the task answers the requests that it accepts."""
 
 
 @define

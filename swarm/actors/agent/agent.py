@@ -306,7 +306,7 @@ class Agent(TaskAccessHandlers):
     def _describe_host(self) -> NodeDescription:
         """Return the part of the node description that does not depend on the executors."""
         drivers = () if self._volumes is None else self._volumes.described
-        return evolve(self._config.base(), drivers=drivers, closed_ports=self._mesh.closed_ports.list_ports())
+        return evolve(self._config.base(), drivers=drivers)
 
     def _iter_measured_tasks(self) -> Iterable[MeasuredTask]:
         for task in self._tasks.known.values():

@@ -13,7 +13,6 @@ from contextlib import suppress
 
 import trio
 
-from swarm.actors.published_ports.closed_ports import ClosedPortMonitor, ClosedPortReport
 from swarm.actors.published_ports.exclusions import PortReservations, StartingBackends
 from swarm.actors.published_ports.messages import (
     HiddenPortStatus,
@@ -66,7 +65,6 @@ class Mesh(Actor):
         entropy: Entropy,
         underlay: Underlay,
         notify_managers: Callable[[], None] = lambda: None,
-        closed_ports: ClosedPortReport | None = None,
         hidden_status: HiddenPortStatus | None = None,
     ) -> None:
         """Create the actor. `table` survives a crash of this actor. `notify_managers` is called when the managers need
@@ -82,9 +80,6 @@ class Mesh(Actor):
         self._local_nodes = frozenset([self._local_node_number])  # the nodes on this host
         self._resolving: trio.CancelScope | None = None
         self._starting = StartingBackends(data_plane)
-        self._closed_ports = ClosedPortMonitor(
-            data_plane, closed_ports or ClosedPortReport(), self.job, notify_managers
-        )
         self._reservations = PortReservations(data_plane, notify_managers)
         self._tables = MeshNftState(data_plane)
         self._empty_port_timers: dict[PortKey, trio.CancelScope] = {}
@@ -196,7 +191,6 @@ class Mesh(Actor):
         """
         owner = _format_owner_key(port)
         announced = self._table.list_backends(port)
-        self._closed_ports.set_backends(port, (it for it in announced if it.node == self._local_node_number))
         backends = self._starting.filter_ready(port, announced) if port in self._table.list_ports() else None
         is_hidden = self._table.is_hidden(port)
         content = build_port_elements(

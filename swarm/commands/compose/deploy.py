@@ -199,4 +199,5 @@ def parse_update_config(element: ComposeValue, key: str) -> UpdateConfig | None:
         monitor_s=fields["monitor"].read(parse.parse_duration_s, defaults.monitor_s),
         max_failure_ratio=fields["max_failure_ratio"].read(float, defaults.max_failure_ratio),
         order=fields["order"].read_enum(UpdateOrder, defaults.order),
+        is_order_automatic=fields["order"].value is None,
     )

@@ -441,7 +441,7 @@ def _export_resources(resources: Resources) -> YamlMapping:
 
 
 def _export_update_config(config: UpdateConfig | None) -> YamlMapping | None:
-    if config is None:
+    if config is None or config == UpdateConfig(order=config.order, is_order_automatic=True):
         return None
     return {
         "parallelism": config.parallelism,
@@ -449,5 +449,5 @@ def _export_update_config(config: UpdateConfig | None) -> YamlMapping | None:
         "failure_action": str(config.failure_action),
         "monitor": _format_duration(config.monitor_s),
         "max_failure_ratio": config.max_failure_ratio,
-        "order": str(config.order),
+        **({} if config.is_order_automatic else {"order": str(config.order)}),
     }

@@ -165,7 +165,7 @@ def _format_update_config(config: UpdateConfig) -> str:
     failures = f" of more than {config.max_failure_ratio:.0%}" if config.max_failure_ratio else ""
     parts = [
         f"{config.parallelism or 'all'} at a time",
-        config.order.value,
+        config.order.value + (" (automatic)" if config.is_order_automatic else ""),
         f"{config.delay_s:g} s apart" if config.delay_s else "",
         f"watched for {config.monitor_s:g} s",
         f"{config.failure_action.value} on failure{failures}",

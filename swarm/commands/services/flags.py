@@ -98,7 +98,9 @@ def _make_update_flags(prefix: str, verb: str, actions: str) -> tuple[ServiceFla
         ),
         ServiceFlag(f"--{prefix}-failure-action", FlagValueKind.TEXT, f"Action on failure: {actions} (default pause)"),
         ServiceFlag(
-            f"--{prefix}-order", FlagValueKind.TEXT, "Order of operations: stop-first (default) or start-first"
+            f"--{prefix}-order",
+            FlagValueKind.TEXT,
+            "stop-first or start-first (default: start-first for a stateless, routed container)",
         ),
     )
 
@@ -239,8 +241,7 @@ SERVICE_FLAGS = _add_plain_flags(
         ServiceFlag(
             "--stop-delay",
             FlagValueKind.TEXT,
-            "Time to drain connections before the stop signal, or default (at least 1s, and until the proxies "
-            "are updated)",
+            "Minimum time before the stop signal, or default (1s, and until the proxies are updated)",
         ),
         ServiceFlag(
             "--stop-grace-period", FlagValueKind.TEXT, "Time to wait before force killing a task (default 10s)"

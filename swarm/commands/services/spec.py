@@ -58,6 +58,7 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.states import EndpointMode, FailureAction, PidMode, RestartCondition, UpdateOrder
+from swarm.model.update_order import is_order_open
 
 CONTAINER_ONLY_KEYS = (
     "entrypoint", "container_label", "mount", "network", "host", "security_opt", "sysctl", "ulimit", "registry_auth",
@@ -397,6 +398,7 @@ def _apply_update_flags(flag_prefix: str, flags: Flags, current_config: UpdateCo
             flags, f"{flag_prefix}_max_failure_ratio", _parse_ratio, config.max_failure_ratio
         ),
         order=apply_choice_flag(flags, f"{flag_prefix}_order", UpdateOrder, config.order),
+        is_order_automatic=is_order_open(current_config) and f"{flag_prefix}_order" not in flags,
     )
 
 

@@ -232,6 +232,19 @@ def _parse_monitor_period(json_field: JsonField) -> float:
     return json_field.number() / 1e9 or _DEFAULT_UPDATE_CONFIG.monitor_s
 
 
+class _OrderConverter:
+    """The converter for `Order`. An omitted order is left to the cluster, and one that is sent back keeps its origin."""
+
+    def show(self, value: UpdateConfig, names: NameTranslator) -> Json:
+        return str(value.order)
+
+    def read(self, json_field: JsonField, current: UpdateConfig, names: NameTranslator) -> UpdateConfig:
+        order = make_enum_converter(UpdateOrder.STOP_FIRST).from_json(json_field)
+        if not json_field.text():
+            return evolve(current, order=order, is_order_automatic=True)
+        return current if order is current.order else evolve(current, order=order, is_order_automatic=False)
+
+
 UPDATE_CONFIG_SECTION = SectionConverter(
     (
         FieldMapping("Parallelism", "parallelism", INT_CONVERTER, always=True),
@@ -241,7 +254,7 @@ UPDATE_CONFIG_SECTION = SectionConverter(
             "Monitor", "monitor_s", ValueConverter(make_duration_converter(0.0).to_json, _parse_monitor_period)
         ),
         FieldMapping("MaxFailureRatio", "max_failure_ratio", FLOAT_CONVERTER, always=True),
-        FieldMapping("Order", "order", make_enum_converter(UpdateOrder.STOP_FIRST)),
+        FieldMapping("Order", "", _OrderConverter()),
     ),
     first=_DEFAULT_UPDATE_CONFIG,
 )

@@ -248,6 +248,7 @@ class DockerExecutor(LeaseGuardMixin):
                 container_info = await self._engine.find("container", container["Id"])
             if container_info is not None:
                 await self.inventory.remove_container(container_info, None)
+        self._services.static_addresses.remove_hosts_file(task_id)
         self._changes.notify(task_id)
         if containers:
             await self._stack_bridges.sweep()

@@ -327,7 +327,9 @@ SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
     },
     HealthCheck: allow_fields("test interval_s timeout_s retries start_period_s start_interval_s"),
     RestartPolicy: allow_fields("condition delay_s max_attempts window_s is_delay_chosen"),
-    UpdateConfig: allow_fields("parallelism delay_s failure_action monitor_s max_failure_ratio order"),
+    UpdateConfig: allow_fields(
+        "parallelism delay_s failure_action monitor_s max_failure_ratio order is_order_automatic"
+    ),
     Placement: {"platforms": NESTED_FIELDS_RULE, **allow_fields("constraints preferences max_replicas")},
     ImagePlatforms: {"platforms": NESTED_FIELDS_RULE, **allow_fields("digest")},
     Platform: allow_fields("architecture os"),

@@ -189,7 +189,9 @@ class NodeDescription:
     proxy_error: Shown[str] = ""
     """The reason why the node serves no routes although it is an ingress node, such as `port 80 is in use`."""
     closed_ports: Shown[tuple[tuple[str, int], ...]] = ()
-    """A (task ID, port) pair for each running task that has not accepted a connection on the target port of a route."""
+    """A (task ID, port) pair for each running task that has not accepted a connection on the target port of a route.
+    Only nodes before version 13 report this; newer ones set `TaskStatus.readiness`.
+    """
     refused_certificates: Shown[tuple[tuple[str, str], ...]] = ()
     """A (host, reason) pair for the first few hosts whose certificate or route the node's ingress proxy has rejected."""
     has_outdated_proxy: Shown[bool] = False

@@ -7,7 +7,7 @@ from typing import Annotated, TypeAlias
 from attrs import field
 
 from swarm.classes import frozen
-from swarm.model.features import Feature, Reader, since
+from swarm.model.features import Feature, Reader, since, ungated
 from swarm.model.ids import FileNumber
 from swarm.model.specs.autoscale import Autoscale
 from swarm.model.specs.confinement import Confinement
@@ -162,6 +162,8 @@ class UpdateConfig:
     monitor_s: Shown[float] = 5.0
     max_failure_ratio: Shown[float] = 0.0
     order: Shown[UpdateOrder] = UpdateOrder.STOP_FIRST
+    is_order_automatic: Shown[bool] = field(default=False, metadata=ungated("the order then counts as chosen"))
+    """Whether the author has left `order` to the cluster. See `model/update_order.py`."""
 
 
 @frozen(weakref_slot=False)

@@ -89,7 +89,9 @@ class AlertsPlanner:
             if object.job_iteration is not None or memory.running_task_ids.get(key, object.id) != object.id:
                 return ()
             # A global service needs no running task until it gets its first task.
-            is_relevant = _is_up(event.before) != _is_up(event.after) or (event.before is None and not object.slot)
+            is_relevant = _get_serving_state(event.before) != _get_serving_state(event.after) or (
+                event.before is None and not object.slot
+            )
             return (key,) if is_relevant else ()
         return tuple(_list_keys(list_affected_objects(event)))
 
@@ -203,8 +205,9 @@ def _list_keys(objects: Iterable[ObjectKey]) -> Iterator[str]:
         )
 
 
-def _is_up(task: object) -> bool:
-    return isinstance(task, Task) and task.is_up
+def _get_serving_state(task: object) -> object:
+    """Return the facts about a task that decide whether it keeps its service up."""
+    return (task.status.readiness,) if isinstance(task, Task) and task.is_up else None
 
 
 def _prune_resolved_alerts(view: StoreView) -> Iterator[Delete]:

@@ -27,6 +27,7 @@ def assess_routes(view: StoreView, service: Service, now: Instant) -> Evaluation
     outage, covered = assess_outage(view, service, now), [ProblemKind.NODE_FAILED]
     if isinstance(outage, Problem) and outage.level is Level.ERROR:
         covered.append(ProblemKind.NO_TASK)
+        covered.append(ProblemKind.PORT_CLOSED)
     for problem in sort_problems(it for route in routes for it in route.problems if it.kind not in covered):
         match problem.severity:
             case Severity.OUTAGE:

@@ -10,6 +10,7 @@ from swarm.model.features import Feature
 from swarm.model.ids import NEVER, Instant
 from swarm.model.objects import Service, Task
 from swarm.model.placement_reasons import ReasonCode
+from swarm.model.readiness import list_routed_ports
 from swarm.model.reports.conditions import Check, Level
 from swarm.model.specs import Global, Replicated
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, NodeState, TaskState, UpdateState
@@ -28,6 +29,8 @@ SERVICE_STARTUP_GRACE_S = 600.0
 """The grace period while a task's first attempt is in progress. An image pull or a start period may take minutes."""
 TASK_START_GRACE_S = 60.0
 """Seconds for which a new task may be starting before it is reported."""
+SITE_GAP_S = 10.0
+"""Seconds for which the proxies hold the requests of a route without a task."""
 PAUSE_GRACE_S = 60.0
 """Seconds for which an update must stay paused. A stack's release rolls a paused update back in less time."""
 
@@ -39,7 +42,7 @@ def assess_outage(view: StoreView, service: Service, now: Instant) -> Evaluation
     if not isinstance(mode, Replicated | Global) or mode == Replicated(0):
         return Healthy("the service was scaled to 0")
     tasks = view.tasks_of_service(service.id)
-    running = next((task for task in tasks if task.is_up and not _is_on_down_node(view, task)), None)
+    running = next((task for task in tasks if _is_serving(view, task)), None)
     if running is not None:
         # The task may have been running all along, on a node that was down.
         node = view.node(running.node_id)
@@ -61,17 +64,35 @@ def assess_outage(view: StoreView, service: Service, now: Instant) -> Evaluation
     )
 
 
+def _is_serving(view: StoreView, task: Task) -> bool:
+    """Return True if the task runs and, if it has routes, serves at least one of them."""
+    if not task.is_up or _is_on_down_node(view, task):
+        return False
+    readiness, spec = task.status.readiness, view.spec_of(task)
+    return (
+        readiness is None
+        or spec is None
+        or not readiness.closed_ports
+        or readiness.closed_ports != list_routed_ports(spec)
+    )
+
+
 def _describe_outage(view: StoreView, service: Service, now: Instant, *, is_starting: bool) -> Problem:
     counts, reason = count_service_tasks(view, service), _explain_outage(view, view.tasks_of_service(service.id))
     is_expected = 0 < counts.desired - counts.completed <= _count_explained_delays(view, service, now)
+    since, tasks = _estimate_outage_start(view, service, now), view.tasks_of_service(service.id)
+    # However normal the successor's start is, visitors get errors once the proxies stop holding their requests.
+    if list_routed_ports(service.spec) and now - since >= SITE_GAP_S and any(task.status.was_ready for task in tasks):
+        is_expected = False
+    lack = "task that accepts connections" if any(it.is_up and it.status.is_unready for it in tasks) else "running task"
     is_firing = view.alerts.get_firing(AlertKind.SERVICE_DOWN, service.id) is not None
     return Problem(
         Level.PENDING if is_expected and not is_firing else Level.ERROR,
         "down",
-        append_reason(f"service {service.spec.name} has no running task", truncate_node_text(reason)),
+        append_reason(f"service {service.spec.name} has no {lack}", truncate_node_text(reason)),
         grace_s=SERVICE_STARTUP_GRACE_S if is_starting else SERVICE_GRACE_S,
         revision=service.revision,
-        since=_estimate_outage_start(view, service, now),
+        since=since,
     )
 
 
@@ -125,6 +146,8 @@ def _count_explained_delays(view: StoreView, service: Service, now: Instant) -> 
 
 def _is_delay_explained(view: StoreView, task: Task, now: Instant) -> bool:
     """Return True if the task is starting normally, or is waiting for a volume, which has its own conditions."""
+    if task.is_up and task.status.is_unready:
+        return not task.is_unreachable and not task.restarts
     if not task.is_live or task.status.state >= TaskState.RUNNING:
         return False
     if task.status.error:
@@ -148,7 +171,10 @@ def _estimate_outage_start(view: StoreView, service: Service, now: Instant) -> I
     times = [service.created_at, service.updated_at, min((task.created_at for task in tasks), default=NEVER)]
     for task in tasks:
         status, node = task.status, view.node(task.node_id)
-        if status.state is TaskState.RUNNING:
+        if status.state is TaskState.RUNNING and status.is_unready:
+            # Unless it was ready before, the task has only continued an outage.
+            times.append(status.applied_at if task.status.was_ready else NEVER)
+        elif status.state is TaskState.RUNNING:
             times.append(node.status.since if node is not None and _is_on_down_node(view, task) else now)
         elif status.running_at and not (_has_failed(task) and status.applied_at - status.running_at < RECOVERY_HOLD_S):
             times.append(status.applied_at)
@@ -174,7 +200,8 @@ def _is_missed_on_its_node(view: StoreView, task: Task) -> bool:
 
 
 def _is_first_attempt_in_progress(view: StoreView, task: Task) -> bool:
-    return task.is_live and task.is_on_node and not task.restarts and not _is_on_down_node(view, task)
+    is_first = not task.restarts and not task.is_unreachable and not (task.is_up and task.status.was_ready)
+    return task.is_live and task.is_on_node and is_first and not _is_on_down_node(view, task)
 
 
 def _explain_outage(view: StoreView, tasks: Iterable[Task]) -> str:
@@ -183,6 +210,8 @@ def _explain_outage(view: StoreView, tasks: Iterable[Task]) -> str:
     for task in newest_first:
         if task.is_live and task.wait_text:
             return task.wait_text
+        if task.is_up and task.status.readiness is not None and task.status.is_unready:
+            return f"its task {task.status.readiness.describe()}"
         if task.status.error and (task.is_live or _has_failed(task)):
             return task.status.error
         if task.is_on_node and _is_on_down_node(view, task):

@@ -1,7 +1,7 @@
 """Decides how long a command waits for routes, and whether it fails. Pure.
 
-A command waits for routes only after their services have converged, and the leader's updates and releases never look
-at routes. So no problem of a node or a certificate can fail or roll back a release.
+A command waits for routes only after their services have converged, and the leader's updates and releases look only at
+the readiness of tasks. So no problem of a node or a certificate can fail or roll back a release.
 
 1. While no request can reach a service, a node has not applied a route yet, or a task is still starting, the command
    waits. It fails after a grace period.

@@ -187,9 +187,7 @@ class RouteAssessor:
         port = primary.route.hidden_port
         if port not in self._is_port_served:
             tasks = self._iter_serving_tasks(service, primary.route)
-            self._is_port_served[port] = any(
-                (task.id, target) not in node.description.closed_ports for task, node, target in tasks
-            )
+            self._is_port_served[port] = any(not _is_port_closed(task, node, target) for task, node, target in tasks)
         return primary.service_name if self._is_port_served[port] else ""
 
     def _check_tasks(self, service: Service, route: Route, fallback: str) -> Iterator[RouteProblem]:
@@ -201,12 +199,12 @@ class RouteAssessor:
         closed: list[tuple[Task, int]] = []
         for task, node, port in self._iter_serving_tasks(service, route):
             serving += 1
-            if (task.id, port) in node.description.closed_ports:
+            if _is_port_closed(task, node, port):
                 closed.append((task, port))
         if not serving:
             yield self._explain_missing_tasks(service, fallback)
         elif closed:
-            overdue = [it for it in closed if self._now - get_start_time(it[0]) >= LISTEN_GRACE_S]
+            overdue = [it for it in closed if self._is_listener_overdue(it[0], is_covered=len(closed) < serving)]
             (task, port), *others = overdue or closed
             name = format_task_name(self._view, task)
             subject = f"{name} and {pluralize(len(others), 'other task')} accept" if others else f"{name} accepts"
@@ -215,9 +213,19 @@ class RouteAssessor:
                 yield RouteProblem(ProblemKind.PORT_CLOSED, Severity.PENDING, f"{text} yet")
                 return
             text += ": check the route's port, and that the program listens on 0.0.0.0"
+            if (readiness := task.status.readiness) is not None and readiness.closed_ports[0] == port:
+                more = f" (and {len(others)} more)" if others else ""
+                text = f"{name}{more} {readiness.describe()}"
             yield RouteProblem(
                 ProblemKind.PORT_CLOSED, Severity.OUTAGE if len(closed) == serving else Severity.WARNING, text
             )
+
+    def _is_listener_overdue(self, task: Task, *, is_covered: bool) -> bool:
+        """Return True if a task's closed port is a problem. `is_covered` means that other tasks serve its route."""
+        readiness = task.status.readiness
+        if readiness is not None and is_covered and not readiness.was_ready:
+            return readiness.is_overdue  # a slow start harms nobody
+        return self._now - get_start_time(task) >= LISTEN_GRACE_S
 
     def _check_hidden_port(self, service: Service, route: Route) -> Iterator[RouteProblem]:
         """Yield a problem for each ingress node that cannot open the route's hidden port."""
@@ -260,6 +268,12 @@ class RouteAssessor:
             return RouteProblem(ProblemKind.NO_TASK, Severity.WARNING, text)
         text = f"{name} has no running task for its route: requests wait ten seconds, then get status 503"
         return RouteProblem(ProblemKind.NO_TASK, Severity.OUTAGE, text)
+
+
+def _is_port_closed(task: Task, node: Node, port: int) -> bool:
+    if task.status.readiness is None:
+        return (task.id, port) in node.description.closed_ports  # an older node
+    return port in task.status.readiness.closed_ports
 
 
 def list_routed_services(view: StoreView) -> list[Service]:

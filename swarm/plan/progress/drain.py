@@ -39,7 +39,12 @@ def find_interrupted_slots(view: StoreView, node_id: NodeId, known: Iterable[Ser
             tasks = _list_slot_tasks(view, slot)
             if [it for it in tasks if it.status.state is TaskState.RUNNING or it.status.running_at][-1:] == [task]:
                 slots.add(slot)
-    return sorted(slot for slot in slots if not any(task.is_up for task in _list_slot_tasks(view, slot)))
+    return sorted(slot for slot in slots if not any(map(_has_started, _list_slot_tasks(view, slot))))
+
+
+def _has_started(task: Task) -> bool:
+    """Return True if the task is ready, or is running and will not become ready by waiting."""
+    return task.is_ready or task.is_unreachable
 
 
 def _was_stopped_to_move(view: StoreView, task: Task) -> bool:
@@ -129,7 +134,9 @@ def _list_slot_tasks(view: StoreView, slot: ServiceSlot) -> list[Task]:
 
 
 def _find_replacement(view: StoreView, slot: ServiceSlot) -> Task | None:
-    return next((task for task in reversed(_list_slot_tasks(view, slot)) if task.is_live and not task.is_up), None)
+    return next(
+        (task for task in reversed(_list_slot_tasks(view, slot)) if task.is_live and not _has_started(task)), None
+    )
 
 
 def _list_tracked_volumes(view: StoreView, task: Task) -> list[Volume]:

@@ -160,7 +160,8 @@ def _examine_service(
         failed_task=shown.id if shown else TaskId(""),
         can_return=can_roll_back(view, service) or (bool(update_wait) and _has_rollback_target(service)),
         hopeless=stall,
-        is_refused=bool(hopeless) and all(has_failed_to_start(task) or is_held_at_gate(task) for task in hopeless),
+        is_refused=bool(hopeless)
+        and all(has_failed_to_start(task) or is_held_at_gate(task) or task.is_unreachable for task in hopeless),
         began_at=count.began_max,
         failed_job=blocker.failed_job,
     )
@@ -274,7 +275,8 @@ def _describe_final_failure(view: StoreView, service: Service, counts: SlotCount
     if status is not None and status.state in PAUSED_UPDATE_STATES and not status.dependency_failure:
         # Tasks that the update has yet to replace also run, but are not counted.
         done = "rolled back" if status.state is UpdateState.ROLLBACK_PAUSED else "updated"
-        return f"{counts.served} of {counts.desired} {done}; {status.message}{format_rollback_warnings(view, service)}"
+        notes = format_rollback_warnings(view, service) + _describe_site(service, counts)
+        return f"{counts.served} of {counts.desired} {done}; {status.message}{notes}"
     if status is not None and status.state is UpdateState.ROLLBACK_COMPLETED and service.previous is None:
         # A failed job leaves no failed task in this service, so only the revision records the cause.
         revision = view.revision(service.id, service.revision)
@@ -289,6 +291,14 @@ def _describe_final_failure(view: StoreView, service: Service, counts: SlotCount
     if counts.lost and counts.served + counts.lost >= counts.desired and not _is_updating(service):
         return f"{counts.lost} of {counts.desired} tasks ended and will not be restarted"
     return ""
+
+
+def _describe_site(service: Service, counts: SlotCounts) -> str:
+    """Return a clause that says whether a routed service still serves after its update has failed."""
+    address = next((route.address for route in service.spec.routes if route.port), "")
+    if not address or counts.served or not counts.desired:
+        return ""
+    return f"; the previous version keeps serving {address}" if counts.outdated else f"; {address} is down"
 
 
 def format_rollback_warnings(view: StoreView, service: Service) -> str:

@@ -140,13 +140,16 @@ def _is_running_up_to_date(ctx: ServiceContext, task: Task) -> bool:
     return (
         task.status.state is _RUNNING
         and task.desired is _RUNNING
+        and (task.status.readiness is None or task.status.readiness.is_ready)
         and ctx.get_task_node_condition(task) is NodeCondition.FINE
         and ctx.is_clean(task)
     )
 
 
 def _get_start_time(task: Task) -> Instant:
-    """Return when a running task started, by a leader's clock."""
+    """Return when a running task became ready, by a leader's clock."""
+    if task.status.readiness is not None:
+        return task.status.applied_at
     return task.status.running_at or task.status.applied_at or task.status.at
 
 

@@ -40,7 +40,7 @@ class StallDetector:
     ending: list[Task] = field(factory=list)
     """For each crash-looping slot, the last task that exited, or the current task if no other is on record."""
     refused: list[Task] = field(factory=list)
-    """The tasks that no node can run, or whose data another server is using."""
+    """The tasks that no node can run, that no request can reach, or whose data another server is using."""
     waiting: list[Task] = field(factory=list)
     """The tasks that are waiting for other services."""
 
@@ -49,11 +49,16 @@ class StallDetector:
         newest = slot.live[-1]
         if (last := _find_crash_loop_task(ctx, slot.tasks)) is not None:
             self.ending.append(last)
-        elif is_unschedulable(newest) or _waits_for_lasting_writer(ctx, newest) or awaits_data_choice(ctx.view, newest):
+        elif (
+            newest.is_unreachable
+            or is_unschedulable(newest)
+            or _waits_for_lasting_writer(ctx, newest)
+            or awaits_data_choice(ctx.view, newest)
+        ):
             self.refused.append(newest)
         elif newest.wait_text:
             self.waiting.append(newest)
-        elif not any(task.status.state is TaskState.RUNNING for task in slot.live):
+        elif not any(task.is_ready for task in slot.live):
             self.coming += 1
 
     def list_stalled_tasks(self, updating: bool) -> list[Task]:
@@ -74,6 +79,8 @@ def describe_stall(slot_name: str, first_task: Task, count: int) -> str:
     others = f" (and {count - 1} more)" if count > 1 else ""
     if is_unschedulable(first_task):
         return f"{slot_name}{others} cannot be placed: {first_task.status.error}"
+    if first_task.is_unreachable:
+        return f"{slot_name}{others} {describe_termination(first_task)}"
     if is_held_at_gate(first_task) or (first_task.status.state < TaskState.READY and first_task.status.error):
         return f"{slot_name}{others} cannot start: {first_task.status.error}"
     if first_task.wait_text:

@@ -43,6 +43,8 @@ def _record_wait_reason(ctx: ServiceContext, task: Task, waits: dict[str, None])
         delay = f": {result.error}" if result is not None and result.id == request.id and result.error else ""
         node = format_node_name(ctx.view, task.node_id)
         waits[f"pulling {format_image_name(request.image)} on {node} before the old task stops{delay}"] = None
+    elif task.is_up and task.status.readiness is not None and task.status.is_unready:
+        waits[f"{format_slot_name(ctx, task)} {task.status.readiness.describe()}"] = None
     elif needs := _describe_startup_delay(ctx, task):
         state = task.status.state.name.lower()
         waits[f"{state} on {format_node_name(ctx.view, task.node_id)}: {needs}"] = None
@@ -90,7 +92,8 @@ def collect_wait_reasons(ctx: ServiceContext, counts: SlotCounts) -> Iterator[No
         if is_still_stopping(ctx, task):
             counts.stopping += 1
         _record_wait_reason(ctx, task, counts.waits)
-        failed = task.revision >= since and task.status.state in failures
+        is_overdue = task.status.readiness is not None and task.status.readiness.is_overdue
+        failed = task.revision >= since and (task.status.state in failures or is_overdue)
         if failed and (counts.failure is None or get_end_time(task) > get_end_time(counts.failure)):
             counts.failure = task
         yield

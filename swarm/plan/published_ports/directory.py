@@ -15,6 +15,7 @@ from swarm.model.features import Feature
 from swarm.model.ids import NO_NODE, NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, Service, Task
 from swarm.model.published_ports import list_hidden_ports, list_ingress_ports, listens_on_node
+from swarm.model.readiness import Readiness
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.plan.networks.directory import get_node_address, is_discoverable
@@ -123,7 +124,10 @@ class MeshDirectory:
             return None
         if not ports and not hidden:
             return None
-        return Backend(task.id, task.service_id, node.number, task.status.published_at, ports, hidden)
+        readiness = task.status.readiness or Readiness()
+        unready = tuple([it.published for it in hidden if readiness.trial_since or it.target in readiness.closed_ports])
+        address, revision = task.status.published_at, task.revision if hidden else 0
+        return Backend(task.id, task.service_id, node.number, address, ports, hidden, unready, revision)
 
     def _set_entry(self, view: StoreView, id: str, entry: PortPublisher | Backend | None) -> None:
         """Replace the entry of a service or task, or remove it if `entry` is None."""

@@ -72,6 +72,10 @@ class Backend:
     """The hidden ports that the task serves, which only the ingress proxies may reach. They are kept separate from the
     published ports in `ways`, because a node with an older version would open them to all clients.
     """
+    unready: tuple[int, ...] = ()
+    """The numbers of the hidden ports on which the task is not ready."""
+    revision: int = 0
+    """The revision of a task that has hidden ports, and otherwise 0."""
 
     @property
     def mappings(self) -> tuple[PortMapping, ...]:
@@ -150,8 +154,8 @@ class MeshTable:
         return self._to_reserve
 
     def list_backends(self, port: PortKey) -> list[Backend]:
-        """Return the tasks behind a port, sorted by ID. Tasks on unreachable nodes are included only if there are no
-        others.
+        """Return the tasks behind a port, sorted by ID. Tasks that are not ready, and after them tasks on unreachable
+        nodes, are left out unless there are no others. A probe that fails wrongly therefore never takes a site down.
 
         During an update, old tasks may still have a port that their service no longer publishes. Once another service
         publishes that port, only the new service's tasks are returned. If the port is published, tasks that use the
@@ -165,7 +169,17 @@ class MeshTable:
             for _, line in sorted(lines.items())
             if isinstance(line, Backend) and (not holders or line.service in holders)
         ]
+        backends = [backend for backend in backends if port[1] not in backend.unready] or backends
         return [backend for backend in backends if backend.node not in self._away] or backends
+
+    def list_ready_backends(self, port: PortKey) -> list[Backend]:
+        """Return the tasks behind a port that are ready and on reachable nodes."""
+        return [it for it in self.list_backends(port) if port[1] not in it.unready and it.node not in self._away]
+
+    def is_unserved(self, port: PortKey) -> bool:
+        """Return True if a service has the port, but no task to serve it."""
+        lines = self._by_port.get(port, {}).values()
+        return bool(lines) and all(isinstance(line, PortPublisher) for line in lines)
 
     def get_node_number(self, node_id: NodeId) -> NodeNumber:
         """Return the node's number, or 0 if it does not have one yet."""

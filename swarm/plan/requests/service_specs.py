@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.model.canonical_form import keep_stored_notation
+from swarm.model.canonical_form import can_keep_tasks, keep_stored_notation
 from swarm.model.features import Feature
 from swarm.model.objects import Service
 from swarm.model.specs import ServiceSpec
+from swarm.model.states import UpdateOrder
 from swarm.model.store.view import StoreView
+from swarm.model.update_order import can_overlap, is_order_open, resolve_update_order
 from swarm.plan.images.platforms import get_registry_platforms
 from swarm.plan.requests.csi_volumes import apply_csi_volume_rules
 from swarm.plan.requests.endpoints import resolve_endpoint_mode
@@ -32,13 +34,10 @@ def normalize_service_spec(
     `current_service` is the service being updated, or None for a new service. Specs from the CLI, Compose files, the Docker
     Engine API and imports all pass through here, and each source may express the same setting differently.
     """
+    stored = None if current_service is None else current_service.spec
     normalized = apply_csi_volume_rules(view, resolve_publish_modes(view, requested_spec, current_service))
-    warnings = check_spec(
-        view,
-        normalized,
-        None if current_service is None else current_service.spec,
-        check_templates=check_templates,
-    )
+    normalized = resolve_update_order(normalized, stored)
+    warnings = check_spec(view, normalized, stored, check_templates=check_templates)
     spec, endpoint_warnings = resolve_endpoint_mode(
         view, resolve_network_names(view, pin_file_versions(view, normalized))
     )
@@ -46,8 +45,22 @@ def normalize_service_spec(
     if current_service is not None:
         spec = keep_stored_notation(spec, current_service.spec)
     if not is_automatic_rollback:  # a refusal would leave the service on its failed version
-        warnings += check_writers(view, spec, None if current_service is None else current_service.spec)
+        warnings += check_writers(view, spec, stored)
+    if is_order_open(requested_spec.update):
+        warnings += _warn_about_old_default_order(spec, stored)
     return drop_unusable_image_platforms(view, spec), warnings + endpoint_warnings
+
+
+def _warn_about_old_default_order(spec: ServiceSpec, stored: ServiceSpec | None) -> tuple[str, ...]:
+    """Return a warning if an update replaces a site's tasks stop-first only because an earlier release created it."""
+    if stored is None or can_keep_tasks(stored, spec) or not can_overlap(spec):
+        return ()
+    if spec.update is not None and spec.update.order is UpdateOrder.START_FIRST:
+        return ()
+    return (
+        f"each task of {spec.name} stops before its replacement starts, so a version that fails takes the site down; "
+        "use --update-order start-first, or `order: start-first` in `deploy.update_config`",
+    )
 
 
 def drop_unusable_image_platforms(view: StoreView, spec: ServiceSpec) -> ServiceSpec:

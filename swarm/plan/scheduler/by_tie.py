@@ -163,6 +163,12 @@ def must_outlast_placement(view: StoreView, spec: ServiceSpec, running: Iterable
     return starts_first
 
 
+def fits_only_instead_of(view: StoreView, spec: ServiceSpec, task: Task) -> bool:
+    """Return whether a task of `spec` fits on the node of `task` once that has stopped, but not before."""
+    node = view.node(task.node_id)
+    return node is not None and _check_fit(view, spec, task.service_id, node, (task,)) is NodeFit.INSTEAD
+
+
 def _list_other_held_tasks(view: StoreView, task: Task) -> list[Task]:
     """Return the other services' tasks on this task's node whose pending replacements fit once both old tasks stop."""
     held = []

@@ -20,6 +20,7 @@ from swarm.plan.services.successor import (
     get_inherited_restarts,
     make_task_creation_change,
 )
+from swarm.plan.services.takeover import may_take_over
 from swarm.plan.volumes.placement import is_on_sole_primary
 from swarm.plan.volumes.ties import NodeTie, describe_tied_data, find_required_tie, format_release_advice
 
@@ -42,7 +43,7 @@ def replace_moving_tasks(
     has_replacement: bool,
     repair: SlotRepair,
 ) -> None:
-    """Start replacements for tasks that must move, and stop each old task once its replacement is running.
+    """Start replacements for tasks that must move, and stop each old task once its replacement may take over.
 
     If the node recovers before that, it keeps its task. A running task with an older spec cannot replace a task with
     the current spec: an update tries each slot only once, so dropping the update's task here would leave the slot
@@ -54,7 +55,7 @@ def replace_moving_tasks(
     for task in reversed(moving_tasks):
         code, cause = _get_move_reason(ctx, task)
         successors = fresh if ctx.is_clean(task) else usable_tasks
-        if any(successor.status.state is TaskState.RUNNING for successor in successors) or (
+        if any(may_take_over(ctx, successor, task) for successor in successors) or (
             successors and task.status.state < TaskState.RUNNING
         ):
             repair.stop(task, code, f"{cause}; {shorten_id(successors[-1].id)} is active in the same slot")

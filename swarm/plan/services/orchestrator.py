@@ -170,6 +170,7 @@ class Orchestrator(ABC):
                 or (after.node_id != before.node_id and after.node_id in memory.unwell)
                 or (state <= TaskState.PENDING and after.status.error != before.status.error)
                 or after.status.prefetch != before.status.prefetch
+                or after.status.readiness != before.status.readiness
                 or after.status.writer_conflict != before.status.writer_conflict
                 # A prepared successor may be waiting for a live task to stop (see `is_ready_to_take_over`).
                 or (before.status.state < state and state is after.desired)

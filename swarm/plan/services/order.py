@@ -8,13 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from swarm.model.ids import Instant
 from swarm.model.objects import Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import TaskOrigin, TaskState, UpdateOrder
 from swarm.model.volumes.data_paths import list_written_paths
 from swarm.model.volumes.writers import WriterConflictKind
+from swarm.plan.scheduler.by_tie import fits_only_instead_of
 from swarm.plan.services.context import NodeCondition, ServiceContext
+from swarm.plan.services.keys import get_slot_id, make_slot_key
+from swarm.plan.services.slots import must_wait_for_stop
 from swarm.plan.volumes.exclusive import ReportedPath, is_bystander, list_slot_paths
+
+ROOM_RECHECK_S = 2.0
+"""Seconds between checks of whether an update's task has to wait for room."""
 
 
 def describe_overlap_ban(ctx: ServiceContext, task: Task, successor: Task | None = None) -> str:
@@ -28,12 +35,34 @@ def describe_overlap_ban(ctx: ServiceContext, task: Task, successor: Task | None
 
 def may_update_start_first(ctx: ServiceContext, task: Task) -> bool:
     """Return True if the current update or rollback keeps this outdated task until its successor runs."""
-    return ctx.update_config.order is UpdateOrder.START_FIRST and not describe_overlap_ban(ctx, task)
+    return ctx.update_config.order is UpdateOrder.START_FIRST and not _explain_stop_first(ctx, task)
+
+
+def _explain_stop_first(ctx: ServiceContext, task: Task, successor: Task | None = None) -> str:
+    """Return why a start-first update stops this task first, or an empty string."""
+    if ban := describe_overlap_ban(ctx, task, successor):
+        return ban
+    if ctx.update_config.is_order_automatic and task.status.image_volumes:  # the spec does not show this mount
+        return f"its image declares the volume {task.status.image_volumes[0]}"
+    return "no node has room for both" if successor is not None and needs_room_of(ctx, successor, task) else ""
+
+
+def needs_room_of(ctx: ServiceContext, successor: Task, task: Task) -> bool:
+    """Return True if the order is automatic, and `successor` has found no node but would fit in place of `task`."""
+    is_refused = successor.status.state <= TaskState.PENDING and bool(successor.status.error)
+    if not ctx.update_config.is_order_automatic or not is_refused or ctx.is_halted:
+        return False
+    # Room that a stopping task or a trial still takes is about to become free.
+    slots = ctx.view.slots_of_service(task.service_id).values()
+    if task.slot and any(sum(it.is_on_node and must_wait_for_stop(ctx, it) for it in tasks) > 1 for tasks in slots):
+        ctx.draft.wake_at(make_slot_key(task.service_id, get_slot_id(task)), Instant(ctx.now + ROOM_RECHECK_S))
+        return False
+    return fits_only_instead_of(ctx.view, ctx.spec, task)
 
 
 def format_order_note(ctx: ServiceContext, task: Task, successor: Task | None = None) -> str:
     """Return the text to append to a task's reason if the update departs from start-first, or an empty string."""
-    ban = describe_overlap_ban(ctx, task, successor) if ctx.update_config.order is UpdateOrder.START_FIRST else ""
+    ban = _explain_stop_first(ctx, task, successor) if ctx.update_config.order is UpdateOrder.START_FIRST else ""
     return ban and f"; stop-first, because {ban}"
 
 

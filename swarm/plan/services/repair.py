@@ -28,6 +28,7 @@ from swarm.plan.services.order import (
     format_order_note,
     is_ready_to_take_over,
     may_update_start_first,
+    needs_room_of,
 )
 from swarm.plan.services.readiness import await_image
 from swarm.plan.services.restart import (
@@ -43,10 +44,12 @@ from swarm.plan.services.successor import (
     SlotRepair,
     choose_replacement_revision,
     get_inherited_restarts,
+    is_last_good_version,
     make_task_creation_change,
     promote_task,
     schedule_loss_wakeup,
 )
+from swarm.plan.services.takeover import may_take_over, withdraw_new_version
 
 FAILURE_STATES = (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
 """The terminal task states that count as failures during an update. A task that terminated because its node left or was
@@ -76,6 +79,8 @@ def compute_repair(ctx: ServiceContext, slot: Slot) -> SlotRepair:
     """Return the changes that the slot needs now. A global service's task is never moved to another node, even if its
     node is drained or lost.
     """
+    if withdrawal := withdraw_new_version(ctx, slot):
+        return withdrawal
     work = SlotRepair()
     if (incumbent := find_incumbent(ctx, slot)) and not (
         must_leave_node(ctx, incumbent) and can_hand_over(ctx, incumbent)
@@ -125,7 +130,8 @@ def replace_terminated_tasks(
     fresh = any(ctx.is_clean(task) for task in usable_tasks)
     replaced = False
     for task in reversed(terminated_tasks):
-        if fresh or replaced or (usable_tasks and not ctx.is_clean(task)):
+        is_covered = fresh or (usable_tasks and not ctx.is_clean(task))
+        if replaced or (is_covered and not _is_needed_beside(ctx, task, usable_tasks)):
             repair.stop(
                 task, ReasonCode.SURPLUS, f"{describe_termination(task)}; another task is active in the same slot"
             )
@@ -136,6 +142,16 @@ def replace_terminated_tasks(
             replaced = restart_task(ctx, slot, task, repair)
         repair.ended.append(task)
     return replaced
+
+
+def _is_needed_beside(ctx: ServiceContext, task: Task, usable_tasks: list[Task]) -> bool:
+    """Return True if a site's old task must be restarted although its slot has a task of the new version."""
+    return (
+        all(ctx.is_clean(other) and not other.is_ready for other in usable_tasks)
+        and is_last_good_version(ctx, task)
+        and choose_replacement_revision(ctx, task) == task.revision
+        and may_update_start_first(ctx, task)
+    )
 
 
 def defer_replacement_for_restart_delay(ctx: ServiceContext, slot: Slot, ended_task: Task) -> bool:
@@ -194,8 +210,8 @@ def restart_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
 def stop_surplus_tasks(ctx: ServiceContext, usable_tasks: list[Task], repair: SlotRepair) -> list[Task]:
     """Stop the slot's surplus tasks, and return the tasks that are kept.
 
-    One task with the current spec is kept. One task with an older spec is also kept, until the up-to-date task is
-    running.
+    One task with the current spec is kept. One task with an older spec is also kept, until the up-to-date task may
+    take over.
 
     If the new task of a start-first update cannot be scheduled alongside the old task, changing the update order to
     stop-first lets the update proceed.
@@ -205,7 +221,7 @@ def stop_surplus_tasks(ctx: ServiceContext, usable_tasks: list[Task], repair: Sl
     fresh = [task for task in usable_tasks if ctx.is_clean(task)]
     stale = [task for task in usable_tasks if task not in fresh]
     best, old = select_task_to_keep(fresh), select_task_to_keep(stale)
-    if best is not None and (best.status.state is TaskState.RUNNING or _may_stop_for_step(ctx, best, stale, repair)):
+    if best is not None and _may_stop_outdated_tasks(ctx, best, stale, repair):
         code, word = (ReasonCode.ROLLED_BACK, "rolled back") if ctx.rolling_back else (ReasonCode.UPDATED, "updated")
         outcome = "is running in the same slot" if best.status.state is TaskState.RUNNING else "replaces this task"
         for task in stale:
@@ -215,6 +231,12 @@ def stop_surplus_tasks(ctx: ServiceContext, usable_tasks: list[Task], repair: Sl
         if survivor is not None:
             stop_other_tasks(survivor, others, repair)
     return [survivor for survivor in (best, old) if survivor is not None]
+
+
+def _may_stop_outdated_tasks(ctx: ServiceContext, new: Task, old_tasks: list[Task], repair: SlotRepair) -> bool:
+    if new.status.state is TaskState.RUNNING:
+        return all(may_take_over(ctx, new, task) for task in old_tasks)
+    return _may_stop_for_step(ctx, new, old_tasks, repair)
 
 
 def stop_other_tasks(kept_task: Task, tasks: Iterable[Task], repair: SlotRepair) -> None:
@@ -276,7 +298,7 @@ def _may_stop_for_step(ctx: ServiceContext, step: Task, old_tasks: list[Task], r
     if not ctx.is_halted and any(is_ready_to_take_over(ctx, step, task) for task in old_tasks):
         return True
     running = [] if step.node_id else [task for task in old_tasks if task.is_up]
-    starts_first = all(may_update_start_first(ctx, task) for task in old_tasks)
+    starts_first = all(may_update_start_first(ctx, task) and not needs_room_of(ctx, step, task) for task in old_tasks)
     if step.origin is not TaskOrigin.UPDATE or must_outlast_placement(
         ctx.view, ctx.spec, running, starts_first=starts_first
     ):
@@ -289,14 +311,20 @@ def _may_stop_for_step(ctx: ServiceContext, step: Task, old_tasks: list[Task], r
 
 
 def select_task_to_keep(tasks: list[Task]) -> Task | None:
-    """Choose which of several equivalent tasks to keep. Return the newest running task or, if no task is running, the
-    task that is closest to running.
+    """Choose which of several equivalent tasks to keep. Return the newest ready task, else the newest running one, else
+    the one that is closest to running.
     """
     if not tasks:
         return None
     runs = [task.status.state is TaskState.RUNNING for task in tasks]
     ranked = [
-        (runs[position], task.desired >= TaskState.RUNNING, 0 if runs[position] else task.status.state, position)
+        (
+            runs[position],
+            task.is_ready,
+            task.desired >= TaskState.RUNNING,
+            0 if runs[position] else task.status.state,
+            position,
+        )
         for position, task in enumerate(tasks)
     ]
     return tasks[max(ranked)[-1]]

@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from swarm.classes import frozen
 from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.objects import Task
+from swarm.model.readiness import compute_request_drain_s
 from swarm.model.specs import ContainerSpec, ProcessSpec, RestartPolicy, ServiceSpec
 from swarm.model.states import RestartCondition, TaskOrigin, TaskState
 
@@ -138,20 +139,24 @@ def compute_restart_count(ended_task: Task, revision: RevisionNumber, policy: Re
 def compute_old_task_timeout_s(spec: ServiceSpec | None) -> float:
     """Return how many seconds a replacement waits for a task with this spec to stop.
 
-    The timeout is at least a minute, and is extended for a longer stop grace period so that the two tasks do not
-    overlap. For an at-most-one task, the wait is unlimited.
+    The timeout is at least a minute, and is extended for open requests and a longer stop grace period so that the two
+    tasks do not overlap. For an at-most-one task, the wait is unlimited.
     """
     if spec is not None and spec.at_most_one:
         return UNLIMITED_TIMEOUT_S
     grace_s = (
         spec.task.runtime.stop_grace_s if spec and isinstance(spec.task.runtime, ProcessSpec | ContainerSpec) else None
     )
-    return max(OLD_TASK_STOP_TIMEOUT_S, grace_s + STOP_TIMEOUT_MARGIN_S if grace_s else 0.0)
+    drain_s = 0.0 if spec is None else compute_request_drain_s(spec)
+    return drain_s + max(OLD_TASK_STOP_TIMEOUT_S, grace_s + STOP_TIMEOUT_MARGIN_S if grace_s else 0.0)
 
 
 def describe_termination(task: Task) -> str:
-    """Describe how a task terminated, for use in the reason text of later decisions."""
+    """Describe how a task terminated, or why it is unreachable, for use in the reason text of later decisions."""
     status = task.status
+    is_stopped_or_running = status.state in (TaskState.RUNNING, TaskState.SHUTDOWN)
+    if status.readiness is not None and status.readiness.is_overdue and is_stopped_or_running:
+        return status.readiness.describe()
     word = {
         TaskState.COMPLETE: "completed",
         TaskState.FAILED: "failed",

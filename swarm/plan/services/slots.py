@@ -158,6 +158,8 @@ class RemovalCandidate:
     steady: bool
     """Whether the slot has exactly one task, on a healthy node."""
     data: OriginalDataClaim = OriginalDataClaim.NONE
+    serves_site: bool = False
+    """Whether the slot has a ready task behind a route, on a node that is not lost."""
 
 
 def build_removal_candidate(ctx: ServiceContext, slot_number: int, tasks: Iterable[Task]) -> RemovalCandidate:
@@ -168,8 +170,11 @@ def build_removal_candidate(ctx: ServiceContext, slot_number: int, tasks: Iterab
     current = [task for task in tasks if task.is_live] or tasks[-1:]
     node = current[0].node_id
     steady = len(current) == 1 and bool(node) and ctx.get_task_node_condition(current[0]) is NodeCondition.FINE
-    runs = any(task.is_up for task in current)
-    return RemovalCandidate(slot_number, node, runs, steady, _compute_data_claim(ctx, tasks, current))
+    runs = any(task.is_ready for task in current)
+    serves_site = bool(ctx.spec.routes) and any(
+        task.is_ready and ctx.get_task_node_condition(task) is not NodeCondition.LOST for task in current
+    )
+    return RemovalCandidate(slot_number, node, runs, steady, _compute_data_claim(ctx, tasks, current), serves_site)
 
 
 def _compute_data_claim(ctx: ServiceContext, tasks: Sequence[Task], current_tasks: Sequence[Task]) -> OriginalDataClaim:
@@ -219,7 +224,7 @@ def choose_slots_to_remove(candidates: Collection[RemovalCandidate], surplus: in
     order is total: it does not depend on the input order, and removing some slots does not change which come next.
 
     The slot with the original data is removed last, whatever its condition. An outage until its node returns is better
-    than silently continuing with another replica's data.
+    than silently continuing with another replica's data. Without such data, a slot that keeps a site up is removed last.
     """
     is_long = len(candidates) >= SLOTS_RANKED_PER_TURN_MAX
     if is_long:
@@ -229,6 +234,8 @@ def choose_slots_to_remove(candidates: Collection[RemovalCandidate], surplus: in
         key=lambda candidate: (candidate.data, -candidate.number),
         default=None,
     )
+    sites = (candidate for candidate in candidates if candidate.serves_site)
+    original = original or min(sites, key=lambda candidate: (not candidate.steady, candidate.number), default=None)
     running = sorted(
         [candidate for candidate in candidates if candidate.runs and candidate is not original], key=_get_slot_number
     )

@@ -12,14 +12,16 @@ from swarm.model.ids import Slot as Number
 from swarm.model.objects import NEVER, Task
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.prefetch import PrefetchRequest
+from swarm.model.readiness import list_routed_ports
 from swarm.model.states import TaskOrigin, TaskState
 from swarm.model.store.references import find_missing_references
+from swarm.model.update_order import can_overlap
 from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.nodes.leases import get_strictest_spec
 from swarm.plan.services.context import ServiceContext, make_task_reason
 from swarm.plan.services.handover import find_incumbent
 from swarm.plan.services.keys import list_slot_tasks
-from swarm.plan.services.order import has_exclusive_data, list_network_writers, needs_standby
+from swarm.plan.services.order import has_exclusive_data, list_network_writers, may_update_start_first, needs_standby
 from swarm.plan.services.restart import compute_old_task_timeout_s
 from swarm.plan.services.slots import Slot, is_still_stopping, make_stop_change, must_wait_for_stop
 
@@ -71,6 +73,7 @@ def make_task_creation_change(
     number, spec = (service.revision, ctx.spec) if stored is None else (stored.number, stored.spec)
     blockers = [task for task in (*slot.tasks, *slot.leaving) if is_still_stopping(ctx, task)]
     blockers += [task for task in stopping if must_wait_for_stop(ctx, task)]
+    blockers = [task for task in blockers if not _may_start_beside(ctx, task)]
     blockers += list_network_writers(ctx, (*slot.tasks, *slot.leaving))
     if start_after > now:
         ctx.draft.wake_at(slot.key, start_after)
@@ -116,10 +119,12 @@ def choose_replacement_revision(ctx: ServiceContext, task: Task) -> RevisionNumb
     """Return the revision of the task that replaces `task` after a failure or a move.
 
     This is normally the current revision. If that revision is known not to start, because the update is waiting for a
-    dependency or could not pull its image, the task's own revision keeps the slot serving.
+    dependency or could not pull its image, the task's own revision keeps the slot serving. So it does for a site whose
+    new version has not worked.
     """
     status, spec = ctx.service.update_status, ctx.spec_of(task)
     is_blocked = ctx.awaits_dependencies or (status is not None and status.is_image_missing)
+    is_blocked = is_blocked or is_last_good_version(ctx, task)
     if ctx.is_job or not is_blocked or ctx.is_clean(task):
         return ctx.service.revision
     # The old revision must not use a secret that was removed, or bring back an option that an admin has taken away.
@@ -128,6 +133,27 @@ def choose_replacement_revision(ctx: ServiceContext, task: Task) -> RevisionNumb
     # The enforcer applies the current constraints to every task, and would reject one that was placed by the old ones.
     is_placed_alike = set(ctx.spec.task.placement.constraints) <= set(spec.task.placement.constraints)
     return task.revision if is_placed_alike else ctx.service.revision
+
+
+def is_last_good_version(ctx: ServiceContext, task: Task) -> bool:
+    """Return True if the task is an outdated one behind a route, and the update is paused or has no ready task yet.
+
+    A task that was asked to stop is excluded, because the new version may have changed its data since.
+    """
+    if not (task.is_live and (ctx.is_halted or ctx.is_updating) and list_routed_ports(ctx.spec_of(task))):
+        return False
+    if ctx.is_job or ctx.is_clean(task):
+        return False
+    tasks = ctx.view.tasks_of_service(task.service_id)
+    has_worked = any(other.status.was_ready and other.revision == task.revision for other in tasks)
+    return ctx.is_halted or (has_worked and not any(other.is_ready and ctx.is_clean(other) for other in tasks))
+
+
+def _may_start_beside(ctx: ServiceContext, stopping_task: Task) -> bool:
+    """Return True if a site's next task need not wait for this one, whose open requests may take half a minute."""
+    return (
+        can_overlap(ctx.spec) and can_overlap(ctx.spec_of(stopping_task)) and may_update_start_first(ctx, stopping_task)
+    )
 
 
 def choose_vacant_slot_revision(ctx: ServiceContext, slot: Slot) -> RevisionNumber:
@@ -152,7 +178,7 @@ def promote_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
     # The time that an update's task spent pending does not count toward the old task's stop timeout.
     since = max(task.created_at, task.status.applied_at) if task.origin is TaskOrigin.UPDATE else task.created_at
     overdue_at = NEVER
-    for other in stopping:
+    for other in (it for it in stopping if not _may_start_beside(ctx, it)):
         timeout_s = compute_old_task_timeout_s(get_strictest_spec(ctx.view, other))
         overdue_at = max(overdue_at, Instant(since + timeout_s))
         schedule_loss_wakeup(ctx, slot, other)

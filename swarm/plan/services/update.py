@@ -2,7 +2,7 @@
 
 Pure; called by the orchestrators. All the state of an update is in the store: the service's `update_status` (state,
 number of slots to replace, failures so far), the dirty slots, and the tasks that the update created (`origin` UPDATE).
-The newest such task in a slot is the slot's *step*. A step is in progress until its task is running or has terminated,
+The newest such task in a slot is the slot's *step*. A step is in progress until its task is ready or has terminated,
 and for `delay_s` after that. A new leader therefore continues an update, including its failure count, instead of
 starting over.
 
@@ -98,8 +98,10 @@ class UpdateStep:
 
 
 def is_update_task_starting(task: Task) -> bool:
-    """Return True if the task was created by an update and is not running yet."""
-    return task.status.state < TaskState.RUNNING and task.origin is TaskOrigin.UPDATE and task.is_live
+    """Return True if the task was created by an update and is not ready yet."""
+    if task.origin is not TaskOrigin.UPDATE or not task.is_live:
+        return False
+    return task.status.state < TaskState.RUNNING or (task.is_up and task.status.is_unready)
 
 
 def counts_toward_parallelism(ctx: ServiceContext, task: Task) -> bool:
@@ -109,7 +111,7 @@ def counts_toward_parallelism(ctx: ServiceContext, task: Task) -> bool:
     """
     if task.origin is not TaskOrigin.UPDATE:
         return False
-    if is_update_task_starting(task):
+    if is_update_task_starting(task) and not task.is_unreachable:
         return True
     delay_s = ctx.update_config.delay_s
     return ctx.correct_for_skew(get_end_time(task), delay_s) + delay_s > ctx.now and ctx.is_clean(task)
@@ -175,10 +177,13 @@ def plan_update(
     under_way = status.state in ACTIVE_UPDATE_STATES
     config = ctx.update_config
     pending: list[Slot] = []
+    unreachable: list[Task] = []
     busy, ran_at_max = len(rollout.busy), rollout.ran_at_max
     for slot in slots:
         latest = _find_update_task(ctx, slot)
-        if latest is not None and latest.is_live and latest.status.state < TaskState.RUNNING:
+        if latest is not None and latest.is_unreachable:
+            unreachable.append(latest)
+        elif latest is not None and is_update_task_starting(latest):
             busy += 1
             continue
         if latest is not None:
@@ -198,12 +203,13 @@ def plan_update(
     if is_image_missing:
         after = evolve(after, is_image_missing=True)
     failures = _find_failed_update_tasks(ctx, ended_tasks, config) if under_way else []
-    if failures:
-        after = evolve(after, failed=after.failed + len(failures))
-        if after.failed / max(after.total, 1) > config.max_failure_ratio:
-            text = f"task {shorten_id(failures[0].id)} {describe_termination(failures[0])}"
-            after = evolve(after, waits_for="", dependency_failure="")  # only the user may resume the update
-            return UpdateStep(changes=_apply_failure_action(ctx, after, text, config.failure_action))
+    after = evolve(after, failed=after.failed + len(failures)) if failures else after
+    # An unreachable task does not end, so it could not be counted just once. It fails the update whatever the ratio.
+    causes = failures if after.failed / max(after.total, 1) > config.max_failure_ratio else []
+    if causes := causes or (unreachable if under_way and can_fail(config) else []):
+        text = f"task {shorten_id(causes[0].id)} {describe_termination(causes[0])}"
+        after = evolve(after, waits_for="", dependency_failure="")  # only the user may resume the update
+        return UpdateStep(changes=_apply_failure_action(ctx, after, text, config.failure_action))
     if dirty and after.dependency_failure and after.checked_revision == ctx.service.revision and can_fail(config):
         due = Instant(ctx.correct_for_skew(after.started_at, DEPENDENCY_FAILURE_GRACE_S) + DEPENDENCY_FAILURE_GRACE_S)
         if due <= ctx.now:
@@ -274,7 +280,7 @@ def _find_update_task(ctx: ServiceContext, slot: Slot) -> Task | None:
 
 
 def _find_failed_update_tasks(ctx: ServiceContext, ended_tasks: list[Task], config: UpdateConfig) -> list[Task]:
-    """Return the tasks in `ended_tasks` that were created by the update and terminated within `monitor_s` of starting.
+    """Return the tasks in `ended_tasks` that were created by the update and terminated within `monitor_s` of being ready.
 
     Each termination is handled only once, so no failure is counted twice.
     """
@@ -286,8 +292,18 @@ def _find_failed_update_tasks(ctx: ServiceContext, ended_tasks: list[Task], conf
         if task.origin is TaskOrigin.UPDATE
         and ctx.is_clean(task)
         and task.status.state in FAILURE_STATES
-        and (not task.status.running_at or get_end_time(task) - task.status.running_at <= config.monitor_s)
+        and _compute_ready_time_s(task) <= config.monitor_s
     ]
+
+
+def _compute_ready_time_s(ended_task: Task) -> float:
+    """Return the number of seconds for which a task had been ready when it terminated."""
+    status = ended_task.status
+    if not status.running_at or status.is_unready:
+        return 0.0
+    return (
+        get_end_time(ended_task) - status.running_at if status.readiness is None else status.at - status.readiness.since
+    )
 
 
 # --- status transitions --------------------------------------------------------------------------------------------

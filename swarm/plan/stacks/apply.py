@@ -19,7 +19,7 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Revision, Service, UpdateStatus
-from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, Labels, ServiceSpec
+from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, Labels, ServiceSpec, UpdateConfig
 from swarm.model.specs.services import is_job
 from swarm.model.stacks import (
     BACKUP_STEP_KIND,
@@ -327,7 +327,9 @@ def _mark_restored_service(view: StoreView, service: Service, before: Service | 
         service = evolve(service, previous=before.revision)
     # Without a `rollback_config`, the `update_config` applies. The default for rollbacks is stop-first, which would
     # interrupt a service that was configured to update without downtime.
-    if before is None or service.spec.rollback is None or can_keep_tasks(before.spec, service.spec):
+    rollback = service.spec.rollback
+    is_default = rollback is None or rollback == UpdateConfig(order=rollback.order, is_order_automatic=True)
+    if before is None or is_default or can_keep_tasks(before.spec, service.spec):
         return service
     status = UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=now, message="the stack is being rolled back")
     return evolve(service, update_status=status)

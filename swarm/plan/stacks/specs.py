@@ -18,6 +18,7 @@ from swarm.model.objects import make_name_key
 from swarm.model.published_ports import inherit_port_assignments
 from swarm.model.specs import LATEST_FILE_NUMBER, ContainerSpec, FileReference, Route, ServiceSpec
 from swarm.model.states import EndpointMode
+from swarm.model.update_order import resolve_update_order
 from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.services.operational_state import keep_current_replicas as keep_current_replicas
 from swarm.plan.services.operational_state import keep_pause_and_count, strip_pause_and_count
@@ -54,7 +55,7 @@ def merge_with_stored_spec(stored: ServiceSpec, desired: ServiceSpec, stale_file
         endpoint_mode=mode,
         at_most_one=is_alone,
     )
-    return keep_operational_state(merged, stored)
+    return keep_operational_state(resolve_update_order(merged, stored), stored)
 
 
 def keep_file_versions(desired: ServiceSpec, stored: ServiceSpec, stale_files: Collection[str] = ()) -> ServiceSpec:

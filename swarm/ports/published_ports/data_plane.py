@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Protocol
 
@@ -11,8 +11,9 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeNumber
+from swarm.model.readiness import Listener
 from swarm.plan.published_ports.elements import NftMapContent
-from swarm.plan.published_ports.entries import PortKey
+from swarm.plan.published_ports.entries import PortKey, PortMapping
 from swarm.plan.published_ports.stale_flows import FlowTarget
 from swarm.ports.network.tools import LinkError
 
@@ -97,6 +98,23 @@ class DataPlane(Protocol):
 
     async def is_listening(self, address: str, port: int) -> bool:
         """Return True if the address accepts TCP connections. Opens one and closes it immediately."""
+        ...
+
+    async def is_responding(self, address: str, port: int, host: str) -> bool:
+        """Return True if the address reacts to `OPTIONS *` for this host, with any response or by closing the connection.
+
+        That request names no resource (RFC 9110, section 9.3.7), and a server that speaks only HTTP/2 rejects it at once.
+        """
+        ...
+
+    async def list_listeners(self, pid: int) -> Sequence[Listener]:
+        """Return the listening TCP sockets in the network namespace of a process, as far as the host can see them."""
+        ...
+
+    async def has_open_connections(self, address: str, ports: Sequence[PortMapping]) -> bool:
+        """Return True if a connection through one of these mesh ports to the local task at `address` is established.
+        An empty address stands for a task that listens on the host's addresses.
+        """
         ...
 
     async def delete_flows(self, targets: AbstractSet[FlowTarget]) -> None:

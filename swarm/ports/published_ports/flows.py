@@ -1,20 +1,34 @@
-"""Deletes flows from the conntrack table, so that their next packet is translated by the current rules. Needs root."""
+"""Looks up flows in the conntrack table, and deletes them so that their next packet is translated anew. Needs root."""
 
 from __future__ import annotations
 
 import socket
+import struct
+from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
 
+from swarm.plan.published_ports.entries import PortMapping
 from swarm.plan.published_ports.stale_flows import ANY_UDP_PORT, FlowTarget
 from swarm.ports.network import netlink
-from swarm.ports.network.netlink import CONNTRACK, NetlinkMessage, pack_nested, pack_u32, parse_attributes
+from swarm.ports.network.netlink import (
+    CONNTRACK,
+    NetlinkMessage,
+    pack_attribute,
+    pack_nested,
+    pack_u32,
+    parse_attributes,
+)
 
 _GET, _DELETE = CONNTRACK << 8 | 1, CONNTRACK << 8 | 2
 _ORIGINAL, _REPLY = 1, 2
 """The attributes for a flow's original and reply directions."""
 _ADDRESSES, _PROTOCOL = 1, 2
 _SOURCE_ATTRIBUTE_BY_FAMILY = {socket.AF_INET: 1, socket.AF_INET6: 3}
-_PROTOCOL_NUMBER, _SOURCE_PORT = 1, 2
+_PROTOCOL_NUMBER, _SOURCE_PORT, _DESTINATION_PORT = 1, 2, 3
+_PROTOCOL_INFO, _TCP_INFO, _TCP_STATE = 4, 1, 1
+_TCP_ESTABLISHED = b"\x03"
+_FILTER, _FILTER_REPLY_FIELDS = 25, 2
+_MATCH_SOURCE, _MATCH_PROTOCOL, _MATCH_SOURCE_PORT = 1 << 0, 1 << 3, 1 << 4
 _STATUS, _STATUS_MASK = 3, 26
 _SEEN_REPLY_FLAG = 2
 _UNREPLIED_FILTER = pack_u32(_STATUS, 0) + pack_u32(_STATUS_MASK, _SEEN_REPLY_FLAG)
@@ -28,6 +42,47 @@ _UNREPLIED_TCP = b"new"
 """The value that takes the place of the port in an (address, port) lookup key to match TCP connections that have
 received no reply. If a port number is appended, the key matches only that port; otherwise it matches all ports.
 """
+
+
+def has_established_flow(address: str, ports: Iterable[PortMapping]) -> bool:
+    """Return True if a TCP connection to one of the mesh ports is established, and was translated to its target port at
+    the IPv4 `address`. An empty address matches any. This scans the conntrack table, so call it in a thread.
+    """
+    source = socket.inet_aton(address) if address else b""
+    for port in ports:
+        published, target = port.published.to_bytes(2, "big"), port.target.to_bytes(2, "big")
+        request = NetlinkMessage(_GET, _build_reply_filter(source, target))
+        with netlink.open_socket() as link:
+            listing = netlink.send_request(link, socket.AF_INET, request, netlink.DUMP)
+            if any(_is_established(parse_attributes(flow.body), published, source, target) for flow in listing):
+                return True
+    return False
+
+
+def _build_reply_filter(source: bytes, source_port: bytes) -> bytes:
+    """Return the filter for the TCP flows whose replies come from this address, if any, and port. Kernels before 5.8
+    ignore the filter and list all flows.
+    """
+    protocol = pack_attribute(_PROTOCOL_NUMBER, bytes([socket.IPPROTO_TCP])), pack_attribute(_SOURCE_PORT, source_port)
+    addresses = (
+        pack_nested(_ADDRESSES, pack_attribute(_SOURCE_ATTRIBUTE_BY_FAMILY[socket.AF_INET], source)) if source else b""
+    )
+    fields = _MATCH_PROTOCOL | _MATCH_SOURCE_PORT | (_MATCH_SOURCE if source else 0)
+    return pack_nested(_REPLY, addresses, pack_nested(_PROTOCOL, *protocol)) + pack_nested(
+        _FILTER, pack_attribute(_FILTER_REPLY_FIELDS, struct.pack("=I", fields))
+    )
+
+
+def _is_established(flow: dict[int, bytes], destination_port: bytes, source: bytes, source_port: bytes) -> bool:
+    tcp = parse_attributes(parse_attributes(flow.get(_PROTOCOL_INFO, b"")).get(_TCP_INFO, b""))
+    if tcp.get(_TCP_STATE) != _TCP_ESTABLISHED:
+        return False
+    original, reply = parse_attributes(flow[_ORIGINAL]), parse_attributes(flow[_REPLY])
+    return (
+        parse_attributes(original[_PROTOCOL])[_DESTINATION_PORT] == destination_port
+        and parse_attributes(reply[_PROTOCOL])[_SOURCE_PORT] == source_port
+        and source in (b"", parse_attributes(reply[_ADDRESSES])[_SOURCE_ATTRIBUTE_BY_FAMILY[socket.AF_INET]])
+    )
 
 
 def delete_conntrack_flows(targets: AbstractSet[FlowTarget]) -> int:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 
+from swarm.model.readiness import Listener
 from swarm.plan.published_ports.elements import NftMapContent
-from swarm.plan.published_ports.entries import PortKey
+from swarm.plan.published_ports.entries import PortKey, PortMapping
 from swarm.plan.published_ports.stale_flows import FlowTarget
 from swarm.ports.published_ports.data_plane import DataPlane, MeshTopology
 from swarm.ports.published_ports.relay_plane import RelayPlane
@@ -60,6 +61,15 @@ class HostDataPlane:
 
     async def is_listening(self, address: str, port: int) -> bool:
         return await self._current_plane.is_listening(address, port)
+
+    async def is_responding(self, address: str, port: int, host: str) -> bool:
+        return await self._current_plane.is_responding(address, port, host)
+
+    async def list_listeners(self, pid: int) -> Sequence[Listener]:
+        return await self._current_plane.list_listeners(pid)
+
+    async def has_open_connections(self, address: str, ports: Sequence[PortMapping]) -> bool:
+        return await self._current_plane.has_open_connections(address, ports)
 
     async def delete_flows(self, targets: AbstractSet[FlowTarget]) -> None:
         await self._current_plane.delete_flows(targets)

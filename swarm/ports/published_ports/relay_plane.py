@@ -5,14 +5,15 @@ forwards client traffic to other nodes instead.
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 
 import trio
 
+from swarm.model.readiness import Listener
 from swarm.model.states import PortProtocol
 from swarm.plan.published_ports.elements import NftElement, NftMapContent
-from swarm.plan.published_ports.entries import PortKey
+from swarm.plan.published_ports.entries import PortKey, PortMapping
 from swarm.plan.published_ports.relay_targets import HIDDEN_PROTOCOL, UNREACHABLE_REASON, compute_relay_targets
 from swarm.plan.published_ports.stale_flows import FlowTarget
 from swarm.ports.published_ports.data_plane import MeshTopology
@@ -76,6 +77,17 @@ class RelayPlane:
         """Return True without probing, since no task on this node serves published ports."""
         await trio.lowlevel.checkpoint()
         return True
+
+    async def is_responding(self, address: str, port: int, host: str) -> bool:
+        return await self.is_listening(address, port)
+
+    async def list_listeners(self, pid: int) -> Sequence[Listener]:
+        await trio.lowlevel.checkpoint()
+        return ()
+
+    async def has_open_connections(self, address: str, ports: Sequence[PortMapping]) -> bool:
+        await trio.lowlevel.checkpoint()
+        return False
 
     async def delete_flows(self, targets: AbstractSet[FlowTarget]) -> None:
         """Do nothing, since the relay switches destinations as soon as the elements change."""

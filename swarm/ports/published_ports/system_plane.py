@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import logging
 import socket
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from ipaddress import ip_address
@@ -18,9 +18,10 @@ import trio
 from attrs import evolve
 
 from swarm.model.addresses.published_ports import MESH_SUBNET, MESH_TABLE_NAME
+from swarm.model.readiness import Listener
 from swarm.model.states import PortProtocol
 from swarm.plan.published_ports.elements import NftMap, NftMapContent, build_nft_transaction
-from swarm.plan.published_ports.entries import PortKey
+from swarm.plan.published_ports.entries import PortKey, PortMapping
 from swarm.plan.published_ports.rules import build_mesh_rules, build_mesh_teardown
 from swarm.plan.published_ports.stale_flows import LOCAL_ADDRESSES, FlowTarget, find_stale_flow_targets
 from swarm.ports import threads
@@ -33,7 +34,8 @@ from swarm.ports.published_ports import machine_settings, mesh_links
 from swarm.ports.published_ports.data_plane import MeshOwnedByOtherNode, MeshTopology
 from swarm.ports.published_ports.elements import change_elements
 from swarm.ports.published_ports.flow_guard import FlowGuard
-from swarm.ports.published_ports.flows import delete_conntrack_flows
+from swarm.ports.published_ports.flows import delete_conntrack_flows, has_established_flow
+from swarm.ports.published_ports.listeners import read_listeners
 from swarm.ports.published_ports.mesh_firewalls import MeshFirewalls
 from swarm.ports.published_ports.relay_process import RelayProcess
 from swarm.ports.published_ports.reservations import HostPortReservations, ProtocolPort
@@ -49,6 +51,8 @@ SUPPORT_CHECK_TIMEOUT_S = 10.0
 """Seconds that a starting node waits for the host to validate the rules."""
 CONNECT_TIMEOUT_S = 1.0
 """Seconds after which a task that has not accepted a connection is considered not ready."""
+RESPONSE_TIMEOUT_S = 10.0
+"""Seconds for which one probe waits for a starting task's first response."""
 CHECKS_PER_FULL_CHECK = 6
 """The number of integrity checks between full checks. Routes are verified only in a full check, because verifying them
 requires running external commands.
@@ -175,6 +179,27 @@ class SystemDataPlane:
             async with await trio.open_tcp_stream(address, port):
                 return True
         return False
+
+    async def is_responding(self, address: str, port: int, host: str) -> bool:
+        request = f"OPTIONS * HTTP/1.1\r\nHost: {host}\r\nUser-Agent: swarm-readiness\r\nConnection: close\r\n\r\n"
+        with trio.move_on_after(CONNECT_TIMEOUT_S) as waiting, suppress(OSError):
+            async with await trio.open_tcp_stream(address, port) as stream:
+                waiting.relative_deadline = RESPONSE_TIMEOUT_S
+                with suppress(trio.BrokenResourceError):
+                    await stream.send_all(request.encode())
+                    await stream.receive_some()
+                return True
+        return False
+
+    async def list_listeners(self, pid: int) -> Sequence[Listener]:
+        return await threads.run_sync(read_listeners, pid)
+
+    async def has_open_connections(self, address: str, ports: Sequence[PortMapping]) -> bool:
+        try:
+            with translate_parse_errors("the kernel's list of conntrack flows"):
+                return await threads.run_sync(has_established_flow, address, ports)
+        except OSError as error:
+            raise LinkError(f"cannot list conntrack flows: {error.strerror}") from None
 
     async def delete_flows(self, targets: AbstractSet[FlowTarget]) -> None:
         if any(target.address == LOCAL_ADDRESSES for target in targets):

@@ -71,7 +71,12 @@ def _list_hidden_backends(store: Store) -> dict[int, list[tuple[Task, Port]]]:
         if spec is not None and task.is_live and task.status.state is TaskState.RUNNING:
             for number, target in {route.hidden_port: route.port for route in spec.routes if route.hidden_port}.items():
                 backends.setdefault(number, []).append((task, Port(target, number)))
-    return backends
+    return {number: [it for it in tasks if _is_ready_at(*it)] or tasks for number, tasks in backends.items()}
+
+
+def _is_ready_at(task: Task, port: Port) -> bool:
+    readiness = task.status.readiness
+    return readiness is None or not (readiness.trial_since or port.target in readiness.closed_ports)
 
 
 def _count_expected_targets(

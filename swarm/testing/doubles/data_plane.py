@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 
 import trio
 from attrs import define, field
 
+from swarm.model.readiness import Listener
 from swarm.plan.published_ports.elements import NftElement, NftMapContent
-from swarm.plan.published_ports.entries import PortKey
+from swarm.plan.published_ports.entries import PortKey, PortMapping
 from swarm.plan.published_ports.stale_flows import FlowTarget
 from swarm.ports.network.tools import LinkError
 from swarm.ports.published_ports.data_plane import MeshTopology
@@ -40,6 +41,12 @@ class MemoryDataPlane:
     problem: str = ""
     has_listener: Callable[[str, int], bool] = field(default=lambda address, port: True, kw_only=True, eq=False)
     """A function that returns whether a program on the host listens on an address and port."""
+    is_hung: Callable[[str, int], bool] = field(default=lambda address, port: False, kw_only=True, eq=False)
+    """A function that returns whether the program that listens on an address and port never responds."""
+    listeners: dict[int, Sequence[Listener]] = field(factory=dict, kw_only=True)
+    """The listening sockets that each process can see."""
+    busy: set[str] = field(factory=set, kw_only=True)
+    """The addresses of the tasks that have open requests."""
 
     def is_possible(self) -> bool:
         return not self.why_not
@@ -75,6 +82,17 @@ class MemoryDataPlane:
     async def is_listening(self, address: str, port: int) -> bool:
         await trio.lowlevel.checkpoint()
         return address not in self.silent and self.has_listener(address, port)
+
+    async def is_responding(self, address: str, port: int, host: str) -> bool:
+        return await self.is_listening(address, port) and not self.is_hung(address, port)
+
+    async def list_listeners(self, pid: int) -> Sequence[Listener]:
+        await trio.lowlevel.checkpoint()
+        return self.listeners.get(pid, ())
+
+    async def has_open_connections(self, address: str, ports: Sequence[PortMapping]) -> bool:
+        await trio.lowlevel.checkpoint()
+        return address in self.busy
 
     async def delete_flows(self, targets: AbstractSet[FlowTarget]) -> None:
         await trio.lowlevel.checkpoint()

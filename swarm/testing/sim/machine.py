@@ -147,6 +147,11 @@ class SimMachine:
 
     def __attrs_post_init__(self) -> None:
         self.plane.has_listener = self._has_listener
+        self.plane.is_hung = self._is_hung
+
+    def _is_hung(self, address: str, port: int) -> bool:
+        task = self.tasks.find_listener(address, port)
+        return task is not None and not task.script.responds
 
     def _has_listener(self, address: str, port: int) -> bool:
         # The host knows nothing about the tasks of a third-party executor, so those are assumed to listen.

@@ -77,7 +77,6 @@ class Node:
                     Highest(),
                     self.underlay,
                     self.describe,
-                    None,
                     self.hidden,
                 ),
             )

@@ -35,7 +35,7 @@ from swarm.commands.services.spec import build_new_spec
         (
             {"update_parallelism": 0, "update_max_failure_ratio": "0.25", "update_delay": "1s"},
             "Updates",
-            "all at a time, stop-first, 1 s apart, watched for 5 s, pause on failure of more than 25%",
+            "all at a time, stop-first (automatic), 1 s apart, watched for 5 s, pause on failure of more than 25%",
         ),
         ({"rollback_order": "start-first"}, "Rollbacks", "1 at a time, start-first, watched for 5 s, pause on failure"),
         ({"publish": ["8080:80"]}, "Ports", "8080:80/tcp"),

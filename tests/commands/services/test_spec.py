@@ -266,7 +266,7 @@ def test_scaling_a_global_service_is_refused() -> None:
 def test_update_flags_do_not_leak_into_the_rollback_config() -> None:
     spec = process(rollback_parallelism=4)
     assert spec.update is None
-    assert spec.rollback == UpdateConfig(parallelism=4)
+    assert spec.rollback == UpdateConfig(parallelism=4, is_order_automatic=True)
 
 
 def test_flag_keys_are_unique_for_each_command() -> None:

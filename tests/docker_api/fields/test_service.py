@@ -317,7 +317,7 @@ def test_missing_fields_get_dockers_defaults() -> None:
         EndpointSpec={"Ports": [{"TargetPort": 80}]},
         container={"Mounts": [{"Source": "/a", "Target": "/b"}]},
     )
-    assert spec.update == UpdateConfig(parallelism=0)
+    assert spec.update == UpdateConfig(parallelism=0, is_order_automatic=True)
     assert spec.ports == (Port(80, mode=PublishMode.HOST, is_mode_open=True),)
     assert isinstance(spec.task.runtime, ContainerSpec) and spec.task.runtime.mounts == (
         Mount("/b", "/a", MountType.BIND),

@@ -12,20 +12,22 @@ import trio
 from attrs import evolve
 
 from swarm.actors.agent.session import SessionUp
+from swarm.actors.agent.tasks.routed_ports import RoutedPorts
 from swarm.actors.networks.balancer import BalancerActor
 from swarm.actors.networks.messages import JoinNetworks, LeaveNetworks, NameServer, NetworksAssigned, WaitForNetworkSync
 from swarm.actors.networks.networks import NetworksActor
 from swarm.actors.pollers import PollingClientTracker
-from swarm.actors.published_ports.closed_ports import ClosedPortReport
 from swarm.actors.published_ports.mesh import Mesh
 from swarm.actors.published_ports.messages import HiddenPortStatus, LeaveMesh, PortsAssigned, WaitForMeshSync
 from swarm.actors.tunnel.messages import Underlay
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.capabilities import LoadBalancing, Networking
 from swarm.model.ids import NodeId, TaskId
+from swarm.model.readiness import list_routed_ports
 from swarm.plan.networks.names import NameTable
 from swarm.plan.networks.versioned_table import compute_batch_interval_s
 from swarm.plan.published_ports.entries import MeshTable
+from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.host_names import ResolveHost
 from swarm.ports.published_ports.data_plane import DataPlane
@@ -218,8 +220,8 @@ class MeshKeeper:
         hidden_ports: HiddenPortStatus | None = None,
     ) -> None:
         """Initialize the keeper. `refresh_description` is called to send the managers a new description of this node."""
-        self.closed_ports = ClosedPortReport()
-        more = MeshTable(), entropy, underlay, refresh_description, self.closed_ports, hidden_ports
+        self._plane, self._table = data_plane, MeshTable()
+        more = self._table, entropy, underlay, refresh_description, hidden_ports
         self._make = None if data_plane is None else partial(Mesh, node_id, data_plane, resolve_host, *more)
         self._actor: Ref | None = None
 
@@ -227,6 +229,12 @@ class MeshKeeper:
         """Start the `mesh` actor if this host supports it."""
         if self._make is not None:
             self._actor = await scope.start("mesh", self._make)
+
+    def make_routed_ports(self, workload: Workload, clock: Clock) -> RoutedPorts | None:
+        """Return the watcher of a task's routed ports, or None if no route leads to the task."""
+        if self._plane is None or not list_routed_ports(workload.spec):
+            return None
+        return RoutedPorts(workload, self._plane, self._table, clock)
 
     async def forward_assignments(self, assignments: Assignments) -> None:
         """Forward any change to the published ports in `assignments` to the `mesh` actor."""

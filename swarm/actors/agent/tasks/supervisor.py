@@ -30,13 +30,14 @@ from swarm.actors.agent.tasks.prefetch import prefetch_image
 from swarm.actors.agent.tasks.volume_gate import NotAdmitted, VolumeNotReady
 from swarm.backoff import compute_backoff_delay_s
 from swarm.classes import frozen
-from swarm.executors.base import ExecutorError, TemporaryError, Workload
+from swarm.executors.base import ExecutorError, Running, TemporaryError, Workload
 from swarm.executors.writer_waits import WaitsForWriter
 from swarm.model.ids import TaskId
 from swarm.model.labels import parse_stop_delay_s
 from swarm.model.objects import TaskStatus
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult, PrefetchState
 from swarm.model.published_ports import list_mesh_ports
+from swarm.model.readiness import Readiness
 from swarm.model.states import TaskState
 from swarm.plan.nodes.task_step import (
     TaskOperation,
@@ -160,6 +161,8 @@ class TaskActor(Actor):
         self._is_held = has_dependencies
         self._prefetch = prefetch
         self._prefetch_job: trio.CancelScope | None = None
+        self._routed = None if session is not None else ports.mesh.make_routed_ports(workload, ports.clock)
+        self._readiness_job: trio.CancelScope | None = None
         self._run: _ActiveOperation | None = None
         self._retries = 0
         self._is_waiting_for_volume = False
@@ -276,6 +279,8 @@ class TaskActor(Actor):
                 self.status = mark_failed(self.status, self._fatal_error, self._ports.clock.now())
             else:
                 self.status = compute_next_status(self.status, operation.step, outcome, self._ports.clock.now())
+            if self._routed is not None and isinstance(outcome, Running):
+                self.status = evolve(self.status, readiness=Readiness(self.status.at, self._routed.ports))
         await self._advance_task()
 
     async def _clear_wait_error(self, operation: _ActiveOperation) -> None:
@@ -305,12 +310,30 @@ class TaskActor(Actor):
         """Advance the task until an operation is in progress or there is nothing left to do."""
         step = None if self._is_being_removed else self._advance_to_next_step()
         await self._report_status_if_changed()
+        self._update_readiness_job()
         if self.status.state.is_terminal:
             await self._operations.delete_files()
         if step is not None and step.operation is TaskOperation.NOTHING:
             self._cancel_operation()
         else:
             self._start_operation(step)
+
+    def _update_readiness_job(self) -> None:
+        """Probe the task's routed ports exactly while it is running and meant to."""
+        is_up = (
+            self.status.state is TaskState.RUNNING and self.desired < TaskState.SHUTDOWN and not self._is_being_removed
+        )
+        if is_up and self._routed is not None and self._readiness_job is None:
+            report = partial(self.call_in_turn, self._record_readiness)
+            self._readiness_job = self.job(self._routed.watch_readiness, self.status, report, name="readiness")
+        elif not is_up and self._readiness_job is not None:
+            self._readiness_job.cancel()
+            self._readiness_job = None
+
+    async def _record_readiness(self, readiness: Readiness) -> None:
+        if self._readiness_job is not None:
+            self.status = evolve(self.status, readiness=readiness, at=self._ports.clock.now())
+            await self._report_status_if_changed()
 
     def _advance_to_next_step(self) -> TaskStep:
         """Apply the transitions that only change the status, and return the next step that needs an operation."""
@@ -380,6 +403,8 @@ class TaskActor(Actor):
             await self._operations.wait_until_unrouted(self.status)
         if delay_s:
             await trio.sleep(delay_s)
+        if operation.is_farewell and self._routed is not None:
+            await self._routed.wait_for_open_requests(self.status)
         async with self._operation_lock:
             outcome = await self._operations.run(operation.step, self.status.error, self._fatal_error)
         await self.call_in_turn(self._finish_operation, operation, outcome)

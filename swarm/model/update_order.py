@@ -1,0 +1,71 @@
+"""Chooses the update order of a routed service whose author has not chosen one. Pure.
+
+The choice is stored in the spec, marked as automatic, and made again for each revision. A service that an earlier release
+stored keeps its order, because its author may rely on the old default.
+"""
+
+from __future__ import annotations
+
+from attrs import evolve
+
+from swarm.model.published_ports import list_host_ports
+from swarm.model.readiness import list_routed_ports
+from swarm.model.specs import ContainerSpec, ServiceSpec, UpdateConfig
+from swarm.model.specs.services import is_job
+from swarm.model.states import MountType, UpdateOrder
+
+
+def resolve_update_order(requested: ServiceSpec, stored: ServiceSpec | None) -> ServiceSpec:
+    """Return the spec with a definite order for updates and rollbacks. `stored` is the service's current spec, if any."""
+    order = None
+    if (
+        is_order_open(requested.update)
+        and _is_routed_container(requested)
+        and not _keeps_old_default(requested, stored)
+    ):
+        order = UpdateOrder.START_FIRST if can_overlap(requested) else UpdateOrder.STOP_FIRST
+    update, rollback = (_apply_order(config, order) for config in (requested.update, requested.rollback))
+    if (update, rollback) == (requested.update, requested.rollback):
+        return requested
+    return evolve(requested, update=update, rollback=rollback)
+
+
+def is_order_open(config: UpdateConfig | None) -> bool:
+    """Return True if the author has left the order to the cluster."""
+    return config is None or config.is_order_automatic
+
+
+def can_overlap(spec: ServiceSpec) -> bool:
+    """Return True if the spec is that of a routed container, and gives two tasks of one slot nothing to compete for."""
+    runtime = spec.task.runtime
+    return (
+        isinstance(runtime, ContainerSpec)
+        and _is_routed_container(spec)
+        and not spec.at_most_one
+        and not list_host_ports(spec)
+        and not (runtime.devices or runtime.isolation.gpus or runtime.isolation.network_of)
+        and not spec.task.resources.reservations.generic
+        and all(mount.read_only or mount.type is MountType.TMPFS for mount in runtime.mounts)
+    )
+
+
+def _is_routed_container(spec: ServiceSpec) -> bool:
+    return isinstance(spec.task.runtime, ContainerSpec) and bool(list_routed_ports(spec)) and not is_job(spec)
+
+
+def _keeps_old_default(requested: ServiceSpec, stored: ServiceSpec | None) -> bool:
+    """Return True if the service already has routes and stops first for a reason that the cluster does not know."""
+    if stored is None or not list_routed_ports(stored):
+        return False
+    current, wanted = stored.update or UpdateConfig(), requested.update or UpdateConfig()
+    # `wanted` has an order if it comes from an earlier revision, as in a rollback.
+    return not current.is_order_automatic and UpdateOrder.START_FIRST not in (current.order, wanted.order)
+
+
+def _apply_order(config: UpdateConfig | None, order: UpdateOrder | None) -> UpdateConfig | None:
+    """Return the settings with the automatic `order`, or with Docker's default if that is None. A chosen order stays."""
+    if not is_order_open(config):
+        return config
+    if order is not None:
+        return evolve(config or UpdateConfig(), order=order, is_order_automatic=True)
+    return config and evolve(config, order=UpdateOrder.STOP_FIRST, is_order_automatic=False)

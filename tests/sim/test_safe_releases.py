@@ -1,0 +1,283 @@
+"""Tests updates, drains and failures of a routed container service with default settings, in a simulated cluster."""
+
+import pytest
+import trio
+from attrs import evolve
+
+from swarm.actors.agent.tasks.routed_ports import SOLE_TASK_DRAIN_S
+from swarm.model.readiness import REQUEST_DRAIN_S
+from swarm.model.specs import ContainerSpec, Placement, Replicated, Route, ServiceSpec, TaskSpec, UpdateConfig
+from swarm.model.states import Availability, FailureAction, UpdateState
+from swarm.plan.published_ports.elements import NftMap
+from swarm.testing.executor import TaskScript
+from swarm.testing.sim.containers import simulated_containers
+from swarm.wire.messages.alerts import ListAlerts
+from swarm.wire.messages.control import CreateService, GetNode, GetService, UpdateNode, UpdateService, WatchService
+from swarm.wire.messages.doctor import ExamineCluster
+from tests.sim.scenario_helpers import assert_no_violations
+
+SITE = ServiceSpec("web", TaskSpec(ContainerSpec("web", args=("v1",))), routes=(Route("shop.test", 80, has_tls=False),))
+BAD_VERSIONS = {
+    "crashes": TaskScript(runs_s=0.1, exit_code=1, listens_s=None),
+    "crashes-soon": TaskScript(runs_s=3, exit_code=1),
+    "crashes-late-after-a-slow-start": TaskScript(listens_s=40, runs_s=43, exit_code=1),
+    "never-listens": TaskScript(listens_s=None),
+    "never-responds": TaskScript(responds=False),
+    "closes-its-port": TaskScript(stops_listening_s=2),
+}
+SCRIPTS = {
+    **BAD_VERSIONS,
+    "slow": TaskScript(listens_s=40),
+    "crashes-under-requests": TaskScript(runs_s=8, exit_code=1),
+    "closes-later": TaskScript(stops_listening_s=60),
+}
+
+
+class Site:
+    """The service `web`, whose version is its only argument."""
+
+    def __init__(self, world):
+        self.world = world
+        self.routed_to = set()
+        """The versions that the nodes have routed requests to."""
+        self.gaps = 0
+        """The number of samples in which no listening task was routed to."""
+
+    async def create(self, spec=SITE, workers=1):
+        self.world.executors = simulated_containers
+        self.world.script = lambda workload: SCRIPTS.get(workload.spec.task.runtime.args[0], TaskScript())
+        await self.world.boot(managers=1, workers=workers)
+        self.id = (await self.world.ask("m1", CreateService(spec))).service.id
+        await trio.sleep(15)
+
+    async def get(self):
+        return (await self.world.ask("m1", GetService("web"))).service
+
+    async def release(self, version, **changes):
+        service = await self.get()
+        task = evolve(service.spec.task, runtime=ContainerSpec("web", args=(version,)), **changes)
+        await self.world.ask("m1", UpdateService(self.id, service.version, evolve(service.spec, task=task)))
+
+    def list_running(self):
+        """Return (node, task) for each running task."""
+        nodes = self.world.nodes.values()
+        return [(node, task) for node in nodes for task in node.machine.tasks.tasks.values() if task.is_running]
+
+    def list_versions(self):
+        return sorted(task.workload.spec.task.runtime.args[0] for _, task in self.list_running())
+
+    async def observe(self, seconds):
+        for _ in range(seconds * 2):
+            await trio.sleep(0.5)
+            routed = [
+                task
+                for node, task in self.list_running()
+                for (name, _), value in node.machine.plane.content.items()
+                if name is NftMap.TASKS and value == f"{task.published_at} . 80"
+            ]
+            self.routed_to.update(task.workload.spec.task.runtime.args[0] for task in routed)
+            self.gaps += not any(task.is_listening(80) for task in routed)
+
+    async def get_progress(self):
+        async with self.world.stream("m1", WatchService(self.id)) as reports:
+            return await anext(aiter(reports))
+
+    async def drain(self, node):
+        stored = (await self.world.ask("m1", GetNode(node.node_id))).node
+        spec = evolve(stored.spec, availability=Availability.DRAIN)
+        await self.world.ask("m1", UpdateNode(stored.id, stored.version, spec))
+
+    async def list_errors(self):
+        async with self.world.stream("m1", ExamineCluster(), to="doctor") as items:
+            return [
+                it.text
+                async for item in items
+                for it in item.findings
+                if it.check in ("service", "route") and not it.is_suggestion
+            ]
+
+
+def run(story):
+    assert_no_violations("1", lambda world: story(Site(world)))
+
+
+@pytest.mark.parametrize("version", BAD_VERSIONS)
+def test_bad_version_gets_no_request_and_is_withdrawn(version):
+    async def story(site):
+        await site.create(evolve(SITE, mode=Replicated(2)))
+        await site.release(version)
+        await site.observe(140)
+        assert (site.gaps, site.routed_to, site.list_versions()) == (0, {"v1"}, ["v1", "v1"])
+        progress = await site.get_progress()
+        assert progress.failed and progress.failed_task and "previous version keeps serving shop.test" in progress.text
+
+    run(story)
+
+
+def test_version_that_crashes_once_it_gets_requests_leaves_the_old_task_running():
+    async def story(site):
+        await site.create()
+        await site.release("crashes-under-requests")
+        await site.observe(40)
+        assert (site.gaps, site.routed_to, site.list_versions()) == (0, {"v1", "crashes-under-requests"}, ["v1"])
+        assert (await site.get()).update_status.state is UpdateState.PAUSED
+
+    run(story)
+
+
+def test_slow_version_takes_over_without_a_gap_or_an_alarm():
+    async def story(site):
+        await site.create()
+        await site.release("slow")
+        await site.observe(30)
+        assert await site.list_errors() == [] and not (await site.get_progress()).converged
+        await site.observe(30)
+        assert (site.gaps, site.list_versions()) == (0, ["slow"]) and (await site.get_progress()).converged
+
+    run(story)
+
+
+def test_unreachable_version_is_rolled_back_if_the_service_asks_for_that():
+    async def story(site):
+        await site.create(evolve(SITE, update=UpdateConfig(failure_action=FailureAction.ROLLBACK)))
+        await site.release("never-listens")
+        await trio.sleep(150)
+        assert site.list_versions() == ["v1"]
+        assert (await site.get()).update_status.state is UpdateState.ROLLBACK_COMPLETED
+
+    run(story)
+
+
+def test_paused_site_returns_to_its_old_version_after_a_crash_and_a_drain():
+    async def story(site):
+        await site.create()
+        await site.release("crashes")
+        await trio.sleep(20)
+        ((_, task),) = site.list_running()
+        task.ends_at = trio.current_time()
+        await site.world.crash("m1")
+        site.world.start("m1")
+        await trio.sleep(30)
+        ((node, _),) = site.list_running()
+        await site.drain(node)
+        await site.observe(20)
+        ((other, _),) = site.list_running()
+        assert (site.gaps, site.list_versions()) == (0, ["v1"]) and other is not node
+
+    run(story)
+
+
+@pytest.mark.parametrize("version", ["never-listens", "never-responds"])
+def test_old_version_is_restarted_while_its_successor_is_not_ready(version):
+    async def story(site):
+        await site.create()
+        ((_, task),) = site.list_running()
+        await site.release(version)
+        await trio.sleep(10)
+        await site.world.crash("m1")
+        task.ends_at = trio.current_time()
+        site.world.start("m1")
+        await trio.sleep(20)
+        await site.observe(130)
+        assert (site.gaps, site.list_versions()) == (0, ["v1"])
+
+    run(story)
+
+
+def test_repeating_a_paused_update_tries_the_slot_again():
+    async def story(site):
+        await site.create()
+        healthy, site.world.script = site.world.script, lambda workload: BAD_VERSIONS["crashes"]
+        for node in site.world.nodes.values():
+            node.machine.tasks.script = site.world.script
+        await site.release("v2")
+        await trio.sleep(20)
+        assert site.list_versions() == ["v1"]
+        for node in site.world.nodes.values():
+            node.machine.tasks.script = healthy
+        await site.release("v2")
+        await site.observe(30)
+        assert (site.gaps, site.list_versions()) == (0, ["v2"])
+
+    run(story)
+
+
+def test_drain_waits_until_the_replacement_listens():
+    async def story(site):
+        await site.create(evolve(SITE, task=TaskSpec(ContainerSpec("web", args=("slow",)))))
+        await trio.sleep(30)
+        ((node, _),) = site.list_running()
+        await site.drain(node)
+        await site.observe(60)
+        ((other, _),) = site.list_running()
+        assert site.gaps == 0 and other is not node
+
+    run(story)
+
+
+@pytest.mark.parametrize(
+    ("placement", "versions"),
+    [(Placement(max_replicas=1), ["v2"]), (Placement(constraints=("node.hostname==typo",)), ["v1"])],
+    ids=["no room", "no node"],
+)
+def test_old_task_stops_first_only_if_that_makes_room(placement, versions):
+    async def story(site):
+        await site.create(workers=0)
+        await site.release("v2", placement=placement)
+        await trio.sleep(40)
+        assert site.list_versions() == versions
+
+    run(story)
+
+
+def test_port_that_closes_later_is_an_outage():
+    async def story(site):
+        await site.create(evolve(SITE, task=TaskSpec(ContainerSpec("web", args=("closes-later",)))))
+        assert await site.list_errors() == []
+        await trio.sleep(60)
+        assert any("does not respond at port 80 anymore" in text for text in await site.list_errors())
+        await trio.sleep(65)
+        alerts = await site.world.ask("m1", ListAlerts(), to="alerts")
+        assert [alert.kind for alert in alerts.alerts] == ["service-down"]
+
+    run(story)
+
+
+def test_failed_stop_first_update_says_that_the_site_is_down():
+    async def story(site):
+        await site.create(evolve(SITE, update=UpdateConfig()))
+        await site.release("never-listens")
+        await trio.sleep(20)
+        assert any("has no task that accepts connections" in text for text in await site.list_errors())
+        await trio.sleep(120)
+        assert "shop.test is down" in (await site.get_progress()).text
+
+    run(story)
+
+
+@pytest.mark.parametrize(
+    ("update", "request_s", "wait_s"),
+    [(None, 0, 0), (None, 18, 18), (None, 500, REQUEST_DRAIN_S), (UpdateConfig(), 500, SOLE_TASK_DRAIN_S)],
+    ids=["idle", "open request", "endless request", "nothing else serves"],
+)
+def test_stop_signal_waits_for_open_requests(update, request_s, wait_s):
+    async def story(site):
+        await site.create(evolve(SITE, update=update), workers=0)
+        ((node, task),) = site.list_running()
+        plane = node.machine.plane
+        plane.busy.add(task.published_at)
+        await site.release("v2")
+        while f"{task.published_at} . 80" in plane.content.values():
+            await trio.sleep(0.05)
+        unrouted_at = trio.current_time()
+        with trio.move_on_after(request_s):
+            while task.is_running:
+                await trio.sleep(0.25)
+        plane.busy.clear()
+        await trio.sleep(3)
+        (signaled_at,) = [
+            at for at, what, id in node.machine.tasks.history if (what, id) == ("signalled", task.workload.task_id)
+        ]
+        assert wait_s <= signaled_at - unrouted_at <= wait_s + 1.5
+
+    run(story)
