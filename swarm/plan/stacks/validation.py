@@ -31,6 +31,7 @@ from swarm.plan.conditions.stacks import assess_releases
 from swarm.plan.losses.backups import list_backup_losses
 from swarm.plan.losses.mounts import list_mount_losses
 from swarm.plan.requests.authorization import find_author
+from swarm.plan.requests.routes import warn_about_rules_on_paths
 from swarm.plan.requests.service_specs import drop_unusable_image_platforms
 from swarm.plan.requests.services import TemplateCheck, format_revision_note
 from swarm.plan.requests.stack_registration import has_labeled_objects
@@ -126,6 +127,7 @@ def propose_deploy(
     inventory = yield from read_inventory(scratch, declaration, user, draft.created_at)
     conflicts = find_conflicts(declaration, inventory)
     warnings = list(_find_creator_warnings(scratch, user, draft.stack))
+    warnings += warn_about_rules_on_paths(scratch, declaration.services)
 
     def restore_or_report(spec: ServiceSpec, service: Service) -> ServiceSpec:
         try:

@@ -96,6 +96,7 @@ def test_rule_on_a_path_that_covers_the_host_causes_a_warning(
 ) -> None:
     specs = [make_spec("shop_web", web), make_spec("shop_admin", admin)]
     assert len(warn_about_rules_on_paths(world.store, specs)) == is_warned
+    assert any("covers the whole host" in it for it in RouteWorld().deploy(declare(*specs)).warnings) == is_warned
     world.put("shop_web", web)
     assert len(warn_about_rules_on_paths(world.store, specs[1:])) == is_warned
 
