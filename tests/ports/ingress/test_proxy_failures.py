@@ -84,12 +84,14 @@ def test_failure_on_a_reused_connection_to_the_task_is_reported_once(rig: Rig, p
 def test_chromium_does_not_repeat_a_failed_request(rig: Rig, scheme: str) -> None:
     task = serve_faulty_task(rig, RouteProtocol.HTTP)
     flags = "--ignore-certificate-errors", "--no-proxy-server", "--host-resolver-rules=MAP a.test 127.0.0.1"
+    # Over HTTP/1.1, Chromium reads nothing until it has sent the whole body, and HAProxy 3.0.11 stops reading it.
+    upload_bytes = UPLOAD_BYTES if scheme == "https" else 50_000
 
     async def post_from_page() -> None:
         async with open_page(f"{scheme}://a.test/", *flags, netns_prefix=rig.space.inside) as page:
             await page.until("location.host === 'a.test'")
             for moment in Moment:
-                path, size = f"/{moment}/close/slowly/", UPLOAD_BYTES if moment is Moment.MID_UPLOAD else 1
+                path, size = f"/{moment}/close/slowly/", upload_bytes if moment is Moment.MID_UPLOAD else 1
                 outcome = await page.run(f"""
                     fetch('/first').then(() => fetch('{path}', {{method: 'POST', body: new Uint8Array({size})}}))
                         .then(response => response.text().then(() => response.status)).catch(() => 'error')
