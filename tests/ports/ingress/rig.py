@@ -19,6 +19,7 @@ from typing import Any
 import h2.config
 import h2.connection
 import h2.events
+import h2.exceptions
 import h2.settings
 import trio
 from attrs import frozen
@@ -157,7 +158,7 @@ class Server:
             return json.dumps({**seen, **{name.lower(): value for name, value in headers.items()}}).encode()
 
         self.open_connections.add(serial)
-        with connection, suppress(OSError):
+        with connection, suppress(OSError, h2.exceptions.ProtocolError):  # HAProxy resets streams that it never opened
             self._serve(connection, describe)
         self.open_connections.discard(serial)
 

@@ -117,3 +117,18 @@ def test_client_that_leaves_ends_its_request_at_the_task(rig: Rig, response: byt
             with suppress(ConnectionResetError):
                 assert connection.recv(1) == b""
     assert [route.server_errors for route in trio.run(rig.proxy.read_counters)] == [0]
+
+
+def test_upload_that_the_client_breaks_off_does_not_look_complete(rig: Rig) -> None:
+    rig.apply(make_site("a.test", 61001))
+    with socket.create_server(("0.0.0.0", 61001)) as listener, socket.create_connection(("127.0.0.1", 80)) as client:
+        client.sendall(b"POST / HTTP/1.1\r\nHost: a.test\r\nTransfer-Encoding: chunked\r\n\r\n4\r\npart\r\n")
+        with listener.accept()[0] as connection:
+            connection.settimeout(TIMEOUT_S)
+            request = b""
+            with suppress(ConnectionResetError):
+                while not request.endswith(b"\r\n0\r\n\r\n") and (data := connection.recv(4096)):
+                    request += data
+                    if b"part" in request:
+                        client.close()
+    assert request.endswith(b"part\r\n")
