@@ -329,7 +329,7 @@ def parse_host_entries(text: str) -> list[str]:
 
 def _canonicalize_hosts(lines: Iterable[str]) -> tuple[str, ...]:
     """Return the host entries sorted by name. Entries for the same name keep their order, because the first address wins."""
-    entries = [entry.partition(":") for line in lines for entry in parse_host_entries(line)]
+    entries = [entry.partition(":") for line in lines for entry in parse_host_entries(line.strip())]
     hosts = dict.fromkeys((name.casefold(), _canonicalize_address(address)) for name, _, address in entries)
     return tuple(f"{name}:{address}" for name, address in sorted(hosts, key=lambda entry: entry[0]))
 

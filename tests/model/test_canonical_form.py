@@ -321,6 +321,7 @@ def test_image_digest_is_part_of_the_image_identity() -> None:
 @given(arbitrary_instances(ServiceSpec))
 @example(ServiceSpec("web", TaskSpec(ContainerSpec("web", health=HealthCheck(start_interval_s=1e-12)))))
 @example(ServiceSpec("web", TaskSpec(ContainerSpec("web")), update=UpdateConfig(delay_s=1e-12)))
+@example(ServiceSpec("web", TaskSpec(ContainerSpec("web", hosts=("db\t",)))))
 def test_any_stored_spec_has_a_canonical_form(stored: ServiceSpec) -> None:
     """Earlier versions validated specs less strictly, and a single service must not crash a planner."""
     assert canonicalize_spec(canonicalize_spec(stored)) == canonicalize_spec(stored)
