@@ -31,7 +31,7 @@ from swarm.model.specs import (
 )
 from swarm.model.states import FileKind, PidMode, RestartCondition
 from swarm.model.text.durations import format_exact_duration
-from swarm.model.text.quantities import format_size
+from swarm.model.text.quantities import format_size, pluralize
 
 SECURITY_OPTION_CHARS_MAX = 60
 """The maximum number of characters shown per security option. A seccomp profile is pages of JSON; `--format json`
@@ -145,7 +145,7 @@ def _format_health_check(health: HealthCheck) -> str:
         " ".join(health.test[1:]) or "the image's own",
         f"every {health.interval_s:g} s" if health.interval_s else "",
         f"for at most {health.timeout_s:g} s" if health.timeout_s else "",
-        f"{health.retries} failures in a row" if health.retries else "",
+        f"{pluralize(health.retries, 'failure')} in a row" if health.retries else "",
         f"failures ignored in the first {health.start_period_s:g} s" if health.start_period_s else "",
         f"every {health.start_interval_s:g} s until the first success" if health.start_interval_s else "",
     ]
