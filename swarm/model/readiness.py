@@ -72,7 +72,7 @@ class Readiness:
         if not self.is_overdue:
             return f"{text} yet"
         same_port = [it for it in self.listeners if it.port == port]
-        if any(ip_address(it.address).is_unspecified for it in same_port):
+        if any(it.address in ("0.0.0.0", "::") for it in same_port):
             return f"{text}, although it listens there; if it needs longer to start, add a health check with a start period"
         if same_port:
             return f"{text}: it listens only on {same_port[0]}; make the program listen on 0.0.0.0"

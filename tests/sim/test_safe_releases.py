@@ -12,7 +12,15 @@ from swarm.plan.published_ports.elements import NftMap
 from swarm.testing.executor import TaskScript
 from swarm.testing.sim.containers import simulated_containers
 from swarm.wire.messages.alerts import ListAlerts
-from swarm.wire.messages.control import CreateService, GetNode, GetService, UpdateNode, UpdateService, WatchService
+from swarm.wire.messages.control import (
+    CreateService,
+    GetNode,
+    GetService,
+    UpdateNode,
+    UpdateService,
+    WatchDrain,
+    WatchService,
+)
 from swarm.wire.messages.doctor import ExamineCluster
 from tests.sim.scenario_helpers import assert_no_violations
 
@@ -29,6 +37,7 @@ SCRIPTS = {
     **BAD_VERSIONS,
     "slow": TaskScript(listens_s=40),
     "crashes-under-requests": TaskScript(runs_s=8, exit_code=1),
+    "one-port": TaskScript(ports=frozenset({80})),
     "closes-later": TaskScript(stops_listening_s=60),
 }
 
@@ -58,6 +67,11 @@ class Site:
         task = evolve(service.spec.task, runtime=ContainerSpec("web", args=(version,)), **changes)
         await self.world.ask("m1", UpdateService(self.id, service.version, evolve(service.spec, task=task)))
 
+    async def change(self, **changes):
+        service = await self.get()
+        spec = evolve(service.spec, **changes)
+        await self.world.ask("m1", UpdateService(self.id, service.version, spec, supports_routes=True))
+
     def list_running(self):
         """Return (node, task) for each running task."""
         nodes = self.world.nodes.values()
@@ -82,9 +96,9 @@ class Site:
         async with self.world.stream("m1", WatchService(self.id)) as reports:
             return await anext(aiter(reports))
 
-    async def drain(self, node):
+    async def drain(self, node, *, is_forced=False):
         stored = (await self.world.ask("m1", GetNode(node.node_id))).node
-        spec = evolve(stored.spec, availability=Availability.DRAIN)
+        spec = evolve(stored.spec, availability=Availability.DRAIN, stops_stuck=is_forced)
         await self.world.ask("m1", UpdateNode(stored.id, stored.version, spec))
 
     async def list_errors(self):
@@ -121,6 +135,47 @@ def test_version_that_crashes_once_it_gets_requests_leaves_the_old_task_running(
         await site.observe(40)
         assert (site.gaps, site.routed_to, site.list_versions()) == (0, {"v1", "crashes-under-requests"}, ["v1"])
         assert (await site.get()).update_status.state is UpdateState.PAUSED
+
+    run(story)
+
+
+def test_next_release_keeps_the_proven_task_instead_of_one_on_trial():
+    async def story(site):
+        await site.create()
+        await site.release("crashes-under-requests")
+        while "crashes-under-requests" not in site.routed_to:
+            await site.observe(1)
+        await site.release("crashes")
+        await site.observe(30)
+        assert (site.gaps, site.list_versions()) == (0, ["v1"])
+
+    run(story)
+
+
+def test_wrong_port_in_the_route_leaves_the_old_task_serving():
+    async def story(site):
+        await site.create(evolve(SITE, task=TaskSpec(ContainerSpec("web", args=("one-port",)))))
+        await site.change(routes=(evolve(SITE.routes[0], port=81),))
+        await site.observe(140)
+        assert site.gaps == 0 and (await site.get_progress()).failed
+
+    run(story)
+
+
+@pytest.mark.parametrize("routes", [SITE.routes, ()], ids=["another route stays", "no route stays"])
+def test_task_is_ready_once_the_route_to_its_closed_port_is_removed(routes):
+    async def story(site):
+        task, typo = TaskSpec(ContainerSpec("web", args=("one-port",))), Route("admin.test", 81, has_tls=False)
+        await site.create(evolve(SITE, task=task, routes=(*routes, typo)), workers=0)
+        ((_, before),) = site.list_running()
+        await site.change(routes=routes)
+        await trio.sleep(15)
+        assert (await site.get_progress()).converged
+        await site.world.crash("m1")
+        site.world.start("m1")
+        await trio.sleep(30)
+        assert (await site.get_progress()).converged and await site.list_errors() == []
+        assert [task for _, task in site.list_running()] == [before]
 
     run(story)
 
@@ -211,6 +266,40 @@ def test_drain_waits_until_the_replacement_listens():
         await site.observe(60)
         ((other, _),) = site.list_running()
         assert site.gaps == 0 and other is not node
+
+    run(story)
+
+
+def test_drain_says_that_the_replacement_is_unreachable_and_can_be_forced():
+    async def story(site):
+        await site.create()
+        ((node, task),) = site.list_running()
+        for other in site.world.nodes.values():
+            other.machine.tasks.script = lambda workload: BAD_VERSIONS["never-listens"]
+        await site.drain(node)
+        await trio.sleep(130)
+        async with site.world.stream("m1", WatchDrain(node.node_id)) as reports:
+            blocked = (await anext(aiter(reports))).blocked
+        assert task.is_running and any("does not respond at port 80" in text for text in blocked)
+        await site.drain(node, is_forced=True)
+        await trio.sleep(15)
+        assert not task.is_running
+
+    run(story)
+
+
+def test_scaling_down_during_a_bad_release_keeps_the_only_slot_that_serves():
+    async def story(site):
+        await site.create(evolve(SITE, mode=Replicated(2)))
+        for _, task in site.list_running():
+            if task.workload.slot == 2:
+                task.script = evolve(task.script, stops_listening_s=0)
+        await trio.sleep(10)
+        await site.release("never-listens")
+        await trio.sleep(5)  # slot 1 now has two tasks, which normally makes it the first to go
+        await site.change(mode=Replicated(1))
+        await site.observe(20)
+        assert site.gaps == 0
 
     run(story)
 

@@ -176,6 +176,10 @@ class MeshTable:
         """Return the tasks behind a port that are ready and on reachable nodes."""
         return [it for it in self.list_backends(port) if port[1] not in it.unready and it.node not in self._away]
 
+    def is_withdrawn(self, port: PortKey, service_id: ServiceId) -> bool:
+        """Return True if the service is known not to have the port. Its older tasks may still have it."""
+        return self.has_full_state and service_id not in self._by_port.get(port, {})
+
     def is_unserved(self, port: PortKey) -> bool:
         """Return True if a service has the port, but no task to serve it."""
         lines = self._by_port.get(port, {}).values()

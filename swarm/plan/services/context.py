@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum
-from typing import TypeAlias
+from typing import Any, TypeAlias, TypeVar, cast
 
 from attrs import define, evolve, field
 
@@ -38,6 +38,8 @@ from swarm.plan.scheduler.requirements import NodeRequirements, build_requiremen
 from swarm.plan.services.keys import SlotId, make_slot_key
 from swarm.plan.services.prefetch import get_prefetch_result
 from swarm.plan.volumes.placement import is_stopped_by_aborted_move
+
+T = TypeVar("T")
 
 DEFAULT_HEARTBEAT_S = 5.0
 DEFAULT_UPDATE_CONFIG = UpdateConfig()
@@ -122,6 +124,7 @@ class ServiceContext:
     _seen: dict[NodeId, _NodeOutlook] = field(factory=dict, init=False)
     _matches: dict[RevisionNumber, Callable[[Task], bool]] = field(factory=dict, init=False)
     _need: NodeRequirements | None = field(default=None, init=False)
+    _scans: dict[Callable[[ServiceContext], Any], Any] = field(factory=dict, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.view, self.now = self.draft.view, self.draft.now
@@ -187,6 +190,12 @@ class ServiceContext:
             else None
         )
         return None if result is None else result.state
+
+    def scan_once(self, scan: Callable[[ServiceContext], T]) -> T:
+        """Return the cached result of a function that reads all of the service's tasks, so that each slot may ask."""
+        if scan not in self._scans:
+            self._scans[scan] = scan(self)
+        return cast(T, self._scans[scan])
 
     def plan_again(self, slot_id: SlotId) -> None:
         """Schedule a slot, or a pseudo-slot such as `ALL`, to be planned in the next call."""

@@ -64,11 +64,9 @@ def replace_moving_tasks(
         elif successors and can_hand_over(ctx, task) and is_standby_prepared(ctx, successors[-1]):
             repair.stop(task, code, f"{cause}; {shorten_id(successors[-1].id)} is prepared to take its place")
         elif successors or has_replacement:
-            # A replacement exists but is not running yet. The old task keeps running, unless the drain is forced and
-            # the replacement cannot be scheduled.
-            next_one = successors[-1] if successors else None
-            if next_one is not None and next_one.status.state < TaskState.ASSIGNED and next_one.status.error:
-                error = f"{shorten_id(next_one.id)} cannot be placed: {next_one.status.error}"
+            # A replacement exists but is not ready yet. The old task keeps running, unless the drain is forced and
+            # the replacement cannot be scheduled or reached.
+            if successors and (error := _describe_stuck_replacement(successors[-1])):
                 if ctx.is_force_drained(task.node_id):
                     repair.stop(task, code, f"{cause}; {error}")
                 else:
@@ -91,6 +89,13 @@ def replace_moving_tasks(
         else:
             outcome = f"{shorten_id(final.id)} {describe_termination(final)} and is not restarted"
             repair.mark_waiting(task, f"{cause}; not moved again: {outcome}")
+
+
+def _describe_stuck_replacement(task: Task) -> str:
+    """Return why waiting will not make a replacement ready, or an empty string."""
+    if task.status.state < TaskState.ASSIGNED and task.status.error:
+        return f"{shorten_id(task.id)} cannot be placed: {task.status.error}"
+    return f"{shorten_id(task.id)} {describe_termination(task)}" if task.is_unreachable else ""
 
 
 def move_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair, *, stop_immediately: bool) -> None:

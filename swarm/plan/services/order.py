@@ -53,11 +53,15 @@ def needs_room_of(ctx: ServiceContext, successor: Task, task: Task) -> bool:
     if not ctx.update_config.is_order_automatic or not is_refused or ctx.is_halted:
         return False
     # Room that a stopping task or a trial still takes is about to become free.
-    slots = ctx.view.slots_of_service(task.service_id).values()
-    if task.slot and any(sum(it.is_on_node and must_wait_for_stop(ctx, it) for it in tasks) > 1 for tasks in slots):
+    if task.slot and ctx.scan_once(_has_overlapping_slot):
         ctx.draft.wake_at(make_slot_key(task.service_id, get_slot_id(task)), Instant(ctx.now + ROOM_RECHECK_S))
         return False
     return fits_only_instead_of(ctx.view, ctx.spec, task)
+
+
+def _has_overlapping_slot(ctx: ServiceContext) -> bool:
+    slots = ctx.view.slots_of_service(ctx.service.id).values()
+    return any(sum(it.is_on_node and must_wait_for_stop(ctx, it) for it in tasks) > 1 for tasks in slots)
 
 
 def format_order_note(ctx: ServiceContext, task: Task, successor: Task | None = None) -> str:

@@ -49,7 +49,7 @@ from swarm.plan.services.successor import (
     promote_task,
     schedule_loss_wakeup,
 )
-from swarm.plan.services.takeover import may_take_over, withdraw_new_version
+from swarm.plan.services.takeover import drop_unproven_tasks, may_take_over, withdraw_new_version
 
 FAILURE_STATES = (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
 """The terminal task states that count as failures during an update. A task that terminated because its node left or was
@@ -220,7 +220,7 @@ def stop_surplus_tasks(ctx: ServiceContext, usable_tasks: list[Task], repair: Sl
         return usable_tasks
     fresh = [task for task in usable_tasks if ctx.is_clean(task)]
     stale = [task for task in usable_tasks if task not in fresh]
-    best, old = select_task_to_keep(fresh), select_task_to_keep(stale)
+    best, old = select_task_to_keep(fresh), select_task_to_keep(drop_unproven_tasks(stale))
     if best is not None and _may_stop_outdated_tasks(ctx, best, stale, repair):
         code, word = (ReasonCode.ROLLED_BACK, "rolled back") if ctx.rolling_back else (ReasonCode.UPDATED, "updated")
         outcome = "is running in the same slot" if best.status.state is TaskState.RUNNING else "replaces this task"

@@ -144,9 +144,18 @@ def is_last_good_version(ctx: ServiceContext, task: Task) -> bool:
         return False
     if ctx.is_job or ctx.is_clean(task):
         return False
-    tasks = ctx.view.tasks_of_service(task.service_id)
-    has_worked = any(other.status.was_ready and other.revision == task.revision for other in tasks)
-    return ctx.is_halted or (has_worked and not any(other.is_ready and ctx.is_clean(other) for other in tasks))
+    return ctx.is_halted or task.revision in ctx.scan_once(_find_fallback_revisions)
+
+
+def _find_fallback_revisions(ctx: ServiceContext) -> set[RevisionNumber]:
+    """Return the revisions that have had a ready task, or none if an up-to-date task is ready."""
+    revisions: set[RevisionNumber] = set()
+    for task in ctx.view.tasks_of_service(ctx.service.id):
+        if task.is_ready and ctx.is_clean(task):
+            return set()
+        if task.status.was_ready:
+            revisions.add(task.revision)
+    return revisions
 
 
 def _may_start_beside(ctx: ServiceContext, stopping_task: Task) -> bool:

@@ -44,6 +44,12 @@ def may_take_over(ctx: ServiceContext, successor: Task, task: Task) -> bool:
     return proven_at <= ctx.now
 
 
+def drop_unproven_tasks(outdated_tasks: list[Task]) -> list[Task]:
+    """Return a slot's outdated tasks, except the routed ones that had yet to take over from an earlier, ready task."""
+    first = min((task.revision for task in outdated_tasks if task.is_ready), default=None)
+    return [task for task in outdated_tasks if first is None or task.revision <= first or task.status.readiness is None]
+
+
 def withdraw_new_version(ctx: ServiceContext, slot: Slot) -> SlotRepair | None:
     """Return the changes that stop the new tasks of a paused update in a slot whose old, routed task is ready.
 

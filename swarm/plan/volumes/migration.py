@@ -22,6 +22,7 @@ from swarm.model.changes import Advance, Transaction, Update
 from swarm.model.ids import NEVER, IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Task, Volume, VolumeMove, VolumePrimary
 from swarm.model.placement_reasons import ReasonCode, TaskReason
+from swarm.model.readiness import compute_request_drain_s
 from swarm.model.specs import ContainerSpec, ReplicatedJob
 from swarm.model.states import Availability, NodeState, TaskState, VolumeMovePhase
 from swarm.model.store.node_names import format_node_name
@@ -200,11 +201,11 @@ def _stop_writers_or_start_final_copy(view: StoreView, group: Sequence[Volume], 
 
 
 def _compute_deadline(view: StoreView, move: VolumeMove, writers: Iterable[Task], now: Instant) -> Instant:
-    runtimes = [spec.task.runtime for task in writers if (spec := view.spec_of(task)) is not None]
-    grace_s = max(
-        (runtime.stop_grace_s or 0.0 for runtime in runtimes if isinstance(runtime, ContainerSpec)), default=0.0
-    )
-    return Instant(now + grace_s + min(max(now - move.started_at, FINAL_COPY_TIMEOUT_MIN_S), FINAL_COPY_TIMEOUT_MAX_S))
+    specs = [spec for task in writers if (spec := view.spec_of(task)) is not None]
+    runtimes = [spec.task.runtime for spec in specs if isinstance(spec.task.runtime, ContainerSpec)]
+    stop_s = max(map(compute_request_drain_s, specs), default=0.0)
+    stop_s += max((runtime.stop_grace_s or 0.0 for runtime in runtimes), default=0.0)
+    return Instant(now + stop_s + min(max(now - move.started_at, FINAL_COPY_TIMEOUT_MIN_S), FINAL_COPY_TIMEOUT_MAX_S))
 
 
 def _is_running_job(view: StoreView, task: Task) -> bool:

@@ -79,3 +79,8 @@ def test_any_probes_give_a_consistent_readiness(probes):
         assert bool(current.describe()) != current.is_ready
         assert advance_readiness(SPEC, current, probe) == current, "an unchanged result causes no report"
         assert 0 < compute_probe_interval_s(current, now) <= READY_PROBE_INTERVAL_S_MAX
+
+
+def test_listener_that_is_no_address_does_not_crash_the_leader():
+    readiness = Readiness(closed_ports=(80,), is_overdue=True, listeners=(Listener("nonsense", 80),))
+    assert "port 80" in readiness.describe()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.model.specs import Dependency, Port
+from swarm.model.specs import Dependency, Port, Replicated
 from swarm.model.stacks import FailurePolicy, ReleaseResult, StackDeclaration
 from swarm.model.states import PublishMode
 from swarm.plan.ingress.logins import hash_login
@@ -47,6 +47,24 @@ def test_host_stays_with_the_old_service_if_the_new_one_fails(policy: FailurePol
     assert world.ship(declare(make_spec("shop_new", "a.test:80", image="app:2")), policy, prune=True).error
     world.edit("old", labels={**world.service("shop_old").spec.labels, "note": "changed later"})
     assert history == ["shop_old"]
+
+
+def test_host_stays_with_the_old_service_if_an_operator_stops_the_new_one() -> None:
+    world = RouteWorld()
+    world.ship(declare(make_spec("shop_old", "a.test:80")))
+    history = watch_host(world, "a.test")
+    world.deploy(declare(make_spec("shop_new", "a.test:80")), prune=True)
+    world.pass_time(60, until=lambda: world.store.get_service_by_name("shop_new") is not None)
+    world.edit("new", mode=Replicated(0))
+    assert "scaled to 0" in world.finish().error
+    assert history == ["shop_old"] and world.running("shop_old")
+
+
+def test_host_moves_to_a_service_that_is_declared_without_replicas() -> None:
+    world = RouteWorld()
+    world.ship(declare(make_spec("shop_old", "a.test:80")))
+    release = world.ship(declare(make_spec("shop_new", "a.test:80", mode=Replicated(0))), prune=True)
+    assert release.result is ReleaseResult.SUCCEEDED
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,8 @@ from swarm.actors.volumes.node_requests import build_requests_by_node
 from swarm.model.changes import Create, Update
 from swarm.model.features import Feature
 from swarm.model.ids import TaskId
-from swarm.model.specs import EXTERNAL_VOLUME_OPTION, Placement, Replicated, ReplicatedJob
+from swarm.model.readiness import REQUEST_DRAIN_S
+from swarm.model.specs import EXTERNAL_VOLUME_OPTION, Placement, Replicated, ReplicatedJob, Route
 from swarm.model.states import Availability, NodeState, Role, TaskState, VolumeMovePhase
 from swarm.model.volumes.markers import VolumeMarker, continue_generation, derive_generation, start_generation
 from swarm.model.volumes.replicas import FailoverPolicy
@@ -143,6 +144,17 @@ def test_final_pass_that_hangs_or_fails_restarts_the_service_at_the_source(error
     assert world.where() == ["w1"] and world.volume().move_failure.error == (
         error or "the final data transfer timed out"
     )
+
+
+def test_final_pass_allows_for_a_routed_tasks_open_requests():
+    world = MarkerWorld()
+    world.start_on("w1", evolve(database(), routes=(Route("a.test", 80),)))
+    world.held.add("last")
+    world.move("w2")
+    world.pass_time(FINAL_COPY_TIMEOUT_MIN_S + 1)
+    assert world.volume().move_failure is None
+    world.pass_time(REQUEST_DRAIN_S)
+    assert world.volume().move_failure is not None
 
 
 def test_drain_pauses_after_an_aborted_move_and_then_tries_another_node():

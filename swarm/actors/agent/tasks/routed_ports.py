@@ -5,7 +5,7 @@ requests are still open when it is about to stop. `plan/nodes/readiness.py` inte
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 
@@ -63,7 +63,7 @@ class RoutedPorts:
         # Only a starting task is sent requests, so that probes do not fill the program's log.
         if current is None or current.was_ready:
             self._answered.update(self.ports)
-        closed = [port for port in self.ports if not await self._is_open(address, port)]
+        closed = [port for port in self._list_probed_ports(current) if not await self._is_open(address, port)]
         for _ in range(RECHECKS):
             if closed and (current is None or current.is_ready):
                 await trio.sleep(RECHECK_DELAY_S)
@@ -75,6 +75,13 @@ class RoutedPorts:
             listeners = [it for it in found if status.published_at or it.port in closed]
         is_waiting = not closed and current is not None and not current.is_ready
         return ProbeResult(self._clock.now(), tuple(closed), tuple(listeners), is_waiting and self._has_only_rivals())
+
+    def _list_probed_ports(self, current: Readiness | None) -> Sequence[int]:
+        """Return the ports to which routes still lead. Removing a route replaces no task, so its spec keeps the route."""
+        if current is not None and not current.was_ready and not self._table.has_entry(self._workload.task_id):
+            return self.ports  # the table may be older than the task
+        service_id = self._workload.service_id
+        return sorted({it.target for it in self._mappings if not self._table.is_withdrawn(it.key, service_id)})
 
     async def _is_open(self, address: str, port: int) -> bool:
         if port in self._answered:
