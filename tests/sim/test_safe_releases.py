@@ -139,6 +139,19 @@ def test_version_that_crashes_once_it_gets_requests_leaves_the_old_task_running(
     run(story)
 
 
+def test_restart_of_the_daemon_does_not_cut_the_trial_short():
+    async def story(site):
+        await site.create(workers=0)
+        await site.release("crashes-under-requests")
+        await trio.sleep(1)
+        await site.world.crash("m1")
+        site.world.start("m1")
+        await trio.sleep(30)
+        assert site.list_versions() == ["v1"]
+
+    run(story)
+
+
 def test_next_release_keeps_the_proven_task_instead_of_one_on_trial():
     async def story(site):
         await site.create()

@@ -93,6 +93,8 @@ class RoutedPorts:
 
     def _has_only_rivals(self) -> bool:
         """Return True if the task's routes have ready tasks, and none of them has this task's revision."""
+        if not self._table.has_full_state:
+            return True  # the daemon has just started, which must not end a trial
         serving = [it for mapping in self._mappings for it in self._table.list_ready_backends(mapping.key)]
         return bool(serving) and all(it.revision != self._workload.revision for it in serving)
 
