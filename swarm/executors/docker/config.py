@@ -223,7 +223,7 @@ def _build_host_config(
             [
                 *map(_format_short_mount, filter(_needs_short_mount_syntax, spec.mounts)),
                 *_build_resolv_conf_binds(spec, network, resolver_file),
-                *_build_hosts_binds(workload, spec, hosts_file),
+                *_build_hosts_binds(spec, hosts_file),
             ],
         ),
     ]
@@ -282,11 +282,11 @@ def _build_resolv_conf_binds(spec: ContainerSpec, network: str, resolver_file: s
     return [f"{resolver_file}:{RESOLVER_FILE}:ro,z"] if network and not is_own else []
 
 
-def _build_hosts_binds(workload: Workload, spec: ContainerSpec, hosts_file: str) -> list[Json]:
+def _build_hosts_binds(spec: ContainerSpec, hosts_file: str) -> list[Json]:
     """Return the bind mount of the node's hosts file. Like the engine's file, it is writable unless the root file system
-    is read-only. A confined task may not write to it either, because the file is in the node's state directory.
+    is read-only. That is safe for a confined task too: the file is the task's own, and the node never reads it.
     """
-    mode = "ro" if spec.read_only or workload.spec.confinement is not None else "rw"
+    mode = "ro" if spec.read_only else "rw"
     return [f"{hosts_file}:{HOSTS_FILE}:{mode},z"] if hosts_file else []
 
 

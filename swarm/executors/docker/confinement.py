@@ -111,7 +111,8 @@ def find_privileged_settings(
         if key == "NetworkMode":
             privileges = _require_privilege_unless_allowed(_is_task_network(workload, value), Privilege.HOST_NAMESPACES)
         elif key == "Binds":
-            agent_binds = {f"{resolver_file}:{RESOLVER_FILE}:ro,z", f"{hosts_file}:{HOSTS_FILE}:ro,z"}
+            hosts_binds = (f"{hosts_file}:{HOSTS_FILE}:{mode},z" for mode in ("ro", "rw") if hosts_file)
+            agent_binds = {f"{resolver_file}:{RESOLVER_FILE}:ro,z", *hosts_binds}
             privileges = _require_privilege_unless_allowed(agent_binds.issuperset(value), Privilege.BINDS)
         elif key == "Mounts":
             privileges = _require_privilege_unless_allowed(

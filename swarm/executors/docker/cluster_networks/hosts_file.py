@@ -70,13 +70,17 @@ def _list_extra_hosts(spec: ContainerSpec) -> list[tuple[str, str]]:
     return [(address, name) for name, _, address in entries]
 
 
-def choose_free_address(found: Mapping[str, Any], excluded: Collection[str]) -> str:
-    """Return the highest free IPv4 address of an inspected engine network that is not in `excluded`, or an empty string
-    if there is none. The engine assigns the lowest, so the two choices collide only when the range is almost full.
+def choose_free_address(found: Mapping[str, Any], excluded: Collection[str], container_id: str) -> str:
+    """Return a free IPv4 address of an inspected engine network that is not in `excluded`, or an empty string if there
+    is none.
+
+    The search begins at a position that the container's ID determines. Nodes that share an engine do not see each
+    other's choices, so with a common order they would keep choosing the same address.
     """
     pool = next(pool for pool in found["IPAM"]["Config"] if ":" not in pool["Subnet"])
     used = {endpoint["IPv4Address"].partition("/")[0] for endpoint in (found["Containers"] or {}).values()}
     used |= {pool["Gateway"], *excluded}
     part = IPv4Network(pool["IPRange"])
-    candidates = (str(part[index]) for index in range(part.num_addresses - 2, 0, -1))  # both ends are reserved
+    count, first = part.num_addresses - 2, int(container_id, 16)  # both ends are reserved
+    candidates = (str(part[1 + (first + step) % count]) for step in range(count))
     return next((address for address in candidates if address not in used), "")

@@ -93,7 +93,8 @@ class StaticAddressStarter:
             if found is None:
                 raise TemporaryError(f"network {names[bridge]} was removed outside of swarm")
             claimed |= self._list_claims()
-            address = choose_free_address(found, claimed.union(refused)) or choose_free_address(found, claimed)
+            untried = choose_free_address(found, claimed.union(refused), container_id)
+            address = untried or choose_free_address(found, claimed, container_id)
             if not address:
                 raise ExecutorError(
                     f"cannot start the container: network {names[bridge]} has no free address on this node; "

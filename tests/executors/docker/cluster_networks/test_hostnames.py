@@ -81,15 +81,14 @@ async def test_program_on_its_hostname_is_reachable(machine: Machine, executor: 
         assert "192.0.2.7\tdb\n" in hosts
         assert all(f"{each.address}\t" in hosts for each in running.addresses)
         assert len(running.addresses) == len(task.networks)
-        is_writable = machine.docker("exec", running.handle, "sh", "-c", "echo >>/etc/hosts && echo yes; true")
-        assert bool(is_writable) == (task.spec.confinement is None)
+        machine.docker("exec", running.handle, "sh", "-c", "echo 192.0.2.8 cache >>/etc/hosts")  # as entrypoints do
 
 
 async def test_start_is_repeated_if_the_address_was_taken_meanwhile(
     machine: Machine, executor: DockerExecutor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def choose_from_outdated_listing(found: Any, excluded: Any) -> str:
-        return choose_free_address({**found, "Containers": {}}, excluded)
+    def choose_from_outdated_listing(found: Any, excluded: Any, container_id: str) -> str:
+        return choose_free_address({**found, "Containers": {}}, excluded, "0")
 
     monkeypatch.setattr(static_addresses, "choose_free_address", choose_from_outdated_listing)
     async with (

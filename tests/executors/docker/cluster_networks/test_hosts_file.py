@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from hashlib import sha256
 from typing import Any
 
 import pytest
@@ -68,25 +70,35 @@ def test_hosts_file_has_the_entries_that_the_engine_would_write() -> None:
     assert build_hosts_file(evolve(PLAIN, sysctls={"net.ipv6.conf.all.disable_ipv6": "1"})) == "127.0.0.1\tlocalhost\n"
 
 
-@given(st.sets(st.integers(2, 6)), st.sets(st.integers(2, 6)))
-def test_highest_free_address_is_chosen(used: set[int], excluded: set[int]) -> None:
-    found = {
-        "IPAM": {"Config": build_network_config(DUAL, NodeId("n"), 1400)["ipam"]["Config"][::-1]},
+def inspect_network(network: NodeNetwork, used: Iterable[int] = ()) -> dict[str, Any]:
+    return {
+        "IPAM": {"Config": build_network_config(network, NodeId("n"), 1400)["ipam"]["Config"][::-1]},
         "Containers": {str(number): {"IPv4Address": f"10.64.1.{number}/16"} for number in used},
     }
-    free = set(range(2, 7)) - used - excluded
-    chosen = choose_free_address(found, {f"10.64.1.{number}" for number in excluded})
-    assert chosen == (f"10.64.1.{max(free)}" if free else "")
 
 
-def test_confined_task_may_mount_only_its_own_hosts_file_and_only_read_only() -> None:
-    free = build_workload(FRONT, BACK)
-    confined = build_workload(FRONT, BACK, confinement=Confinement("shop"))
+@given(st.sets(st.integers(2, 6)), st.sets(st.integers(2, 6)), st.binary(min_size=32, max_size=32))
+def test_free_address_is_found_if_there_is_one(used: set[int], excluded: set[int], id: bytes) -> None:
+    free = {f"10.64.1.{number}" for number in set(range(2, 7)) - used - excluded}
+    chosen = choose_free_address(inspect_network(DUAL, used), {f"10.64.1.{number}" for number in excluded}, id.hex())
+    assert chosen in (free or {""})
 
-    def list_privileges(workload: Workload, hosts_file: str) -> list[Privilege]:
-        config = build_container_config(workload, PLAIN, "swarm-1", "/state/resolv.conf", hosts_file)
-        return [found for _, found in find_privileged_settings(confined, config, "/state/resolv.conf", "/state/hosts")]
 
-    assert list_privileges(confined, "/state/hosts") == []
-    assert list_privileges(confined, "/etc/shadow") == [Privilege.BINDS]
-    assert list_privileges(free, "/state/hosts") == [Privilege.BINDS]
+def test_nodes_on_one_engine_do_not_all_choose_the_same_address() -> None:
+    found = inspect_network(evolve(FRONT, range="10.64.1.0/24"))
+    ids = [sha256(bytes(number)).hexdigest() for number in range(20)]
+    assert len({choose_free_address(found, (), id) for id in ids}) > 15
+
+
+@pytest.mark.parametrize("read_only", [False, True])
+def test_confined_task_may_mount_only_its_own_hosts_file(read_only: bool) -> None:
+    workload = build_workload(FRONT, BACK, confinement=Confinement("shop"))
+
+    def list_privileges(hosts_file: str) -> list[Privilege]:
+        spec = evolve(PLAIN, read_only=read_only)
+        config: Any = build_container_config(workload, spec, "swarm-1", "/state/resolv.conf", hosts_file)
+        assert f"{hosts_file}:/etc/hosts:{'ro' if read_only else 'rw'},z" in config["HostConfig"]["Binds"]
+        return [found for _, found in find_privileged_settings(workload, config, "/state/resolv.conf", "/state/hosts")]
+
+    assert list_privileges("/state/hosts") == []
+    assert list_privileges("/etc/shadow") == [Privilege.BINDS]
