@@ -78,7 +78,7 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
     else:
         _show_plan(context, declaration, evolve(result, warnings=omit_shown(result.warnings, shown)))
     if not result.steps and options.resolve is ResolveImagePolicy.AUTO:
-        require_resolved_tags(declaration.services, services)
+        require_resolved_tags(declaration.services, services, plan=options.plan)
     if not options.plan:
         releases.wait_for_deploy(context, name, result, services, wait)
 

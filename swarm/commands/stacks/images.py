@@ -88,7 +88,8 @@ def pin_images(
     resolved = tuple(_resolve_images(context, stack, services, resolve, build, plan, failures))
     if resolve is ResolveImagePolicy.AUTO:
         resolved = tuple(_keep_database_images(stack, resolved, services, databases))
-    report_unresolved_tags(resolved, services, failures, is_strict=resolve is ResolveImagePolicy.ALWAYS)
+    is_strict = resolve is ResolveImagePolicy.ALWAYS
+    report_unresolved_tags(resolved, services, failures, stack.built, is_strict=is_strict, plan=plan)
     stack = evolve(stack, services=resolved)
     if with_auth:
         stack = evolve(stack, services=tuple(_omit_unchanged_logins(context, stack, services)))

@@ -2,13 +2,13 @@
 
 A service whose tag was not resolved keeps the digest that it has. That must not pass for a tag that has not moved, or a
 pipeline succeeds without releasing anything. Nor should a registry's outage stop a deploy that has another purpose, so a
-deploy fails only if it relies on the lookup.
+deploy fails only if it relies on the lookup. A dry run releases nothing, so it only warns.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from swarm.classes import frozen
 from swarm.commands.common import output
@@ -51,11 +51,18 @@ class _KeptImage:
 
 
 def report_unresolved_tags(
-    specs: Sequence[ServiceSpec], services: Sequence[Service], reasons: Mapping[str, str], *, is_strict: bool
+    specs: Sequence[ServiceSpec],
+    services: Sequence[Service],
+    reasons: Mapping[str, str],
+    built: Collection[str],
+    *,
+    is_strict: bool,
+    plan: bool,
 ) -> None:
     """Report the failed lookups, and exit with an error if the deploy relies on one. With `is_strict`, it always does.
 
-    `reasons` holds the error of each failed lookup, by image name with its tag.
+    `reasons` holds the error of each failed lookup, by image name with its tag. `built` names the services whose images
+    the stack builds.
     """
     stored = _map_stored_images(services)
     failed = [spec for spec in specs if add_default_tag(get_image(spec)) in reasons]
@@ -73,20 +80,43 @@ def report_unresolved_tags(
     moved = {
         _get_namespace(get_image(spec)) for spec in specs if _has_moved(stored.get(spec.name, ""), get_image(spec))
     }
+    # A deploy that builds or names a new image shows whose release it is. Another account's `latest` is then a vendor's.
+    releasing = set(_iter_releasing_namespaces(specs, stored, built))
+
+    def is_relied_on(it: _KeptImage) -> bool:
+        namespace = _get_namespace(it.image)
+        is_vendors = bool(releasing) and namespace not in releasing
+        return it.may_carry_release and (namespace in moved or (_names_no_version(it.tag) and not is_vendors))
+
     kept = list(_iter_kept_images(failed, stored))
-    suspects = [it for it in kept if it.may_carry_release]
-    relied_on = [it for it in suspects if _names_no_version(it.tag) or _get_namespace(it.image) in moved]
-    if needed := kept if is_strict else relied_on:
-        exit_with_error(f"nothing was deployed: {'; '.join(it.describe() for it in needed)}", hint=_HINT)
-    output.warn(it.describe() for it in kept)
+    if needed := kept if is_strict else list(filter(is_relied_on, kept)):
+        _refuse_deploy("; ".join(it.describe() for it in needed), plan=plan)
+    output.warn(it.describe() for it in kept if it not in needed)
 
 
-def require_resolved_tags(specs: Sequence[ServiceSpec], services: Sequence[Service]) -> None:
+def require_resolved_tags(specs: Sequence[ServiceSpec], services: Sequence[Service], *, plan: bool) -> None:
     """Exit with an error if an unresolved tag may carry a release. Call it if a deploy has found nothing to change,
     since a moved tag is then all that it could have released.
     """
     if names := [it.service for it in _iter_kept_images(specs, _map_stored_images(services)) if it.may_carry_release]:
-        exit_with_error(f"cannot tell whether there is a newer image for {', '.join(names)}", hint=_HINT)
+        _refuse_deploy(f"cannot tell whether there is a newer image for {', '.join(names)}", plan=plan)
+
+
+def _refuse_deploy(reason: str, *, plan: bool) -> None:
+    if not plan:
+        exit_with_error(f"nothing was deployed: {reason}", hint=_HINT)
+    output.warn([f"the deploy would fail: {reason}"])
+
+
+def _iter_releasing_namespaces(
+    specs: Sequence[ServiceSpec], stored: Mapping[str, str], built: Collection[str]
+) -> Iterator[str]:
+    """Yield the namespace of each image that is a new build, or that replaces another tag and is not an official image."""
+    for spec in specs:
+        before, image = stored.get(spec.name, ""), get_image(spec)
+        is_retagged, namespace = bool(before) and not has_same_tag(before, image), _get_namespace(image)
+        if (spec.name in built and (is_retagged or _has_moved(before, image))) or (is_retagged and namespace):
+            yield namespace
 
 
 def _map_stored_images(services: Sequence[Service]) -> dict[str, str]:

@@ -10,6 +10,7 @@ from attrs import evolve
 
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.services import services
+from swarm.commands.services.image_digests import replace_image
 from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
 from swarm.commands.stacks.images import ResolveImagePolicy
 from swarm.executors.base import ExecutorError
@@ -59,7 +60,8 @@ def registry(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Registry:
 
 
 def deploy(cluster: Cluster, images: dict[str, str], setting: str = "a", **options: Any) -> int:
-    lines = [f"  {name}: {{image: '{it}', network_mode: bridge, user: {setting}}}" for name, it in images.items()]
+    sources = {name: f"image: '{image}'" if image else "build: ." for name, image in images.items()}
+    lines = [f"  {name}: {{{it}, network_mode: bridge, user: {setting}}}" for name, it in sources.items()]
     Path("compose.yaml").write_text("\n".join(["services:", *lines]))
     try:
         deploy_stack(cluster, "shop", (), DeployOptions(**options), WaitOptions())
@@ -95,10 +97,11 @@ def test_failed_lookup_fails_the_deploy_that_relies_on_it(
     cluster = RegistryCluster("socket")
     assert deploy(cluster, {"web": image}) == 0
     registry[image] = REFUSAL
-    assert deploy(cluster, {"web": image}, setting, resolve=resolve, plan=plan) == code
+    assert deploy(cluster, {"web": image}, setting, resolve=resolve, plan=plan) == (0 if plan else code)
     assert cluster.world.release.number == (2 if setting == "b" and not code and not plan else 1)
     said = capsys.readouterr().err
     assert "toomanyrequests" in said and "shop_web" in said and OLD[:19] in said and "pulls the image" not in said
+    assert ("the deploy would fail" in said) == bool(plan and code)
     assert deploy(cluster, {"web": image}, setting, resolve=CHANGED) == 0
 
 
@@ -115,6 +118,38 @@ def test_unrelated_image_does_not_hold_up_a_moved_tag(registry: Registry) -> Non
     deploy(cluster, images)
     registry |= {"r.test/web:latest": NEW, "acme/charts:11": REFUSAL}
     assert deploy(cluster, images) == 0 and cluster.world.images("web") == [f"r.test/web:latest@{NEW}"]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "code"),
+    [
+        ("r.test/web:1.2.3", "r.test/web:1.2.4", 0),
+        ("acme/web:1.2.3", "acme/web:1.2.4", 1),  # the same account may release both together
+        ("redis:7", "redis:8", 1),  # this is not the user's application
+        ("r.test/web:1", "r.test/web:1", 1),  # a vendor may have moved this tag
+    ],
+)
+def test_vendors_latest_tag_does_not_hold_up_a_named_release(old: str, new: str, code: int, registry: Registry) -> None:
+    cluster = RegistryCluster("socket")
+    deploy(cluster, {"web": old, "charts": "acme/charts"})
+    registry |= {new: NEW, "acme/charts": REFUSAL}
+    assert deploy(cluster, {"web": new, "charts": "acme/charts"}) == code
+
+
+@pytest.mark.parametrize(("digest", "code"), [(NEW, 0), (OLD, 1)])
+def test_vendors_latest_tag_does_not_hold_up_a_new_build(
+    digest: str, code: int, registry: Registry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster, builds = RegistryCluster("socket"), [digest, OLD]
+    monkeypatch.setattr("swarm.commands.stacks.deploy.build_images", lambda *_: None)
+    monkeypatch.setattr(
+        "swarm.commands.stacks.images._pin_fresh_build",
+        lambda _, spec, plan: replace_image(spec, f"shop-web:latest@{builds.pop()}"),
+    )
+    images = {"web": "", "charts": "acme/charts"}
+    assert deploy(cluster, images, build=True) == 0
+    registry["acme/charts"] = REFUSAL
+    assert deploy(cluster, images, build=True) == code
 
 
 def test_database_that_keeps_its_image_anyway_needs_no_lookup(
