@@ -60,7 +60,7 @@ def _suggest_remedy(own: Writer, obstacle: StartObstacle) -> str:
     if not other.task_id:
         return f"stop it with `{other.stop_command}`"
     if other.is_one_off:
-        return "end that `swarm run`"
+        return f"wait for that `swarm run`, or end it with `swarm task rm {other.task_id}`"
     if other.service_name != own.service_name:
         return f"give each service its own volume, or run `swarm svc rm {quote(other.service_name)}` if that one is obsolete"
     if other.name.removesuffix(other.task_id) == own.name.removesuffix(own.task_id):

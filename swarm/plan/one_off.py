@@ -173,5 +173,7 @@ def _decide_drain_change(view: StoreView, task: Task, node: Node) -> Advance | N
             task.id, TaskState.SHUTDOWN, reason=TaskReason(ReasonCode.NODE_DRAINED, f"node {name} was drained")
         )
     text = f"node {name} is being drained; {describe_one_off_task(view, task)} runs to completion first"
+    if task.one_off is not None and task.one_off.is_detached:  # there is no client that someone could end
+        text += f" (`swarm task rm {task.id}` stops it)"
     reason = TaskReason(ReasonCode.WAITING, text)
     return None if task.reason == reason else Advance(task.id, reason=reason)

@@ -11,8 +11,8 @@ from swarm.actors.control.views import build_task_view
 from swarm.model.changes import Assign, Update
 from swarm.model.errors import SwarmError
 from swarm.model.features import Feature
-from swarm.model.ids import NodeId, TaskId
-from swarm.model.objects import Task
+from swarm.model.ids import NodeId, RaftId, TaskId
+from swarm.model.objects import ManagerStatus, Task
 from swarm.model.one_off import OneOff, OneOffSpec, apply_overrides
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import (
@@ -326,6 +326,25 @@ def test_detached_task_on_a_lost_node_is_stopped_only_if_something_waits_for_it(
 def test_detached_task_is_not_placed_on_a_node_that_would_stop_it() -> None:
     world = make_world(spec(replicas=0), version=Feature.DETACHED_RUNS - 1)
     assert start(world).node_id and not start(world, "second", detach=True).node_id
+
+
+def test_detached_task_is_refused_while_a_manager_is_older() -> None:
+    world = make_world(spec(replicas=0))
+    world.add_node("old", version=Feature.DETACHED_RUNS - 1)
+    node = world.store.node(NodeId("old"))
+    assert node is not None
+    world.commit(Update(evolve(node, manager=ManagerStatus(RaftId(1), "old:4242"))))
+    with pytest.raises(SwarmError, match="--detach needs a newer version of swarm on these managers: old"):
+        start(world, detach=True)
+    assert not world.store.tasks() and start(world).is_up
+
+
+def test_drain_names_the_command_that_stops_a_detached_task() -> None:
+    world = make_world(spec(replicas=0))
+    world.set_node(start(world, detach=True).node_id, availability=Availability.DRAIN)
+    world.run()
+    reason = world.task("once").reason
+    assert world.task("once").is_up and reason is not None and "`swarm task rm once`" in reason.text
 
 
 def test_finished_detached_task_holds_neither_quota_nor_at_most_one() -> None:

@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import trio
 from attrs import evolve
 
+from swarm.model.one_off import OneOffSpec
+from swarm.model.specs import Replicated
 from swarm.model.states import TaskState
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.writers import WriterConflict, WriterConflictKind
 from swarm.ports.volumes.storage import DATA
+from swarm.runtime.errors import SwarmError
 from swarm.testing.sim.volume_directories import VolumeDirectories
 from swarm.testing.sim.volume_disk import VolumeDisk
 from swarm.testing.world import World, run_world
-from swarm.wire.messages.control import RemoveService
+from swarm.wire.messages.control import RemoveService, UpdateService
+from swarm.wire.messages.exec import RunExec
+from swarm.wire.messages.one_off import RemoveOneOffTask
+from tests.sim.exec_client import get_keyboard
 from tests.sim.plants.writers import start_two_servers
 
 
@@ -35,6 +43,43 @@ def test_second_server_waits_across_a_daemon_restart_and_then_takes_over() -> No
         (task,) = world.checkers.store.tasks_of_service(waiting.service_id)
         assert (task.id, task.status.writer_conflict, task.status.error) == (waiting.id, None, "")
         assert simulated.is_running and task.status.state is TaskState.STARTING
+        await world.converge(60)
+
+    assert run_world("1", story).violations == []
+
+
+def test_detached_task_and_replica_never_serve_one_database() -> None:
+    async def run_server(world: World, name: str) -> str:
+        get_keyboard(world)
+        request = RunExec(name, OneOffSpec(is_detached=True), f"session-{trio.current_time()}")
+        async with world.stream("m1", request, to="exec") as output:
+            with suppress(SwarmError):
+                return [item async for item in output][-1].task_id
+        return ""
+
+    async def scale(world: World, name: str, replicas: int) -> None:
+        service = world.checkers.store.get_service_by_name(name)
+        assert service is not None
+        await world.ask(
+            "m1", UpdateService(service.id, service.version, evolve(service.spec, mode=Replicated(replicas)))
+        )
+
+    async def story(world: World) -> None:
+        await start_two_servers(world)
+        for name in ("db", "renamed"):
+            assert not await run_server(world, name)
+        await world.ask("m1", RemoveService("renamed"))
+        await scale(world, "db", 0)
+        await trio.sleep(30)
+        id = await run_server(world, "db")
+        assert id and not await run_server(world, "db")  # only the node knows the first one's command
+        await scale(world, "db", 1)
+        await world.crash("m1", power=False)
+        world.start("m1")
+        await trio.sleep(60)
+        [replica] = [task for task in world.checkers.store.tasks() if task.is_live and task.one_off is None]
+        assert replica.status.state is TaskState.STARTING and f"`swarm task rm {id}`" in replica.status.error
+        await world.ask("m1", RemoveOneOffTask(id))
         await world.converge(60)
 
     assert run_world("1", story).violations == []
