@@ -15,7 +15,7 @@ from collections import deque
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 
-from tests.careless.build import build_tree
+from tests.careless.build import build_database_tree
 from tests.careless.clients import run_clients
 from tests.careless.databases import DATABASES
 from tests.careless.lab import LabCluster, open_cluster
@@ -58,7 +58,7 @@ def main() -> int:
     if os.geteuid() != 0:
         sys.exit("the lab machines need root")
     folder = Path(os.environ.get("SWARM_LAB", ".lab")).absolute() / "careless"
-    tree = build_tree(folder)
+    tree = build_database_tree(folder)
     waiting = deque(seed for first in arguments.seed for seed in make_seeds(first, arguments.seeds))
     ledgers: list[Ledger] = []
 

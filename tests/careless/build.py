@@ -1,4 +1,4 @@
-"""Builds the Debian 13 tree of the careless operator's machines, and the file system of their database images.
+"""Builds the Debian 13 trees of the careless operator's machines, and the file system of their images.
 
 The images stand in for the official ones, because no registry may be reachable. Their servers are Debian's.
 """
@@ -10,6 +10,8 @@ import platform
 import shutil
 import sys
 import tomllib
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from tests.machines.lab import APT_INSTALL, ROOT, debootstrap, prepare_apt, run_in_tree, run_long
@@ -18,6 +20,7 @@ ENTRYPOINT = Path(__file__).with_name("entrypoint.sh")
 IMAGE_ARCHIVE = "image.tar"
 """The images' file system, in the root directory of the tree."""
 DATABASE_PACKAGES = "postgresql-17 mariadb-server redis-server"
+WEB_SERVER_PACKAGES = "gunicorn nodejs"
 MACHINE_PACKAGES = "docker.io docker-cli iptables nftables iproute2 wireguard-tools wireguard-go python3 procps"
 UNUSED_IN_IMAGES = (
     "./var/cache/*", "./var/lib/apt", "./var/lib/postgresql/*", "./var/lib/mysql/*", "./var/lib/redis", "./usr/share/doc",
@@ -34,7 +37,18 @@ innodb-use-native-aio = 0
 """
 
 
-def build_tree(folder: Path) -> Path:
+def build_database_tree(folder: Path) -> Path:
+    """Return a tree below `folder` whose image archive has the database servers."""
+    return _build_tree(folder, _install_databases, MACHINE_PACKAGES)
+
+
+def build_web_tree(folder: Path) -> Path:
+    """Return a tree below `folder` that builds images and serves routes. Its image archive has gunicorn and Node."""
+    install = partial(run_in_tree, line=f"{APT_INSTALL} {WEB_SERVER_PACKAGES}")
+    return _build_tree(folder, install, f"{MACHINE_PACKAGES} docker-buildx docker-compose haproxy")
+
+
+def _build_tree(folder: Path, install_servers: Callable[[Path], object], packages: str) -> Path:
     """Return the machines' tree below `folder`, building it if its recipe has changed."""
     tree = folder / "trixie"
     recipe = (Path(__file__), ENTRYPOINT, ROOT / "constraints.txt")
@@ -44,18 +58,22 @@ def build_tree(folder: Path) -> Path:
         print(f"building the machines and the images in {tree}", flush=True)
         debootstrap(tree)
         prepare_apt(tree)
+        install_servers(tree)
         _build_image_archive(tree)
-        run_in_tree(tree, f"{APT_INSTALL} {MACHINE_PACKAGES}")
+        run_in_tree(tree, f"{APT_INSTALL} {packages}")
         _install_swarm(tree)
         stamp.write_text(digest)
     return tree
 
 
-def _build_image_archive(tree: Path) -> None:
+def _install_databases(tree: Path) -> None:
     run_in_tree(tree, f"{APT_INSTALL} {DATABASE_PACKAGES}")
     (tree / "etc/mysql/my.cnf").unlink()
     (tree / "etc/mysql/my.cnf").write_text(MARIADB_SETTINGS)
     shutil.copy(ENTRYPOINT, tree / "usr/local/bin/docker-entrypoint.sh")
+
+
+def _build_image_archive(tree: Path) -> None:
     archive = tree.with_name(IMAGE_ARCHIVE)
     exclusions = [f"--exclude={pattern}" for pattern in UNUSED_IN_IMAGES]
     run_long("tar", "--create", "--numeric-owner", f"--file={archive}", f"--directory={tree}", *exclusions, ".")

@@ -26,11 +26,12 @@ from attrs import define, field
 from swarm.testing.sim.machine import WireLevel
 from swarm.testing.world import SimulationResult, World, run_world
 from tests.careless.simulated import CarelessStory
+from tests.careless.simulated_site import ReleasesStory
 from tests.sim.storm.features.catalog import NONE, select_features
 from tests.sim.storm.storm import Storm
 from tests.sim.storm.volume_storm import VolumeStorm, select_optional_features, select_volume_features
 
-GENERAL, VOLUMES, CARELESS = "general", "volumes", "careless"
+GENERAL, VOLUMES, CARELESS, RELEASES = "general", "volumes", "careless", "releases"
 """The kinds of random scenarios."""
 TWICE_ONE_IN = 20
 """One in this many seeds is run twice, and both runs must produce the same hash."""
@@ -72,6 +73,8 @@ class Setting:
             )
         if story is None and self.story == CARELESS:
             story = CarelessStory(self.log)
+        if story is None and self.story == RELEASES:
+            story = ReleasesStory(self.log)
         whole = story or Storm(self.managers, self.workers, self.minutes, self.features, self.is_brief)
 
         async def part(world: World) -> None:
@@ -93,8 +96,8 @@ class Setting:
 
     def replay(self, seed: str) -> str:
         """Return the command that replays a seed."""
-        if self.story == CARELESS:
-            return f"python -m tests.sim {shlex.quote(seed)} --story {CARELESS} --level {self.level} --log"
+        if self.story in (CARELESS, RELEASES):
+            return f"python -m tests.sim {shlex.quote(seed)} --story {self.story} --level {self.level} --log"
         nodes = f"{self.managers},{self.workers}"
         command = f"python -m tests.sim {shlex.quote(seed)} --nodes {nodes} --minutes {self.minutes:g}"
         if self.idle:

@@ -1,9 +1,11 @@
-"""Replays the careless operator's stories that have found a fault."""
+"""Replays the careless operator's stories that have found a fault, and ships each kind of bad release."""
 
 import pytest
 
 from swarm.testing.world import run_world
 from tests.careless.simulated import CarelessStory
+from tests.careless.simulated_site import ReleasesStory
+from tests.careless.site_file import Behavior
 from tests.careless.stack_file import Storage
 
 SEEDS = {
@@ -29,3 +31,17 @@ def test_mistakes_lose_no_write(seed):
 @pytest.mark.parametrize("seed", ["2081", "2090", "2109"])
 def test_mistakes_lose_no_write_in_a_bind_mount(seed):
     assert run_world(seed, CarelessStory(storages=[Storage.BIND])).violations == []
+
+
+RELEASE_SEEDS = {"listens but never responds": "7", "scaled down while the new tasks start": "16"}
+
+
+@pytest.mark.parametrize("seed", RELEASE_SEEDS.values(), ids=RELEASE_SEEDS)
+def test_mistakes_lose_no_request(seed):
+    assert run_world(seed, ReleasesStory()).violations == []
+
+
+def test_releases_of_every_kind_in_a_row_lose_no_request():
+    result = run_world("1", ReleasesStory(releases=16))
+    assert result.violations == []
+    assert set(result.faults) == set(Behavior)

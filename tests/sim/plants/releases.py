@@ -1,0 +1,40 @@
+"""Defines planted bugs in the release of a routed service, which the careless operator must find. See `plants.py`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import trio
+
+from swarm.actors.agent.tasks.routed_ports import RoutedPorts
+from swarm.model.states import TaskState
+from swarm.plan.nodes import readiness
+from swarm.plan.services import moves, repair
+
+Patch = tuple[Any, Any, Any]
+
+
+def running_is_taken_for_serving() -> list[Patch]:
+    """The old task stops as soon as its successor's program has started."""
+
+    def may_take_over(ctx: Any, successor: Any, task: Any) -> bool:
+        return successor.status.state is TaskState.RUNNING
+
+    return [(module, "may_take_over", may_take_over) for module in (moves, repair)]
+
+
+def new_version_skips_its_trial() -> list[Patch]:
+    """A new version gets requests as soon as it responds."""
+    return [(readiness, "compute_trial_s", lambda spec: 0.0)]
+
+
+def open_requests_are_not_awaited() -> list[Patch]:
+    """A task gets its stop signal while it is handling requests."""
+
+    async def wait_for_open_requests(self: Any, status: Any) -> None:
+        await trio.lowlevel.checkpoint()
+
+    return [(RoutedPorts, "wait_for_open_requests", wait_for_open_requests)]
+
+
+PLANTS = (running_is_taken_for_serving, new_version_skips_its_trial, open_requests_are_not_awaited)
