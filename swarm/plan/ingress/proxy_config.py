@@ -173,10 +173,13 @@ frontend {COUNTER_TABLE}
 {ROUTE_RULES}
 {FORWARDING_RULES}
     http-request set-header swarm-port %[var(txn.port)]
+    # HTTP/2 has no header that announces a body of unknown length.
+    http-request set-var(txn.is_streamed) bool(1) if {{ method POST PUT PATCH }} !{{ req.hdr(content-length) -m found }}
     use_backend to_h2c_websocket if {{ var(txn.flags) -m sub 2 }} {{ req.hdr(upgrade) -m found }}
     use_backend to_h2c if {{ var(txn.flags) -m sub 2 }}
     acl is_upload req.hdr_val(content-length) ge {_UPLOAD_BYTES_MIN}
     acl is_upload req.hdr(transfer-encoding) -m found
+    acl is_upload var(txn.is_streamed) -m found
     use_backend to_http_upload_compressed if is_upload {COMPRESSION_CONDITION}
     use_backend to_http_upload if is_upload
     use_backend to_http_compressed if {COMPRESSION_CONDITION}
@@ -221,6 +224,7 @@ backend to_h2c_websocket
 {_RELAY_CLIENT}
     retries 1
     retry-on 502
+    http-request disable-l7-retry unless METH_GET
     option redispatch 1
     use-server h2c-single if TRUE
     server h2c-single unix@{HTTP_SOCKET_FILE} weight 0

@@ -113,10 +113,11 @@ ROUTE_RULES = rf"""
     http-request return status 503 content-type text/plain \
         string "This site is temporarily unavailable. Please try again later.\n" if {{ var(txn.port) -m str 0 }}
 
-    # The route's path is not a constant, so a back reference removes it. The query stays.
+    # The route's path is not a constant, so a back reference removes it. The query stays. Leading slashes and
+    # backslashes become one slash, because a URL parser would read a host name after them.
     acl strips_prefix var(txn.flags) -m sub x
     http-request set-var(txn.prefix) var(txn.route),field(10,|) if strips_prefix
-    http-request set-path %[var(txn.prefix),concat(|,txn.path),'regsub("^([^|]*)[|]\1/*",/)'] if strips_prefix
+    http-request set-path %[var(txn.prefix),concat(|,txn.path),'regsub("^([^|]*)[|]\1[/\\\\]*",/)'] if strips_prefix
 
     # Newer versions end a silent stream whose request is still open at the client's timeout, so that one is extended too.
     acl has_timeout var(txn.flags) -m sub w

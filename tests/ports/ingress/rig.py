@@ -143,6 +143,15 @@ class Server:
             self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
 
+    def accept_both_protocols(self) -> None:
+        """Choose between h2c and HTTP/1.1 for each new connection."""
+
+        def serve(connection: socket.socket, describe: Callable[..., bytes]) -> None:
+            is_h2c = connection.recv(3, socket.MSG_PEEK) == b"PRI"
+            (self._serve_h2c if is_h2c else self._serve_http)(connection, describe)
+
+        self._serve = serve
+
     def _accept(self) -> None:
         with suppress(OSError):
             while True:

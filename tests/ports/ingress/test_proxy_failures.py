@@ -19,7 +19,7 @@ from swarm.model.specs import RouteProtocol
 from swarm.plan.ingress.proxy_state import RouteTarget, Site
 from tests.commands.ui.browser import open_page
 from tests.ports.ingress.faulty_task import FaultyTask, Moment
-from tests.ports.ingress.rig import TIMEOUT_S, Rig, make_site, wait_until
+from tests.ports.ingress.rig import TIMEOUT_S, Rig, fetch, make_site, wait_until
 
 pytestmark = pytest.mark.needs("netns", "haproxy")
 
@@ -77,6 +77,14 @@ def test_failure_on_a_reused_connection_to_the_task_is_reported_once(rig: Rig, p
         if path in task.reused:
             break
     assert path in task.reused
+
+
+def test_post_that_offers_an_upgrade_is_not_repeated_like_a_websocket_handshake(rig: Rig) -> None:
+    task = serve_faulty_task(rig, RouteProtocol.H2C)
+    task.accept_both_protocols()
+    path = f"/{Moment.BEFORE_HEADERS}/close/"
+    assert fetch("a.test", path, {"Upgrade": "websocket"}, method="POST").status == 502
+    assert_ran_once_and_logged(rig, task, path)
 
 
 @pytest.mark.needs("browser")

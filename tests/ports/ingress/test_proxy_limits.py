@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import subprocess
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -91,15 +92,36 @@ def test_connections_to_a_task_end_if_its_node_is_lost(rig: Rig) -> None:
     assert int(ticks, 16) / 100 < LOST_NODE_TIMEOUT_S
 
 
+@pytest.mark.needs("curl")
+@pytest.mark.parametrize("version", ["--http1.1", "--http2"])
+def test_upload_of_unknown_length_waits_for_a_busy_task(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, version: str
+) -> None:
+    template, setting = proxy_config._TEMPLATE, f"tcp-ut {LOST_NODE_TIMEOUT_S}s"
+    assert setting in template
+    monkeypatch.setattr(proxy_config, "_TEMPLATE", template.replace(setting, "tcp-ut 300ms"))
+    rig.apply(make_site("a.test", 61001))
+    (body := rig.state_dir / "body").write_bytes(bytes(8_000_000))
+    command = ["curl", "-sk", version, "--noproxy", "*", "--resolve", "a.test:443:127.0.0.1", "-HExpect:", "-T-"]
+    with (
+        socket.create_server(("0.0.0.0", 61001)) as listener,
+        body.open() as source,
+        subprocess.Popen([*command, "https://a.test/"], stdin=source) as client,
+    ):
+        listener.settimeout(TIMEOUT_S)
+        with listener.accept()[0] as connection:
+            time.sleep(1.5)
+            tail = b""
+            while not tail.endswith(b"\r\n0\r\n\r\n"):
+                data = connection.recv(1 << 20)
+                assert data
+                tail = tail[-8:] + data
+            connection.sendall(b"HTTP/1.1 204 \r\n\r\n")
+            assert client.wait(TIMEOUT_S) == 0
+
+
 def test_websocket_reaches_an_h2c_task_without_extended_connect(rig: Rig) -> None:
-    server = rig.serve(61001, is_h2c=True)
-    serve_h2c = server._serve
-
-    def serve_both(connection: socket.socket, describe: object) -> None:
-        is_h2c = connection.recv(3, socket.MSG_PEEK) == b"PRI"
-        (serve_h2c if is_h2c else server._serve_http)(connection, describe)
-
-    server._serve = serve_both
+    rig.serve(61001).accept_both_protocols()
     rig.apply(Site("a.test", (RouteTarget(port=61001, protocol=RouteProtocol.H2C),), has_tls=False))
     with open_websocket("a.test") as websocket:
         websocket.sendall(b"frame")

@@ -74,6 +74,7 @@ def test_prefix_is_stripped_and_announced(rig: Rig) -> None:
         ("/api?a=/api&b=%2F", "/?a=/api&b=%2F", "/api"),
         ("/api/api/a%2Fb/|/?q", "/api/a%2Fb/|/?q", "/api"),
         ("/api//other.test/x", "/other.test/x", "/api"),
+        ("/api/\\other.test/x", "/other.test/x", "/api"),
         ("/v1.0/c++/x", "/x", "/v1.0/c++"),
         ("/apis", "/apis", None),
         ("/api%2Fx", "/api%2Fx", None),
