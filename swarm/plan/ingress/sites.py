@@ -15,7 +15,7 @@ from itertools import groupby
 from attrs import evolve
 
 from swarm.model.cluster_files import make_auth_reference
-from swarm.model.ingress.access import list_uncovered_paths, merge_scopes, replace_scope, unite_scopes
+from swarm.model.ingress.access import is_in_scope, list_uncovered_paths, merge_scopes, replace_scope, unite_scopes
 from swarm.model.ingress.validation import RANGES_PER_ROUTE_MAX
 from swarm.model.specs import LATEST_FILE_NUMBER, Route
 from swarm.model.states import FileKind
@@ -62,13 +62,25 @@ def build_site(view: StoreView, host: str) -> Site | None:
 def _add_stripped_aliases(scope: tuple[str, ...], targets: Sequence[RouteTarget]) -> tuple[str, ...]:
     """Return the scope with the other names that its paths have on the host.
 
-    If one port serves both `/` and, without its prefix, `/v1`, then its tasks receive `/v1/admin` as `/admin`.
+    If one port serves both `/` and, without its prefix, `/v1`, then its tasks receive `/v1/admin` as `/admin`. A
+    scope with either path therefore covers both.
     """
-    if not scope:
+    if not scope or not any(target.strips_prefix for target in targets):
         return scope
-    ports = {target.port for target in targets if not target.strips_prefix}
-    prefixes = [target.path.lower() for target in targets if target.strips_prefix and target.port in ports]
-    return tuple(sorted({prefix + path for prefix in ("", *prefixes) for path in scope}))
+    prefixes = {target: target.path.lower() if target.strips_prefix else "" for target in targets}
+    received = {
+        (target.port, path.removeprefix(prefix))
+        for target, prefix in prefixes.items()
+        for path in scope
+        if path != prefix and is_in_scope(path, [target.path.lower()])
+    }
+    aliases = {
+        prefix + path
+        for target, prefix in prefixes.items()
+        for port, path in received
+        if port == target.port and is_in_scope(prefix + path, [target.path.lower()])
+    }
+    return tuple(sorted({*scope, *aliases}))
 
 
 def choose_serving_routes(uses: Iterable[RouteUse]) -> list[tuple[RouteUse, RouteUse | None]]:

@@ -154,6 +154,12 @@ def test_disjoint_rules_lock_only_their_paths(world: RouteWorld) -> None:
 def test_stripped_prefix_does_not_bypass_a_scope(world: RouteWorld) -> None:
     world.put("shop_web", f"a.test:80,{ADMIN_RULE}", "a.test/V1:80,strip_prefix=on", "a.test/other:81,strip_prefix=on")
     assert world.get_site("a.test").allow_scope == ("/admin", "/v1/admin")
+    rule = ADMIN_RULE.replace("/admin", "/v1/admin")
+    stripped = [f"b.test/{name}:80,strip_prefix=on" for name in ("v1", "v2")]
+    world.put("shop_api", f"b.test:81,{rule}", "b.test/docs:80", *stripped)
+    assert world.get_site("b.test").allow_scope == ("/v1/admin", "/v2/admin")
+    world.put("shop_api", f"b.test:80,{rule}", stripped[0])
+    assert "/admin" in world.get_site("b.test").allow_scope
 
 
 # --- maintenance ---------------------------------------------------------------------------------------------------
