@@ -93,7 +93,10 @@ async def update_web_service(world: World, spec: ServiceSpec, *, through: str = 
         name = through or find_live_manager(world)
         service = (await world.ask(name, GetService("web"))).service
         if service.spec != spec:
-            await world.ask(name, UpdateService(service.id, service.version, spec, supports_routes=True))
+            await world.ask(
+                name,
+                UpdateService(service.id, service.version, spec, supports_routes=True, supports_route_options=True),
+            )
 
     await retry_until_done(world, act)
 

@@ -121,6 +121,25 @@ def test_older_client_cannot_drop_routes() -> None:
     assert_no_violations("1", story)
 
 
+def test_older_client_cannot_drop_route_options() -> None:
+    async def story(world: World) -> None:
+        async def update(*routes: str, **abilities: bool) -> list[str]:
+            stored = (await world.ask("m1", GetService("shop_web"))).service
+            changed = evolve(stored.spec, routes=tuple(map(parse_route, routes)))
+            await world.ask("m1", UpdateService(stored.id, stored.version, changed, supports_routes=True, **abilities))
+            return await list_routes(world)
+
+        await world.boot(managers=1, workers=0)
+        known = "a.example/api:8000,allow=10.0.0.0/8,tls=off"
+        full = parse_route(f"{known},allow_scope=/api/admin,strip_prefix=on,timeout=1h,compress=on")
+        spec = evolve(service("web", ""), task=TaskSpec(ProcessSpec(("sleep", "9"))), routes=(full,))
+        await world.ask("m1", CreateService(spec))
+        assert set(await update(known, ROUTE)) == {format_route(full), ROUTE}
+        assert await update(known, supports_route_options=True) == [known]
+
+    assert_no_violations("1", story)
+
+
 def test_only_a_current_client_resets_the_ingress_settings() -> None:
     async def story(world: World, docker: Docker) -> None:
         async def write(ingress: IngressSettings, *, supports_routes: bool) -> IngressSettings:

@@ -53,7 +53,7 @@ from swarm.plan.requests import services as service_requests
 from swarm.plan.requests.authorization import authorize_changes
 from swarm.plan.requests.lookup import find_node, find_service, find_task
 from swarm.plan.requests.route_inheritance import warn_about_shared_rules
-from swarm.plan.requests.routes import warn_about_routes
+from swarm.plan.requests.routes import restore_route_options, warn_about_routes
 from swarm.plan.requests.secrets import build_version_guards
 from swarm.plan.requests.service_specs import normalize_service_spec
 from swarm.plan.what_if.service_preview import preview_service_change
@@ -105,6 +105,8 @@ def prepare_requested_spec(
             requested_spec = evolve(requested_spec, routes=current_service.spec.routes)
         history = (revision.spec for revision in view.revisions_of(current_service.id))
         restored = restore_hidden_fields(find_user(view, author), requested_spec, current_service.spec, history)
+        if isinstance(request, api.UpdateService) and not request.supports_route_options:
+            restored = restore_route_options(restored, current_service.spec)
     elif get_registry_auth(requested_spec) in (
         HIDDEN_REGISTRY_AUTH,
         UNCHANGED_REGISTRY_AUTH,

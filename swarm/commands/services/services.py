@@ -179,7 +179,12 @@ def update_service_spec(
         service = context.ask(GetService(name_or_id)).service
         with report_usage_errors():
             request = UpdateService(
-                service.id, service.version, change_spec(service.spec), plan_only=plan_only, supports_routes=True
+                service.id,
+                service.version,
+                change_spec(service.spec),
+                plan_only=plan_only,
+                supports_routes=True,
+                supports_route_options=True,
             )
         review(service, request)
         return request

@@ -117,6 +117,21 @@ def _list_new_options(view: StoreView, routes: Sequence[Route]) -> list[str]:
     return sorted({key for _, key in options - list_options(r for it in revisions.values() for r in it.spec.routes)})
 
 
+def restore_route_options(spec: ServiceSpec, stored: ServiceSpec) -> ServiceSpec:
+    """Return an older client's spec with the options that the client dropped when it read the `stored` one.
+
+    A route that the client has changed gets none, so a new rule covers the whole host, as its author expects.
+    """
+    defaults = {name: getattr(Route(""), name) for name in _OPTION_FIELDS.values()}
+    originals = {strip_assigned_numbers(evolve(route, **defaults)): route for route in stored.routes}
+
+    def restore(route: Route) -> Route:
+        original = originals.get(strip_assigned_numbers(route), route)
+        return evolve(route, **{name: getattr(original, name) for name in defaults})
+
+    return evolve(spec, routes=tuple(map(restore, spec.routes)))
+
+
 def require_current_proxies(view: StoreView, feature: str) -> None:
     """Raise PRECONDITION if a reachable ingress node would ignore `feature`, which needs `Feature.ROUTE_OPTIONS`."""
     if names := [format_node_name(view, node.id) for node in list_nodes_without_route_options(view)]:

@@ -164,6 +164,12 @@ class UpdateService(Request[ServiceWriteResult]):
     """Whether the client knows about routes. An older client drops the routes when it reads a spec, so if this is
     False, a spec without routes leaves the service's routes unchanged.
     """
+    supports_route_options: Unrestricted[bool] = field(
+        default=False, metadata=ungated("an older leader has no options")
+    )
+    """Whether the client knows about scopes, `strip_prefix`, `timeout` and `compress`. If this is False, a route that is
+    otherwise unchanged keeps them.
+    """
 
 
 @wire_message("control.service.rollback", to="control", at=At.LEADER, roles=OPERATORS)

@@ -149,7 +149,9 @@ class ServiceWriteHandlers(ClusterHandlers):
             history = [revision.spec for revision in stored.revisions_of(service.id)]
             spec = restore_hidden_fields(view.user, spec, former.spec, history)
         spec = force_redeployed_job(service, spec)
-        written = await self._cluster.ask(UpdateService(service.id, service.version, spec, supports_routes=True))
+        written = await self._cluster.ask(
+            UpdateService(service.id, service.version, spec, supports_routes=True, supports_route_options=True)
+        )
         # Warn if the update removes all routes. `docker stack deploy` ignores `x-routes`, so it removes the routes even
         # though the Compose file still lists them.
         removal = ROUTES_REMOVED_NOTE if service.spec.routes and not spec.routes else ""

@@ -101,7 +101,9 @@ class Story:
         """Read a service, and update it if `change` returns a different spec. Raises `SwarmError`."""
         service = (await self.ask(GetService(name))).service
         if (spec := change(service.spec)) != service.spec:
-            await self.ask(UpdateService(service.id, service.version, spec, supports_routes=True))
+            await self.ask(
+                UpdateService(service.id, service.version, spec, supports_routes=True, supports_route_options=True)
+            )
 
     async def retry(self, action: Action) -> None:
         """Retry an action on transient errors. Other errors are raised, and a full minute of transient errors is a
