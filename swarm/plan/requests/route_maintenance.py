@@ -24,6 +24,8 @@ PAGES_BYTES_MAX = 600_000
 """The maximum number of hosts in maintenance, and the maximum total size of their own pages. Every change of the
 cluster object rewrites them.
 """
+_DEPLOYER_DIVISOR = 4
+"""One deployer may use a quarter of both limits, so that room remains for other users."""
 
 
 def start_maintenance(
@@ -44,11 +46,10 @@ def start_maintenance(
         old = find_maintenance(view, host) or Maintenance(now, ())
         records[host] = Maintenance(old.since, list_routing_stacks(view, host), prepared or old.page)
     require_current_proxies(view, "maintenance pages")
-    if not _fits_limits(records):
+    if _find_exceeded_limit(records, user):
         # Records of hosts without routes are kept until now, because a deploy or rollback may restore the routes.
         records = {host: it for host, it in records.items() if host in hosts or find_maintenance(view, host)}
-    if not _fits_limits(records):
-        text = f"at most {HOSTS_MAX} hosts can be in maintenance, with {PAGES_BYTES_MAX // 1000} kB of pages in total"
+    if text := _find_exceeded_limit(records, user):
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "omit --page, or end the maintenance of other hosts"})
     return _store_records(view, records)
 
@@ -85,8 +86,17 @@ def _authorize_routed_host(view: StoreView, host: str, user: User | None) -> Non
         raise SwarmError(ErrorCode.DENIED, text, {"hint": "ask an admin"})
 
 
-def _fits_limits(records: Mapping[str, Maintenance]) -> bool:
-    return len(records) <= HOSTS_MAX and sum(len(it.page.encode()) for it in records.values()) <= PAGES_BYTES_MAX
+def _find_exceeded_limit(records: Mapping[str, Maintenance], user: User | None) -> str:
+    """Describe the limit of the cluster or of the deployer that the records exceed. Return "" if there is none."""
+    groups = [("hosts", [*records.values()], 1)]
+    if user is not None and user.access is not UserRole.ADMIN:
+        own = [it for it in records.values() if any(owns_stack(user, stack) for stack in it.stacks)]
+        groups.append(("hosts of one deployer", own, _DEPLOYER_DIVISOR))
+    for noun, group, divisor in groups:
+        hosts_max, bytes_max = HOSTS_MAX // divisor, PAGES_BYTES_MAX // divisor
+        if len(group) > hosts_max or sum(len(it.page.encode()) for it in group) > bytes_max:
+            return f"at most {hosts_max} {noun} can be in maintenance, with {bytes_max // 1000} kB of pages in total"
+    return ""
 
 
 def _store_records(view: StoreView, records: dict[str, Maintenance]) -> Transaction:

@@ -211,3 +211,16 @@ def test_records_of_unrouted_hosts_make_room(world: RouteWorld, monkeypatch: pyt
     world.put("shop_web", "b.test:80")
     start_maintenance(world, "b.test")
     assert [*world.store.cluster.maintenance] == ["b.test"]
+
+
+@pytest.mark.parametrize("limit", ["HOSTS_MAX", "PAGES_BYTES_MAX"])
+def test_deployer_cannot_use_up_the_room_for_maintenance(
+    world: RouteWorld, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    monkeypatch.setattr(route_maintenance, limit, 4)
+    world.put("shop_web", "a.test:80", "b.test:80")
+    world.put("blog_web", "c.test:80")
+    start_maintenance(world, page=b"x", by=ANNA)
+    assert "one deployer" in expect_refusal(start_maintenance, world, "b.test", b"x", by=ANNA)
+    start_maintenance(world, "c.test", b"x", by=BOB)
+    start_maintenance(world, "b.test", b"x")
