@@ -46,8 +46,9 @@ def new_leader_allows_deletions() -> list[Patch]:
 def old_revisions_need_nothing() -> list[Patch]:
     """Only the images of current and previous revisions are kept."""
 
-    def recent(view: Any) -> Any:
-        return {digest: found for digest, found in original(view).items() if any(one.is_recent for one in found)}
+    def recent(*arguments: Any, **options: Any) -> Any:
+        consumers = original(*arguments, **options)
+        return {digest: found for digest, found in consumers.items() if any(one.is_recent for one in found)}
 
     original = needs.find_image_consumers
     return [(needs, "find_image_consumers", recent), (leader, "find_image_consumers", recent)]
