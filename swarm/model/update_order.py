@@ -24,10 +24,31 @@ def resolve_update_order(requested: ServiceSpec, stored: ServiceSpec | None) -> 
         and not _keeps_old_default(requested, stored)
     ):
         order = UpdateOrder.START_FIRST if can_overlap(requested) else UpdateOrder.STOP_FIRST
-    update, rollback = (_apply_order(config, order) for config in (requested.update, requested.rollback))
+    update = _apply_order(requested.update, order)
+    # Choosing start-first for updates must not turn the automatic order of rollbacks into stop-first.
+    had_automatic_rollback = stored is not None and stored.rollback is not None and stored.rollback.is_order_automatic
+    if (
+        had_automatic_rollback
+        and update is not None
+        and update.order is UpdateOrder.START_FIRST
+        and can_overlap(requested)
+    ):
+        order = UpdateOrder.START_FIRST
+    rollback = _apply_order(requested.rollback, order)
     if (update, rollback) == (requested.update, requested.rollback):
         return requested
     return evolve(requested, update=update, rollback=rollback)
+
+
+def restore_automatic_order(spec: ServiceSpec, stored: ServiceSpec) -> ServiceSpec:
+    """Return an older client's spec with each unchanged order marked as automatic again, if it is in `stored`."""
+
+    def restore(config: UpdateConfig | None, before: UpdateConfig | None) -> UpdateConfig | None:
+        if config is None or before is None or not before.is_order_automatic or config.order is not before.order:
+            return config
+        return evolve(config, is_order_automatic=True)
+
+    return evolve(spec, update=restore(spec.update, stored.update), rollback=restore(spec.rollback, stored.rollback))
 
 
 def is_order_open(config: UpdateConfig | None) -> bool:

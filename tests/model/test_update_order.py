@@ -53,6 +53,11 @@ def test_order_follows_later_revisions():
     assert resolve_update_order(SITE, with_volume) == stored
 
 
+def test_choosing_start_first_keeps_it_for_rollbacks():
+    chosen = evolve(SITE, update=UpdateConfig(order=START))
+    assert get_orders(resolve_update_order(chosen, resolve_update_order(SITE, None))) == (START, START)
+
+
 def test_deleting_a_chosen_start_first_keeps_the_site_safe():
     assert get_orders(resolve_update_order(SITE, evolve(SITE, update=UpdateConfig(order=START)))) == (START, START)
 

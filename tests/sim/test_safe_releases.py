@@ -383,3 +383,25 @@ def test_stop_signal_waits_for_open_requests(update, request_s, wait_s):
         assert wait_s <= signaled_at - unrouted_at <= wait_s + 1.5
 
     run(story)
+
+
+@pytest.mark.parametrize("is_current_client", [False, True])
+def test_older_client_keeps_the_settings_that_it_cannot_read(is_current_client):
+    async def story(site):
+        route = Route("shop.test", 80, "/api", has_tls=False, strips_prefix=True)
+        await site.create(evolve(SITE, routes=(route,)), workers=0)
+        service = await site.get()
+        seen = evolve(
+            service.spec,
+            mode=Replicated(2),
+            routes=(evolve(service.spec.routes[0], strips_prefix=False),),
+            update=evolve(service.spec.update, is_order_automatic=False),
+        )
+        request = UpdateService(
+            site.id, service.version, seen, supports_routes=True, supports_route_options=is_current_client
+        )
+        await site.world.ask("m1", request)
+        spec = (await site.get()).spec
+        assert [spec.routes[0].strips_prefix, spec.update.is_order_automatic] == [not is_current_client] * 2
+
+    run(story)

@@ -43,6 +43,7 @@ from swarm.model.reports.losses import DataLoss
 from swarm.model.reports.progress import ServiceProgress
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
+from swarm.model.update_order import restore_automatic_order
 from swarm.model.users import USER_PREFIX, User, UserRole
 from swarm.plan.backups.groups import list_covered_volumes, preview_ended_backups, warn_about_ended_backups
 from swarm.plan.losses.mounts import list_mount_losses
@@ -107,6 +108,7 @@ def prepare_requested_spec(
         restored = restore_hidden_fields(find_user(view, author), requested_spec, current_service.spec, history)
         if isinstance(request, api.UpdateService) and not request.supports_route_options:
             restored = restore_route_options(restored, current_service.spec)
+            restored = restore_automatic_order(restored, current_service.spec)
     elif get_registry_auth(requested_spec) in (
         HIDDEN_REGISTRY_AUTH,
         UNCHANGED_REGISTRY_AUTH,

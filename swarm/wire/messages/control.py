@@ -168,7 +168,7 @@ class UpdateService(Request[ServiceWriteResult]):
         default=False, metadata=ungated("an older leader has no options")
     )
     """Whether the client knows about scopes, `strip_prefix`, `timeout` and `compress`. If this is False, a route that is
-    otherwise unchanged keeps them.
+    otherwise unchanged keeps them, and an unchanged update order stays automatic.
     """
 
 
