@@ -117,6 +117,7 @@ step_stories() {
     simulate 100 --nodes 1,2 --minutes 0.25 --brief || status=1
     simulate 50 --story volumes --nodes 1,3 --minutes 1 || status=1
     simulate 300 --story careless || status=1
+    simulate 50 --story releases || status=1
     return "$status"
 }
 
@@ -158,6 +159,9 @@ step_careless() {
     run .venv/bin/python -m tests.sim "$seed" --seeds 2000 --jobs 2 --story careless
 }
 step_careless_lab() { run_in_lab .venv/bin/python -m tests.careless "$seed" --seeds 20 --jobs 4; }
+
+# Good and bad releases of two real sites under requests. `make releases` runs fifty.
+step_releases_lab() { run_in_lab .venv/bin/python -m tests.releases "$seed" --count 6; }
 
 step_install_check() { run_in_lab make package install-check; }
 
