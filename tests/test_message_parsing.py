@@ -27,6 +27,7 @@ FOREIGN_TEXTS: dict[str, str] = {
     "commands/compose/source/dialect.py": "the YAML parser",
     "commands/images/images.py": "Docker",
     "commands/local/demo.py": "the demo's web page",
+    "executors/docker/cluster_networks/static_addresses.py": "Docker",
     "executors/docker/connection/engine.py": "the operating system",
     "executors/docker/creation.py": "Docker",
     "model/backups/connections.py": "PEM files",

@@ -39,7 +39,7 @@ WRITES: Final = frozenset("""
     images.spread networks.create networks.remove node.leave node.stop node.unlock
     one-off.remove people.login people.remove people.renew people.write rebalancer.begin rebalancer.call_off root.rotate
     people.token.create people.token.revoke
-    stacks.deploy stacks.remove stacks.rollback
+    routes.set_maintenance stacks.deploy stacks.remove stacks.rollback
     token.create token.remove volumes.copies volumes.move volumes.promote volumes.prune volumes.remove volumes.update
     volumes.prune_anonymous
 """.split())  # noqa: SIM905  # fmt: skip
