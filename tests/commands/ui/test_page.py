@@ -238,8 +238,8 @@ async def test_service_page_has_a_shareable_url() -> None:
         link = await page.run("document.querySelector('[data-part=link] button').title")
         assert link.endswith(address) and KEY not in link
         assert daemon.histories == 1
-        await page.run("sessionStorage.clear(); location.reload()")
-        await page.until(f"{IS_OPEN}?.includes('onerror')")
+        await page.run("window.isOld = true; sessionStorage.clear(); location.reload()")
+        await page.until(f"!window.isOld && {IS_OPEN}?.includes('onerror')")
 
 
 def make_stack_service(stack: str, name: str) -> ServiceView:
