@@ -9,7 +9,8 @@ from swarm.actors.web.exposition import GAUGE, MetricFamily, format_label, make_
 from swarm.actors.web.families import BYTES_UNIT, SECONDS_UNIT
 from swarm.model.ids import Instant
 from swarm.model.store.view import StoreView
-from swarm.plan.backups.health import BackupProblemKind, assess_all_backups
+from swarm.plan.backups.health import assess_all_backups
+from swarm.plan.backups.problems import BackupProblemKind
 
 REPORTED_REPOSITORIES_MAX = 1_000
 """The maximum number of repositories that are reported. `swarm_alerts` counts the problems of all of them."""

@@ -12,7 +12,7 @@ from swarm.model.reports.conditions import Condition
 from swarm.model.reports.views import BackupStatus
 from swarm.model.rules.backup_policies import format_retention
 from swarm.model.text.quantities import format_size
-from swarm.plan.backups.health import BackupProblemKind
+from swarm.plan.backups.problems import BackupProblemKind
 from swarm.wire.messages.overview import STORAGE_ID_PREFIX, RepositorySummary, VolumeSummary
 
 

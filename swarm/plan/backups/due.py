@@ -22,9 +22,9 @@ from swarm.plan.backups.schedule import (
     find_earliest,
     find_group_due_time,
     find_next_time,
-    has_data,
     is_misdated,
 )
+from swarm.plan.volumes.usage import has_data
 
 VOLUME_RETRY_DELAYS_S = (300.0, 6 * 3600.0)
 """The first and the longest delay before a failed backup of volumes is retried. Each attempt pauses the service."""
@@ -147,7 +147,7 @@ def select_snapshots_to_forget(
 def _has_pending_policy_step(view: StoreView, group: BackupGroup) -> bool:
     """Return whether a stack deployment in progress will still change the backup policy of a volume in the group."""
     return any(
-        step.kind == BACKUP_STEP_KIND and step.name in group.names and index not in stack.applied
+        step.kind == BACKUP_STEP_KIND and step.name in group.covered_names and index not in stack.applied
         for stack in view.stacks.all()
         if (release := view.stacks.get_running_release(stack.name)) is not None
         for index, step in enumerate(release.steps)

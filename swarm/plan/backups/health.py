@@ -1,13 +1,13 @@
 """Assesses whether backups are healthy. Pure.
 
-Alerts, metrics, `swarm doctor` and `swarm volume ls` all report the result of `assess_group` or `assess_target_repository`,
-so they cannot disagree. The cluster never writes to a read-only target, so such a target has no problems.
+A backup is healthy if it is recent, covers what the task sees, is intact, and would fit on a node. Alerts, metrics,
+`swarm doctor` and `swarm volume ls` all report the result of `assess_group` or `assess_target_repository`, so they cannot
+disagree.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from enum import StrEnum
 
 from attrs import evolve
 
@@ -18,16 +18,16 @@ from swarm.model.backups.targets import CLUSTER_REPOSITORY, IMAGES_REPOSITORY, B
 from swarm.model.ids import NEVER, Instant
 from swarm.model.store.view import StoreView
 from swarm.model.text.quantities import format_span
+from swarm.plan.backups import coverage
 from swarm.plan.backups.groups import BackupGroup, list_backup_groups
 from swarm.plan.backups.images import find_needed_images, find_target_images
 from swarm.plan.backups.operations import BACKUP_KINDS
+from swarm.plan.backups.problems import BackupProblem, BackupProblemKind, BackupScope, Deadline, ProblemFinder
 from swarm.plan.backups.schedule import (
-    OVERDUE_AFTER_S,
     find_cluster_overdue_time,
-    find_group_due_time,
+    find_earliest,
     find_group_overdue_time,
     find_latest_valid_backup,
-    has_data,
 )
 from swarm.plan.formatting import format_list
 
@@ -36,27 +36,12 @@ FIRST_UPLOAD_OVERDUE_AFTER_S = 7 * 86400.0
 TARGET_REPOSITORIES = (CLUSTER_REPOSITORY, IMAGES_REPOSITORY)
 """The repositories that every target has, in addition to those of volumes."""
 _HOUR_S = 3600
-
-
-class BackupProblemKind(StrEnum):
-    """The problems that a repository can have, most important first."""
-
-    FAILED = "failed"
-    """The latest attempt to make a backup failed."""
-    OVERDUE = "overdue"
-    """A scheduled backup is missing, whether or not an attempt has failed."""
-    CHECK_FAILED = "check-failed"
-    MAINTENANCE_FAILED = "maintenance-failed"
-    """Synchronizing the catalog, forgetting backups or pruning failed."""
-
-
-@frozen
-class BackupProblem:
-    kind: BackupProblemKind
-    text: str
-    """A description that starts with the names of the volumes, or with `TARGET/cluster` or `TARGET/images`."""
-    since: Instant
-    """The time of the latest failure, or the time at which the backup became overdue."""
+PROBLEM_FINDERS: tuple[ProblemFinder, ...] = (
+    coverage.find_uncovered_data,
+    coverage.find_lost_content,
+    coverage.find_stopped_backups,
+)
+"""The functions that find the problems other than failed operations and missed schedules, each of its own kinds."""
 
 
 @frozen
@@ -74,8 +59,8 @@ class BackupHealth:
     """The deadline for the next successful backup, or None if no backup is expected."""
     problems: tuple[BackupProblem, ...] = ()
     """At most one problem of each kind, in the order of `BackupProblemKind`."""
-    unused_volumes: tuple[str, ...] = ()
-    """The volumes that have no data yet, and therefore prevent the backup of the rest of the group."""
+    changes_at: Instant | None = None
+    """The next time at which the result of `PROBLEM_FINDERS` changes even if the store does not, or None."""
 
     def find_problem(self, kind: BackupProblemKind) -> BackupProblem | None:
         return next((problem for problem in self.problems if problem.kind is kind), None)
@@ -87,27 +72,21 @@ class BackupHealth:
 
 def get_group_name(group: BackupGroup) -> str:
     """Return the `BackupHealth.name` of a group."""
-    return next(it.name for it in group.volumes if it.backup is not None and it.backup.target == group.target)
+    members = sorted((*group.volumes, *group.unused), key=lambda it: it.name)
+    return next(it.name for it in members if it.backup is not None and it.backup.target == group.target)
 
 
 def assess_group(view: StoreView, group: BackupGroup, now: Instant) -> BackupHealth:
     """Return the health of the backups of a group of volumes."""
     subject = BackupHealth(get_group_name(group), group.target, group.names)
-    overdue_at = find_group_overdue_time(view, group, now=now)
-    # A snapshot needs all volumes of the group, so one without data leaves the others unprotected.
-    unused = [volume for volume in group.volumes if not has_data(volume)]
-    if 0 < len(unused) < len(group.volumes):
-        due_at = find_group_due_time(view, group, min(volume.created_at for volume in unused), now=now)
-        overdue_at = None if due_at is None else Instant(due_at + OVERDUE_AFTER_S)
-        subject = evolve(subject, unused_volumes=tuple([volume.name for volume in unused]))
-    return _assess(view, subject, group.repository_id, overdue_at, now)
+    return _assess(view, subject, group.path, group, find_group_overdue_time(view, group, now=now), now)
 
 
 def assess_target_repository(view: StoreView, target: BackupTarget, path: str, now: Instant) -> BackupHealth:
     """Return the health of one of a target's `TARGET_REPOSITORIES`. Images have no schedule, so they are never overdue."""
     id = build_repository_id(target.name, path)
     overdue_at = find_cluster_overdue_time(view, target, now=now) if path == CLUSTER_REPOSITORY else None
-    return _assess(view, BackupHealth(id, target.name), id, overdue_at, now)
+    return _assess(view, BackupHealth(id, target.name), path, None, overdue_at, now)
 
 
 def assess_all_backups(view: StoreView, now: Instant) -> Iterator[BackupHealth]:
@@ -122,10 +101,18 @@ def assess_all_backups(view: StoreView, now: Instant) -> Iterator[BackupHealth]:
         yield assess_group(view, group, now)
 
 
-def _assess(view: StoreView, subject: BackupHealth, id: str, overdue_at: Instant | None, now: Instant) -> BackupHealth:
-    """Return `subject`, in which only the names are set, with the state of the repository `id` filled in."""
+def _assess(
+    view: StoreView,
+    subject: BackupHealth,
+    path: str,
+    group: BackupGroup | None,
+    overdue_at: Instant | None,
+    now: Instant,
+) -> BackupHealth:
+    """Return `subject`, in which only the names are set, with the state of the repository at `path` filled in."""
+    id = build_repository_id(subject.target, path)
     target, latest = view.backups.get_target(subject.target), find_latest_valid_backup(view, id, now)
-    repository = view.backups.get_repository(id) or BackupRepository(subject.target, "")
+    repository = view.backups.get_repository(id) or BackupRepository(subject.target, path, subject.volumes)
     uploads = [
         operation
         for operation in view.backups.list_operations(id)
@@ -136,17 +123,27 @@ def _assess(view: StoreView, subject: BackupHealth, id: str, overdue_at: Instant
     health = evolve(
         subject, latest=latest, checked_at=repository.checked_at, is_uploading=bool(uploads), overdue_at=overdue_at
     )
-    if target is not None and target.is_read_only:
-        return evolve(health, overdue_at=None)
     # A failed image backup is not retried once no service needs the image, so its error would stay forever.
     if target is not None and repository.path == IMAGES_REPOSITORY and repository.backup_failure is not None:
         is_missing = not find_needed_images(view).keys() <= find_target_images(view, target).keys()
         repository = repository if is_missing else evolve(repository, backup_failure=None)
-    return evolve(health, problems=tuple(_find_problems(health, repository, now)))
+    label = format_list(health.volumes) or health.name
+    # The cluster retries nothing in a read-only target, so the earlier failures there would stay forever.
+    problems = [] if target is not None and target.is_read_only else [*_find_failures(label, health, repository, now)]
+    scope = None if target is None else BackupScope(label, target, repository, group, latest)
+    results = [] if scope is None else [find(view, scope, now) for find in PROBLEM_FINDERS]
+    problems += [it for it in results if isinstance(it, BackupProblem)]
+    times = [it.at if isinstance(it, Deadline) else it.certain_at for it in results if it is not None]
+    return evolve(
+        health,
+        problems=tuple(sorted(problems, key=lambda it: it.kind.rank)),
+        changes_at=find_earliest(time for time in times if time is not None and time > now),
+    )
 
 
-def _find_problems(health: BackupHealth, repository: BackupRepository, now: Instant) -> Iterator[BackupProblem]:
-    subject = format_list(health.volumes) or health.name
+def _find_failures(
+    subject: str, health: BackupHealth, repository: BackupRepository, now: Instant
+) -> Iterator[BackupProblem]:
     age = (
         "there is no backup"
         if health.latest is None
@@ -158,8 +155,6 @@ def _find_problems(health: BackupHealth, repository: BackupRepository, now: Inst
         if health.is_uploading
         else f"the scheduled backup to {health.target} has not started"
     )
-    if health.unused_volumes:
-        reason = f"backups wait for {format_list(health.unused_volumes)}, which no task has used yet"
     text = f"{subject}: {age}; {reason if cause is None else cause.error}"
     if failure := repository.backup_failure:
         yield BackupProblem(BackupProblemKind.FAILED, text, failure.at)

@@ -14,7 +14,13 @@ from attrs import evolve
 from swarm.classes import frozen
 from swarm.model.backups.recovery import VolumeRecovery
 from swarm.model.backups.repositories import BackupRepository
-from swarm.model.backups.targets import CLUSTER_REPOSITORY, IMAGES_REPOSITORY, BackupTarget, TargetConnection
+from swarm.model.backups.targets import (
+    CLUSTER_REPOSITORY,
+    IMAGES_REPOSITORY,
+    BackupTarget,
+    TargetConnection,
+    build_volume_repository_path,
+)
 from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import NEVER, NO_NODE, Instant, Slot
@@ -25,11 +31,11 @@ from swarm.model.volumes.replicas import ReplicationState
 from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.backups.operations import mark_interrupted
 from swarm.plan.backups.retention import protect_volume_backups
-from swarm.plan.backups.schedule import has_data
 from swarm.plan.volumes.colocation import find_consumer_services
 from swarm.plan.volumes.directories import is_unmanaged_volume
 from swarm.plan.volumes.placement import list_slot_volumes
 from swarm.plan.volumes.slot_backups import inherit_backup_policy
+from swarm.plan.volumes.usage import has_data
 
 
 @frozen
@@ -71,9 +77,10 @@ def distrust_catalog(view: StoreView, now: Instant) -> Transaction:
     paths = (CLUSTER_REPOSITORY, IMAGES_REPOSITORY)
     expected = [BackupRepository(target.name, path) for target in view.backups.list_targets() for path in paths]
     expected += [
-        BackupRepository(group.target, group.path, group.names)
+        BackupRepository(group.target, build_volume_repository_path(names), names)
         for group in list_backup_groups(view)
         if view.backups.get_target(group.target) is not None
+        for names in dict.fromkeys([group.names, group.covered_names])
     ]
     changes: list[Change] = [
         Delete(Kind.BACKUP_OPERATION, operation.id) for operation in view.backups.list_operations()

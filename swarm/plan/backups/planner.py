@@ -6,27 +6,28 @@ cluster without backup targets, it never plans.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from attrs import evolve, field
 
 from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation
 from swarm.model.backups.repositories import Backup, BackupRepository
-from swarm.model.backups.targets import CLUSTER_REPOSITORY, IMAGES_REPOSITORY, build_repository_id
+from swarm.model.backups.targets import CLUSTER_REPOSITORY, IMAGES_REPOSITORY, BackupTarget, build_repository_id
 from swarm.model.changes import Kind, Transaction
 from swarm.model.events import Event
-from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId
-from swarm.model.objects import Node, Service, Task, Volume
+from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId, Version
+from swarm.model.objects import Node, Task, Volume
 from swarm.model.stacks import BACKUP_STEP_KIND, Release
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import find_local_volumes
-from swarm.plan.backups.groups import BackupGroup, find_backup_groups, list_backup_groups
+from swarm.plan.backups.groups import BackupGroup, find_backup_groups, list_backup_groups, list_regrouped_volumes
 from swarm.plan.backups.operations import list_unfinished_operations
 from swarm.plan.backups.repository_step import RepositoryStep, count_jobs_by_node, is_occupying_node
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
-from swarm.plan.volumes.colocation import find_candidate_services
+from swarm.plan.volumes.colocation import find_candidate_services, find_colocated_names
+from swarm.plan.volumes.usage import has_data
 
 GROUPS_KEY = "groups"
 """The planner key that recomputes the groups of volumes, and replans the repositories of the groups that have changed."""
@@ -34,6 +35,8 @@ ALL_KEY = "all"
 """The planner key that recomputes the groups, and replans all repositories. Neither key can be a repository's ID, which
 contains a slash.
 """
+_GROUP_PREFIX = "group:"
+"""`group:NAME` is the planner key that recomputes only the group of the volume NAME."""
 
 
 @frozen
@@ -56,7 +59,7 @@ class BackupsMemory:
 
 
 class BackupsPlanner:
-    """The `backups` planner. Its keys are repository IDs, `GROUPS_KEY` and `ALL_KEY`."""
+    """The `backups` planner. Its keys are repository IDs, `group:NAME`, `GROUPS_KEY` and `ALL_KEY`."""
 
     name = "backups"
     slice_keys = 20
@@ -76,7 +79,8 @@ class BackupsPlanner:
             task = event.object
             return (GROUPS_KEY,) if isinstance(task, Task) and task.service_id in memory.templated_services else ()
         if kind is Kind.BACKUP_TARGET:
-            return (ALL_KEY,)
+            # Setting a policy writes its target unchanged.
+            return (ALL_KEY,) if event.alters(BackupTarget, lambda it: evolve(it, version=Version(0))) else ()
         if isinstance(changed := event.object, BackupOperation):
             target, _, path = changed.repository.partition("/")
             # Images expire with the backups of the cluster that need them.
@@ -90,14 +94,15 @@ class BackupsPlanner:
         if not memory.has_targets:
             return ()
         if kind is Kind.VOLUME:
-            regroups = (GROUPS_KEY,) if event.alters(Volume, _get_grouping_fields) else ()
+            regroups = (_GROUP_PREFIX + changed.id,) if event.alters(Volume, _get_grouping_fields) else ()
             return (*regroups, *sorted(memory.repositories_by_volume.get(changed.id, ())), *sorted(memory.busy))
         if isinstance(changed, Release) and (event.after is None or not changed.is_running):
             # A pending policy step suspends retention. Resume retention even if the release ended before that step.
             names = [step.name for step in changed.changes if step.kind == BACKUP_STEP_KIND]
             return [id for name in names for id in sorted(memory.repositories_by_volume.get(name, ()))]
         if kind is Kind.SERVICE:
-            return (GROUPS_KEY,) if memory.repositories_by_volume and event.alters(Service, _get_spec) else ()
+            regrouped = list_regrouped_volumes(event) if memory.repositories_by_volume else []
+            return [GROUPS_KEY if name is None else _GROUP_PREFIX + name for name in regrouped]
         return sorted(memory.busy) if kind is Kind.NODE and memory.busy and event.alters(Node, _get_node_fields) else ()
 
     def plan(
@@ -105,14 +110,17 @@ class BackupsPlanner:
     ) -> Plan[BackupsMemory]:
         """Plan the next step of each of these repositories."""
         again: set[str] = set()
+        regrouped = [key.removeprefix(_GROUP_PREFIX) for key in keys if key.startswith(_GROUP_PREFIX)]
         if GROUPS_KEY in keys or ALL_KEY in keys:
-            memory, again = _index_groups(view, memory)
+            memory, again = _index_groups(view, memory, None)
+        elif regrouped:
+            memory, again = _index_groups(view, memory, sorted(find_colocated_names(view, regrouped)))
         if ALL_KEY in keys:
             again |= _list_all_repositories(view, memory)
         transactions: list[Transaction] = []
         wake: dict[str, Instant] = {}
         jobs, busy, awaited = count_jobs_by_node(view), set(memory.busy), dict(memory.awaited_nodes)
-        for key in [key for key in keys if key not in (GROUPS_KEY, ALL_KEY, *memory.quarantined)]:
+        for key in [key for key in keys if _is_repository_key(key) and key not in memory.quarantined]:
             with working_on(key):
                 step = RepositoryStep(view, key, _find_group(view, memory, key), jobs, now, ids)
                 transactions += filter(None, [step.plan()])
@@ -126,21 +134,32 @@ class BackupsPlanner:
         return Plan(memory, tuple(transactions), wake, tuple(sorted(again.difference(keys))))
 
 
-def _index_groups(view: StoreView, memory: BackupsMemory) -> tuple[BackupsMemory, set[str]]:
-    """Return the memory with the current groups, and the IDs of the repositories that have gained or lost their group."""
-    index: dict[str, frozenset[str]] = {}
+def _is_repository_key(key: str) -> bool:
+    return key not in (GROUPS_KEY, ALL_KEY) and not key.startswith(_GROUP_PREFIX)
+
+
+def _index_groups(
+    view: StoreView, memory: BackupsMemory, names: Sequence[str] | None
+) -> tuple[BackupsMemory, set[str]]:
+    """Return the memory with the current groups of the named volumes, or of all volumes, and the IDs of the repositories
+    that have gained or lost their group.
+    """
     has_targets = bool(view.backups.list_targets())
-    for group in list_backup_groups(view) if has_targets else ():
+    index = {} if names is None else dict(memory.repositories_by_volume)
+    outdated = memory.repositories_by_volume.values() if names is None else [index.pop(it, frozenset()) for it in names]
+    templated = set() if names is None else set(memory.templated_services)
+    current: set[str] = set()
+    for group in list_backup_groups(view, names) if has_targets else ():
         repository = group.repository_id
-        for name in group.names:
+        current.add(repository)
+        for name in group.covered_names:
             index[name] = index.get(name, frozenset()) | {repository}
-    before, after = (set[str]().union(*it.values()) for it in (memory.repositories_by_volume, index))
-    services = {service.id: service for name in index for service in find_candidate_services(view, name)}
-    templated = [id for id, it in services.items() if any("{{" in source for source in find_local_volumes(it.spec))]
+            services = find_candidate_services(view, name)
+            templated.update(it.id for it in services if any("{{" in source for source in find_local_volumes(it.spec)))
     memory = evolve(
         memory, has_targets=has_targets, repositories_by_volume=index, templated_services=frozenset(templated)
     )
-    return memory, before ^ after
+    return memory, set[str]().union(*outdated) ^ current
 
 
 def _list_all_repositories(view: StoreView, memory: BackupsMemory) -> set[str]:
@@ -174,11 +193,7 @@ def _list_unblocked_repositories(event: Event, memory: BackupsMemory) -> list[st
 
 
 def _get_grouping_fields(volume: Volume) -> object:
-    return volume.backup, volume.is_unlisted
-
-
-def _get_spec(service: Service) -> object:
-    return service.spec
+    return volume.backup, volume.is_unlisted, has_data(volume)
 
 
 def _get_node_fields(node: Node) -> object:

@@ -14,12 +14,11 @@ from swarm.model.backups.repositories import Backup
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, BackupTarget, build_repository_id
 from swarm.model.cron.crontab import split_time_zone
 from swarm.model.ids import NEVER, Instant
-from swarm.model.objects import Volume
 from swarm.model.specs import CronSchedule
 from swarm.model.store.view import StoreView
 from swarm.plan.backups.groups import BackupGroup
 from swarm.plan.cron.due import find_next_due
-from swarm.plan.volumes.readiness import is_awaiting_first_use
+from swarm.plan.volumes.usage import has_data
 
 OVERDUE_AFTER_S = 3600.0
 """Seconds after its scheduled time at which a missing backup is overdue."""
@@ -84,7 +83,7 @@ def find_cluster_due_time(view: StoreView, target: BackupTarget, *, now: Instant
 def find_group_overdue_time(view: StoreView, group: BackupGroup, *, now: Instant | None = None) -> Instant | None:
     """Return the time from which the group's backup is overdue unless one succeeds first.
 
-    Return None if no backup is expected: there is no schedule, a volume has no data yet, or the target is read-only.
+    Return None if no backup is expected: there is no schedule, the volumes have no data yet, or the target is read-only.
     """
     target = view.backups.get_target(group.target)
     if (target is not None and target.is_read_only) or not all(has_data(volume) for volume in group.volumes):
@@ -96,11 +95,6 @@ def find_cluster_overdue_time(view: StoreView, target: BackupTarget, *, now: Ins
     """Return the time from which the backup of the cluster's state is overdue, or None if none is expected."""
     due_at = None if target.is_read_only else find_cluster_due_time(view, target, now=now)
     return _add_grace_period(view, build_repository_id(target.name, CLUSTER_REPOSITORY), due_at)
-
-
-def has_data(volume: Volume) -> bool:
-    """Return whether a task has used the volume, so that there is something to back up."""
-    return bool(volume.homes) and not is_awaiting_first_use(volume.homes[0])
 
 
 def find_earliest(times: Iterable[Instant | None]) -> Instant | None:

@@ -29,11 +29,10 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.replicas import ReplicationRound, VolumeReplica
 from swarm.plan.backups.operations import LEADER_KINDS, RESTORE_KINDS
 from swarm.plan.backups.recovery_state import is_volume_recovering
-from swarm.plan.backups.schedule import has_data
-from swarm.plan.volumes.colocation import find_volume_group
 from swarm.plan.volumes.readiness import find_volume_problem
 from swarm.plan.volumes.replication import find_common_replicas, merge_replication_rules
 from swarm.plan.volumes.uncovered import find_backup_obstacle
+from swarm.plan.volumes.usage import find_used_group, has_data
 
 WAIT_MAX_S = 6 * 3600.0
 """Seconds for which an operation waits for a move, a replication round or a node before it fails."""
@@ -198,7 +197,7 @@ def _choose_source(
         # Otherwise the round was canceled, as by a move or the loss of its target, and the source is chosen again.
     replica = find_uploading_replica(view, volumes)
     # A round always covers the current group, which may have changed since the backup was queued.
-    if replica is None or find_volume_group(view, volumes[0]) != volumes:
+    if replica is None or find_used_group(view, volumes[0]) != volumes:
         return on_primary
     if round is None:
         return NeedsRound(volumes, replica)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from attrs import evolve
+
 from swarm.model.cluster import Cluster
 from swarm.model.features import Feature
 from swarm.model.ids import Instant
@@ -12,13 +14,14 @@ from swarm.model.reports.conditions import Check, Level
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import expand_volume_names
 from swarm.plan.backups.groups import find_backup_groups, list_backup_groups
-from swarm.plan.backups.health import BackupHealth, BackupProblemKind
-from swarm.plan.backups.schedule import has_data
+from swarm.plan.backups.health import BackupHealth
+from swarm.plan.backups.problems import BackupProblem, BackupProblemKind
 from swarm.plan.conditions.phrases import quote_for_shell
 from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, condition
 from swarm.plan.conditions.subjects import BACKUPS, CLUSTER, SERVICE
 from swarm.plan.formatting import LISTED_NAMES_MAX, format_list
 from swarm.plan.volumes.colocation import find_consumer_services
+from swarm.plan.volumes.usage import has_data
 
 BACKUP_GRACE_S = 600.0
 """Seconds for which a backup problem must last before its alert fires. This leaves time for a retry, and for catching
@@ -26,6 +29,14 @@ up after an outage of the whole cluster.
 """
 MAINTENANCE_GRACE_S = 3600.0
 """The grace period for failed checks and maintenance. The lock of a killed restic blocks them for half an hour."""
+_KINDS_WITH_OWN_ALERT = frozenset(
+    [
+        BackupProblemKind.FAILED,
+        BackupProblemKind.OVERDUE,
+        BackupProblemKind.CHECK_FAILED,
+        BackupProblemKind.MAINTENANCE_FAILED,
+    ]
+)
 
 
 @condition("backup-failed", BACKUPS, Check.BACKUP, alert=Feature.ALERTS)
@@ -60,6 +71,28 @@ def assess_maintenance(view: StoreView, health: BackupHealth, now: Instant) -> E
     return problem or Healthy("maintenance no longer fails")
 
 
+@condition("backup-at-risk", BACKUPS, Check.BACKUP, alert=Feature.CONDITIONS)
+def assess_risks(view: StoreView, health: BackupHealth, now: Instant) -> Evaluation | Iterator[Problem]:
+    """Report each other reason why the backups may not restore the data. A more important one replaces the alert."""
+    problems = [it for it in health.problems if it.kind not in _KINDS_WITH_OWN_ALERT and it.is_certain(now)]
+    if not problems:
+        return Healthy("the backups are no longer at risk", expires_at=health.changes_at)
+    return (evolve(_describe(health, it, Level.ERROR), occurrence=it.kind.rank) for it in problems)
+
+
+@condition("backup-doubtful", BACKUPS, Check.BACKUP)
+def assess_doubts(view: StoreView, health: BackupHealth, now: Instant) -> Iterator[Problem]:
+    """Report the states that leave data unprotected, but that may be intended."""
+    return (_describe(health, it, Level.WARNING) for it in health.problems if not it.is_certain(now))
+
+
+def _describe(health: BackupHealth, problem: BackupProblem, level: Level) -> Problem:
+    remedy = problem.remedy or (f"swarm volume inspect {quote_for_shell(health.name)}" if health.volumes else "")
+    return Problem(
+        level, problem.kind.replace("-", " "), problem.text, remedy, grace_s=BACKUP_GRACE_S, since=problem.since
+    )
+
+
 def _find_problem(view: StoreView, health: BackupHealth, kind: BackupProblemKind, grace_s: float) -> Problem | None:
     problem, target = health.find_problem(kind), view.backups.get_target(health.target)
     if problem is None:
@@ -67,10 +100,9 @@ def _find_problem(view: StoreView, health: BackupHealth, kind: BackupProblemKind
     text = problem.text
     if target is not None and target.connection.url.startswith("/") and len(view.nodes()) > 1:
         text += f" (target {target.name} is a directory, so every node needs the same shared storage at that path)"
-    remedy = f"swarm volume inspect {quote_for_shell(health.name)}" if health.volumes else ""
     # Failed maintenance only wastes space. Every other problem may mean that data is unprotected.
     level = Level.WARNING if kind is BackupProblemKind.MAINTENANCE_FAILED else Level.ERROR
-    return Problem(level, kind.replace("-", " "), text, remedy, grace_s=grace_s, since=problem.since)
+    return evolve(_describe(health, problem, level), text=text, grace_s=grace_s)
 
 
 @condition("slots-unprotected", SERVICE, Check.BACKUP)
@@ -109,7 +141,7 @@ def assess_unprotected_volumes(view: StoreView, cluster: Cluster, now: Instant) 
     target = next((it.name for it in view.backups.list_targets() if not it.is_read_only), None)
     if target is None:
         return
-    covered = {name for group in list_backup_groups(view) for name in group.names}
+    covered = {name for group in list_backup_groups(view) for name in group.covered_names}
     # `slots-unprotected` reports the slots of a service whose other slots are backed up.
     partly_covered = {service.id for service in find_consumer_services(view, *covered)}
     names = sorted(

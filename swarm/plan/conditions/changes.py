@@ -8,24 +8,28 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from attrs import evolve
+
 from swarm.model.backups.operations import BackupOperation
 from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.backups.targets import BackupTarget
 from swarm.model.certificates import HostCertificate, to_wildcard
 from swarm.model.cluster import Cluster
 from swarm.model.events import Event
-from swarm.model.ids import NodeId
+from swarm.model.ids import NodeId, ServiceId, Version
 from swarm.model.objects import Node, Service, Task
 from swarm.model.reports.conditions import SubjectType
 from swarm.model.stacks import Release, Stack
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import CsiVolume
+from swarm.model.volumes.inventory import DataMount
 from swarm.model.volumes.local import Volume
-from swarm.model.volumes.mounts import find_local_volumes
-from swarm.plan.backups.schedule import has_data
+from swarm.plan.backups.groups import list_covered_volumes, list_regrouped_volumes
 from swarm.plan.conditions.catalog import ObjectKey, list_objects
 from swarm.plan.conditions.subjects import CLUSTER_ID
+from swarm.plan.volumes.colocation import find_colocated_names
+from swarm.plan.volumes.usage import has_data
 
 SCOPE_PREFIX = "@"
 """The prefix that distinguishes a scope from an object's ID.
@@ -34,6 +38,10 @@ SCOPE_PREFIX = "@"
 """
 _ROUTES_SCOPE = SCOPE_PREFIX + "routes:"
 """`@routes:HOST` means the services that have a route for HOST. `@routes:` means all services that have a route."""
+_GROUP_SCOPE = SCOPE_PREFIX + "group:"
+"""`@group:NAME` means the backups of the volumes that are used together with the volume NAME."""
+_SERVICE_SCOPE = SCOPE_PREFIX + "service:"
+"""`@service:ID` means the backups of the volumes that a service mounts."""
 
 
 def list_affected_objects(event: Event) -> Iterator[ObjectKey]:
@@ -53,10 +61,13 @@ def list_affected_objects(event: Event) -> Iterator[ObjectKey]:
             yield SubjectType.VOLUME, name
             # Replication rounds change none of these.
             if event.alters(Volume, lambda it: (it.backup, it.is_unlisted, has_data(it))):
-                yield SubjectType.BACKUP, SCOPE_PREFIX
+                yield SubjectType.BACKUP, _GROUP_SCOPE + name
+        case DataMount(service_id=service_id) if event.alters(DataMount, lambda it: (it.content, it.is_in_use)):
+            yield SubjectType.BACKUP, _SERVICE_SCOPE + service_id
         case BackupRepository(id=id) | Backup(repository=id) | BackupOperation(repository=id):
             yield SubjectType.BACKUP, SCOPE_PREFIX + id
-        case BackupTarget():
+        # Setting a policy writes its target unchanged.
+        case BackupTarget() if event.alters(BackupTarget, lambda it: evolve(it, version=Version(0))):
             yield SubjectType.BACKUP, SCOPE_PREFIX
         case HostCertificate(host=host):
             yield SubjectType.HOST, host
@@ -88,8 +99,8 @@ def _list_affected_by_service(event: Event, service: Service) -> Iterator[Object
     if bool(old) != bool(new):
         yield SubjectType.NODE, SCOPE_PREFIX
     # A service's mounts and slots decide which volumes are backed up together.
-    if any(find_local_volumes(spec) for spec in specs if spec) and specs[0] != specs[1]:
-        yield SubjectType.BACKUP, SCOPE_PREFIX
+    for volume in list_regrouped_volumes(event):
+        yield SubjectType.BACKUP, SCOPE_PREFIX if volume is None else _GROUP_SCOPE + volume
 
 
 def list_affected_routes(event: Event) -> Iterator[ObjectKey]:
@@ -120,6 +131,11 @@ def expand_scope(view: StoreView, subject: SubjectType, scope: str) -> list[str]
         return sorted(view.routes.list_services())
     if scope.startswith(_ROUTES_SCOPE):
         return [use.service_id for use in view.routes.list_uses(scope.removeprefix(_ROUTES_SCOPE))]
+    if scope.startswith(_GROUP_SCOPE):
+        return sorted(find_colocated_names(view, [scope.removeprefix(_GROUP_SCOPE)]))
+    if scope.startswith(_SERVICE_SCOPE):
+        service = view.service(ServiceId(scope.removeprefix(_SERVICE_SCOPE)))
+        return [] if service is None else list_covered_volumes(view, service)
     id = scope.removeprefix(SCOPE_PREFIX)
     if id and subject is SubjectType.SERVICE:
         return [task.service_id for task in view.tasks_of_node(NodeId(id)) if task.is_on_node]
@@ -129,5 +145,5 @@ def expand_scope(view: StoreView, subject: SubjectType, scope: str) -> list[str]
         ]
     if subject is SubjectType.BACKUP and (repository := view.backups.get_repository(id)) is not None:
         # Any of the volumes may be the one that names the group. The others have nothing to report.
-        return list(repository.volumes) or [repository.id]
+        return sorted(find_colocated_names(view, repository.volumes)) or [repository.id]
     return [object_id for _, object_id in list_objects(view, subject)]

@@ -30,7 +30,6 @@ from swarm.model.store.view import StoreView
 from swarm.model.users import User, owns_stack
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import RETENTION_DAYS, DataMount
-from swarm.plan.backups.schedule import has_data
 from swarm.plan.losses.constraints import find_excluded_databases
 from swarm.plan.losses.locations import (
     Location,
@@ -42,6 +41,7 @@ from swarm.plan.losses.locations import (
     resolve_path,
 )
 from swarm.plan.volumes.placement import has_task_ever_run
+from swarm.plan.volumes.usage import has_data
 
 SAME_STOP_S = 1.0
 """Seconds within which the records of one task's mounts all show its stop."""

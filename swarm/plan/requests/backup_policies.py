@@ -22,10 +22,10 @@ from swarm.model.volumes.mounts import is_local_volume
 from swarm.plan.backups.groups import find_backup_groups
 from swarm.plan.backups.operations import queue_operation
 from swarm.plan.backups.retention import protect_shared_backups
-from swarm.plan.backups.schedule import has_data
 from swarm.plan.requests.volumes import find_volume
 from swarm.plan.volumes.consumers import list_untracked_mounts
 from swarm.plan.volumes.directories import build_volume_transaction
+from swarm.plan.volumes.usage import has_data
 
 _UNSUPPORTED_HINT = "only named volumes on the nodes' own disks are backed up"
 
@@ -160,7 +160,7 @@ def back_up_volume(
     if not groups:
         hint = f"run `swarm volume update {name} --backup TARGET`"
         raise SwarmError(ErrorCode.PRECONDITION, f"volume {name} has no backup target", {"hint": hint})
-    if not has_data(volume):
+    if not any(map(has_data, groups[0].volumes)):
         raise SwarmError(ErrorCode.PRECONDITION, f"volume {name} has no data yet: no task has used it")
     writable = [group for group in groups if not find_target(view, group.target).is_read_only]
     if not writable:

@@ -18,7 +18,7 @@ def add_backup_statuses(view: StoreView, volumes: tuple[VolumeView, ...], now: I
     names = {entry.volume.name for entry in volumes if entry.made is None}
     statuses: dict[str, tuple[BackupStatus, ...]] = {}
     for group in list_backup_groups(view):
-        if members := names.intersection(group.names):
+        if members := names.intersection(group.covered_names):
             status = _build_status(view, group, now)
             statuses |= {name: (*statuses.get(name, ()), status) for name in sorted(members)}
     return tuple([evolve(it, backups=statuses[it.volume.name]) if it.volume.name in statuses else it for it in volumes])

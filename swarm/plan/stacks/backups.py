@@ -114,7 +114,7 @@ class BackupCoverage:
 def read_backup_coverage(view: StoreView, now: Instant) -> Slices[BackupCoverage]:
     """Return which volumes are backed up, and which backups are no longer kept."""
     groups = list_backup_groups(view) if view.backups.list_targets() else ()
-    volumes = frozenset([name for group in groups for name in group.names])
+    volumes = frozenset([name for group in groups for name in group.covered_names])
     return BackupCoverage(volumes, (yield from read_expired_backups(view, now)))
 
 

@@ -13,7 +13,6 @@ from swarm.model.volumes.mounts import expand_volume_names
 from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.plan.formatting import format_list
 from swarm.plan.nodes.fencing import is_fenced
-from swarm.plan.volumes.colocation import find_volume_group
 from swarm.plan.volumes.consumers import find_unfinished_consumers
 from swarm.plan.volumes.directories import find_data_node
 from swarm.plan.volumes.failover import find_failover_replica, find_lost_primary, is_replica_too_old
@@ -21,6 +20,7 @@ from swarm.plan.volumes.placement import find_blocking_problem, find_usable_prim
 from swarm.plan.volumes.readiness import VolumeProblem, format_promotion_advice
 from swarm.plan.volumes.replication import find_common_replicas, merge_replication_rules
 from swarm.plan.volumes.uncovered import find_relocation_obstacle
+from swarm.plan.volumes.usage import find_used_group
 
 
 @frozen
@@ -60,7 +60,7 @@ def find_departed_node_problem(view: StoreView, volume: Volume) -> VolumeProblem
     ):
         return None
     node_names = format_list([primary.hostname or primary.node_id for primary in primaries])
-    text, group = f"volume {volume.name} is on {node_names}, which left the cluster", find_volume_group(view, volume)
+    text, group = f"volume {volume.name} is on {node_names}, which left the cluster", find_used_group(view, volume)
     given_up = [
         primary for member in group if (primary := find_lost_primary(view, member)) is not None and primary.is_given_up
     ]
@@ -74,7 +74,7 @@ def find_departed_node_problem(view: StoreView, volume: Volume) -> VolumeProblem
 
 
 def _describe_loss(view: StoreView, volume: Volume, now: Instant) -> VolumeLoss:
-    primary, group = volume.homes[0], find_volume_group(view, volume)
+    primary, group = volume.homes[0], find_used_group(view, volume)
     node, replicas = find_data_node(view, primary), find_common_replicas(group)
     node_name = primary.hostname or primary.node_id
     node_status = (

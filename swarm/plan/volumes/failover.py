@@ -27,7 +27,7 @@ from swarm.model.volumes.markers import PromotionSource, VolumePromotion
 from swarm.model.volumes.mounts import expand_volume_names
 from swarm.model.volumes.replicas import FailoverPolicy, LostVolumeData, VolumeFailover, VolumeReplica
 from swarm.plan.nodes.fencing import is_fenced
-from swarm.plan.volumes.colocation import find_colocated_names, find_volume_group
+from swarm.plan.volumes.colocation import find_colocated_names
 from swarm.plan.volumes.consumers import find_desired_consumers, find_unfinished_consumers
 from swarm.plan.volumes.directories import find_data_node, find_snapshot, writes_markers
 from swarm.plan.volumes.promotion import derive_promoted_generation, replace_primaries
@@ -36,6 +36,7 @@ from swarm.plan.volumes.replacements import record_replacement
 from swarm.plan.volumes.replication import find_common_replicas, merge_replication_rules
 from swarm.plan.volumes.targets import can_transfer_volumes_now
 from swarm.plan.volumes.uncovered import find_relocation_obstacle
+from swarm.plan.volumes.usage import find_used_group
 
 LOSS_HISTORY_MAX = 5
 """The maximum number of past losses of a primary node that are recorded for a volume."""
@@ -243,7 +244,7 @@ def fail_over_to_node(view: StoreView, volume: Volume, target: Node, now: Instan
 
     The transaction is empty if no such failover is possible.
     """
-    group = find_volume_group(view, volume)
+    group = find_used_group(view, volume)
     copy = next((copy for copy in find_common_replicas(group) if copy.node_id == target.id), None)
     has_left = all(len(member.homes) == 1 and find_data_node(view, member.homes[0]) is None for member in group)
     if copy is None or not has_left or not can_transfer_volumes_now(target):

@@ -26,10 +26,10 @@ from swarm.model.volumes.replicas import (
     ReplicationRound,
     VolumeReplica,
 )
-from swarm.plan.volumes.colocation import find_volume_group
 from swarm.plan.volumes.readiness import find_volume_problem, is_awaiting_first_use
 from swarm.plan.volumes.targets import can_transfer_volumes_now, choose_replica_target
 from swarm.plan.volumes.uncovered import find_relocation_obstacle
+from swarm.plan.volumes.usage import find_used_group
 
 REPLICA_NODE_GRACE_S = 600.0
 """Seconds to wait for an unavailable node that holds a replica. After that, a full replica is sent to another node instead.
@@ -105,7 +105,7 @@ def find_replication_error(view: StoreView, volume: Volume) -> str:
     """Return why a volume is currently not being replicated. Empty if replication is healthy or disabled."""
     if volume.copies.round is not None:
         return volume.copies.round.error
-    group = find_volume_group(view, volume)
+    group = find_used_group(view, volume)
     if not merge_replication_rules(group).count:
         return ""
     # Incomplete copies are still made, so that they are current if the user gives up the data that they lack.

@@ -15,9 +15,9 @@ from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
-from swarm.plan.volumes.colocation import find_volume_group
 from swarm.plan.volumes.failover import find_lost_primary, plan_failover
 from swarm.plan.volumes.replication import ReplicationStep, plan_replication
+from swarm.plan.volumes.usage import find_used_group
 
 
 @frozen
@@ -76,7 +76,7 @@ class ReplicationPlanner:
             if key in seen or key in memory.aside:
                 continue
             with working_on(key):
-                group = find_volume_group(view, volume)
+                group = find_used_group(view, volume)
                 seen.update(member.name for member in group)
                 recovery = plan_failover(view, group, now, ids)
                 step = ReplicationStep(recovery) if recovery else plan_replication(view, group, ids.new(), now)

@@ -65,6 +65,16 @@ def find_backup_obstacle(view: StoreView, volumes: Collection[Volume]) -> str:
     return next((text for parent, _, text in nested if parent in empty), "")
 
 
+def find_backup_gap(view: StoreView, volumes: Collection[Volume]) -> str:
+    """Return the essential data that a backup of these volumes lacks, with the remedy, or an empty string.
+
+    A database in a bind mount does not count, because users back it up by dumping it into a volume.
+    """
+    found = ((volume, *it) for volume in volumes for it in list_uncovered_data(view, volume))
+    texts = (_describe(view, [volume.name], tie, it) for volume, tie, it in found if it.is_anonymous and it.is_database)
+    return find_backup_obstacle(view, volumes) or next(texts, "")
+
+
 def _is_reported_empty(view: StoreView, volume: Volume) -> bool:
     records = [it for it in view.data_mounts.list_for_source(volume.name) if it.node_id in volume.nodes]
     return bool(records) and not any(record.has_data or record.subpath for record in records)

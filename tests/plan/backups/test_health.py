@@ -54,9 +54,9 @@ class HealthWorld(BackupWorld):
         self.run()
         return id
 
-    def complete(self, id):
+    def complete(self, id, size_bytes=1):
         operation = self.operation(id)
-        self.finish(id, Backup(operation.repository, id, operation.started_at))
+        self.finish(id, Backup(operation.repository, id, operation.started_at, size_bytes, size_bytes))
         self.run()
 
     def list_firing(self):
@@ -135,14 +135,14 @@ def test_unused_volume_and_empty_schedule_are_never_overdue() -> None:
     assert world.list_firing() == []
 
 
-def test_unused_volume_that_blocks_its_group_is_reported() -> None:
+def test_unused_volume_does_not_excuse_the_rest_of_its_group() -> None:
     world = HealthWorld(make_service("a", "b"))
-    world.set_policy("a")
+    world.set_policy("b")
     world.silent.update(["w1", "w2"])
     world.commit(Update(evolve(world.volume("b"), homes=())))
     world.rehearsal.now += DAY
     assert [it.text for it in world.list_findings()] == [
-        "a, b: there is no backup; backups wait for b, which no task has used yet"
+        "a: there is no backup; the scheduled backup to offsite has not started"
     ]
 
 
@@ -165,7 +165,7 @@ def test_alerts_end_with_the_backups(end: str) -> None:
     else:
         world.change_target(is_read_only=True)
     world.run()
-    assert (world.list_firing(), world.list_findings()) == ([], [])
+    assert (world.list_firing(), len(world.list_findings())) == ([], end == "read-only")
 
 
 def test_cluster_and_image_repositories_have_alerts_until_the_target_is_removed() -> None:

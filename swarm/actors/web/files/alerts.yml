@@ -167,6 +167,13 @@ groups:
           summary: "The backups of {{ $labels.name }} could not be read back"
           description: "A restore may fail. The reason: swarm alert status"
 
+      - alert: SwarmBackupAtRisk
+        expr: swarm_alert_firing{kind="backup-at-risk"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The backups of {{ $labels.name }} may not restore its data"
+          description: "The reason: swarm alert status"
+
       - alert: SwarmBackupMaintenanceFailed
         expr: swarm_alert_firing{kind="backup-maintenance-failed"} == 1
         labels: {severity: warning}

@@ -1,0 +1,29 @@
+"""Finds the colocated volumes that have data, which are the ones that are copied and backed up together. Pure.
+
+Invariant: a volume that no task has used yet, such as that of a job before its first run, does not hold back the
+backups, the replication or the failover of its group.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from swarm.model.objects import Volume
+from swarm.model.store.view import StoreView
+from swarm.plan.volumes.colocation import find_volume_group
+from swarm.plan.volumes.readiness import is_awaiting_first_use
+
+
+def has_data(volume: Volume) -> bool:
+    """Return whether a task has used the volume, so that there is something to copy or back up."""
+    return bool(volume.homes) and not is_awaiting_first_use(volume.homes[0])
+
+
+def select_used_volumes(group: Sequence[Volume]) -> tuple[Volume, ...]:
+    """Return the members of a group that have data, or all of them if none has."""
+    return tuple(filter(has_data, group)) or tuple(group)
+
+
+def find_used_group(view: StoreView, volume: Volume) -> tuple[Volume, ...]:
+    """Return the volumes of this one's group that are snapshotted together, sorted by name."""
+    return select_used_volumes(find_volume_group(view, volume))

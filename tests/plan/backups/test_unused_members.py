@@ -1,0 +1,59 @@
+"""Tests that a job which has not run yet takes no protection from the database whose volume it reads."""
+
+from __future__ import annotations
+
+import pytest
+
+from swarm.model.backups.operations import OperationKind
+from swarm.model.changes import Create
+from swarm.model.objects import Volume
+from swarm.model.specs import ContainerSpec, Mount, Replicated, ServiceSpec, TaskSpec
+from swarm.plan.requests.backup_policies import back_up_volume
+from swarm.plan.volumes.replication import find_replication_error
+from tests.plan.backups.planner_world import make_planner_world
+from tests.plan.volumes.test_failover import make_world_with_stale_replica
+
+DAY = 86400.0
+
+
+def add_idle_job(world):
+    mounts = Mount("/data", "data", read_only=True), Mount("/archives", "archives")
+    world.commit(Create(Volume("archives", created_at=world.now)))
+    world.create(ServiceSpec("dump", TaskSpec(ContainerSpec("1", mounts=mounts)), Replicated(0)))
+    world.run()
+
+
+def list_uploads(world):
+    uploads = [it for it in world.started if it.kind is OperationKind.BACK_UP_VOLUMES]
+    return [world.store.backups.get_repository(it.repository).volumes for it in uploads]
+
+
+@pytest.mark.parametrize("name", ["data", "archives"])
+def test_requested_backup_holds_the_volumes_that_have_data(name):
+    world = make_planner_world()
+    add_idle_job(world)
+    world.commit(*back_up_volume(world.store, name, "alice", world.now, world.ids)[1])
+    world.drain()
+    assert list_uploads(world) == [("data",)]
+
+
+def test_scheduled_backups_continue_and_include_the_new_volume_once_it_has_data():
+    world = make_planner_world("0 3 * * *")
+    add_idle_job(world)
+    world.work_for(DAY)
+    assert list_uploads(world) == [("data",)]
+    world.scale(1, "dump")
+    world.work_for(60)
+    assert list_uploads(world) == [("data",), ("archives", "data")]
+
+
+def test_copies_continue_and_the_database_fails_over():
+    world, home, other = make_world_with_stale_replica()
+    add_idle_job(world)
+    world.pass_time(300)
+    assert world.keep() and not find_replication_error(world.store, world.volume())
+    world.tell_copies()
+    world.lose(home)
+    world.fence(home)
+    world.go_on()
+    assert world.where() == [other] == world.homes()
