@@ -32,6 +32,8 @@ class ResticErrorKind(StrEnum):
     LOCKED = "locked"
     INCOMPLETE = "incomplete"
     """Some files could not be read or restored."""
+    DAMAGED = "damaged"
+    """The target responds, but files of the repository are missing or corrupted. See `Restic.repair`."""
     KILLED = "killed"
     """restic was killed by a signal that the daemon did not send, such as one from the OOM killer."""
     OTHER = "other"
@@ -43,6 +45,8 @@ class ResticError(Exception):
     def __init__(self, kind: ResticErrorKind, text: str) -> None:
         super().__init__(text)
         self.kind = kind
+        self.is_aborted = False
+        """Whether restic was stopped before it had finished, because its requests kept failing."""
 
 
 def build_unmounted_target_error(url: str) -> ResticError:
@@ -103,6 +107,7 @@ class Restic(Protocol):
         on_bytes: OnBytes,
         *,
         verified_parent: str = "",
+        reread: bool = False,
     ) -> UploadSummary:
         """Save directories as one snapshot with the time `at`, creating the repository if necessary.
 
@@ -112,7 +117,10 @@ class Restic(Protocol):
         restic does not read a file whose size, mtime, ctime and inode number are as in the previous snapshot. Creating a
         hard link changes the ctime. With `verified_parent`, restic compares with that snapshot and ignores the ctime, so
         the caller must know that a file with the same size, mtime and inode number has the same content. If the snapshot
-        no longer exists, the argument is ignored.
+        no longer exists, the argument is ignored. With `reread`, restic reads every file.
+
+        restic does not upload data that the index lists. So after the target has lost data, a backup may succeed and yet
+        be impossible to restore, until `repair` has run.
         """
         ...
 
@@ -149,9 +157,27 @@ class Restic(Protocol):
         ...
 
     async def prune(self, access: RepositoryAccess) -> None:
-        """Delete the data that no snapshot refers to."""
+        """Delete the data that no snapshot refers to. Raises DAMAGED while a snapshot needs data that is lost."""
         ...
 
     async def check(self, access: RepositoryAccess, sample_percent: int) -> None:
-        """Verify the repository's structure, and read back a random sample of its data."""
+        """Verify the repository's structure, and read back a random sample of its data.
+
+        Raises DAMAGED if the index lists data that is lost, and also after a `repair` while any snapshot needs such data.
+        """
+        ...
+
+    async def repair(self, access: RepositoryAccess) -> None:
+        """Download all data, and make the index list exactly what can be read, so that the next backup uploads the rest.
+
+        No snapshot is removed, and no readable data is deleted. The call may be interrupted and repeated.
+        """
+        ...
+
+    async def list_damaged_snapshots(self, access: RepositoryAccess) -> list[str]:
+        """Return the IDs of the snapshots that need data which the index does not list, newest first.
+
+        After a `repair`, these are the snapshots that cannot be restored in full. A later backup heals a snapshot if it
+        uploads the same data again. Nothing is written to the repository.
+        """
         ...

@@ -32,6 +32,11 @@ REQUEST_RETRY_TIME_MAX_S = 60.0
 failing for this many seconds. restic 0.18 would retry for 15 minutes.
 """
 
+LOST_DATA_ATTEMPTS_MAX = 3
+"""The number of attempts after which a file that is missing or too short counts as lost. restic 0.14 would retry each
+request for 45 seconds.
+"""
+
 _PUBLIC_VARIABLES = ("AWS_DEFAULT_REGION", "NO_PROXY", "RESTIC_COMPRESSION", "RESTIC_PACK_SIZE")
 _TERMINAL_CODE = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
 _RETRY = re.compile(r"(?P<request>\w+\(.*?\)) returned error, retrying after \S+: (?P<cause>.*)")
@@ -48,6 +53,22 @@ _MISSING_REPOSITORY = re.compile(
     r"(repository does not exist: .*|unable to open config file: .*"
     r"((key|bucket|file) does not exist\.?|no such file or directory))$"
 )
+_LOST_DATA = re.compile(
+    r"(no such file or directory|(key|file) does not exist\.?|file is too short|\bEOF|range is not satisfiable\.?)$"
+)
+"""Matches the reason why a pack that is missing or truncated cannot be loaded."""
+_FAILED_REQUEST = re.compile(r"(?P<request>\w+\(<.*?\)) failed: (?P<cause>.*)")
+"""Matches a request that restic 0.17 or newer does not retry."""
+_DAMAGE = re.compile(
+    r"^(pack \w+(: does not exist|: unexpected file size| contains \d+ errors)|Pack ID does not match|Unknown blob )"
+    r"|(ciphertext verification failed|invalid data returned|not found in (the index|index|repository)"
+    r"|blob <\S+> not found|packs from index missing in repo\w*)$"
+)
+"""Matches proof of damage. A file's name is never at the beginning or the end of a line."""
+_DAMAGED_PACK = re.compile(
+    r"pack ([0-9a-f]{64})(?:: unexpected file size| contains \d+ errors)|Pack ID does not match, want ([0-9a-f]{64})"
+)
+DAMAGED_SNAPSHOT = re.compile(r"<snapshot/(?P<id>\w+)>\)?: invalid data returned")
 _SILENT_FAILURE = re.compile(r"could not load snapshots: |unable to remove ")
 """Matches the failures after which restic exits with code 0."""
 
@@ -66,6 +87,8 @@ class ErrorOutput:
         self._first_lines: list[str] = []
         self._last_lines: deque[str] = deque(maxlen=LINES_KEPT_MAX)
         self._file_error = ""
+        self._damage = ""
+        self._has_failed_request = False
         self._requests: dict[str, _FailingRequest] = {}
         self.retry_cause = ""
         """The cause of the latest failed request that has not succeeded since."""
@@ -78,6 +101,7 @@ class ErrorOutput:
     def add_line(self, line: str, now: float) -> None:
         """Record one line. `now` is a monotonic time in seconds."""
         text, is_file_error = _decode_line(_TERMINAL_CODE.sub("", line).strip())
+        self._record_damage(text)
         if is_file_error:
             self._file_error = self._file_error or text
         elif retry := _RETRY.match(text):
@@ -90,11 +114,24 @@ class ErrorOutput:
             if _SILENT_FAILURE.match(text):
                 self.silent_failure = text
 
+    def _record_damage(self, text: str) -> None:
+        if _RETRY.match(text):
+            return  # the next attempt may succeed
+        if failed := _FAILED_REQUEST.match(text):
+            self._has_failed_request = True
+            if _is_lost_data(failed["request"], failed["cause"]):
+                self._damage = self._damage or text
+        elif _DAMAGE.search(text) and not text.startswith("Ignoring "):
+            self._damage = self._damage or text
+
     def _record_retry(self, name: str, cause: str, now: float) -> None:
         request = self._requests.setdefault(name, _FailingRequest(now))
         request.attempts += 1
         self.retry_cause = cause
-        if "<config/" in name:
+        if _is_lost_data(name, cause):
+            if is_futile := request.attempts >= LOST_DATA_ATTEMPTS_MAX:
+                self._damage = self._damage or f"{name} failed: {cause}"
+        elif "<config/" in name:
             is_futile = request.attempts >= OPEN_ATTEMPTS_MAX
         else:
             is_overdue = now - request.first_failed_at >= REQUEST_RETRY_TIME_MAX_S
@@ -103,6 +140,8 @@ class ErrorOutput:
 
     def build_retry_error(self) -> ResticError:
         """Return the error for a process that was stopped because of `should_give_up`."""
+        if self._damage:
+            return self._build_damage_error(self._damage)
         is_missing = "bucket does not exist" in self.retry_cause
         return self.build_error(
             ResticErrorKind.NO_REPOSITORY if is_missing else ResticErrorKind.OTHER, self.retry_cause
@@ -121,15 +160,28 @@ class ErrorOutput:
         if locked := next((line for line in lines if "repository is already locked" in line), ""):
             hint = "the lock of a lost machine expires after 30 minutes"
             return self.build_error(ResticErrorKind.LOCKED, f"{locked.partition(' (UID')[0]}; {hint}")
+        if self._damage:
+            return self._build_damage_error(self._damage)
         if self._file_error:
             return self.build_error(ResticErrorKind.INCOMPLETE, f"some files are incomplete: {self._file_error}")
         # restic itself only says that its SFTP session has ended.
         if ssh_lines := self.read_ssh_log().splitlines():
             return self.build_error(ResticErrorKind.OTHER, " ".join(ssh_lines[-2:]))
         if fatal == "repository contains errors" and not lines[0].startswith("Fatal: "):
-            return self.build_error(ResticErrorKind.OTHER, f"{fatal}: {lines[0]}")
+            # `restic check` says the same if it could not download a file.
+            if not self.retry_cause and not self._has_failed_request:
+                return self._build_damage_error(lines[0])
+            return self.build_error(
+                ResticErrorKind.OTHER, f"cannot read the repository: {self.retry_cause or lines[0]}"
+            )
         text = fatal or self.silent_failure or next(iter(lines), self.retry_cause)
         return self.build_error(ResticErrorKind.OTHER, text or f"restic exited with code {status}")
+
+    def _build_damage_error(self, evidence: str) -> ResticError:
+        text = f"repository contains errors: {_PREFIXES.sub('', evidence)}"
+        if snapshot := DAMAGED_SNAPSHOT.search(evidence):  # no restic command removes such a file
+            text += f"; delete the file {self._access.path}/snapshots/{snapshot['id']}* from the target"
+        return self.build_error(ResticErrorKind.DAMAGED, text)
 
     def build_error(self, kind: ResticErrorKind, text: str) -> ResticError:
         """Return an error whose text is one short line without credentials."""
@@ -137,6 +189,17 @@ class ErrorOutput:
             text += "; for a private CA, pass its certificate with --cacert"
         line = "".join(c if c.isprintable() else " " for c in redact(_PREFIXES.sub("", text), self._access))
         return ResticError(kind, line if len(line) <= ERROR_LENGTH_MAX else f"{line[: ERROR_LENGTH_MAX - 3]}...")
+
+
+def parse_damaged_pack(line: str) -> str:
+    """Return the ID of the pack that a line of `restic check` reports as truncated or corrupted, or ""."""
+    match = _DAMAGED_PACK.match(line)
+    return match[1] or match[2] if match else ""
+
+
+def _is_lost_data(request: str, cause: str) -> bool:
+    # An error of the HTTP client quotes the URL, and says EOF if the server has closed the connection.
+    return request.startswith("Load(<data/") and _LOST_DATA.search(cause) is not None and '"http' not in cause
 
 
 def _decode_line(line: str) -> tuple[str, bool]:

@@ -82,6 +82,10 @@ class ResticCommand:
     """A callback that receives the standard output in pieces."""
     on_written: Callable[[int], None] = lambda size_bytes: None
     """A callback that regularly receives the number of bytes that restic has written."""
+    on_error_line: Callable[[str], None] = lambda line: None
+    """A callback that receives each line of the error output, which may contain credentials."""
+    cache_option: str = ""
+    """`--no-cache` or `--cache-dir=PATH`, for a command that must not use the node's cache."""
 
 
 class LineSplitter:
@@ -206,11 +210,14 @@ class ResticProcess:
         if not self._pid and line.startswith(_PID_PREFIX):
             self._pid = int(line.removeprefix(_PID_PREFIX))
             return
-        self._errors.add_line(line.decode(errors="replace"), trio.current_time())
+        text = line.decode(errors="replace")
+        self._command.on_error_line(text)
+        self._errors.add_line(text, trio.current_time())
         if self._errors.should_give_up:
             self._abort(self._errors.build_retry_error())
 
     def _abort(self, error: ResticError) -> None:
+        error.is_aborted = True
         self._failure = self._failure or error
         self._scope.cancel()
 

@@ -6,6 +6,8 @@ host that restic sees. `MemoryRestic` is the port of one daemon incarnation.
 Locks follow restic's rules. A backup takes a shared lock; forget, prune and check take an exclusive one. A lock is stale
 if its process on the same host is dead, or if it has not been refreshed for 30 minutes. So the lock of a crashed host
 blocks the other hosts for that long.
+
+Data is deduplicated by content. A backup does not upload what the index lists, even if the target has lost it.
 """
 
 from __future__ import annotations
@@ -79,6 +81,11 @@ class StoredSnapshot:
     files: Mapping[str, bytes] = field(factory=dict)
     is_complete: bool = True
 
+    @property
+    def blobs(self) -> set[bytes]:
+        """The contents of the files that are not empty."""
+        return {data for content in (self.files, *self.directories.values()) for data in content.values() if data}
+
 
 @define(eq=False)
 class ResticCall:
@@ -119,7 +126,34 @@ class MemoryRepository:
     snapshots: dict[str, StoredSnapshot] = field(factory=dict)
     locks: list[RepositoryLock] = field(factory=list)
     is_damaged: bool = False
-    """Whether `check` fails."""
+    """Whether `check` fails until the next `repair`, although no data is lost."""
+    lost_blobs: set[bytes] = field(factory=set, repr=False)
+    """The data that the index lists, but whose pack is missing."""
+    corrupted_blobs: set[bytes] = field(factory=set, repr=False)
+    """The data that the index lists, but that cannot be decrypted. A check notices only if its sample includes it."""
+    unindexed_blobs: set[bytes] = field(factory=set, repr=False)
+    """The lost data that a repair has removed from the index. The next backup that has it uploads it again."""
+
+    def lose_pack(self, snapshot: str) -> None:
+        """Delete the data of a snapshot's files, which other snapshots may share."""
+        self.lost_blobs |= self.snapshots[snapshot].blobs - self.unindexed_blobs
+
+    def corrupt_pack(self, snapshot: str) -> None:
+        """Overwrite the data of a snapshot's files, which other snapshots may share."""
+        self.corrupted_blobs |= self.snapshots[snapshot].blobs - self.unindexed_blobs
+
+    def lose_snapshot(self, snapshot: str) -> None:
+        """Delete the file of a snapshot. No check notices this."""
+        del self.snapshots[snapshot]
+
+    def has_data(self, snapshot: str) -> bool:
+        """Return whether all data of a snapshot can be read."""
+        unreadable = self.lost_blobs | self.corrupted_blobs | self.unindexed_blobs
+        return not unreadable or unreadable.isdisjoint(self.snapshots[snapshot].blobs)
+
+    def list_snapshots_with(self, blobs: set[bytes]) -> list[ResticSnapshot]:
+        """Return the snapshots that need any of this data."""
+        return [stored.header for stored in self.snapshots.values() if blobs and stored.blobs & blobs]
 
 
 @define(eq=False)
@@ -134,6 +168,10 @@ class MemoryTarget:
     refuses_passwords: bool = False
     required_environment: Mapping[str, str] = field(factory=dict, repr=False)
     """The credentials that a connection must have."""
+
+    def wipe_repository(self, path: str) -> None:
+        """Delete all files of a repository. The next backup creates an empty one."""
+        del self.repositories[path]
 
 
 class BackupStorage:
@@ -172,7 +210,7 @@ class ResticHost:
     """The number of upcoming backups that cannot read a file. As with exit code 3, each saves a partial snapshot."""
 
 
-WRITING_METHODS = frozenset({"back_up", "back_up_bytes", "forget", "prune", "check"})
+WRITING_METHODS = frozenset({"back_up", "back_up_bytes", "forget", "prune", "check", "repair"})
 """The methods that lock the repository."""
 
 
@@ -203,6 +241,7 @@ class MemoryRestic:
         on_bytes: OnBytes,
         *,
         verified_parent: str = "",
+        reread: bool = False,
     ) -> UploadSummary:
         assert len({path.parent for path in directories.values()}) == 1, "the directories must have the same parent"
         assert all(path.name == name for name, path in directories.items()), "a directory must be named like its key"
@@ -241,7 +280,7 @@ class MemoryRestic:
             self._write_directories(directory, {name: {} for name in stored.directories})
             on_bytes(0, size_bytes)
             await self._transfer(call)
-            self._write_directories(directory, _require_snapshot(repository, snapshot).directories)
+            self._write_directories(directory, _require_data(repository, snapshot).directories)
             if not stored.is_complete:
                 raise ResticError(ResticErrorKind.INCOMPLETE, f"backup {snapshot} is incomplete")
             on_bytes(size_bytes, size_bytes)
@@ -249,7 +288,7 @@ class MemoryRestic:
     async def read_file(self, access: RepositoryAccess, snapshot: str, name: str) -> bytes:
         async with self._open("read_file", access) as (call, repository):
             await self._transfer(call)
-            if (data := _require_snapshot(repository, snapshot).files.get(name)) is None:
+            if (data := _require_data(repository, snapshot).files.get(name)) is None:
                 raise ResticError(ResticErrorKind.OTHER, f'path "/{name}" not found in snapshot')
             return data
 
@@ -275,14 +314,31 @@ class MemoryRestic:
             await self._wait(call, 0.1)
 
     async def prune(self, access: RepositoryAccess) -> None:
-        async with self._open("prune", access) as (call, _):
+        async with self._open("prune", access) as (call, repository):
             await self._transfer(call)
+            if repository.list_snapshots_with(repository.lost_blobs | repository.unindexed_blobs):
+                raise _build_damage_error()
+            repository.lost_blobs.clear()
 
     async def check(self, access: RepositoryAccess, sample_percent: int) -> None:
         async with self._open("check", access) as (call, repository):
             await self._transfer(call)
-            if repository.is_damaged:
-                raise ResticError(ResticErrorKind.OTHER, "repository contains errors")
+            is_sampled = repository.corrupted_blobs and self._storage.entropy.uniform(0, 100) <= sample_percent
+            is_incomplete = repository.lost_blobs or repository.list_snapshots_with(repository.unindexed_blobs)
+            if repository.is_damaged or is_sampled or is_incomplete:
+                raise _build_damage_error()
+
+    async def repair(self, access: RepositoryAccess) -> None:
+        async with self._open("repair", access) as (call, repository):
+            await self._transfer(call)
+            repository.unindexed_blobs |= repository.lost_blobs | repository.corrupted_blobs
+            repository.lost_blobs, repository.corrupted_blobs, repository.is_damaged = set(), set(), False
+            await self._wait(call, 0.1)
+
+    async def list_damaged_snapshots(self, access: RepositoryAccess) -> list[str]:
+        async with self._open("list_damaged_snapshots", access) as (_, repository):
+            damaged = repository.list_snapshots_with(repository.unindexed_blobs)
+            return [header.id for header in sorted(damaged, key=lambda header: -header.at)]
 
     @asynccontextmanager
     async def _open(
@@ -383,6 +439,7 @@ class MemoryRestic:
 
     def _save(self, call: ResticCall, repository: MemoryRepository, snapshot: StoredSnapshot) -> None:
         repository.snapshots[snapshot.header.id] = snapshot
+        repository.unindexed_blobs -= snapshot.blobs
         for callback in self._storage.on_snapshot:
             callback(call, snapshot)
 
@@ -393,6 +450,17 @@ def _require_snapshot(repository: MemoryRepository, snapshot: str) -> StoredSnap
     return repository.snapshots[snapshot]
 
 
+def _require_data(repository: MemoryRepository, snapshot: str) -> StoredSnapshot:
+    stored = _require_snapshot(repository, snapshot)
+    if not repository.has_data(snapshot):
+        raise _build_damage_error()
+    return stored
+
+
+def _build_damage_error() -> ResticError:
+    return ResticError(ResticErrorKind.DAMAGED, "repository contains errors")
+
+
 def _count_new_bytes(repository: MemoryRepository, contents: Mapping[str, DirectoryContent]) -> int:
     """Return the size of the files that no snapshot has with the same name and content."""
     known = {
@@ -400,5 +468,6 @@ def _count_new_bytes(repository: MemoryRepository, contents: Mapping[str, Direct
         for stored in repository.snapshots.values()
         for content in stored.directories.values()
         for file in content.items()
+        if file[1] not in repository.unindexed_blobs
     }
     return sum(len(file[1]) for content in contents.values() for file in content.items() if file not in known)

@@ -61,6 +61,11 @@ def create_repository(target: Path, path: str = CLUSTER_REPOSITORY) -> Repositor
     return RepositoryAccess(TargetConnection(str(target)), path, PASSWORD)
 
 
+def find_largest_file(directory: Path) -> Path:
+    """Return the largest file below a directory. In a repository, this is a pack with the content of files."""
+    return max((path for path in directory.rglob("*") if path.is_file()), key=lambda path: path.stat().st_size)
+
+
 def _encode(data: bytes) -> str:
     return base64.b64encode(data).decode()
 

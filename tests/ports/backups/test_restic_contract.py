@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import os
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,14 @@ from swarm.model.ids import Instant
 from swarm.ports.backups.restic import ENTRIES_TAG, SIZE_TAG, Restic, ResticError, ResticErrorKind
 from swarm.ports.backups.system_restic import SystemRestic
 from swarm.testing.doubles.restic import Directories, MemoryRepository, MemoryRestic, ResticHost
-from tests.ports.backups.repositories import AT, PASSWORD, PROGRAMS, create_repository, ignore_progress
+from tests.ports.backups.repositories import (
+    AT,
+    PASSWORD,
+    PROGRAMS,
+    create_repository,
+    find_largest_file,
+    ignore_progress,
+)
 
 
 class DiskDirectories:
@@ -36,6 +44,8 @@ class Subject:
     restic: Restic
     access: RepositoryAccess
     directories: Directories
+    lose_pack: Callable[[str], None]
+    """Deletes the largest pack, which holds the data of the given snapshot."""
 
 
 @pytest.fixture(params=["double", *PROGRAMS])
@@ -53,11 +63,12 @@ def clock(program: str) -> MockClock | None:
 def subject(program: str, tmp_path: Path) -> Subject:
     if program != "double":
         restic = SystemRestic(tmp_path / "cache", program)
-        return Subject(restic, create_repository(tmp_path / "target"), DiskDirectories())
+        access = create_repository(tmp_path / "target")
+        return Subject(restic, access, DiskDirectories(), lambda _: find_largest_file(tmp_path / "target").unlink())
     host = ResticHost()
-    host.storage.get_target("/target").repositories[CLUSTER_REPOSITORY] = MemoryRepository(PASSWORD)
+    repository = host.storage.get_target("/target").repositories[CLUSTER_REPOSITORY] = MemoryRepository(PASSWORD)
     access = RepositoryAccess(TargetConnection("/target"), CLUSTER_REPOSITORY, PASSWORD)
-    return Subject(MemoryRestic("w1", host), access, host.directories)
+    return Subject(MemoryRestic("w1", host), access, host.directories, repository.lose_pack)
 
 
 async def test_directories_are_saved_listed_restored_and_forgotten(
@@ -92,6 +103,40 @@ async def test_directories_are_saved_listed_restored_and_forgotten(
         await restic.restore(access, second.snapshot, tmp_path / "other", ignore_progress)
     with pytest.raises(ResticError, match="is not in the repository"):
         await restic.is_complete(access, newer)
+
+
+async def test_backups_after_lost_pack_cannot_be_restored_until_repair(
+    subject: Subject, clock: object, tmp_path: Path
+) -> None:
+    restic, access, source = subject.restic, subject.access, tmp_path / "source" / "db"
+    kept, replaced = os.urandom(50_000), os.urandom(50_000)
+
+    async def back_up(number: int, content: Mapping[str, bytes], *, reread: bool = False) -> str:
+        subject.directories.write(source, content)
+        at = Instant(AT + number)
+        return (await restic.back_up(access, {"db": source}, at, {}, ignore_progress, reread=reread)).snapshot
+
+    await back_up(0, {"rows": b"unrelated"})
+    first = await back_up(1, {"rows": kept, "log": replaced})
+    subject.lose_pack(first)
+    second = await back_up(2, {"rows": kept, "log": b"new"})
+    with pytest.raises(ResticError) as failed_restore:
+        await restic.restore(access, second, tmp_path / "failed", ignore_progress)
+    assert failed_restore.value.kind is ResticErrorKind.DAMAGED
+
+    await restic.repair(access)
+    assert await restic.list_damaged_snapshots(access) == [second, first]
+    await back_up(3, {"rows": kept, "log": b"new"}, reread=True)
+    assert await restic.list_damaged_snapshots(access) == [first]
+    await restic.restore(access, second, tmp_path / "healed", ignore_progress)
+    assert subject.directories.read(tmp_path / "healed" / "db") == {"rows": kept, "log": b"new"}
+
+    for call in (restic.prune(access), restic.check(access, 0)):
+        with pytest.raises(ResticError) as failure:
+            await call
+        assert failure.value.kind is ResticErrorKind.DAMAGED
+    await restic.forget(access, [first])
+    await restic.check(access, 100)
 
 
 async def test_failures_have_their_kind(subject: Subject, clock: object, tmp_path: Path) -> None:

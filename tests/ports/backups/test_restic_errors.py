@@ -60,6 +60,14 @@ def test_failed_listing_is_not_mistaken_for_empty_repository() -> None:
     assert parse("could not load snapshots: connection reset by peer").silent_failure
 
 
+def test_failed_download_is_not_damage() -> None:
+    retry = "Load(<data/1f0c6a9e22>, 10, 0) returned error, retrying after 1s: {}"
+    for cause in ("connection refused", 'Get "https://s3.example.com/bucket": EOF'):
+        output = parse(*[retry.format(cause)] * 5, "error for tree 1f0c6a9e:", "Fatal: repository contains errors")
+        assert output.build_exit_error(1).kind is ResticErrorKind.OTHER
+    assert not parse(retry.format("unexpected EOF")).should_give_up
+
+
 def test_file_name_does_not_decide_kind_of_error() -> None:
     line = '{"message_type":"error","error":{"Op":"open","Err":13},"item":"db/repository is already locked"}'
     error = parse(line).build_exit_error(3)

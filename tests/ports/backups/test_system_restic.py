@@ -165,14 +165,48 @@ async def test_file_that_disappears_fails_backup_and_restore(bench: Bench) -> No
         await bench.restic.restore(bench.access, snapshot.id, bench.root / "restored", ignore_progress)
 
 
-async def test_check_finds_damaged_data(bench: Bench) -> None:
-    (bench.source / "file").write_bytes(os.urandom(100_000))
-    await bench.back_up()
-    pack = max((bench.root / "target" / "cluster" / "data").glob("*/*"), key=lambda path: path.stat().st_size)
-    pack.chmod(0o600)
-    pack.write_bytes(bytes(100) + pack.read_bytes()[100:])
-    with pytest.raises(ResticError, match=r"^repository contains errors: \w"):
+@pytest.mark.parametrize(
+    "damage", ["truncated data", "corrupted data", "lost tree", "corrupted tree", "lost index", "corrupted index"]
+)
+async def test_check_finds_damage_and_backup_after_repair_heals_it(bench: Bench, damage: str) -> None:
+    for name in ("first", "second"):
+        (bench.source / name).write_bytes(os.urandom(100_000))
+    first = await bench.back_up()
+    repository = bench.root / "target" / "cluster"
+    kind, _, place = damage.partition(" ")
+    packs = sorted(repository.glob("data/*/*"), key=lambda path: path.stat().st_size)
+    damage_file({"data": packs[-1], "tree": packs[0], "index": next(repository.glob("index/*"))}[place], kind)
+    with pytest.raises(ResticError, match=r"^repository contains errors: \w") as failure:
         await bench.restic.check(bench.access, 100)
+    assert failure.value.kind is ResticErrorKind.DAMAGED and bench.list_locks() == []
+
+    await bench.restic.repair(bench.access)
+    assert await bench.restic.list_damaged_snapshots(bench.access) == ([] if place == "index" else [first.snapshot])
+    second = await bench.restic.back_up(bench.access, {"db": bench.source}, AT, {}, ignore_progress, reread=True)
+
+    await bench.restic.check(bench.access, 100)
+    if kind != "lost" and place == "data" and bench.program == "restic-0.18":
+        assert second.added_bytes < 150_000, "the intact file was not salvaged"
+
+
+def damage_file(path: Path, kind: str) -> None:
+    content = path.read_bytes()
+    path.unlink()
+    if kind != "lost":
+        truncated, corrupted = content[: len(content) * 3 // 4], content[:40] + bytes(10) + content[50:]
+        path.write_bytes(truncated if kind == "truncated" else corrupted)
+
+
+async def test_corrupted_snapshot_file_does_not_stop_backups_and_check_names_it(bench: Bench) -> None:
+    first = await bench.back_up()
+    damage_file(next((bench.root / "target" / "cluster" / "snapshots").iterdir()), "corrupted")
+    await trio.run_process(["rm", "-r", bench.root / "cache"])
+
+    second = await bench.back_up()
+
+    assert [snapshot.id for snapshot in await bench.restic.list_snapshots(bench.access)] == [second.snapshot]
+    with pytest.raises(ResticError, match=f"delete the file cluster/snapshots/{first.snapshot}"):
+        await bench.restic.check(bench.access, 0)
 
 
 async def test_lock_of_running_backup_is_kept_and_canceling_removes_it(bench: Bench) -> None:
