@@ -68,7 +68,7 @@ def restore(context: Context, name: str, options: RestoreOptions, wait: WaitOpti
         return
     _follow_restore(context, name, view.operation.id, wait, OperationPhase.DONE, hint, is_new=bool(options.new_name))
     view = context.ask(InspectRestore(view.operation.id))
-    context.show(view, view.operation.destinations, lambda: output.print_lines(_describe_result(view)))
+    context.show(view, filter(None, view.operation.destinations), lambda: output.print_lines(_describe_result(view)))
 
 
 def cancel(context: Context, name: str, options: RestoreOptions) -> None:
@@ -172,7 +172,7 @@ def _describe_download(view: RestoreView, now: float) -> str:
 
 def _format_volumes(view: RestoreView) -> str:
     pairs = zip(view.volumes, view.operation.destinations, strict=False)
-    return ", ".join(source if source == name else f"{source} as {name}" for source, name in pairs)
+    return ", ".join(source if source == name else f"{source} as {name}" for source, name in pairs if name)
 
 
 def _show_preview(preview: SwapPreview, *, is_quiet: bool) -> None:

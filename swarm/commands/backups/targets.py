@@ -51,6 +51,7 @@ from swarm.wire.messages.backups import (
 from swarm.wire.messages.losses import (
     PreviewClusterRetention,
 )
+from swarm.wire.messages.volumes import ListVolumes
 
 PASSWORD_RANDOM_BYTES = 20
 _REPLY_TIMEOUT_S = TARGET_TEST_TIMEOUT_S + DAEMON_REQUEST_TIMEOUT_S
@@ -225,21 +226,30 @@ def _print_results(context: Context, name: str, operations: Iterable[BackupOpera
 def list_targets(context: Context, now: float) -> None:
     """Print all targets."""
 
+    views = context.ask(ListBackupTargets())
+    # Only admins see a target's details, but every user sees the state of the volumes' backups.
+    volumes = context.ask(ListVolumes()) if views else ()
+
+    def list_volumes(view: BackupTargetView) -> Sequence[str]:
+        policies = ((it.volume.name, it.volume.backup) for it in volumes)
+        return view.volumes or [name for name, policy in policies if policy is not None and policy.target == view.name]
+
     def build_row(view: BackupTargetView) -> tuple[str, ...]:
-        latest_at = max([it.latest.at for it in view.repositories if it.latest is not None], default=0.0)
+        statuses = [status for it in volumes for status in it.backups if status.target == view.name]
+        latest = [*(it.latest for it in view.repositories), *(it.latest for it in statuses)]
         failures = [failure for it in view.repositories for _, failure in _list_failures(it.repository)]
+        problems = (text for status in statuses for text in status.problems)
         return (
             view.name,
-            view.url,
+            view.url or "(admins only)",
             "read-only" if view.is_read_only else "read-write",
-            str(len(view.volumes)) if view.url else "",
-            _format_ago(now, latest_at),
-            max(failures, key=lambda failure: failure.at).error if failures else "",
+            str(len(list_volumes(view))),
+            _format_ago(now, max([it.at for it in latest if it is not None], default=0.0)),
+            max(failures, key=lambda failure: failure.at).error if failures else next(problems, ""),
         )
 
     columns = "NAME", "URL", "MODE", "VOLUMES", "LAST BACKUP", "ERROR"
-    keys = {"name": lambda view: [view.name], "volume": lambda view: view.volumes}
-    views = context.ask(ListBackupTargets())
+    keys = {"name": lambda view: [view.name], "volume": list_volumes}
     listing.show_list(context, views, Listing(columns, partial(map, build_row), lambda view: view.name, keys))
 
 

@@ -16,6 +16,7 @@ from swarm.model.backups.policy import BackupPolicy
 from swarm.model.rules.backup_policies import format_retention
 from swarm.model.text.quantities import format_size
 from swarm.wire.messages.backups import BackUpVolume, ListVolumeBackups, SetBackupPolicy, VolumeBackupView
+from swarm.wire.messages.volumes import InspectVolume
 
 
 @frozen
@@ -71,6 +72,8 @@ def back_up(context: Context, name: str, wait: WaitOptions) -> None:
         it for it in context.ask(ListVolumeBackups(name)) if (it.backup.repository, it.backup.snapshot) in created
     ]
     context.show(backups, map(_get_snapshot, backups), lambda: output.print_lines(map(_describe_backup, backups)))
+    # A backup can succeed and still be worthless.
+    output.warn(text for status in context.ask(InspectVolume(name)).backups for text in status.problems)
 
 
 def _describe_backup(view: VolumeBackupView) -> str:

@@ -68,7 +68,9 @@ def require_own_operation(view: StoreView, user: User, operation_id: str) -> Non
     operation = view.backups.get_operation(operation_id)
     repository = None if operation is None else view.backups.get_repository(operation.repository)
     # The `cluster` and `images` repositories have no volumes, so only admins can follow their operations.
-    names = () if operation is None or repository is None else (*repository.volumes, *operation.destinations)
+    names = (
+        () if operation is None or repository is None else (*repository.volumes, *filter(None, operation.destinations))
+    )
     if not names or not all(owns_name(user, name) for name in names):
         text = f"{user.name} may follow only the backups and restores of their own stacks"
         raise SwarmError(ErrorCode.DENIED, text)

@@ -73,7 +73,7 @@ def find_operation_event(view: StoreView, before: object, after: BackupOperation
         return None
     attributes = {
         "target": repository.target,
-        VOLUMES_ATTRIBUTE: ",".join(dict.fromkeys((*repository.volumes, *after.destinations))),
+        VOLUMES_ATTRIBUTE: ",".join(dict.fromkeys((*repository.volumes, *filter(None, after.destinations)))),
         "backup": after.snapshot,
         "image": after.image,
         "node": after.node_id and format_node_name(view, after.node_id),
@@ -85,9 +85,8 @@ def find_operation_event(view: StoreView, before: object, after: BackupOperation
     elif action is BackupAction.CHECK:
         text = f"read back a sample from {repository.target}"
     elif action is BackupAction.RESTORE:
-        text = (
-            f"restored {', '.join(after.destinations) or subject} from backup {after.snapshot} in {repository.target}"
-        )
+        restored = ", ".join(filter(None, after.destinations))
+        text = f"restored {restored or subject} from backup {after.snapshot} in {repository.target}"
     else:
         text = f"saved {subject or 'the cluster state'} as backup {after.snapshot} in {repository.target}"
     name = repository.volumes[0] if repository.volumes else repository.id

@@ -25,6 +25,7 @@ from swarm.model.text.quote import quote_input
 from swarm.model.users import User, UserRole, owns_name
 from swarm.model.visibility import Shown
 from swarm.plan.access.backups import require_own_group
+from swarm.plan.backups.bystanders import find_bystanders
 from swarm.plan.backups.restores import (
     cancel_restore,
     choose_restore_node,
@@ -78,6 +79,9 @@ def start_restore(
     chosen = select_backup(view, request.name, request.at, request.snapshot, now)
     destinations = name_destinations(chosen.volumes, request.name, request.new_name)
     _authorize(view, user, chosen.volumes, destinations)
+    if not request.new_name:
+        bystanders = find_bystanders(view, request.name, destinations)
+        destinations = tuple(["" if name in bystanders else name for name in destinations])
     if request.node and user is not None and user.access is not UserRole.ADMIN:
         text = f"{user.name} may not choose the node of a restore: only admins move volumes"
         raise SwarmError(ErrorCode.DENIED, text, {"hint": "omit --node"})

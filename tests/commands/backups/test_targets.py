@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import re
 import shlex
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,6 +22,7 @@ from swarm.commands.local.hide_secrets import find_literal_secrets
 from swarm.model.backups.operations import BackupOperation, OperationKind, OperationPhase
 from swarm.model.backups.policy import KEEP_ALL, BackupPolicy, Retention
 from swarm.model.backups.repositories import Backup, BackupRepository, OperationFailure
+from swarm.model.reports.views import BackupStatus
 from swarm.model.volumes.local import Volume
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages import backups as api
@@ -156,12 +158,19 @@ def test_update_sends_only_what_was_given(leader: Leader) -> None:
 
 
 def test_ls_and_inspect_show_failures(leader: Leader) -> None:
-    leader.run("backup-target ls", (TARGET,))
+    leader.run("backup-target ls", (TARGET,), ())
     assert URL in leader.out and "pack is damaged" in leader.out
     leader.run("backup-target inspect offsite", (TARGET,))
     assert "volumes/db (db): 3 backups, the latest" in leader.out and "(2 times in a row): pack is" in leader.out
     leader.run("backup-target inspect offsite", (api.BackupTargetView("offsite"),))
     assert leader.out == "Name: offsite\nMode: read-write\n", "a withheld schedule must not read as none"
+
+
+def test_ls_tells_a_deployer_what_is_backed_up(leader: Leader) -> None:
+    status = BackupStatus("offsite", ("db",), latest=BACKUP, problems=("db: the last backup is empty",))
+    volumes = VolumeView(Volume("db", backup=BackupPolicy("offsite")), backups=(status,)), VolumeView(Volume("cache"))
+    leader.run("backup-target ls --filter volume=db", (api.BackupTargetView("offsite"),), volumes)
+    assert re.search(r"offsite +\(admins only\) +read-write +1 +.+ ago +db: the last backup is empty", leader.out)
 
 
 def test_policy_flags_become_one_request(leader: Leader) -> None:
@@ -178,7 +187,9 @@ def test_policy_flags_become_one_request(leader: Leader) -> None:
 def test_backup_waits_across_a_leader_change(leader: Leader) -> None:
     leader.streams = [[UPLOADING, SwarmError(ErrorCode.UNAVAILABLE, "the leader changed")], [DONE]]
     listed = [api.VolumeBackupView(it, "offsite", ("db",)) for it in (BACKUP, evolve(BACKUP, snapshot="older"))]
-    assert leader.run("volume backup db", (OPERATION,), listed) == 0
+    view = VolumeView(Volume("db"), backups=(BackupStatus("offsite", problems=("db: the last backup is empty",)),))
+    assert leader.run("volume backup db", (OPERATION,), listed, view) == 0
+    assert "warning: db: the last backup is empty" in leader.err
     assert "backup of db to offsite: uploading on w1, 256 B of 1 KiB (25%)" in leader.err
     assert leader.out == "backup 0badcafe of db is in offsite: 2 MiB, 1 KiB new; paused for 0.25 s\n"
 
