@@ -12,6 +12,7 @@ from swarm.model.ids import Instant
 from swarm.model.objects import Service
 from swarm.model.reports.conditions import Check, Level
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.inventory import DataMountKind
 from swarm.model.volumes.mounts import expand_volume_names
 from swarm.plan.backups.groups import find_backup_groups, list_backup_groups
 from swarm.plan.backups.health import BackupHealth
@@ -154,3 +155,19 @@ def assess_unprotected_volumes(view: StoreView, cluster: Cluster, now: Instant) 
         commands = [f"swarm volume update {quote_for_shell(it)} --backup {quote_for_shell(target)}" for it in names]
         text = f"the cluster has a backup target, but these volumes are not backed up: {format_list(names)}"
         yield Problem(Level.SUGGESTION, "not backed up", text, "\n".join(commands[:LISTED_NAMES_MAX]))
+
+
+@condition("databases-unprotected", CLUSTER, Check.BACKUP)
+def assess_unprotected_databases(view: StoreView, cluster: Cluster, now: Instant) -> Iterator[Problem]:
+    """Report the running databases that `volumes-unprotected` does not cover: there is no target, or no named volume."""
+    mounts = [it for it in view.data_mounts.all() if it.is_database and it.is_in_use and not it.is_disposable]
+    named = sorted({it.source for it in mounts if it.kind is DataMountKind.NAMED})
+    if named and not view.backups.list_targets():
+        text = f"the cluster has no backup target, so the databases in these volumes are not backed up: {format_list(named)}"
+        yield Problem(Level.SUGGESTION, "not backed up", text, "swarm backup-target add --help")
+    if others := sorted({f"{it.target} of {it.service_name}" for it in mounts if it.kind is not DataMountKind.NAMED}):
+        text = (
+            f"these databases are in bind mounts or anonymous volumes, which are never backed up: {format_list(others)}; "
+            "move each into a named volume with `swarm volume import`, or dump it into one"
+        )
+        yield Problem(Level.SUGGESTION, "not backed up", text, "swarm volume import --help")

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.model.backups.operations import OperationKind
-from swarm.model.changes import Create
+from swarm.model.changes import Create, Delete, Kind
 from swarm.model.states import TaskState
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.plan.backups.coverage import has_shrunk
@@ -16,6 +16,7 @@ from swarm.plan.backups.health import assess_all_backups
 from swarm.plan.conditions.backups import BACKUP_GRACE_S
 from tests.plan.backups.test_health import DAY, HOUR, HealthWorld, make_service
 from tests.plan.backups.world import BackupWorld
+from tests.plan.conditions.findings import list_findings
 from tests.plan.volumes.test_uncovered import AROUND, BESIDE, BIND, IMAGE, make_world
 from tests.plan.volumes.tie_world import DATABASE, EMPTY, FILES, TARGET
 
@@ -119,3 +120,23 @@ def test_read_only_target_is_reported_for_the_state_only_if_it_was_its_last_prot
     world.change_target(is_read_only=True)
     world.pass_time(DAY)
     assert world.list_firing() == ["backup-at-risk offsite/cluster"] * is_reported
+
+
+@pytest.mark.parametrize(
+    ("kind", "content", "has_target", "named"),
+    [
+        (DataMountKind.NAMED, DATABASE, False, "volumes are not backed up: data"),
+        (DataMountKind.NAMED, FILES, False, ""),
+        (BIND, DATABASE, True, "never backed up: /db of db"),
+        (IMAGE, DATABASE, False, "never backed up: /db of db"),
+        (BIND, FILES, True, ""),
+    ],
+)
+def test_doctor_names_a_database_that_nothing_backs_up(kind, content, has_target, named):
+    world = HealthWorld(make_service())
+    if not has_target:
+        world.commit(Delete(Kind.BACKUP_TARGET, "offsite"))
+    world.commit(Create(DataMount("w1", kind, "data", "db", 1, "/db", content, is_in_use=True)))
+    assert [(named in it.text, it.is_suggestion) for it in list_findings(world, "backup")] == [(True, True)] * bool(
+        named
+    )
