@@ -26,6 +26,14 @@ class JoinTokens:
 
 
 @frozen
+class BackupWriter:
+    """The identity under which a cluster writes its backups. It is the cluster's ID until the first recovery."""
+
+    id: Withheld[str]
+    since: Withheld[Instant] = NEVER
+
+
+@frozen
 class RootRotation:
     """The state of a root CA rotation in progress."""
 
@@ -94,6 +102,8 @@ class Cluster:
     """The users who may access the cluster from their own machines."""
     maintenance: Withheld[dict[str, Maintenance]] = field(factory=dict, metadata=since(Feature.ROUTE_OPTIONS))
     """The maintenance records, keyed by host. `plan/ingress/maintenance.py` decides which of them apply."""
+    backup_writers: Withheld[tuple[BackupWriter, ...]] = field(default=(), metadata=since(Feature.BACKUP_ORIGINS))
+    """The writer IDs that restores and recoveries have given the cluster, newest first."""
 
     @property
     def trusted_roots(self) -> bytes:

@@ -170,6 +170,10 @@ class Feature(IntEnum):
     """The PROXY protocol from trusted proxies, whose connections an older proxy would refuse."""
     DETACHED_RUNS = 13
     """One-off tasks without a client, which an older node would stop."""
+    BACKUP_ORIGINS = 13
+    """The writer and lineage of each backup, and the records of damage. An older node tags no snapshot, and repairs no
+    repository.
+    """
 
 
 VERSION = int(max(Feature))

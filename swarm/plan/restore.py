@@ -30,6 +30,7 @@ from swarm.plan.backups.lost_cluster import (
     protect_existing_backups,
     reconnect_targets,
 )
+from swarm.plan.backups.writers import renew_writer
 from swarm.plan.nodes.removal import build_node_removal
 from swarm.plan.stacks.history import cancel_release
 from swarm.plan.user_logins import revoke_logins
@@ -80,7 +81,9 @@ def restore_cluster_state(
             _apply_transaction(store, build_node_removal(store, store.cluster, node, now, reason))
     users = tuple([revoke_logins(user, now) for user in store.cluster.people])
     # Limited tokens are dropped because there is no record of how often they were used after the backup.
-    group: Transaction = (Create(manager), Update(evolve(store.cluster, limited_tokens=(), people=users)))
+    cluster = evolve(store.cluster, limited_tokens=(), people=users)
+    # The original cluster may still run, and its backups must not be mistaken for this one's.
+    group: Transaction = (Create(manager), Update(renew_writer(cluster, manager.id, now)))
     if store.versions.supports(Feature.ACCESS_CONTROL):
         name = hostname or manager.id
         command = "swarm restore" if recovery is None else "swarm recover"

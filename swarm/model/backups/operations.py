@@ -7,8 +7,10 @@ from __future__ import annotations
 
 from enum import StrEnum
 
+from attrs import field
+
 from swarm.classes import frozen
-from swarm.model.features import Feature, class_since
+from swarm.model.features import Feature, class_since, since
 from swarm.model.ids import NEVER, NO_NODE, Instant, NodeId, Version
 from swarm.model.union_tags import union_tag
 from swarm.model.visibility import Masked, Redacted, Shown
@@ -82,7 +84,7 @@ class BackupOperation:
     backup starts as soon as that node has another replica.
     """
     expired_snapshots: Shown[tuple[str, ...]] = ()
-    """The snapshots that a FORGET removes. They are chosen when it starts."""
+    """The snapshots that a FORGET removes. They are chosen when it starts, unless a user has named them."""
     size_bytes: Shown[int] = 0
     """For a restore of volumes, the size of the backup. The node needs this much free disk space."""
     affected_volumes: Shown[tuple[str, ...]] = ()
@@ -93,6 +95,8 @@ class BackupOperation:
     """For a restore of volumes that has reached SWAPPING, the token of each destination's new generation."""
     downloaded_at: Shown[Instant] = NEVER
     """The time since which a restore has been waiting for its confirmation."""
+    lineages: Shown[tuple[str, ...]] = field(default=(), metadata=since(Feature.BACKUP_ORIGINS))
+    """For a backup of volumes that has started, the `Backup.lineages` of its snapshot."""
 
     @property
     def is_finished(self) -> bool:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from attrs import field
+
 from swarm.classes import frozen
 from swarm.model.backups.operations import OperationKind
 from swarm.model.backups.targets import build_repository_id
-from swarm.model.features import Feature, class_since
+from swarm.model.features import Feature, class_since, since
 from swarm.model.ids import NEVER, Instant, Version
 from swarm.model.union_tags import union_tag
 from swarm.model.visibility import Redacted, Shown
@@ -20,6 +22,15 @@ class OperationFailure:
     count: Shown[int] = 1
     kind: Shown[OperationKind | None] = None
     """The kind of the operation that failed last."""
+
+
+@frozen(weakref_slot=False)
+class VanishedBackups:
+    """Backups that have disappeared from the storage, although the cluster has not deleted them."""
+
+    count: Shown[int]
+    at: Shown[Instant]
+    """The time at which the latest of them was found missing."""
 
 
 @class_since(Feature.BACKUPS)
@@ -53,6 +64,23 @@ class BackupRepository:
     """Whether a backup was added to the repository, or its first one was queued, since the cluster's state was last
     backed up.
     """
+    compared_at: Instant = field(default=NEVER, metadata=since(Feature.BACKUP_ORIGINS))
+    """The time at which the catalog last matched the repository. NEVER if the catalog may be outdated for a known reason,
+    such as a recovery, so that the next differences are no sign of another writer or of a loss.
+    """
+    uploads: tuple[str, ...] = field(default=(), metadata=since(Feature.BACKUP_ORIGINS))
+    """The IDs of the latest backup operations that have started, newest first. They identify this cluster's snapshots
+    whose upload it did not see succeed.
+    """
+    forgetting: tuple[str, ...] = field(default=(), metadata=since(Feature.BACKUP_ORIGINS))
+    """The snapshots that the latest FORGET may have removed, until the catalog is known to be up to date."""
+    vanished: VanishedBackups | None = field(default=None, metadata=since(Feature.BACKUP_ORIGINS))
+    needs_check: bool = field(default=False, metadata=since(Feature.BACKUP_ORIGINS))
+    """Whether a check is due at once, because there are signs of damage or it may have been healed."""
+    needs_repair: bool = field(default=False, metadata=since(Feature.BACKUP_ORIGINS))
+    """Whether damage was found and the index has not been rebuilt since. Until then, any backup may be damaged."""
+    needs_reread: bool = field(default=False, metadata=since(Feature.BACKUP_ORIGINS))
+    """Whether the next backup must read every file, in order to upload the data that the repository has lost."""
 
     @property
     def id(self) -> str:
@@ -81,6 +109,14 @@ class Backup:
     are the images that the backed-up services need.
     """
     version: Shown[Version] = Version(0)
+    writer: Shown[str] = field(default="", metadata=since(Feature.BACKUP_ORIGINS))
+    """The `BackupWriter.id` of the cluster that made the backup. Empty if an earlier release made it."""
+    lineages: Shown[tuple[str, ...]] = field(default=(), metadata=since(Feature.BACKUP_ORIGINS))
+    """The lineage of each of `BackupRepository.volumes`. Empty if an earlier release made the backup."""
+    is_foreign: Shown[bool] = field(default=False, metadata=since(Feature.BACKUP_ORIGINS))
+    """Whether neither this cluster nor one that it was recovered from made the backup. Such a backup never expires."""
+    is_damaged: Shown[bool] = field(default=False, metadata=since(Feature.BACKUP_ORIGINS))
+    """Whether the repository has lost data that the backup needs."""
 
     @property
     def id(self) -> str:

@@ -18,7 +18,7 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.backups.policy import Retention
-from swarm.model.features import Feature, class_since
+from swarm.model.features import Feature, class_since, since
 from swarm.model.ids import NEVER, Instant, Version
 from swarm.model.specs import Labels
 from swarm.model.union_tags import union_tag
@@ -61,6 +61,16 @@ class RepositoryAccess:
     password: str = field(repr=False)
 
 
+@frozen(weakref_slot=False)
+class OtherWriter:
+    """The newest evidence that another cluster writes to a target."""
+
+    backup: str
+    """The `Backup.id` of one of its snapshots."""
+    at: Instant
+    """The time of that snapshot."""
+
+
 @class_since(Feature.BACKUPS)
 @union_tag("BackupTarget")
 @frozen(weakref_slot=False)
@@ -90,6 +100,10 @@ class BackupTarget:
     """Whether the target has been read-only since `swarm recover --read-only`. The original cluster may still be making
     backups under other rules, so making the target writable counts as a takeover.
     """
+    other_writer: OtherWriter | None = field(default=None, metadata=since(Feature.BACKUP_ORIGINS))
+    """Set once another cluster is found to write to the target. Nothing is deleted there until an operator clears it."""
+    taken_over_at: Instant = field(default=NEVER, metadata=since(Feature.BACKUP_ORIGINS))
+    """The time at which an operator last declared that no other cluster writes to the target."""
 
     @property
     def id(self) -> str:

@@ -16,6 +16,9 @@ class RepositoryView:
     repository: BackupRepository
     backup_count: int = 0
     latest: Backup | None = None
+    damaged_count: int = 0
+    other_data_count: int = 0
+    """The number of backups that another cluster made, or that hold an earlier lineage. They never expire."""
 
 
 @frozen
@@ -34,6 +37,10 @@ class BackupTargetView:
     """The volumes whose policies name the target."""
     repositories: Withheld[tuple[RepositoryView, ...]] = ()
     created_at: Withheld[Instant] = NEVER
+    other_writer: Withheld[str] = ""
+    """The evidence that another cluster writes to the target, or an empty string."""
+    is_rehearsal: Withheld[bool] = False
+    """Whether the target has been read-only since a recovery, so that the original cluster may still write to it."""
 
 
 @frozen
@@ -43,6 +50,8 @@ class VolumeBackupView:
     backup: Shown[Backup]
     target: Shown[str]
     volumes: Shown[tuple[str, ...]]
+    note: Shown[str] = ""
+    """What sets the backup apart from a good backup of the current data, such as `damaged`. Usually empty."""
 
 
 def describe_ended_backups(name: str) -> str:

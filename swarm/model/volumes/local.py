@@ -131,6 +131,21 @@ class DataReplacement:
     is_restore: Shown[bool] = False
     promoted_with_group: Shown[str] = ""
     """The ID of the directory that became the primary because another volume of the group was promoted, if any."""
+    lineage: Shown[str] = field(default="", metadata=since(Feature.BACKUP_ORIGINS))
+    """The lineage of the replaced data, to which the volume returns if that data is promoted."""
+
+
+@frozen(weakref_slot=False)
+class VolumeLineage:
+    """The lineage of a volume's data, where it may differ from the volume ID. `plan/volumes/lineage.py` has the rules."""
+
+    volume_id: Shown[str]
+    """The `Generation.volume_id` to which `id` applies. Data with another volume ID has that ID as its lineage."""
+    id: Shown[str]
+    original: Shown[str]
+    """The volume's first known lineage, to which the backups of earlier releases belong."""
+    former: Shown[tuple[str, ...]] = ()
+    """The lineages that the volume has had before, newest first."""
 
 
 @union_tag("Volume")
@@ -177,6 +192,8 @@ class Volume:
     """The volume's progress after `swarm recover`. Until the data is back, `homes` has a single entry without a node."""
     replacements: Shown[tuple[DataReplacement, ...]] = field(default=(), metadata=since(Feature.DATA_SAFETY))
     """The latest replacements of the volume's data, newest first."""
+    lineage: Shown[VolumeLineage | None] = field(default=None, metadata=since(Feature.BACKUP_ORIGINS))
+    """None until the data is first replaced by unrelated data, or the volume is removed."""
 
     @property
     def id(self) -> str:

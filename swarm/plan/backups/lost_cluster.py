@@ -87,10 +87,12 @@ def distrust_catalog(view: StoreView, now: Instant) -> Transaction:
     ]
     # Any repository may have the lock of a restic that ran when the machines were lost.
     for repository in view.backups.list_repositories():
-        changes.append(Update(mark_interrupted(evolve(repository, maintenance_failure=None), now)))
+        changes.append(Update(mark_interrupted(evolve(repository, maintenance_failure=None, compared_at=NEVER), now)))
     for repository in expected:
         if view.backups.get_repository(repository.id) is None:
             changes.append(Create(mark_interrupted(evolve(repository, created_at=now), now)))
+    # The other writer that the backed-up cluster had found may be the one that is replaced now. If not, it is found again.
+    changes += [Update(evolve(it, other_writer=None)) for it in view.backups.list_targets() if it.other_writer]
     return tuple(changes)
 
 
@@ -161,6 +163,7 @@ def _mark_lost(view: StoreView, volume: Volume, recovery: VolumeRecovery, now: I
         changed_at=volume.changed_at,
         backup=volume.backup,
         recovery=recovery,
+        lineage=volume.lineage,
     )
     # The volume of a slot that had not started yet is first listed here, so this is its only chance to inherit a policy.
     return inherit_backup_policy(view, lost, now)

@@ -27,6 +27,7 @@ from swarm.model.objects import Node, Volume
 from swarm.model.states import NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.plan.backups.series import map_restored_lineages
 from swarm.plan.volumes.colocation import find_colocated_names, find_consumer_services
 from swarm.plan.volumes.migration import is_node_lost
 from swarm.plan.volumes.swap import (
@@ -184,7 +185,8 @@ def _find_live_primaries(view: StoreView, names: Sequence[str]) -> Iterator[tupl
 
 
 def _start_swap(view: StoreView, operation: BackupOperation, now: Instant, ids: IdGenerator) -> Transaction:
-    swap = build_swap_transaction(view, list_destinations(operation), operation.node_id, operation.id, now, ids)
+    names, lineages = list_destinations(operation), map_restored_lineages(view, operation)
+    swap = build_swap_transaction(view, names, operation.node_id, operation.id, now, ids, lineages)
     volumes = [change.object for change in swap if isinstance(change, Create | Update)]
     tokens = [
         primary.generation.token

@@ -41,6 +41,7 @@ from swarm.plan.volumes.directories import (
     writes_markers,
 )
 from swarm.plan.volumes.first_use import holds_usable_data
+from swarm.plan.volumes.lineage import record_lineage
 from swarm.plan.volumes.migration import cancel_move, find_volumes_moving_together, is_node_lost
 from swarm.plan.volumes.promotion import derive_promoted_generation, replace_primaries
 from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obstacle, find_reason_to_keep_directory
@@ -131,7 +132,7 @@ def promote_directory(
     promoted: dict[str, Volume] = {}
     for member, directory in choices:
         implied = companions.get(member.name, "")
-        after = _promote_directory_on_node(view, member, node, directory, ids)
+        after = record_lineage(view, member, _promote_directory_on_node(view, member, node, directory, ids))
         promoted[member.name] = record_replacement(
             view, member, after, DataReplacement(id, promoted_with_group=implied)
         )
@@ -284,7 +285,7 @@ def set_primary_nodes(
     volume = _add_unmarked_directories(view, volume, scans or {})
     replaced = [primary for primary in volume.homes if primary.node_id not in chosen and not primary.is_extra]
     primaries = tuple([_build_declared_primary(view, volume, node, replaced, ids) for node in chosen.values()])
-    after = volume if primaries == volume.homes else replace_primaries(volume, primaries)
+    after = volume if primaries == volume.homes else record_lineage(view, volume, replace_primaries(volume, primaries))
     if scans is not None:
         _require_data_on_chosen_nodes(view, volume, chosen, scans)
     reason = TaskReason(ReasonCode.CONSTRAINT, f"the data of volume {name} is on {primaries[0].hostname}")

@@ -37,6 +37,7 @@ from swarm.plan.volumes.directories import build_volume_transaction, find_data_n
 from swarm.plan.volumes.explain import find_departed_node_problem
 from swarm.plan.volumes.failover import fail_over_to_node
 from swarm.plan.volumes.first_use import find_undecided_volume_problem
+from swarm.plan.volumes.lineage import remember_lineage
 from swarm.plan.volumes.migration import cancel_move, check_move_source, find_colocated_volumes, start_move
 from swarm.plan.volumes.readiness import VolumeProblem, find_volume_problem
 from swarm.plan.volumes.replication import find_replication_error, merge_replication_rules
@@ -142,7 +143,7 @@ def remove_volumes(
     for entry in volume_views:
         csi_volume = view.volumes.of_drivers.get_by_name(entry.volume.name)
         changes += (
-            build_volume_transaction(entry.volume, _mark_volume_unlisted(entry.volume))
+            build_volume_transaction(entry.volume, _mark_volume_unlisted(view, entry.volume))
             if csi_volume is None
             else [build_csi_volume_removal(csi_volume, force)]
         )
@@ -154,14 +155,14 @@ def remove_volumes(
     return tuple(volume_views), (*changes, *protect_shared_backups(view, removed, now))
 
 
-def _mark_volume_unlisted(volume: Volume) -> Volume:
+def _mark_volume_unlisted(view: StoreView, volume: Volume) -> Volume:
     """Return the record to keep for a removed volume, which retains little more than the directories that nodes have
     reported.
 
     The directories are kept so that a later service does not start on leftover data.
     """
     ids = [primary.generation.volume_id for primary in volume.homes if primary.generation is not None]
-    return Volume(
+    removed = Volume(
         volume.name,
         created_at=volume.created_at,
         version=volume.version,
@@ -169,6 +170,7 @@ def _mark_volume_unlisted(volume: Volume) -> Volume:
         is_unlisted=True,
         removed_id=ids[0] if ids else UNKNOWN_VOLUME_ID,
     )
+    return remember_lineage(view, volume, removed)
 
 
 def _format_primary_node(view: StoreView, primary: VolumePrimary) -> str:

@@ -14,6 +14,7 @@ from swarm.model.ids import NodeId
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.local import DataReplacement, Volume
 from swarm.model.volumes.markers import DirectoryRole, VolumeDirectory
+from swarm.plan.volumes.lineage import get_lineage
 
 REPLACEMENTS_MAX = 8
 """The number of replacements that a volume remembers. Older directories are promoted one volume at a time."""
@@ -24,7 +25,8 @@ def record_replacement(view: StoreView, before: Volume, after: Volume, replaceme
     old = next((primary for primary in before.homes if primary not in after.homes), None)
     if old is None or not view.versions.supports(Feature.DATA_SAFETY):
         return after
-    replacement = evolve(replacement, token="" if old.generation is None else old.generation.token)
+    token = "" if old.generation is None else old.generation.token
+    replacement = evolve(replacement, token=token, lineage=get_lineage(before) if old is before.homes[0] else "")
     return evolve(after, replacements=(replacement, *before.replacements)[:REPLACEMENTS_MAX])
 
 

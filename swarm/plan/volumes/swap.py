@@ -31,6 +31,7 @@ from swarm.plan.nodes.fencing import is_fenced
 from swarm.plan.volumes.colocation import find_colocated_names
 from swarm.plan.volumes.consumers import find_desired_consumers, find_unfinished_consumers, list_untracked_mounts
 from swarm.plan.volumes.directories import build_volume_transaction, find_directory, has_reported_directories
+from swarm.plan.volumes.lineage import record_lineage
 from swarm.plan.volumes.migration import cancel_move, find_volumes_moving_together, is_node_lost
 from swarm.plan.volumes.promotion import derive_promoted_generation, replace_primaries
 from swarm.plan.volumes.readiness import find_volume_problem, is_awaiting_first_use
@@ -184,11 +185,18 @@ def preview_swap(view: StoreView, names: Sequence[str], node_id: NodeId) -> Swap
 
 
 def build_swap_transaction(
-    view: StoreView, names: Sequence[str], node_id: NodeId, staging_id: str, now: Instant, ids: IdGenerator
+    view: StoreView,
+    names: Sequence[str],
+    node_id: NodeId,
+    staging_id: str,
+    now: Instant,
+    ids: IdGenerator,
+    lineages: Mapping[str, str] | None = None,
 ) -> Transaction:
     """Return the transaction that commits staged data as the new generation of the volumes, and stops their tasks.
 
-    Volumes that the store does not have are created. The caller must have called `check_swap`.
+    Volumes that the store does not have are created. The caller must have called `check_swap`. `lineages` has the
+    lineage that a restored backup records for each volume. Any other volume begins a new one.
     """
     changes: list[Change] = []
     moving: dict[str, Volume] = {}
@@ -197,6 +205,7 @@ def build_swap_transaction(
         stored = view.volumes.get_by_name(name)
         volume = stored or Volume(name, created_at=now)
         after = _promote_staged_data(view, volume, node_id, staging_id, ids)
+        after = record_lineage(view, volume, after, (lineages or {}).get(name))
         after = record_replacement(view, volume, after, DataReplacement(staging_id, is_restore=True))
         changes += build_volume_transaction(stored, after)
         moving |= {other.name: other for other in find_volumes_moving_together(view, volume)}

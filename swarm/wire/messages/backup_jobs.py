@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from attrs import field
+
 from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.targets import RepositoryAccess
@@ -43,6 +45,11 @@ class BackupJob:
     """The target's name, for error messages."""
     size_bytes: int = 0
     """For a restore of volumes, the disk space that the download needs."""
+    tags: dict[str, str] = field(factory=dict, hash=False)
+    """For a backup, the snapshot tags that record its origin."""
+    needs_repair: bool = False
+    """`needs_repair` and `needs_reread` are copied from the `BackupRepository`."""
+    needs_reread: bool = False
 
 
 @frozen
@@ -69,6 +76,8 @@ class BackupJobResult:
     size_bytes: int = 0
     added_bytes: int = 0
     paused_s: float = 0.0
+    is_damaged: bool = False
+    """Whether the job has failed because the repository is damaged."""
 
 
 @frozen

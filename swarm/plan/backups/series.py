@@ -1,0 +1,71 @@
+"""Decides which backups hold a volume's current data, and which of them is the newest. Pure.
+
+A repository is named after its volumes, so it may also hold the backups of another cluster (`writers.py`) and of earlier
+data under the same name (`plan/volumes/lineage.py`). Those are *other data*: they can be restored by their IDs, but they
+never expire, displace no backup, and satisfy no schedule.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm.model.backups.operations import BackupOperation
+from swarm.model.backups.repositories import Backup, BackupRepository
+from swarm.model.changes import Kind
+from swarm.model.store.view import StoreView
+from swarm.plan.volumes.lineage import get_lineage, has_left_lineage, resolve_lineage
+
+
+def list_lineages(view: StoreView, names: Iterable[str]) -> tuple[str, ...]:
+    """Return the `Backup.lineages` of a backup of these volumes that is made now."""
+    lineages = ["" if volume is None else get_lineage(volume) for volume in map(view.volumes.get_by_name, names)]
+    return tuple(lineages) if all(lineages) else ()
+
+
+def get_recorded_lineage(view: StoreView, backup: Backup, name: str) -> str:
+    """Return the lineage that a backup records for one of its volumes, or an empty string."""
+    repository = view.backups.get_repository(backup.repository)
+    return "" if repository is None else dict(zip(repository.volumes, backup.lineages, strict=False)).get(name, "")
+
+
+def map_restored_lineages(view: StoreView, restore: BackupOperation) -> dict[str, str]:
+    """Return the lineage that a restore's backup records for each volume that is restored under its own name."""
+    repository = view.backups.get_repository(restore.repository)
+    backup = view.backups.get(Kind.BACKUP, f"{restore.repository}@{restore.snapshot}")
+    if repository is None or not isinstance(backup, Backup):
+        return {}
+    names = [name for name, to in zip(repository.volumes, restore.destinations, strict=False) if name == to]
+    return {name: get_recorded_lineage(view, backup, name) for name in names}
+
+
+def has_other_lineage(view: StoreView, backup: Backup, name: str) -> bool:
+    """Return whether the volume has data, and the backup holds other data under its name."""
+    volume, recorded = view.volumes.get_by_name(name), get_recorded_lineage(view, backup, name)
+    if volume is None or not volume.homes:
+        return False
+    # The recovered state may be older than the volume's last lineage, so only the lineages that it has left count.
+    if volume.recovery is not None and volume.recovery.is_pending:
+        return has_left_lineage(volume, recorded)
+    return resolve_lineage(volume, recorded) != get_lineage(volume)
+
+
+def is_other_data(view: StoreView, repository: BackupRepository, backup: Backup) -> bool:
+    """Return whether another cluster made the backup, or one of its volumes has another lineage now."""
+    return backup.is_foreign or any(has_other_lineage(view, backup, name) for name in repository.volumes)
+
+
+def is_current(view: StoreView, backup: Backup) -> bool:
+    """Return whether the backup is an undamaged backup of the current data."""
+    repository = view.backups.get_repository(backup.repository)
+    return not backup.is_damaged and (repository is None or not is_other_data(view, repository, backup))
+
+
+def describe_backup(view: StoreView, repository: BackupRepository, backup: Backup) -> str:
+    """Return a few words on what sets a backup apart from a good one of the current data, or an empty string."""
+    notes = {
+        "damaged": backup.is_damaged,
+        "may be damaged": repository.needs_repair and not backup.is_damaged,
+        "other cluster": backup.is_foreign,
+        "earlier data": not backup.is_foreign and is_other_data(view, repository, backup),
+    }
+    return ", ".join(note for note, applies in notes.items() if applies)
