@@ -24,7 +24,8 @@ def find_uncovered_data(view: StoreView, scope: BackupScope, now: Instant) -> Ba
     """Report a task whose data is in an anonymous volume instead of the volumes that are backed up."""
     if scope.group is None or not (gap := find_backup_gap(view, scope.group.volumes)):
         return None
-    return BackupProblem(BackupProblemKind.INCOMPLETE, f"{scope.label}: {gap}", now, "swarm volume ls --anonymous")
+    text = f"{scope.label}: the backups lack the data at {gap}, which is in an anonymous volume"
+    return BackupProblem(BackupProblemKind.INCOMPLETE, text, now, "swarm volume ls --anonymous")
 
 
 def find_lost_content(view: StoreView, scope: BackupScope, now: Instant) -> BackupProblem | None:

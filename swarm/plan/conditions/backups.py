@@ -165,7 +165,9 @@ def assess_unprotected_databases(view: StoreView, cluster: Cluster, now: Instant
     if named and not view.backups.list_targets():
         text = f"the cluster has no backup target, so the databases in these volumes are not backed up: {format_list(named)}"
         yield Problem(Level.SUGGESTION, "not backed up", text, "swarm backup-target add --help")
-    if others := sorted({f"{it.target} of {it.service_name}" for it in mounts if it.kind is not DataMountKind.NAMED}):
+    # `data-misplaced` reports an anonymous volume inside a named one.
+    unnamed = [it for it in mounts if it.kind is not DataMountKind.NAMED and not it.parent_volume]
+    if others := sorted({f"{it.target} of {it.service_name}" for it in unnamed}):
         text = (
             f"these databases are in bind mounts or anonymous volumes, which are never backed up: {format_list(others)}; "
             "move each into a named volume with `swarm volume import`, or dump it into one"

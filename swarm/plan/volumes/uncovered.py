@@ -53,26 +53,32 @@ def find_relocation_obstacle(view: StoreView, volumes: Iterable[Volume]) -> str:
 
 def find_backup_obstacle(view: StoreView, volumes: Collection[Volume]) -> str:
     """Return why a backup or an export of these volumes would be worthless, with the remedy, or an empty string."""
+    return next((text for _, text in _list_backup_obstacles(view, volumes)), "")
+
+
+def find_backup_gap(view: StoreView, volumes: Collection[Volume]) -> str:
+    """Return the mount point of an anonymous volume with essential data that a backup of these volumes lacks, or "".
+
+    A database in a bind mount does not count, because users back it up by dumping it into a volume.
+    """
+    records = [record for volume in volumes for _, record in list_uncovered_data(view, volume)]
+    databases = (record.target for record in records if record.is_anonymous and record.is_database)
+    return next(databases, "") or next((target for target, _ in _list_backup_obstacles(view, volumes)), "")
+
+
+def _list_backup_obstacles(view: StoreView, volumes: Collection[Volume]) -> Iterator[tuple[str, str]]:
+    """Yield the mount point and the description of each anonymous volume without which a backup is worthless."""
     empty = {volume.name for volume in volumes if _is_reported_empty(view, volume)}
     for volume in volumes:
         for tie, record in list_uncovered_data(view, volume):
             is_hidden = record.parent_volume == volume.name and (record.is_database or volume.name in empty)
             if is_hidden or (record.is_anonymous and record.is_database and len(empty) == len(volumes)):
-                return _describe(view, [volume.name], tie, record)
+                yield record.target, _describe(view, [volume.name], tie, record)
     # A new database may have initialized itself since its node last looked.
-    services = find_consumer_services(view, *empty)
-    nested = (entry for service in services for entry in _describe_nested_image_volumes(view, service))
-    return next((text for parent, _, text in nested if parent in empty), "")
-
-
-def find_backup_gap(view: StoreView, volumes: Collection[Volume]) -> str:
-    """Return the essential data that a backup of these volumes lacks, with the remedy, or an empty string.
-
-    A database in a bind mount does not count, because users back it up by dumping it into a volume.
-    """
-    found = ((volume, *it) for volume in volumes for it in list_uncovered_data(view, volume))
-    texts = (_describe(view, [volume.name], tie, it) for volume, tie, it in found if it.is_anonymous and it.is_database)
-    return find_backup_obstacle(view, volumes) or next(texts, "")
+    for service in find_consumer_services(view, *empty):
+        yield from (
+            (target, text) for parent, target, text in _describe_nested_image_volumes(view, service) if parent in empty
+        )
 
 
 def _is_reported_empty(view: StoreView, volume: Volume) -> bool:
