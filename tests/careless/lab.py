@@ -13,7 +13,7 @@ from random import Random
 
 from tests import warm
 from tests.careless.build import IMAGE_ARCHIVE
-from tests.careless.databases import DATABASES, TAGS, WEB_IMAGE
+from tests.careless.databases import DATABASES, TAGS, WEB_IMAGE, Database
 from tests.careless.sequence import NODES, RECOVERY_S, Output
 from tests.careless.stack_file import BIND_ROOT
 from tests.machines.lab import Lab, Node
@@ -34,6 +34,12 @@ RESET = f"""
 
 @contextmanager
 def open_cluster(folder: Path, tree: Path) -> Iterator[LabCluster]:
+    with open_machines(folder, tree, DATABASES) as lab:
+        yield LabCluster(lab.nodes)
+
+
+@contextmanager
+def open_machines(folder: Path, tree: Path, databases: Sequence[Database]) -> Iterator[Lab]:
     """Run two machines from `tree` for the duration of the block. Their disks are in `folder`."""
     lab = Lab(folder, outside=f"careless-{folder.name}")
     try:
@@ -41,16 +47,28 @@ def open_cluster(folder: Path, tree: Path) -> Iterator[LabCluster]:
         nodes = [lab.add_machine(f"{folder.name}-{name}", tree) for name in NODES]
         for node in nodes:
             node.wait_for_engine()
-            _create_images(node)
-        yield LabCluster(nodes)
+            _create_images(node, databases)
+        yield lab
     finally:
         lab.down()
         shutil.rmtree(folder)
 
 
-def _create_images(node: Node) -> None:
+def build_environment(node: Node) -> dict[str, str]:
+    """Return the environment in which a command on the host reaches a machine's daemon and engine."""
+    # The path through /proc is short enough for a Unix socket, wherever the lab is.
+    root = f"/proc/{(node.folder / 'pid').read_text().strip()}/root"
+    return {
+        "PATH": os.environ["PATH"],
+        "HOME": str(node.folder),
+        "SWARM_SOCKET": f"{root}/var/lib/swarm/swarm.sock",
+        "DOCKER_HOST": f"unix://{root}/run/docker.sock",
+    }
+
+
+def _create_images(node: Node, databases: Sequence[Database]) -> None:
     node.run("docker", "import", f"--change=ENV PATH={IMAGE_PATH}", f"/{IMAGE_ARCHIVE}", WEB_IMAGE)
-    for database in DATABASES:
+    for database in databases:
         container = node.run("docker", "create", f"--stop-signal={database.stop_signal}", WEB_IMAGE, database.server)
         for tag in TAGS:
             changes = (
@@ -70,15 +88,7 @@ class LabCluster:
 
     def __init__(self, nodes: Sequence[Node]) -> None:
         self.nodes = nodes
-        folder = nodes[0].folder
-        # The path through /proc is short enough for a Unix socket, wherever the lab is.
-        root = f"/proc/{(folder / 'pid').read_text().strip()}/root"
-        self._environment = {
-            "PATH": os.environ["PATH"],
-            "HOME": str(folder),
-            "SWARM_SOCKET": f"{root}/var/lib/swarm/swarm.sock",
-            "DOCKER_HOST": f"unix://{root}/run/docker.sock",
-        }
+        self._environment = build_environment(nodes[0])
 
     @contextmanager
     def form(self) -> Iterator[None]:

@@ -16,6 +16,10 @@ for state in docker swarm; do # an overlay cannot lie on another one
     mkdir -p "$folder/disk/$state" "$root/var/lib/$state"
     mount --bind "$folder/disk/$state" "$root/var/lib/$state"
 done
+if [ -d "$folder/../../shared" ]; then # a directory of the lab, which all of its machines see
+    mkdir -p "$root/mnt/shared"
+    mount --bind "$folder/../../shared" "$root/mnt/shared"
+fi
 mkdir -p "$root/old" "$root/run/lock" "$root/run/checkout"
 if [ -n "$checkout" ]; then
     mount --bind "$checkout" "$root/run/checkout"

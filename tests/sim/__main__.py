@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from swarm.testing.sim.machine import WireLevel
 from swarm.testing.world import SimulationResult
 from tests.sim.plants import plants
-from tests.sim.runner import CARELESS, GENERAL, RELEASES, VOLUMES, Progress, Setting, run_seeds
+from tests.sim.runner import CARELESS_STORIES, GENERAL, VOLUMES, Progress, Setting, run_seeds
 from tests.sim.storm.features.catalog import FEATURES, NONE, RANDOM, select_features
 
 
@@ -81,10 +81,10 @@ def parse_arguments(words: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--brief", action="store_true", help="cheaper stories, which end once the cluster has healed")
     parser.add_argument(
         "--story",
-        choices=(GENERAL, VOLUMES, CARELESS, RELEASES),
+        choices=(GENERAL, VOLUMES, *CARELESS_STORIES),
         default=GENERAL,
         help="general (default); volumes: cheap stories about local volumes, with optional volume-backups and registry; "
-        "careless or releases: an operator's mistakes with a database or a routed service, "
+        "careless, releases or backups: an operator's mistakes with a database, a routed service or a bucket, "
         "where the seed chooses the nodes and the duration",
     )
     parser.add_argument("--idle", action="store_true", help="nothing changes and nothing fails: what a cluster costs")

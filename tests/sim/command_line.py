@@ -41,7 +41,8 @@ class CommandLine:
     """An operator's shell on a manager. All methods except `host` are for the code that `host` runs."""
 
     def __init__(self, world: World) -> None:
-        self._world = world
+        self.world = world
+        """The cluster that the next command goes to."""
         self._life = DaemonIncarnation("operator")
         self._calls: SimpleQueue[tuple[Callable[[], Awaitable[Any]], Future[Any]] | None] = SimpleQueue()
         self._has_ended = False
@@ -103,11 +104,11 @@ class CommandLine:
     def _replace_ports(self, stdin: io.TextIOWrapper, output: io.TextIOWrapper) -> Iterator[None]:
         time = SimpleNamespace(
             monotonic=partial(self.evaluate, trio.current_time),
-            time=partial(self.evaluate, self._world.nodes["m1"].machine.clock.now),
+            time=partial(self.evaluate, next(iter(self.world.nodes.values())).machine.clock.now),
             sleep=partial(self.call, trio.sleep),
         )
         # The client names its connection after its process ID and its address in memory.
-        identity = {"os": SimpleNamespace(getpid=lambda: 1), "id": lambda _: self._world.entropy.new()}
+        identity = {"os": SimpleNamespace(getpid=lambda: 1), "id": lambda _: self.world.entropy.new()}
         with (
             patch.multiple(sys, stdin=stdin, stdout=output, stderr=output),
             patch.multiple(client, create=True, _connect_socket=partial(self.call, self._connect), **identity),
@@ -116,9 +117,9 @@ class CommandLine:
             yield
 
     async def _connect(self, path: str) -> _Socket:
-        socket_path = self._world.nodes[pick_manager(self._world)].machine.socket
+        socket_path = self.world.nodes[pick_manager(self.world)].machine.socket
         try:
-            return _Socket(self, await self._world.network.dial_local(self._life, socket_path))
+            return _Socket(self, await self.world.network.dial_local(self._life, socket_path))
         except DialError as error:
             raise client.NoDaemon(path, str(error)) from None
 

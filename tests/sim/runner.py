@@ -26,13 +26,16 @@ from attrs import define, field
 from swarm.testing.sim.machine import WireLevel
 from swarm.testing.world import SimulationResult, World, run_world
 from tests.careless.simulated import CarelessStory
+from tests.careless.simulated_backups import BackupsStory
 from tests.careless.simulated_site import ReleasesStory
 from tests.sim.storm.features.catalog import NONE, select_features
 from tests.sim.storm.storm import Storm
 from tests.sim.storm.volume_storm import VolumeStorm, select_optional_features, select_volume_features
 
-GENERAL, VOLUMES, CARELESS, RELEASES = "general", "volumes", "careless", "releases"
+GENERAL, VOLUMES, CARELESS, RELEASES, BACKUPS = "general", "volumes", "careless", "releases", "backups"
 """The kinds of random scenarios."""
+CARELESS_STORIES = {CARELESS: CarelessStory, RELEASES: ReleasesStory, BACKUPS: BackupsStory}
+"""The scenarios of the careless operator, in which the seed chooses the nodes and the duration."""
 TWICE_ONE_IN = 20
 """One in this many seeds is run twice, and both runs must produce the same hash."""
 LIFE_SIGN_S = 10.0
@@ -71,10 +74,8 @@ class Setting:
             story = VolumeStorm(
                 self.managers, self.workers, self.minutes, features=select_volume_features(self.features, seed)
             )
-        if story is None and self.story == CARELESS:
-            story = CarelessStory(self.log)
-        if story is None and self.story == RELEASES:
-            story = ReleasesStory(self.log)
+        if story is None and self.story in CARELESS_STORIES:
+            story = CARELESS_STORIES[self.story](self.log)
         whole = story or Storm(self.managers, self.workers, self.minutes, self.features, self.is_brief)
 
         async def part(world: World) -> None:
@@ -96,7 +97,7 @@ class Setting:
 
     def replay(self, seed: str) -> str:
         """Return the command that replays a seed."""
-        if self.story in (CARELESS, RELEASES):
+        if self.story in CARELESS_STORIES:
             return f"python -m tests.sim {shlex.quote(seed)} --story {self.story} --level {self.level} --log"
         nodes = f"{self.managers},{self.workers}"
         command = f"python -m tests.sim {shlex.quote(seed)} --nodes {nodes} --minutes {self.minutes:g}"

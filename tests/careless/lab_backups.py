@@ -1,0 +1,198 @@
+"""Gives the careless operator of backups two lab machines with real PostgreSQL and restic, and a directory as the bucket.
+
+Each cluster has one machine. The machines run the host's restic through a script that logs its arguments and sets its
+group ID to the cluster's number, so the log and the files' owners show which cluster deleted or wrote what.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from random import Random
+
+from tests import warm
+from tests.careless.backup_ledger import Snapshot
+from tests.careless.backup_site import SERVICE, Damage
+from tests.careless.databases import POSTGRES, TAGS
+from tests.careless.lab import RESET, build_environment, open_machines
+from tests.careless.sequence import RECOVERY_S, Output
+from tests.machines.lab import Lab, Node
+
+SHARED = "/mnt/shared"
+"""The machines' mount point of the lab's shared directory."""
+RESTIC_SCRIPT = f"""#!/bin/sh
+echo "{{name}} $*" >>{SHARED}/calls
+exec setpriv --regid {{number}} --clear-groups {SHARED}/restic "$@"
+"""
+DELETING_COMMANDS = frozenset({"forget", "prune", "unlock"})
+SHORT_ID_DIGITS = 8
+
+
+@contextmanager
+def open_site(folder: Path, tree: Path) -> Iterator[LabSite]:
+    """Run two machines from `tree` for the duration of the block. Their disks and the bucket are in `folder`."""
+    (folder / "shared").mkdir(parents=True)
+    with open_machines(folder, tree, [POSTGRES]) as lab:
+        yield LabSite(lab)
+
+
+class LabSite:
+    """A `backup_site.Site` on lab machines."""
+
+    url = f"{SHARED}/bucket"
+
+    def __init__(self, lab: Lab) -> None:
+        self._lab = lab
+        self._shared = lab.folder / "shared"
+        self._bucket = self._shared / "bucket"
+        self._clusters: list[LabCluster] = []
+        """The clusters of the current sequence. The number of each is its index plus one."""
+
+    @contextmanager
+    def form(self, restic: str) -> Iterator[None]:
+        """Provide an empty bucket and a restic program, and erase all clusters after the block."""
+        shutil.copy(restic, self._shared / "restic")
+        (self._shared / "calls").write_text("")
+        self._bucket.mkdir()
+        yield
+        while self._clusters:
+            if not (cluster := self._clusters.pop()).is_destroyed:
+                cluster.destroy()
+        shutil.rmtree(self._bucket)
+
+    def read_daemon_logs(self) -> str:
+        logs = [(it.name, it.node.folder / "disk/swarm/swarm.log") for it in self._clusters if not it.is_destroyed]
+        return "".join(f"\n# the log of {name}\n{path.read_text()}" for name, path in logs if path.exists())
+
+    def add_cluster(self, name: str) -> LabCluster:
+        node = next(
+            it for it in self._lab.nodes if all(used.is_destroyed or used.node != it for used in self._clusters)
+        )
+        self._clusters.append(LabCluster(name, self._lab, node))
+        script = RESTIC_SCRIPT.format(name=name, number=len(self._clusters))
+        node.run("install", "/dev/stdin", "/usr/local/bin/restic", stdin=script.encode())
+        return self._clusters[-1]
+
+    def list_snapshots(self) -> Mapping[str, Snapshot]:
+        snapshots = {}
+        for path in self._bucket.glob("**/snapshots/*"):
+            with suppress(FileNotFoundError):
+                if "-tmp-" not in path.name:
+                    status, repository = path.stat(), str(path.parents[1].relative_to(self._bucket))
+                    maker = self._clusters[status.st_gid - 1].name
+                    snapshots[path.name[:SHORT_ID_DIGITS]] = Snapshot(repository, maker, status.st_mtime)
+        return snapshots
+
+    def list_deleters(self) -> Mapping[str, str]:
+        calls = [(name, words) for name, *words in self._read_calls() if "forget" in words]
+        return {id[:SHORT_ID_DIGITS]: name for name, words in reversed(calls) for id in words[words.index("forget") :]}
+
+    def has_written(self, cluster: str) -> bool:
+        if any(name == cluster and DELETING_COMMANDS.intersection(words) for name, *words in self._read_calls()):
+            return True
+        number = [it.name for it in self._clusters].index(cluster) + 1
+        for path in self._bucket.rglob("*"):
+            with suppress(FileNotFoundError):
+                if path.stat().st_gid == number:
+                    return True
+        return False
+
+    def _read_calls(self) -> list[list[str]]:
+        return [line.split() for line in (self._shared / "calls").read_text().splitlines()]
+
+    def damage(self, kind: Damage, repository: str, snapshot: str, draw: Random) -> None:
+        folder = self._bucket / repository
+        packs = sorted(folder.glob("data/*/*"), key=lambda path: -path.stat().st_size)
+        pack = packs[int(draw.random() ** 2 * len(packs))]  # the large packs have data that all snapshots need
+        if kind is Damage.WIPED_REPOSITORY:
+            shutil.rmtree(folder)
+        elif kind is Damage.LOST_SNAPSHOT:
+            next(folder.glob(f"snapshots/{snapshot}*")).unlink()
+        elif kind is Damage.LOST_PACK:
+            pack.unlink()
+        else:
+            os.truncate(pack, pack.stat().st_size // 2)
+
+    def read_clock(self) -> float:
+        return time.time()
+
+    def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)
+
+    def skip_days(self, days: int) -> None:
+        """Do nothing, because the machines share the host's clock."""
+
+
+class LabCluster:
+    """A `backup_site.Cluster` on one lab machine."""
+
+    def __init__(self, name: str, lab: Lab, node: Node) -> None:
+        self.name = name
+        self.node = node
+        self.is_destroyed = False
+        self._lab = lab
+        self._node_flags = ("--advertise", f"{node.address}:4242", "--hostname", name)
+
+    def run_command(self, arguments: Sequence[str], stdin: str = "") -> Output:
+        done = warm.run(arguments, build_environment(self.node), stdin, 2 * RECOVERY_S)
+        return Output(done.returncode, done.stdout + done.stderr)
+
+    def create(self) -> None:
+        self.node.run("swarm", "up", *self._node_flags, "--detach")
+
+    def recover(self, flags: Sequence[str], password: str) -> Output:
+        command = ("swarm", "recover", LabSite.url, "--password=-", *self._node_flags, *flags)
+        done = self.node.attempt(*command, stdin=password.encode())
+        return Output(done.returncode, done.stdout + done.stderr)
+
+    def write_row(self) -> str | None:
+        row = f"row{secrets.token_hex(8)}"
+        return row if self._execute(self._find_server(), POSTGRES.write.format(row)) == row else None
+
+    def read_rows(self) -> list[str] | None:
+        return self._read(self._find_server())
+
+    def read_copy(self, volume: str) -> list[str] | None:
+        mount, image = f"--volume={volume}:{POSTGRES.directory}", f"{POSTGRES.image}:{TAGS[0]}"
+        container = self.node.run("docker", "run", "--detach", "--network=none", mount, image)
+        rows, deadline = None, time.monotonic() + RECOVERY_S
+        while rows is None and time.monotonic() < deadline and self._find_running(f"id={container}"):
+            rows = self._read(container)
+        self.node.run("docker", "rm", "--force", container)
+        return rows
+
+    def power_off(self) -> None:
+        self._lab.power_off(self.node)
+
+    def power_on(self) -> None:
+        self._boot()
+        self.node.run("swarm", "up", "--detach")
+
+    def destroy(self) -> None:
+        if not (self.node.folder / "pid").exists():
+            self._boot()
+        self.node.run(RESET)
+        self.is_destroyed = True
+
+    def _boot(self) -> None:
+        self._lab.power_on(self.node)
+        self.node.wait_for_engine()
+
+    def _find_running(self, condition: str) -> str:
+        return self.node.run("docker", "ps", "--quiet", f"--filter={condition}").partition("\n")[0]
+
+    def _find_server(self) -> str:
+        return self._find_running(f"name={SERVICE}.1.")
+
+    def _read(self, container: str) -> list[str] | None:
+        reply = self._execute(container, POSTGRES.read)
+        return [row for row in reply.removeprefix("rows:").split(",") if row] if reply.startswith("rows:") else None
+
+    def _execute(self, container: str, statement: str) -> str:
+        command = ("docker", "exec", "--interactive", container, *POSTGRES.client)
+        return self.node.attempt(*command, stdin=statement.encode()).stdout.strip()
