@@ -39,7 +39,7 @@ class FailureKind(Enum):
     """Any failure without a more specific kind. A later attempt may succeed."""
     IMAGE_NOT_FOUND = "image-not-found"
     NO_SPACE = "no-space"
-    """An image does not fit on the disk."""
+    """An image or a snapshot does not fit on the disk."""
     UNREACHABLE = "unreachable"
     """No node that has the image accepts connections."""
     ENGINE_REFUSED = "engine-refused"
@@ -478,8 +478,20 @@ class LinkReplicas(TransferRequest[SnapshotHeld]):
 
 
 @frozen
+class LinkUnusedVolumes(TransferRequest[SnapshotHeld]):
+    """Hard-link the data of each volume for an upload, which takes almost no space. The links last until `UnlinkReplicas`.
+
+    They are no snapshot: the caller must ensure that nothing writes to the volumes.
+    """
+
+    is_cancelled_with_caller: ClassVar[bool] = True
+
+    volumes: tuple[str, ...]
+
+
+@frozen
 class UnlinkReplicas(TransferRequest[Done]):
-    """Delete the links of a `LinkReplicas`, if they exist."""
+    """Delete the links of a `LinkReplicas` or `LinkUnusedVolumes`, if they exist."""
 
     volumes: tuple[str, ...]
     repository: str
@@ -632,6 +644,7 @@ SnapshotRequest: TypeAlias = (
     | ReleaseSnapshot
     | GetSnapshotProgress
     | LinkReplicas
+    | LinkUnusedVolumes
     | UnlinkReplicas
     | DeleteUnneededSnapshots
 )

@@ -58,6 +58,7 @@ EXCHANGES: list[tuple[Any, object]] = [
     (api.ReleaseSnapshot("e1", ("data",)), api.Done()),
     (api.GetSnapshotProgress(("data",)), api.SnapshotProgress(1, 5 << 32)),
     (api.LinkReplicas(("data",), "m1", {"data": GENERATION}, "/r"), api.SnapshotHeld({}, 0.5, 0.0, "0a1b2c3d")),
+    (api.LinkUnusedVolumes(("data",)), api.SnapshotHeld({"data": "/v/data"}, 0.0)),
     (api.UnlinkReplicas(("data",), "/r", "0a1b2c3d"), api.Done()),
     (api.DeleteUnneededSnapshots(("data",), ("log",)), api.Done()),
 ]

@@ -6,6 +6,8 @@ Both jobs use a temporary directory below the state directory. The transfer proc
 
 from __future__ import annotations
 
+from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 
 from swarm.actors.backups.job_tools import JobTools
@@ -39,7 +41,12 @@ async def restore_image(job: BackupJob, tools: JobTools) -> BackupJobResult:
     directory = _get_job_directory(job, tools)
     if disk.is_directory(str(directory)):  # the daemon was restarted during an earlier attempt
         await threads.run_sync(disk.remove_tree, str(directory))
-    await tools.restic.restore(job.access, job.snapshot, directory, tools.start_step("downloading"))
+    async with AsyncExitStack() as stack:
+        if tools.directories is not None:
+            needed = await tools.restic.measure_restore(job.access, job.snapshot)
+            on_wait = partial(tools.start_step, "waiting for disk space")
+            await stack.enter_async_context(tools.directories.space.claim_download(directory, needed, on_wait))
+        await tools.restic.restore(job.access, job.snapshot, directory, tools.start_step("downloading"))
     tools.start_step("loading the image")
     image = await tools.call_transfer(ImportImage(extract_digest(job.image), str(directory / IMAGE_DIRECTORY_NAME)))
     return BackupJobResult(size_bytes=image.size_bytes)

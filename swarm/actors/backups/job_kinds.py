@@ -12,6 +12,7 @@ from swarm.actors.backups.volume_restore_job import restore_volumes
 from swarm.model.backups.operations import OperationKind
 from swarm.plan.backups.operations import RESTORE_KINDS
 from swarm.ports.backups.restic import ResticError, ResticErrorKind
+from swarm.ports.volumes.storage import VolumeError
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.backup_jobs import BackupJob, BackupJobResult
 
@@ -36,7 +37,7 @@ async def run_job(job: BackupJob, tools: JobTools) -> BackupJobResult:
         return BackupJobResult(f"{job.target or job.access.connection.url} says: {error}")
     except SwarmError as error:
         return _build_failure(job, tools, error.text)
-    except (TransferFailed, OSError) as error:
+    except (TransferFailed, VolumeError, OSError) as error:
         return _build_failure(job, tools, str(error))
 
 

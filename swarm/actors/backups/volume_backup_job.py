@@ -1,19 +1,24 @@
 """Backs up a group of volumes from this node, as one restic snapshot.
 
 The transfer process provides a directory that does not change during the upload (`transfer/volumes/snapshots.py`): hard
-links to a replica, or on the primary node a local copy.
+links to a replica, or on the primary node a local copy. If that copy does not fit, unused volumes are read in place.
 """
 
 from __future__ import annotations
 
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
 import trio
 
 from swarm.actors.backups.job_tools import JobTools, TransferFailed
+from swarm.actors.volumes.node_directories import NodeDirectories
+from swarm.actors.volumes.node_space import NoRoom
+from swarm.actors.volumes.unused_volumes import VolumeNotIdle
 from swarm.model.ids import Instant
-from swarm.ports.backups.restic import OnBytes
+from swarm.ports.backups.restic import OnBytes, ResticError
+from swarm.ports.volumes.storage import VolumeError
 from swarm.runtime.scope import run_shielded
 from swarm.transfer import messages as transfer
 from swarm.transfer.messages import Failure, FailureKind, SnapshotHeld
@@ -30,16 +35,49 @@ async def back_up_volumes(job: BackupJob, tools: JobTools) -> BackupJobResult:
 
 async def _back_up_local_snapshot(job: BackupJob, tools: JobTools) -> BackupJobResult:
     tools.restic.check_installed()  # fail early, so that the containers are not paused needlessly
+    space = None if tools.directories is None else tools.directories.space
+    async with nullcontext() if space is None else space.use_backup_snapshot(min(job.volumes)):
+        snapshot = await _take_snapshot(job, tools)
+        if not isinstance(snapshot, Failure):
+            directory = Path(min(snapshot.directories.values())).parent
+            async with nullcontext() if space is None else space.yield_to_services(directory):
+                return await _upload(job, tools, snapshot)
+    if snapshot.kind is FailureKind.PAUSE_TOO_LONG:
+        return BackupJobResult(PAUSE_TOO_LONG_MESSAGE.format(volumes=" with ".join(job.volumes)))
+    if snapshot.kind is not FailureKind.NO_SPACE or tools.directories is None:
+        raise TransferFailed(snapshot)
+    try:
+        return await _back_up_in_place(job, tools, tools.directories)
+    except VolumeNotIdle as error:
+        remedy = f"with a second node, let it upload a copy: swarm volume update {min(job.volumes)} --copies 1"
+        raise NoRoom(f"{error.explain(snapshot.text, 'backup')}; {remedy}") from None
+
+
+async def _take_snapshot(job: BackupJob, tools: JobTools) -> SnapshotHeld | Failure:
     generations = dict(zip(job.volumes, job.generations, strict=False))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_poll_progress, job, tools, tools.start_step("taking a snapshot"))
         snapshot = await tools.ask_transfer(transfer.UpdateBackupSnapshot(job.volumes, generations))
         nursery.cancel_scope.cancel()
-    if not isinstance(snapshot, Failure):
-        return await _upload(job, tools, snapshot)
-    if snapshot.kind is FailureKind.PAUSE_TOO_LONG:
-        return BackupJobResult(PAUSE_TOO_LONG_MESSAGE.format(volumes=" with ".join(job.volumes)))
-    raise TransferFailed(snapshot)
+    return snapshot
+
+
+async def _back_up_in_place(job: BackupJob, tools: JobTools, directories: NodeDirectories) -> BackupJobResult:
+    """Upload the volumes' own files. restic needs a common parent for them, so it reads them through hard links."""
+    generations = dict.fromkeys(job.volumes) | dict(zip(job.volumes, job.generations, strict=False))
+    result = BackupJobResult()
+    try:
+        async with directories.unused_volumes.read(generations) as reader:
+            result = await _upload(job, tools, await tools.call_transfer(transfer.LinkUnusedVolumes(job.volumes)))
+            await reader.check_unchanged()
+    except (VolumeNotIdle, VolumeError):
+        if result.snapshot:  # it has all of its entries, so the next sync would take it for a good backup
+            with suppress(ResticError):
+                await tools.restic.forget(job.access, [result.snapshot])
+        raise
+    finally:
+        await run_shielded(partial(tools.ask_transfer, transfer.UnlinkReplicas(job.volumes, "")))
+    return result
 
 
 async def _poll_progress(job: BackupJob, tools: JobTools, on_bytes: OnBytes) -> None:

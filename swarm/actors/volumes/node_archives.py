@@ -1,6 +1,6 @@
 """Connects an exec session to the transfer process, which packs or unpacks the files of a volume on this node.
 
-    export     take a snapshot, stream it, and release it
+    export     take a snapshot, stream it, and release it; an unused volume is read in place if no snapshot fits
     import     unpack into a staging directory; the manager then asks the leader to commit the swap
     copy out   stream a path of the primary directory
     copy in    hold back the volume's tasks, unpack into a staging directory, and rename the files into place
@@ -12,16 +12,19 @@ slower side sets the pace.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import ExitStack
 from functools import partial
+from pathlib import Path
 from typing import TypeVar
 
 import trio
 
 from swarm.actors.volumes.messages import ServeVolumeArchive
 from swarm.actors.volumes.node_directories import NodeDirectories
+from swarm.actors.volumes.node_space import NoRoom
 from swarm.actors.volumes.node_volumes import TransferProcessClient
+from swarm.actors.volumes.unused_volumes import VolumeNotIdle
 from swarm.executors.exec import FileStat
 from swarm.model.volumes.archives import ArchiveAction
 from swarm.plan.requests.volume_archives import split_volume_path
@@ -30,7 +33,7 @@ from swarm.ports.volumes.storage import VolumeError
 from swarm.runtime.errors import ErrorCode, SwarmError, unwrap_swarm_errors
 from swarm.runtime.ref import Sink
 from swarm.transfer import messages as transfer
-from swarm.transfer.messages import Failure, TransferRequest
+from swarm.transfer.messages import Failure, FailureKind, TransferRequest
 from swarm.wire.messages.exec import ExecOutput
 
 log = logging.getLogger(__name__)
@@ -91,6 +94,8 @@ class _ArchiveSession:
                 with unwrap_swarm_errors(), trio.CancelScope() as scope:
                     self._sink.on_close(scope.cancel)
                     result = await self._serve(holds)
+            except NoRoom as error:
+                result = self._make_error(error.text)
             except SwarmError as error:
                 result = error
             except (VolumeError, OSError) as error:
@@ -117,9 +122,7 @@ class _ArchiveSession:
             return ExecOutput(exit_code=0, found=stat)
         await self._ask(transfer.OpenArchive(self._id))
         if action is ArchiveAction.EXPORT:
-            await self._send(ExecOutput(notice=f"taking a snapshot on {self._hostname}"))
-            held = await self._ask(transfer.HoldSnapshot(self._id, (self._volume,), {self._volume: path.generation}))
-            await self._send_archive(path, held.directories[self._volume])
+            await self._export(path)
         elif action is ArchiveAction.COPY_OUT:
             await self._send_archive(path, "")
         else:
@@ -129,16 +132,40 @@ class _ArchiveSession:
             await self._receive_archive(path)
         return ExecOutput(exit_code=0)
 
-    async def _send_archive(self, path: transfer.VolumePath, snapshot_directory: str) -> None:
+    async def _export(self, path: transfer.VolumePath) -> None:
+        space, generations = self._directories.space, {self._volume: path.generation}
+        await self._send(ExecOutput(notice=f"taking a snapshot on {self._hostname}"))
+        async with space.yield_to_restores():
+            held = await self._transfers.ask_transfer(transfer.HoldSnapshot(self._id, (self._volume,), generations))
+            if not isinstance(held, Failure):
+                async with space.yield_to_services(Path(held.directories[self._volume])):
+                    return await self._send_archive(path, held.directories[self._volume])
+        if held.kind is not FailureKind.NO_SPACE:
+            raise self._make_error(held.text)
+        try:
+            async with self._directories.unused_volumes.read(generations) as reader:
+                await self._send_archive(path, str(reader.directories[self._volume]), reader.check_unchanged)
+        except VolumeNotIdle as error:
+            raise self._make_error(error.explain(held.text, "export")) from None
+
+    async def _send_archive(
+        self, path: transfer.VolumePath, snapshot_directory: str, verify: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
+        """Stream an archive. Its last chunk waits for `verify`, so that tar rejects the output if that fails."""
         await self._ask(transfer.PackArchive(self._id, path, snapshot_directory, self._grant.is_privileged))
         await self._send(ExecOutput())
+        pending: list[bytes] = []
         while True:
             batch = await self._ask(transfer.ReadArchive(self._id))
             await self._send_warnings(batch.warnings)
+            if not batch.chunks and verify is not None:
+                await verify()
+            pending += batch.chunks
+            while len(pending) > (1 if batch.chunks and verify is not None else 0):
+                # Chunks are never split or joined: tar detects truncation at the end of each chunk.
+                await self._send(ExecOutput(pending.pop(0)))
             if not batch.chunks:
                 return
-            for chunk in batch.chunks:  # never split or joined: tar detects truncation at the end of each chunk
-                await self._send(ExecOutput(chunk))
 
     async def _receive_archive(self, path: transfer.VolumePath) -> None:
         access, is_import = self._directories.stagings.access, self._spec.action is ArchiveAction.IMPORT

@@ -17,7 +17,9 @@ import trio
 
 from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.agent.tasks.volume_gate import NotAdmitted
+from swarm.actors.volumes.node_space import NodeSpace
 from swarm.actors.volumes.node_stagings import NodeStagings
+from swarm.actors.volumes.unused_volumes import UnusedVolumes
 from swarm.executors.base import Workload
 from swarm.model.volumes.markers import VolumeDirectory
 from swarm.model.volumes.mounts import expand_volume_names
@@ -54,9 +56,17 @@ ADMISSION_REQUESTS_MAX = 4
 class NodeDirectories:
     """The component that scans, reports and modifies one node's volume directories. It implements `StartGate`."""
 
-    def __init__(self, volume_access: VolumeAccess, managers: ManagerPool, clock: Clock) -> None:
+    def __init__(
+        self,
+        volume_access: VolumeAccess,
+        managers: ManagerPool,
+        clock: Clock,
+        on_room_change: Callable[[], None] = lambda: None,
+    ) -> None:
         self._access = volume_access
         self.stagings = NodeStagings(volume_access)
+        self.space = NodeSpace(volume_access, on_room_change)
+        self.unused_volumes = UnusedVolumes(volume_access)
         self._managers = managers
         self._clock = clock
         self._cache = procedures.ScanCache()
@@ -178,6 +188,8 @@ class NodeDirectories:
             return
         if written := [volume for volume in volumes if volume in self._held_back]:
             raise NotAdmitted(f"waiting for `swarm cp` to finish writing to volume {written[0]}")
+        if self.unused_volumes.interrupt(volumes):
+            raise NotAdmitted(f"waiting for the backup or export of volume {', '.join(volumes)} to stop")
         try:
             consumers = (
                 await self.run_storage_procedure(lambda storage: storage.list_consumers(volumes[0]))

@@ -124,6 +124,7 @@ class NodeVolumes:
             if self._directories is not None:
                 nursery.start_soon(self._directories.watch)
                 nursery.start_soon(self._directories.stagings.run)
+                nursery.start_soon(self._directories.space.run)
             await self._managers.follow_leader(
                 LEADER_ACTOR_NAME,
                 FollowVolumeRequests(),

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 
 from swarm.model.specs import DiskSpace
 from swarm.model.text.quantities import format_size
+from swarm.plan.volumes.disk_room import DiskState
 
 FREE_SPACE_RATIO_MIN = 0.1
 FREE_BYTES_SUFFICIENT = 10 << 30
@@ -35,6 +36,12 @@ def describe_low_disk(disk: DiskSpace) -> str:
     if lacks_space(disk):
         return f"{disk.path} has {format_size(disk.free_bytes)} of {format_size(disk.size_bytes)} free"
     return f"{disk.path} has {disk.free_inodes:,} of {disk.inodes:,} inodes free"
+
+
+def is_nearly_full(disk: DiskState) -> bool:
+    """Return whether a disk is short of space or inodes, so that the caches on it must give way."""
+    space = DiskSpace("", disk.capacity.size_bytes, disk.free.size_bytes, disk.capacity.inodes, disk.free.inodes)
+    return lacks_space(space) or lacks_inodes(space)
 
 
 def lacks_inodes(disk: DiskSpace, factor: float = 1.0) -> bool:

@@ -17,6 +17,7 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.backups.targets import RepositoryAccess
 from swarm.model.ids import Instant
+from swarm.model.volumes.disk_usage import NO_USAGE, DiskUsage
 
 OnBytes: TypeAlias = Callable[[int, int], None]
 """A progress callback, which receives the number of bytes processed so far and the total, or 0 if that is unknown."""
@@ -74,6 +75,8 @@ class UploadSummary:
     """The first eight digits of restic's ID."""
     size_bytes: int
     added_bytes: int
+    restore_size: DiskUsage = NO_USAGE
+    """The disk space that this host's restic needs to restore the directories."""
 
 
 ENTRIES_TAG = "entries"
@@ -82,6 +85,12 @@ ENTRIES_TAG = "entries"
 """
 SIZE_TAG = "bytes"
 """The tag with the total size of a snapshot's files. `Restic.back_up` and `Restic.back_up_bytes` set it."""
+
+
+RESTORE_SIZE_TAG = "disk"
+"""The tag `DENSE/SPARSE/INODES`: the bytes that a restore allocates if it fills holes, and if it does not, and its inodes.
+`Restic.back_up` sets it.
+"""
 
 
 class Restic(Protocol):
@@ -128,6 +137,12 @@ class Restic(Protocol):
         self, access: RepositoryAccess, name: str, data: bytes, at: Instant, tags: Mapping[str, str]
     ) -> UploadSummary:
         """Save `data` as a snapshot with the single file `/NAME`, without writing it to a local disk."""
+        ...
+
+    async def measure_restore(self, access: RepositoryAccess, snapshot: str) -> DiskUsage:
+        """Return the disk space that `restore` needs on this host. For a snapshot without `RESTORE_SIZE_TAG`, the result
+        is a lower bound. Nothing is written to the repository.
+        """
         ...
 
     async def restore(self, access: RepositoryAccess, snapshot: str, directory: Path, on_bytes: OnBytes) -> None:

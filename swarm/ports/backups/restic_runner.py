@@ -17,6 +17,8 @@ from attrs import evolve
 
 from swarm.model.backups.connections import TargetKind, check_connection, get_target_kind
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, RepositoryAccess, TargetConnection
+from swarm.plan.conditions.disks import is_nearly_full
+from swarm.plan.volumes.disk_room import compute_room
 from swarm.ports import threads
 from swarm.ports.backups.restic import (
     NOT_INSTALLED_MESSAGE,
@@ -32,8 +34,12 @@ from swarm.ports.backups.restic_process import (
     StallLimits,
     create_private_file,
 )
+from swarm.ports.volumes.disk_reserve import measure_disk
 from swarm.runtime.scope import run_shielded
 
+TEMPORARY_BYTES_MAX = 256 << 20
+"""The space for the packs that restic assembles in temporary files: about 16 MiB for each upload and each of its packers."""
+MEMORY_DIRECTORY = Path("/dev/shm")
 _INHERITED_VARIABLES = ("TMPDIR", "SSL_CERT_FILE", "SSL_CERT_DIR")
 _SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"
 _SSH_OPTIONS = (
@@ -135,6 +141,7 @@ class ResticRunner:
             await self.require_mounted_target(access)
         environment = {
             **{name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ},
+            **_choose_temporary_directory(),
             **connection.environment,
             "PATH": _get_search_path(),
             "TZ": "UTC",
@@ -161,9 +168,10 @@ class ResticRunner:
         """Create the cache directory, and return the option that selects it. A full disk does not prevent a backup."""
         try:
             self._cache_directory.mkdir(0o700, parents=True, exist_ok=True)
+            disk = measure_disk(self._cache_directory)
         except OSError:
             return "--no-cache"
-        return f"--cache-dir={self._cache_directory}"
+        return "--no-cache" if disk is not None and is_nearly_full(disk) else f"--cache-dir={self._cache_directory}"
 
     async def require_mounted_target(self, access: RepositoryAccess) -> None:
         """Refuse a directory target without its `cluster` repository. Otherwise, backups to a share that is not mounted
@@ -181,6 +189,16 @@ class ResticRunner:
                 raise ResticError(ResticErrorKind.OTHER, f"cannot read {url}: {error.strerror}") from None
             return
         raise ResticError(ResticErrorKind.OTHER, f"{url} has not responded for {self._limits.request_s:g} s")
+
+
+def _choose_temporary_directory() -> dict[str, str]:
+    """Return the variable that keeps restic's temporary files in memory, if they could use up the disk's reserve."""
+    with suppress(OSError):
+        disk, memory = measure_disk(Path(os.environ.get("TMPDIR") or "/tmp")), measure_disk(MEMORY_DIRECTORY)
+        if disk is not None and memory is not None and os.access(MEMORY_DIRECTORY, os.W_OK):
+            needed_bytes = min(TEMPORARY_BYTES_MAX, memory.free.size_bytes)
+            return {"TMPDIR": str(MEMORY_DIRECTORY)} if compute_room(disk).size_bytes < needed_bytes else {}
+    return {}
 
 
 def _get_search_path() -> str:

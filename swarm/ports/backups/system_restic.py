@@ -22,9 +22,11 @@ from attrs import evolve
 
 from swarm.model.backups.targets import RepositoryAccess
 from swarm.model.ids import Instant
+from swarm.model.volumes.disk_usage import DiskUsage
 from swarm.ports.backups import restic_repair
 from swarm.ports.backups.restic import (
     ENTRIES_TAG,
+    RESTORE_SIZE_TAG,
     SIZE_TAG,
     OnBytes,
     ResticError,
@@ -48,6 +50,7 @@ _SNAPSHOT_TIME_MIN, _SNAPSHOT_TIME_MAX = 1.0, datetime(9999, 1, 1, tzinfo=UTC).t
 _SPARSE_RESTORE_VERSION_MIN = (0, 15)
 _TAG_SAFE_CHARACTERS = "/:@+="
 """The punctuation that is not percent-encoded in a tag's value. restic splits tags at commas and trims spaces."""
+_RESTORE_SIZE = re.compile(r"([0-9]{1,18})/([0-9]{1,18})/([0-9]{1,18})")
 _MISSING_SNAPSHOT = re.compile(r"invalid id |no matching ID found")
 
 
@@ -110,16 +113,27 @@ class SystemRestic:
         command = ResticCommand(["--stdin", f"--stdin-filename={name}"], input=data)
         return await self._upload(access, command, TreeCount(1, 1, len(data)), at, tags, lambda done, total: None)
 
+    async def measure_restore(self, access: RepositoryAccess, snapshot: str) -> DiskUsage:
+        """Read the size from the snapshot's tag, or else let restic add up its files."""
+        header, _ = await self._require_snapshot(access, snapshot)
+        keeps_holes = await self._keeps_holes(access)
+        if match := _RESTORE_SIZE.fullmatch(header.tags.get(RESTORE_SIZE_TAG, "")):
+            return DiskUsage(int(match[2 if keeps_holes else 1]), int(match[3]))
+        # Both modes count hard links once. The first also counts the repeated chunks of a file, such as holes, once.
+        mode = "blobs-per-file" if keeps_holes else "restore-size"
+        output = await self._runner.read(access, "stats", "--json", f"--mode={mode}", "--", snapshot)
+        try:
+            return DiskUsage(int(json.loads(output)["total_size"]))
+        except (ValueError, LookupError, TypeError):
+            raise ResticError(ResticErrorKind.OTHER, "cannot parse the output of `restic stats`") from None
+
     async def restore(self, access: RepositoryAccess, snapshot: str, directory: Path, on_bytes: OnBytes) -> None:
         """Write a snapshot into `directory`, and compare the result with the snapshot's tags."""
         assert directory.is_absolute(), "restic runs in another working directory"
-        found = await self._list_snapshots(access, snapshot)
-        if not found:
-            raise ResticError(ResticErrorKind.OTHER, f"backup {snapshot} is not in the repository")
-        header, names = found[0]
+        header, names = await self._require_snapshot(access, snapshot)
         size_bytes = int(size) if (size := header.tags.get(SIZE_TAG, "")).isdecimal() else 0
         on_bytes(0, size_bytes)
-        sparse = ["--sparse"] if await self._runner.read_version(access) >= _SPARSE_RESTORE_VERSION_MIN else []
+        sparse = ["--sparse"] if await self._keeps_holes(access) else []
         command = ResticCommand(
             ["restore", "--no-lock", *sparse, f"--target={directory}", "--", snapshot],
             # restic 0.14 does not report the progress of a restore.
@@ -212,6 +226,11 @@ class SystemRestic:
                     on_bytes(min(int(message["bytes_done"]), count.size_bytes), count.size_bytes)
 
         all_tags = {**tags, ENTRIES_TAG: str(count.entries), SIZE_TAG: str(count.size_bytes)}
+        restored = count.restored
+        if restored.inodes:
+            all_tags[RESTORE_SIZE_TAG] = f"{restored.dense_bytes}/{restored.sparse_bytes}/{restored.inodes}"
+        is_sparse = restored.sparse_bytes < restored.dense_bytes and await self._keeps_holes(access)
+        restore_size = DiskUsage(restored.sparse_bytes if is_sparse else restored.dense_bytes, restored.inodes)
         arguments = [
             *("backup", "--json", "--cleanup-cache", f"--host={SNAPSHOT_HOST}"),
             f"--time={datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M:%S.%f}",
@@ -236,8 +255,17 @@ class SystemRestic:
             raise ResticError(ResticErrorKind.INCOMPLETE, f"restic saved {files} of {count.files} files")
         on_bytes(count.size_bytes, count.size_bytes)
         return UploadSummary(
-            summary["snapshot_id"][:SNAPSHOT_ID_DIGITS], count.size_bytes, summary.get("data_added", 0)
+            summary["snapshot_id"][:SNAPSHOT_ID_DIGITS], count.size_bytes, summary.get("data_added", 0), restore_size
         )
+
+    async def _keeps_holes(self, access: RepositoryAccess) -> bool:
+        return await self._runner.read_version(access) >= _SPARSE_RESTORE_VERSION_MIN
+
+    async def _require_snapshot(self, access: RepositoryAccess, snapshot: str) -> tuple[ResticSnapshot, list[str]]:
+        found = await self._list_snapshots(access, snapshot)
+        if not found:
+            raise ResticError(ResticErrorKind.OTHER, f"backup {snapshot} is not in the repository")
+        return found[0]
 
     async def _list_snapshots(self, access: RepositoryAccess, *ids: str) -> list[tuple[ResticSnapshot, list[str]]]:
         """Return the given snapshots, or all if none is given, each with the names of its top-level entries."""

@@ -8,13 +8,14 @@ from collections.abc import Iterable
 from pathlib import Path
 
 import trio
-from attrs import define
+from attrs import define, field
 
 from swarm.ports import threads
 from swarm.ports.backups.restic import (
     ResticError,
     ResticErrorKind,
 )
+from swarm.ports.volumes.restore_size import RestoreSizeCounter
 
 
 @define
@@ -24,6 +25,7 @@ class TreeCount:
     entries: int = 0
     files: int = 0
     size_bytes: int = 0
+    restored: RestoreSizeCounter = field(factory=RestoreSizeCounter)
 
 
 async def count_trees(roots: Iterable[Path]) -> TreeCount:
@@ -42,6 +44,7 @@ def _walk_trees(pending: list[str]) -> TreeCount:
         path = pending.pop()
         status = os.lstat(path)
         count.entries += not stat.S_ISSOCK(status.st_mode)
+        count.restored.add(path, status)
         if stat.S_ISREG(status.st_mode):
             count.files += 1
             count.size_bytes += status.st_size

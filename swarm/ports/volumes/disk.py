@@ -19,8 +19,13 @@ from typing import Protocol
 
 from swarm.classes import frozen
 from swarm.model.ids import Instant
+from swarm.model.volumes.disk_usage import DiskUsage
+from swarm.plan.volumes.disk_room import DiskState
 from swarm.ports.storage import disk
-from swarm.ports.volumes.free_space import read_free_bytes
+from swarm.ports.volumes.directory_claims import DirectoryClaim, list_claims
+from swarm.ports.volumes.disk_reserve import measure_disk
+from swarm.ports.volumes.free_space import is_space_predictable, read_free_bytes
+from swarm.ports.volumes.restore_size import measure_allocated
 from swarm.ports.volumes.storage import (
     DATA,
     INCOMING,
@@ -239,6 +244,21 @@ class DiskVolumeStorage:
     def read_free_bytes(self, volume: str) -> int | None:
         return read_free_bytes(self._find_folder(volume))
 
+    def is_space_predictable(self, directory: Path) -> bool:
+        return is_space_predictable(_find_existing(directory))
+
+    def measure_disk(self, directory: Path) -> DiskState | None:
+        return measure_disk(_find_existing(directory))
+
+    def measure_allocated(self, directory: Path) -> DiskUsage:
+        return measure_allocated(directory) if directory.exists() else DiskUsage()
+
+    def claim(self, directory: Path) -> DirectoryClaim:
+        return DirectoryClaim(_find_existing(directory))
+
+    def is_claimed(self, directory: Path) -> bool:
+        return bool(list_claims(directory))
+
     def is_directory(self, volume: str, name: str) -> bool:
         path = self._get_path(volume, name)
         return path.is_dir() and not path.is_symlink()
@@ -274,6 +294,11 @@ class DiskVolumeStorage:
                 if entry.info.st_nlink > 1:
                     linked.add(entry.info.st_ino)
         return DirectoryMeasurement(size_bytes, Instant(written_at))
+
+
+def _find_existing(directory: Path) -> Path:
+    """Return the directory, or its nearest ancestor if it has not been created yet."""
+    return next(path for path in (directory, *directory.parents) if path.exists())
 
 
 def write_note(path: Path, text: str) -> None:

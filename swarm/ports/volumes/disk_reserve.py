@@ -1,36 +1,68 @@
-"""Keeps snapshots and imports from filling a disk that running services write to."""
+"""Measures a disk, and keeps a write from filling it. `plan/volumes/disk_room.py` has the rules."""
 
 from __future__ import annotations
 
 import errno
 import math
 import os
+from collections.abc import Callable
 from pathlib import Path
 
-RESERVED_BYTES_MAX = 1 << 30
-RESERVED_FRACTION = 0.05
-"""The fraction of a disk that snapshots and imports leave free for running tasks, capped at `RESERVED_BYTES_MAX`."""
+from swarm.model.volumes.disk_usage import NO_USAGE, DiskUsage
+from swarm.plan.volumes import disk_room
+from swarm.plan.volumes.disk_room import UNLIMITED, DiskState, compute_reserve, compute_room
+from swarm.ports.volumes.directory_claims import list_claims
+
+RESERVED_BYTES_MAX, RESERVED_FRACTION = disk_room.RESERVED_BYTES_MAX, disk_room.RESERVED_FRACTION
+
+
+def measure_disk(directory: Path) -> DiskState | None:
+    """Return the state of a directory's file system, or None if it has no size limit."""
+    space = os.statvfs(directory)
+    if not space.f_blocks:
+        return None
+    return DiskState(
+        DiskUsage(space.f_blocks * space.f_frsize, space.f_files),
+        DiskUsage(space.f_bavail * space.f_frsize, space.f_favail),
+        sum(list_claims(find_claims_directory(directory))),
+    )
+
+
+def find_claims_directory(directory: Path) -> Path:
+    """Return the directory that holds the claims for writes to `directory`: the parent of the volumes' folders.
+
+    The names of the directories in a volume's folder start with an underscore, which a volume's name cannot.
+    """
+    return next((path.parent.parent for path in (directory, directory.parent) if path.name.startswith("_")), directory)
 
 
 class DiskReserve:
-    """Enforces a minimum of free disk space while a snapshot or an import writes to `directory`.
+    """Enforces the reserve during one write to `directory`. `make_room` is called before the write is stopped, and may
+    free some space.
 
     The methods call `statvfs`, which can block, so do not call them from the event loop.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, make_room: Callable[[], object] = lambda: None) -> None:
         self._directory = directory
-        space = os.statvfs(directory)
-        share_bytes = int(space.f_blocks * space.f_frsize * RESERVED_FRACTION)
-        # An operation that needs little space may also run on a disk that is already nearly full.
-        self._reserved_bytes = min(RESERVED_BYTES_MAX, share_bytes, space.f_bavail * space.f_frsize // 2)
+        self._make_room = make_room
+        disk = measure_disk(directory)
+        self._reserve = NO_USAGE if disk is None else compute_reserve(disk)
+
+    def measure_room(self) -> DiskUsage:
+        """Return how much more may be written."""
+        disk = measure_disk(self._directory)
+        return DiskUsage(UNLIMITED, UNLIMITED) if disk is None else compute_room(disk, self._reserve)
 
     def measure_usable_bytes(self) -> float:
         """Return how many more bytes may be written, or infinity if the file system has no size limit."""
-        space = os.statvfs(self._directory)
-        return space.f_bavail * space.f_frsize - self._reserved_bytes if space.f_blocks else math.inf
+        size_bytes = self.measure_room().size_bytes
+        return math.inf if size_bytes == UNLIMITED else size_bytes
 
-    def check(self) -> None:
-        """Raise `OSError` with ENOSPC if the free disk space has fallen below the minimum."""
-        if self.measure_usable_bytes() < 0:
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+    def check(self, size_bytes: int = 0) -> None:
+        """Raise `OSError` with ENOSPC if the reserve is in use, or would be after `size_bytes` more."""
+        needed = DiskUsage(size_bytes)
+        if not needed.fits_in(self.measure_room()):
+            self._make_room()
+            if not needed.fits_in(self.measure_room()):
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

@@ -15,7 +15,9 @@ from contextlib import closing
 from pathlib import Path
 
 from swarm.classes import frozen
+from swarm.plan.volumes.disk_room import compute_room
 from swarm.ports.volumes import tree_files
+from swarm.ports.volumes.disk_reserve import measure_disk
 from swarm.ports.volumes.tree_copy import BLOCK_BYTES, BYTES_READ_PER_CHUNK_MAX, encode_no_space_refusal
 from swarm.ports.volumes.tree_files import TreeEntry, walk
 from swarm.ports.volumes.tree_receiver import TreeReceiver
@@ -36,7 +38,7 @@ class ReceiverSpace:
     """The disk space that a receiver has available for its next copy pass."""
 
     free_bytes: int = 0
-    """The free disk space, including the blocks reserved for root, since the daemon runs as root."""
+    """The space that the pass may use, by the rules of `plan/volumes/disk_room.py`."""
     held_bytes: int = 0
     """The disk space that data from earlier copy passes already occupies."""
 
@@ -50,21 +52,24 @@ def measure_receiver_space(receiver: TreeReceiver) -> ReceiverSpace | None:
     much data fits (for example, because of compression). If the receiver has no complete copy pass, its directory is
     emptied first, as the next pass would do anyway.
     """
-    if not _is_on_non_compressing_fs(receiver.root):
+    if not is_space_predictable(receiver.root):
         return None
     if not receiver.number:
         tree_files.clear_directory(receiver.root)
     held_bytes = sum(entry.info.st_blocks for entry in _walk_regular_files(receiver.root)) * _ST_BLOCKS_UNIT_BYTES
-    space = os.statvfs(receiver.root)
-    return (
-        ReceiverSpace(space.f_bfree * space.f_frsize, held_bytes) if space.f_blocks else None
-    )  # no blocks means no size limit
+    free_bytes = read_free_bytes(receiver.root)
+    return None if free_bytes is None else ReceiverSpace(free_bytes, held_bytes)
 
 
 def read_free_bytes(folder: Path) -> int | None:
-    """Return the free space in a folder's file system, or None if it does not predict how much data fits."""
-    space = os.statvfs(folder)
-    return space.f_bfree * space.f_frsize if space.f_blocks and _is_on_non_compressing_fs(folder) else None
+    """Return how much may be written to a folder, or None if its free space does not predict how much data fits."""
+    disk = measure_disk(folder)
+    return max(0, compute_room(disk).size_bytes) if disk is not None and is_space_predictable(folder) else None
+
+
+def is_space_predictable(folder: Path) -> bool:
+    """Return whether a folder's free space predicts how much data fits."""
+    return _is_on_non_compressing_fs(folder)
 
 
 def _is_on_non_compressing_fs(folder: Path) -> bool:

@@ -25,10 +25,12 @@ from xxhash import xxh3_128
 from xxhash import xxh3_128_digest as digest_of
 
 from swarm.classes import frozen
+from swarm.model.volumes.disk_usage import DiskUsage
 from swarm.ports.storage import disk
 from swarm.ports.volumes import tree_clones, tree_files, tree_manifest
 from swarm.ports.volumes.disk_reserve import DiskReserve
 from swarm.ports.volumes.replica_records import HeldSnapshot
+from swarm.ports.volumes.snapshot_procedures import USAGE_FILE
 from swarm.ports.volumes.storage import VolumeError
 from swarm.ports.volumes.tree_copy import SentFile, TreeSender
 from swarm.ports.volumes.tree_receiver import TreeReceiver
@@ -53,8 +55,12 @@ _FILE_COST_BYTES = 64 << 10
 class SnapshotDoesNotFit(VolumeError):
     """A snapshot was not started, because the disk has too little free space."""
 
-    def __init__(self, needed_bytes: int, available_bytes: int) -> None:
+    def __init__(
+        self, needed_bytes: int, available_bytes: int, needed_inodes: int = 0, available_inodes: int = 0
+    ) -> None:
         super().__init__("there is not enough disk space for the snapshot")
+        self.needed = DiskUsage(needed_bytes, needed_inodes)
+        self.room = DiskUsage(available_bytes, available_inodes)
         self.needed_bytes = needed_bytes
         self.available_bytes = available_bytes
 
@@ -69,6 +75,7 @@ class _TreeSizes:
     """The disk space of the files that are too small to be cloned."""
     changed_bytes: int = 0
     """The amount of data that the next pass must read."""
+    inodes: int = 0
 
 
 @frozen
@@ -79,6 +86,13 @@ class _VolumeCopy:
     """The size of the volume's live data, measured when this update of the snapshot began."""
     new_bytes: int
     """An estimate of the additional disk space that the update needs."""
+    new_inodes: int = 0
+
+    @property
+    def usage(self) -> DiskUsage:
+        """The part of the finished copy that it does not share with the volume."""
+        is_cloned = isinstance(self.sender, tree_clones.CloningSender)
+        return DiskUsage(self.sizes.small_bytes if is_cloned else self.sizes.total_bytes, self.sizes.inodes)
 
 
 @frozen
@@ -151,6 +165,7 @@ class LocalSnapshot:
             self._copies[volume] = self._open_copy(source, target, index.get(volume))
             yield
         self._check_capacity()
+        self._record_usage(is_private=base is not None)
 
     def _open_copy(self, source: Path, target: Path, entry: _IndexEntry | None) -> _VolumeCopy:
         # If another program has changed the copy, the index is wrong, and no later pass would repair the changed files.
@@ -158,23 +173,30 @@ class LocalSnapshot:
             entry = None
         wanted = _measure_files(source, {} if entry is None else entry.files)
         held = _measure_files(target, {}) if entry is None else entry.sizes
+        new_inodes = max(0, wanted.inodes - held.inodes) if entry is None else 0
         if wanted.total_bytes > wanted.small_bytes and tree_clones.can_clone(source, self._directory):
             staging = self._directory / _STAGING_DIRECTORY / target.name
             staging.mkdir(parents=True)
             sender, receiver = tree_clones.CloningSender(source, staging), tree_clones.CloningReceiver(target, staging)
-            copy = _VolumeCopy(sender, receiver, wanted, max(0, wanted.small_bytes - held.small_bytes))
+            copy = _VolumeCopy(sender, receiver, wanted, max(0, wanted.small_bytes - held.small_bytes), new_inodes)
         else:
             new_bytes = max(0, wanted.total_bytes - held.total_bytes)
-            copy = _VolumeCopy(TreeSender(source), TreeReceiver(target), wanted, new_bytes)
+            copy = _VolumeCopy(TreeSender(source), TreeReceiver(target), wanted, new_bytes, new_inodes)
         if entry is not None:
             copy.receiver.number = copy.sender.seed(entry.files)
         return copy
 
     def _check_capacity(self) -> None:
         self._reserve = DiskReserve(self._directory)
-        needed_bytes, usable_bytes = self.progress[1], self._reserve.measure_usable_bytes()
-        if needed_bytes > usable_bytes:
-            raise SnapshotDoesNotFit(needed_bytes, int(usable_bytes))
+        needed = DiskUsage(self.progress[1], sum(copy.new_inodes for copy in self._copies.values()))
+        if not needed.fits_in(room := self._reserve.measure_room()):
+            raise SnapshotDoesNotFit(needed.size_bytes, room.size_bytes, needed.inodes, room.inodes)
+
+    def _record_usage(self, *, is_private: bool) -> None:
+        """Note what deleting the copy would free. A private copy shares its other files with the backups' copy."""
+        copies = self._copies.values()
+        usage = sum((DiskUsage(it.new_bytes, it.new_inodes) if is_private else it.usage for it in copies), DiskUsage())
+        (self._directory / USAGE_FILE).write_text(f"{usage.size_bytes} {usage.inodes}")
 
     def copy_pass(self) -> Steps:
         """Copy what has changed since the previous pass. The volumes may be written to meanwhile."""
@@ -237,10 +259,11 @@ def _resynchronize(copy: _VolumeCopy) -> Steps:
 
 def _measure_files(root: Path, copied: Mapping[str, SentFile]) -> _TreeSizes:
     """Measure a tree. A file counts as changed unless `copied` has its current stamp."""
-    total_bytes, small_bytes, changed_bytes, linked = 0, 0, 0, set[int]()
+    total_bytes, small_bytes, changed_bytes, inodes, linked = 0, 0, 0, 0, set[int]()
     with closing(tree_files.walk(root)) as tree:
         for entry in tree:
             info = entry.info
+            inodes += info.st_ino not in linked
             if not stat.S_ISREG(info.st_mode) or info.st_ino in linked:
                 continue
             if info.st_nlink > 1:
@@ -251,7 +274,7 @@ def _measure_files(root: Path, copied: Mapping[str, SentFile]) -> _TreeSizes:
             before = copied.get(entry.name)
             if before is None or before.stamp != (info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns):
                 changed_bytes += info.st_size + _FILE_COST_BYTES
-    return _TreeSizes(total_bytes, small_bytes, changed_bytes)
+    return _TreeSizes(total_bytes, small_bytes, changed_bytes, inodes)
 
 
 def _sign_files(root: Path, files: Mapping[str, SentFile]) -> bytes:

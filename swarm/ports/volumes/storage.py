@@ -17,6 +17,8 @@ from typing import Protocol, TypeVar
 
 from swarm.classes import frozen
 from swarm.model.ids import NEVER, Instant
+from swarm.model.volumes.disk_usage import DiskUsage
+from swarm.plan.volumes.disk_room import DiskState
 from swarm.ports.volumes.tree_copy import TreeCopyError
 
 T = TypeVar("T")
@@ -80,6 +82,18 @@ class DirectoryMeasurement:
 
     size_bytes: int = 0
     written_at: Instant = NEVER
+
+
+class Claim(Protocol):
+    """A notice to all processes that a directory is in use, and how much will be written there. Methods do not block."""
+
+    def resize(self, size_bytes: int) -> None:
+        """Set the number of bytes that the owner is still going to write."""
+        ...
+
+    def close(self) -> None:
+        """End the claim. It also ends with its process."""
+        ...
 
 
 class VolumeStorage(Protocol):
@@ -150,9 +164,27 @@ class VolumeStorage(Protocol):
         ...
 
     def read_free_bytes(self, volume: str) -> int | None:
-        """Return the free space in the volume's folder, or None if it does not predict how much data fits, as on a
-        compressing file system.
-        """
+        """Return how much may be written to the volume's folder, or None if that is not predictable."""
+        ...
+
+    def is_space_predictable(self, directory: Path) -> bool:
+        """Return whether a directory's free space predicts how much data fits. It does not if data is compressed."""
+        ...
+
+    def measure_disk(self, directory: Path) -> DiskState | None:
+        """Return the state of a directory's file system, or None if it has no size limit."""
+        ...
+
+    def measure_allocated(self, directory: Path) -> DiskUsage:
+        """Walk a directory, which may change meanwhile, and return what it occupies on the disk."""
+        ...
+
+    def claim(self, directory: Path) -> Claim:
+        """Place a claim of 0 bytes on a directory."""
+        ...
+
+    def is_claimed(self, directory: Path) -> bool:
+        """Return whether any process has a claim on a directory."""
         ...
 
     def is_directory(self, volume: str, name: str) -> bool:

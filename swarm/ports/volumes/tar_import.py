@@ -61,12 +61,14 @@ def unpack_archive(
     options: UnpackOptions,
     on_warning: Callable[[str], None],
     check_canceled: Callable[[], None] = lambda: None,
+    make_room: Callable[[], object] = lambda: None,
 ) -> None:
     """Unpack a plain or gzip-compressed archive into an empty directory that no other process uses.
 
     `receive` returns the next bytes, and empty bytes at the end. Raises `VolumeError` for a bad archive, and `OSError`.
+    `make_room` is as in `DiskReserve`.
     """
-    reserve = DiskReserve(staging)
+    reserve = DiskReserve(staging, make_room)
 
     def before_read() -> None:
         check_canceled()  # one chunk of gzip data can expand for seconds

@@ -23,6 +23,7 @@ from attrs import define, field
 from swarm.classes import frozen
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, RepositoryAccess
 from swarm.model.ids import Instant
+from swarm.model.volumes.disk_usage import DiskUsage
 from swarm.ports.backups.restic import (
     ENTRIES_TAG,
     NOT_INSTALLED_MESSAGE,
@@ -261,7 +262,7 @@ class MemoryRestic:
             added_bytes = _count_new_bytes(repository, contents)
             self._save(call, repository, StoredSnapshot(header, contents))
             await self._wait(call, 0.1)  # restic may still be killed after it has saved the snapshot
-            return UploadSummary(header.id, size_bytes, added_bytes)
+            return UploadSummary(header.id, size_bytes, added_bytes, DiskUsage(size_bytes, entries))
 
     async def back_up_bytes(
         self, access: RepositoryAccess, name: str, data: bytes, at: Instant, tags: Mapping[str, str]
@@ -271,6 +272,13 @@ class MemoryRestic:
             header = self._make_header(at, tags, 1, len(data))
             self._save(call, repository, StoredSnapshot(header, files={name: data}))
             return UploadSummary(header.id, len(data), len(data))
+
+    async def measure_restore(self, access: RepositoryAccess, snapshot: str) -> DiskUsage:
+        # The `restore` that follows reports any fault of the target.
+        repository = self._storage.find_repository(access.connection.url, access.path)
+        stored = None if repository is None else repository.snapshots.get(snapshot)
+        tags = {} if stored is None else stored.header.tags
+        return DiskUsage(int(tags.get(SIZE_TAG, 0)), int(tags.get(ENTRIES_TAG, 0)))
 
     async def restore(self, access: RepositoryAccess, snapshot: str, directory: Path, on_bytes: OnBytes) -> None:
         async with self._open("restore", access) as (call, repository):

@@ -18,6 +18,8 @@ from attrs import define, field
 
 from swarm.model.ids import NEVER, Instant
 from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.disk_usage import DiskUsage
+from swarm.plan.volumes.disk_room import DiskState
 from swarm.ports.volumes.storage import (
     DATA,
     REPLACED,
@@ -32,6 +34,7 @@ from swarm.testing.sim.machine import SimMachine
 Writes: TypeAlias = frozenset[int]
 NO_WRITES: Writes = frozenset()
 BYTES_PER_WRITE = 4096
+DISK_BYTES = 1 << 30
 VOLUMES_ROOT = Path("/simulated/volumes")
 """The path under which other simulated programs find the volumes' folders."""
 
@@ -78,6 +81,18 @@ class ContainerMount:
     """The ID of the container's service. Empty for a container that the cluster does not manage."""
 
 
+@define(eq=False)
+class _SimulatedClaim:
+    directory: Path
+    is_open: bool = True
+
+    def resize(self, size_bytes: int) -> None:
+        pass  # simulated transfers take no space
+
+    def close(self) -> None:
+        self.is_open = False
+
+
 class VolumeDisk:
     """A simulated disk for volumes. It survives daemon restarts and `swarm leave`, and can be moved to a reinstalled host."""
 
@@ -91,6 +106,9 @@ class VolumeDisk:
         procedures that removed nothing.
         """
         self._folders: dict[str, _SimulatedVolumeFolder] = {}
+        self.free_bytes: int | None = None
+        """The free space that the disk reports, out of `DISK_BYTES`, or None for no limit. Writes do not change it."""
+        self._claims: list[_SimulatedClaim] = []
         self._locked: set[str] = set()
         self._clock = count(1)
 
@@ -178,6 +196,7 @@ class VolumeDisk:
     def lose_power(self) -> None:
         """Simulate a power loss: drop all mounts and everything that was not flushed."""
         self.mounts.clear()
+        self._claims.clear()
         for folder in self._folders.values():
             for tree in folder.trees.values():
                 tree.writes = tree.flushed
@@ -291,6 +310,23 @@ class VolumeDisk:
 
     def read_free_bytes(self, volume: str) -> int | None:
         return 0 if self.machine.is_full else None
+
+    def is_space_predictable(self, directory: Path) -> bool:
+        return True
+
+    def measure_disk(self, directory: Path) -> DiskState | None:
+        free_bytes = 0 if self.machine.is_full else self.free_bytes
+        return None if free_bytes is None else DiskState(DiskUsage(DISK_BYTES), DiskUsage(free_bytes))
+
+    def measure_allocated(self, directory: Path) -> DiskUsage:
+        return DiskUsage()
+
+    def claim(self, directory: Path) -> _SimulatedClaim:
+        self._claims = [*(claim for claim in self._claims if claim.is_open), _SimulatedClaim(directory)]
+        return self._claims[-1]
+
+    def is_claimed(self, directory: Path) -> bool:
+        return any(claim.is_open and claim.directory == directory for claim in self._claims)
 
     def is_directory(self, volume: str, name: str) -> bool:
         return self.find_directory(volume, name) is not None

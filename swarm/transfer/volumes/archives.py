@@ -21,6 +21,7 @@ from attrs import define, field
 
 from swarm.ports import threads
 from swarm.ports.volumes import procedures
+from swarm.ports.volumes.snapshot_procedures import evict_idle_snapshots
 from swarm.ports.volumes.storage import DATA, VolumeAccess, VolumeError, VolumeInUse, VolumeStorage
 from swarm.ports.volumes.tar_export import generate_archive, open_beneath
 from swarm.ports.volumes.tar_import import UnpackOptions, merge_directory, unpack_archive
@@ -136,15 +137,22 @@ class VolumeArchives:
             except trio.ClosedResourceError:
                 raise VolumeError("the transfer was interrupted") from None
 
-        def unpack() -> None:
+        def unpack(storage: VolumeStorage) -> None:
             options = UnpackOptions(request.is_exact, request.keeps_owners, request.is_privileged)
             with _translate_staging_errors(staging):
                 _create_root(staging)
-                unpack_archive(receive, staging, options, session.warn, trio.from_thread.check_cancelled)
+                unpack_archive(
+                    receive,
+                    staging,
+                    options,
+                    session.warn,
+                    trio.from_thread.check_cancelled,
+                    partial(evict_idle_snapshots, storage),
+                )
 
         with receiver:
             async with session.lock:
-                await threads.run_sync(unpack)
+                await self._access.run(unpack)
         return api.ArchiveBatch((), session.take_warnings())
 
     async def _close(self, session_id: str) -> None:

@@ -11,7 +11,7 @@ import trio
 
 from swarm.http.docker_client import EngineError
 from swarm.ports.volumes.replica_records import PauseTooLong
-from swarm.ports.volumes.storage import ReplicaGone, VolumeInUse
+from swarm.ports.volumes.storage import ReplicaGone, VolumeError, VolumeInUse
 from swarm.ports.volumes.tree_copy import TreeCopyError
 from swarm.transfer import messages as api
 from swarm.transfer.messages import Failure, FailureKind
@@ -24,7 +24,12 @@ class UnknownTransferToken(TreeCopyError):
     """The source node does not know the transfer token, usually because it has not received the leader's send request yet."""
 
 
+class NoRoomForSnapshot(VolumeError):
+    """A snapshot does not fit on the disk, even without the node's idle snapshots."""
+
+
 FAILURE_KINDS_BY_EXCEPTION: dict[type[Exception], FailureKind] = {
+    NoRoomForSnapshot: FailureKind.NO_SPACE,
     VolumeInUse: FailureKind.VOLUME_IN_USE,
     ReplicaGone: FailureKind.REPLICA_GONE,
     UnknownTransferToken: FailureKind.UNKNOWN_TOKEN,

@@ -2,9 +2,10 @@
 
     UpdateBackupSnapshot    The primary node updates its local copy, and keeps it for the next backup.
     LinkReplicas            A node with a replica hard-links it, so that later rounds can neither change nor delete it.
+    LinkUnusedVolumes       The primary node hard-links the data itself, if a copy does not fit and nothing writes to it.
     HoldSnapshot            The primary node makes a private copy, which shares unchanged files with the backups' copy.
 
-restic is a child of the daemon, and outlives a crash of this process. The directories of the first two requests
+restic is a child of the daemon, and outlives a crash of this process. The directories of the first three requests
 therefore do not depend on this process's memory: only backup jobs change them, and the daemon runs one such job at a
 time for each volume.
 
@@ -25,7 +26,7 @@ from typing import Protocol, assert_never
 import trio
 
 from swarm.classes import frozen
-from swarm.model.text.quantities import format_size
+from swarm.model.volumes.disk_usage import describe_shortage
 from swarm.model.volumes.markers import Generation
 from swarm.ports.clock import Clock
 from swarm.ports.volumes import procedures, snapshot_procedures
@@ -36,6 +37,7 @@ from swarm.ports.volumes.tree_copy import TreeCopyError
 from swarm.runtime.scope import run_shielded
 from swarm.transfer import messages as api
 from swarm.transfer.messages import Done, SnapshotHeld, assert_result_type
+from swarm.transfer.volumes.execution import NoRoomForSnapshot
 
 log = logging.getLogger("swarm.volumes")
 
@@ -103,6 +105,8 @@ class VolumeSnapshots:
                 return assert_result_type(request, self._progress.get(min(request.volumes), api.SnapshotProgress()))
             case api.LinkReplicas():
                 return assert_result_type(request, await self._link_replicas(request))
+            case api.LinkUnusedVolumes():
+                return assert_result_type(request, await self._link_unused_volumes(request))
             case api.UnlinkReplicas():
                 return assert_result_type(request, await self._unlink_replicas(request))
             case api.HoldSnapshot():
@@ -144,6 +148,16 @@ class VolumeSnapshots:
     async def _copy(
         self, volumes: Sequence[str], generations: Mapping[str, Generation | None], name: str
     ) -> SnapshotHeld:
+        try:
+            return await self._copy_once(volumes, generations, name)
+        except NoRoomForSnapshot:
+            if not await self._volumes.run(snapshot_procedures.evict_idle_snapshots):
+                raise
+        return await self._copy_once(volumes, generations, name)
+
+    async def _copy_once(
+        self, volumes: Sequence[str], generations: Mapping[str, Generation | None], name: str
+    ) -> SnapshotHeld:
         first = min(volumes)
 
         def verify_and_locate(storage: VolumeStorage) -> tuple[dict[str, Path], Path]:
@@ -162,7 +176,7 @@ class VolumeSnapshots:
             if isinstance(error, OSError) and error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
             await self._delete(first, name)  # free the space for the running services
-            raise _make_disk_full_error(first, directory, error) from None
+            raise _make_disk_full_error(directory, error) from None
         finally:
             self._progress.pop(first, None)
         # While it was read, a volume may have been deleted, set aside, or replaced by a restore.
@@ -191,6 +205,18 @@ class VolumeSnapshots:
             parent = await self._files.find_verified_parent(directory, _locate_record(directory, request.repository))
         directories = {volume: str(directory / volume) for volume in request.volumes}
         return SnapshotHeld(directories, max(0.0, self._clock.now() - snapshot_at), verified_parent=parent)
+
+    async def _link_unused_volumes(self, request: api.LinkUnusedVolumes) -> SnapshotHeld:
+        first = min(request.volumes)
+
+        def link_all(storage: VolumeStorage) -> dict[str, str]:
+            links = {volume: storage.locate(first, REPLICA_LINKS) / volume for volume in request.volumes}
+            for volume, target in links.items():
+                self._files.link_directory(storage.locate(volume, DATA), target)
+            return {volume: str(target) for volume, target in links.items()}
+
+        async with self._locks[first], self._fill_directory(first, REPLICA_LINKS):
+            return SnapshotHeld(await self._volumes.run(link_all), 0.0)
 
     async def _unlink_replicas(self, request: api.UnlinkReplicas) -> Done:
         first = min(request.volumes)
@@ -263,13 +289,8 @@ def _locate_record(links: Path, repository: str) -> Path:
     return links.with_name(snapshot_procedures.get_upload_record_name(repository))
 
 
-def _make_disk_full_error(volume: str, directory: Path, error: Exception) -> VolumeError:
-    problem = f"the snapshot would fill the disk of {directory.parent}"
-    if isinstance(error, SnapshotDoesNotFit):
-        needed, available = format_size(error.needed_bytes), format_size(error.available_bytes)
-        problem = f"the snapshot needs {needed} in {directory.parent}, but only {available} is available"
-    if directory.name != BACKUP_SNAPSHOT:
-        return VolumeError(f"{problem}; free up disk space")
-    return VolumeError(
-        f"{problem}; free up disk space, or let another node upload a copy: swarm volume update {volume} --copies 1"
-    )
+def _make_disk_full_error(directory: Path, error: Exception) -> NoRoomForSnapshot:
+    if not isinstance(error, SnapshotDoesNotFit):
+        return NoRoomForSnapshot(f"the snapshot would fill the disk of {directory.parent}")
+    needed, available = describe_shortage(error.needed, error.room)
+    return NoRoomForSnapshot(f"the snapshot needs {needed} in {directory.parent}, but only {available} is available")

@@ -233,7 +233,7 @@ def test_import_stops_before_the_disk_is_full(tmp_path, monkeypatch):
 
     def statvfs(path):
         assert count_free_bytes() > size // 25, "the services' share of the disk was used"
-        return SimpleNamespace(f_frsize=1, f_blocks=size, f_bavail=count_free_bytes())
+        return SimpleNamespace(f_files=0, f_favail=0, f_frsize=1, f_blocks=size, f_bavail=count_free_bytes())
 
     monkeypatch.setattr(os, "statvfs", statvfs)
     with pytest.raises(OSError, match="No space left"):

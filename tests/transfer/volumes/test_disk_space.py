@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from swarm.http.values import HttpRequest
+from swarm.plan.volumes.disk_room import LAST_RESERVE
 from swarm.ports.volumes import free_space
 from swarm.transfer.messages import Done
 from tests.transfer.outcomes import expect_failure, is_failure
@@ -17,6 +18,7 @@ from tests.transfer.volumes import test_migration as moves
 from tests.transfer.volumes import test_replication as copies
 
 MIB = 1 << 20
+RESERVE_BYTES = LAST_RESERVE.size_bytes
 
 
 def used_bytes(folder: Path) -> int:
@@ -25,7 +27,7 @@ def used_bytes(folder: Path) -> int:
 
 
 class Disk:
-    """A fake of the kernel's statistics for the receiver's file system. All free space is reserved for root."""
+    """A fake of the kernel's statistics for the receiver's file system. `size_bytes` is what it has above its reserve."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.folder, self.size_bytes, self._mounts = folder / "there", 2 * MIB, folder / "mountinfo"
@@ -38,8 +40,10 @@ class Disk:
         self._mounts.write_text(f"1 0 {os.major(device)}:{os.minor(device)} / / rw - {kind} /dev/disk rw\n")
 
     def _statvfs(self, path: object) -> SimpleNamespace:
-        free_bytes = max(0, self.size_bytes - used_bytes(self.folder))
-        return SimpleNamespace(f_frsize=1, f_blocks=self.size_bytes, f_bfree=free_bytes, f_bavail=0)
+        free = max(0, self.size_bytes + RESERVE_BYTES - used_bytes(self.folder))
+        return SimpleNamespace(
+            f_frsize=1, f_blocks=1 << 40, f_bfree=free + 50 * MIB, f_bavail=free, f_files=0, f_favail=0
+        )
 
 
 @pytest.fixture

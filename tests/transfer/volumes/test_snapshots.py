@@ -246,7 +246,7 @@ async def test_generation_is_verified_before_and_after(tmp_path: Path) -> None:
 
 def fake_free_space(monkeypatch: pytest.MonkeyPatch, get_free_bytes: Callable[[], int]) -> None:
     def statvfs(path: Path) -> SimpleNamespace:
-        return SimpleNamespace(f_frsize=1, f_blocks=100 * MIB, f_bavail=get_free_bytes())
+        return SimpleNamespace(f_files=0, f_favail=0, f_frsize=1, f_blocks=100 * MIB, f_bavail=get_free_bytes())
 
     monkeypatch.setattr(os, "statvfs", statvfs)
     monkeypatch.setattr(tree_files, "try_reflink", lambda source, target: False)
@@ -256,11 +256,11 @@ async def test_snapshot_that_cannot_fit_is_refused(tmp_path: Path, monkeypatch: 
     node, free_bytes = Node(tmp_path), MIB
     add_varied_entries(node.data)
     fake_free_space(monkeypatch, lambda: free_bytes)
-    assert "swarm volume update data --copies 1" in expect_failure(await node.ask(UPDATE)).text
+    assert expect_failure(await node.ask(UPDATE)).kind is FailureKind.NO_SPACE
     assert not node.pauses and not node.list_snapshots()
     free_bytes = 10 * MIB
     await node.ask(UPDATE)
-    free_bytes = MIB
+    free_bytes = 2 * MIB
     assert isinstance(await node.ask(UPDATE), api.SnapshotHeld), "the existing copy needs no more space"
 
 
