@@ -10,7 +10,15 @@ from typing import Any
 from attrs import define
 
 from swarm.executors.base import TemporaryError, Workload
-from swarm.executors.docker.config import LABEL_NODE_ID, LABEL_SERVICE_NAME, LABEL_TASK_ID, LABEL_TASK_NAME
+from swarm.executors.docker.config import (
+    HOSTS_FILE,
+    LABEL_NODE_ID,
+    LABEL_SERVICE_NAME,
+    LABEL_TASK_ID,
+    LABEL_TASK_NAME,
+    RESOLVER_FILE,
+    JsonObject,
+)
 from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.engine_events import ContainerChangeNotifier
 from swarm.model.ids import TaskId
@@ -52,6 +60,17 @@ class SidecarTarget:
             raise TemporaryError(f"waiting for {target}, whose network this task shares, to start on this node")
         return f"{CONTAINER_MODE_PREFIX}{container['Id']}"
 
+    async def protect_shared_files(self, config: JsonObject, spec: ContainerSpec) -> JsonObject:
+        """Return the sidecar's configuration with the mounts of `list_read_only_binds`. Its network mode must be resolved."""
+        host = config["HostConfig"]
+        assert isinstance(host, dict), "the container configuration must have a HostConfig object"
+        target = await self.engine.find("container", str(host["NetworkMode"]).removeprefix(CONTAINER_MODE_PREFIX))
+        if target is None or not (binds := list_read_only_binds(target, spec)):
+            return config
+        others = host.get("Binds", [])
+        assert isinstance(others, list), "Binds must be a list"
+        return {**config, "HostConfig": {**host, "Binds": [*others, *binds]}}
+
     async def wait_for_exit(self, container: Mapping[str, Any]) -> str:
         """Wait until the container whose network the sidecar shares has exited, and return that container's task name.
         `container` is the sidecar's inspect result.
@@ -67,6 +86,17 @@ class SidecarTarget:
                 break
             await changed.wait()
         return str(labels.get(LABEL_TASK_NAME, self.network_of))
+
+
+def list_read_only_binds(target: Mapping[str, Any], spec: ContainerSpec) -> list[str]:
+    """Return a read-only mount for each network file that the target container mounts read-only.
+
+    The engine gives a sidecar the target's files, but always writable. All containers of a node that have the same
+    networks share one resolv.conf, so a sidecar that rewrote it would break or redirect their name lookups.
+    """
+    paths = {RESOLVER_FILE, HOSTS_FILE} - {mount.target for mount in spec.mounts}
+    mounts = [it for it in target.get("Mounts") or () if it["Type"] == "bind" and it["Destination"] in paths]
+    return [f"{it['Source']}:{it['Destination']}:ro" for it in mounts if not it["RW"]]
 
 
 def find_newest_by_task_prefix(containers: Iterable[Mapping[str, Any]], beginning: str) -> Mapping[str, Any] | None:

@@ -9,6 +9,7 @@ import pytest
 
 from swarm.executors.base import TemporaryError
 from swarm.executors.docker.sidecars import SidecarTarget
+from swarm.model.specs import ContainerSpec, Mount
 
 
 @pytest.mark.parametrize(("slot", "expected"), [(2, "vpn.2"), (0, "vpn")], ids=["replicated", "global"])
@@ -18,3 +19,18 @@ async def test_missing_target_is_named_in_the_error(slot: int, expected: str) ->
     with pytest.raises(TemporaryError) as caught:
         await target.resolve_network_mode()
     assert f"waiting for {expected}," in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("is_writable", "own", "binds"),
+    [(False, (), ["/state/resolv:/etc/resolv.conf:ro"]), (True, (), []), (False, (Mount("/etc/resolv.conf"),), [])],
+)
+async def test_sidecar_cannot_write_a_network_file_that_its_target_cannot(is_writable, own, binds) -> None:
+    mounts = [
+        {"Type": "bind", "Source": "/state/resolv", "Destination": "/etc/resolv.conf", "RW": is_writable},
+        {"Type": "bind", "Source": "/srv/keys", "Destination": "/keys", "RW": False},
+    ]
+    target = SidecarTarget(Mock(find=AsyncMock(return_value={"Mounts": mounts})), Mock(), Mock(), "service:vpn")
+    config = {"HostConfig": {"NetworkMode": "container:1", "Binds": ["/a:/b"]}}
+    protected = await target.protect_shared_files(config, ContainerSpec("1", mounts=own))
+    assert protected["HostConfig"]["Binds"] == ["/a:/b", *binds]
