@@ -184,11 +184,11 @@ async def test_idle_snapshot_counts_as_room_and_gives_way_without_a_leader(node:
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.space.run)
-            while node.space.restore_room is None:  # noqa: ASYNC110
+            while node.space.restore_room is None:
                 await trio.sleep(0.01)
             assert 60 < node.space.restore_room.size_bytes / MIB < 66 and node.list_snapshots()
             allocate(node.data / "growth", 40)
-            while node.list_snapshots():  # noqa: ASYNC110
+            while node.list_snapshots():
                 await trio.sleep(0.01)
             nursery.cancel_scope.cancel()
 
