@@ -48,16 +48,19 @@ def sync_directory(path: str) -> None:
         os.fsync(directory)
 
 
-def sync_file_system(path: str) -> None:
+def sync_file_system(path: str | int) -> None:
     """Flush all data and metadata of the file system that contains `path` (syncfs(2)).
 
     This is the only way to make a whole tree durable without an fsync of every entry: on btrfs, an fsync does not commit
     changes to other files. It also waits for the dirty pages of every other writer on that file system.
+
+    `path` may be an open descriptor. The call then fails if any write to the file system has failed since the descriptor was
+    opened (Linux 5.8). With a path, it misses a failure that an earlier syncfs has already reported to any process.
     """
-    with open_descriptor(path, os.O_RDONLY) as descriptor:
+    with contextlib.nullcontext(path) if isinstance(path, int) else open_descriptor(path, os.O_RDONLY) as descriptor:
         if ctypes.CDLL(None, use_errno=True).syncfs(descriptor) != 0:
             code = ctypes.get_errno()
-            raise OSError(code, os.strerror(code), path)
+            raise OSError(code, os.strerror(code), None if isinstance(path, int) else path)
 
 
 def sync_parent_directory(path: str) -> None:

@@ -27,6 +27,8 @@ from swarm.ports.volumes.storage import DATA, PARTIAL_REPLICA, REPLICA_PREFIX, V
 from swarm.ports.volumes.tree_copy import CHUNK_BYTES, TreeCopyError, TreeSender
 from swarm.ports.volumes.tree_files import link_tree, remove
 
+MANY_FILES_MIN = 1000
+"""The number of files below which a long pause is never blamed on their number."""
 _ORIGIN_NOTE = "_origin"
 """The name of the note that holds a random id for this incarnation of the volume. It is deleted with the volume, so a
 re-created volume gets a new id.
@@ -39,6 +41,16 @@ on that host.
 
 class PauseTooLong(TreeCopyError):
     """A replication round failed because it paused the containers for too long. An immediate retry would pause them again."""
+
+
+class TooManyFiles(PauseTooLong):
+    """Most of an abandoned pause was spent on checking unchanged files, so neither fewer writes nor reflinks would help."""
+
+    def __init__(self, count: int, limit_s: float) -> None:
+        super().__init__(
+            f"{count:,} files are too many to check for changes within {limit_s:g} s; pack files that no longer change "
+            "into archives, or move some to a volume that another service uses"
+        )
 
 
 @frozen
@@ -151,10 +163,11 @@ def capture_snapshots(senders: Iterable[TreeSender], folder: Path, limit_s: floa
     """Capture the changes in each sender's directory since its last copy pass. The directories must not be modified
     until this function returns.
 
-    Data that the file system cannot preserve with reflinks is spooled to `folder`. Raises `PauseTooLong` after
-    `limit_s` seconds.
+    Data that the file system cannot preserve with reflinks is spooled to `folder`. Raises `PauseTooLong` or its subclass
+    `TooManyFiles` after `limit_s` seconds.
     """
-    until, snapshots = time.monotonic() + limit_s, list[HeldSnapshot]()
+    senders, snapshots = list(senders), list[HeldSnapshot]()
+    started_at, file_count = time.monotonic(), sum(sender.file_count for sender in senders)
     try:
         for sender in senders:
             spool: IO[bytes] = TemporaryFile(dir=folder)  # noqa: SIM115 - `HeldSnapshot` closes it
@@ -163,16 +176,25 @@ def capture_snapshots(senders: Iterable[TreeSender], folder: Path, limit_s: floa
             # An empty chunk marks the point from which the rest of the pass no longer depends on the live files.
             while part := next(rest):
                 spool.write(part)
-                if time.monotonic() > until:
-                    raise PauseTooLong(
-                        "so much data has changed that a snapshot would pause the containers for more than "
-                        f"{limit_s:g} s; store the volume on XFS or btrfs to shorten the pause"
-                    )
+                if (elapsed_s := time.monotonic() - started_at) > limit_s:
+                    rest.close()  # this adds the file that is being read to `reading_s`
+                    reading_s = sum(started.reading_s for started in senders[: len(snapshots)])
+                    raise _explain_long_pause(limit_s, elapsed_s, reading_s, file_count)
             spool.seek(0)
     except BaseException:
         discard_snapshots(snapshots)
         raise
     return snapshots
+
+
+def _explain_long_pause(limit_s: float, elapsed_s: float, reading_s: float, file_count: int) -> PauseTooLong:
+    """Return the error that names what took most of the time."""
+    if file_count >= MANY_FILES_MIN and reading_s < elapsed_s / 2:
+        return TooManyFiles(file_count, limit_s)
+    return PauseTooLong(
+        f"so much data has changed that a snapshot would pause the containers for more than {limit_s:g} s; "
+        "store the volume on XFS or btrfs to shorten the pause"
+    )
 
 
 def discard_snapshots(snapshots: Iterable[HeldSnapshot]) -> None:

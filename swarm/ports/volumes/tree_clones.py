@@ -36,9 +36,10 @@ every block.
 
 def can_clone(source: Path, target: Path) -> bool:
     """Return whether the first large file in `source` can be cloned into the directory `target`."""
-    with closing(tree_files.walk(source)) as tree:
-        for entry in tree:
-            if stat.S_ISREG(entry.info.st_mode) and entry.info.st_size >= CLONED_FILE_BYTES_MIN:
+    with closing(tree_files.TreeScan(source)) as tree:
+        for _, info in tree:
+            entry = tree.open_entry() if info.st_size >= CLONED_FILE_BYTES_MIN else None
+            if entry is not None and stat.S_ISREG(entry.info.st_mode):
                 with open(entry.fd_path, "rb") as file:
                     clone = tree_files.create_reflink(file, target)
                 if clone is not None:
@@ -91,6 +92,6 @@ class CloningReceiver(TreeReceiver):
     def _create_entry(self, entry: dict[str, Any]) -> None:
         super()._create_entry(entry)
         if "clone" in entry:
-            self.close()
+            self._close_file()
             os.replace(self._staging / entry["clone"], self._path)
-            self._changed |= dict.fromkeys((self._path, self._path.parent))
+            self._record_change(self._path, self._path.parent)

@@ -80,7 +80,7 @@ def _is_encoded_path(value: object) -> bool:
 
 
 def _is_valid_owner(value: object) -> bool:
-    return isinstance(value, list) and len(value) == 2 and all(map(_make_range_check(0, _OWNER_ID_MAX), value))
+    return isinstance(value, list) and len(value) == 2 and all(map(_is_owner_id, value))
 
 
 def _is_attribute_map(value: object) -> bool:
@@ -93,6 +93,7 @@ def _is_attribute_map(value: object) -> bool:
     return True
 
 
+_is_owner_id = _make_range_check(0, _OWNER_ID_MAX)
 _FIELD_CHECKS: dict[str, Callable[[object], bool]] = {
     **dict.fromkeys(("needs", "at", "size"), _make_range_check(0, _FILE_OFFSET_MAX)),
     **dict.fromkeys(("base", "number"), _make_range_check(-1, _FILE_OFFSET_MAX)),

@@ -9,7 +9,7 @@ import os
 import shutil
 import stat
 from collections.abc import Generator, Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 from typing import IO
 
@@ -48,41 +48,83 @@ class TreeEntry:
         return f"/proc/self/fd/{self.descriptor}"
 
 
+class TreeScan:
+    """Lists a tree's entries with their `lstat` results, each directory before its contents. Iterate once, and `close`.
+
+    Only directories are opened. A running container can replace any entry, so whoever needs more than the `lstat` result
+    must use `open_entry` and not the name. Entries that vanish during the scan are skipped. Symbolic links are not followed,
+    unless `root` itself is a link.
+    """
+
+    def __init__(self, root: Path) -> None:
+        self._stack = DirectoryStack(root)
+        self._name = "."
+        self._opened: TreeEntry | None = None
+
+    def __iter__(self) -> Iterator[tuple[str, os.stat_result]]:
+        stack = self._stack
+        self._opened = TreeEntry(".", os.fstat(stack.descriptor), stack.descriptor)
+        yield ".", self._opened.info
+        # For each level: the length of its prefix in the current name, and its remaining entries. Storing the prefixes
+        # themselves would take memory quadratic in the depth.
+        levels = [(0, _list_directory(self._opened))]
+        while levels:
+            prefix_length, names = levels[-1]
+            prefix, directory = f"{self._name}/"[:prefix_length], stack.descriptor
+            for name in names:
+                try:
+                    info = os.lstat(name, dir_fd=directory)
+                except FileNotFoundError:
+                    continue
+                self._name, self._opened = prefix + name, None
+                yield self._name, info
+                opened = self.open_entry() if stat.S_ISDIR(info.st_mode) else self._opened
+                if opened is None:
+                    continue
+                if stat.S_ISDIR(opened.info.st_mode):
+                    levels.append((len(opened.name) + 1, _list_directory(opened)))
+                    break
+                stack.leave()
+            else:
+                levels.pop()
+                if levels:
+                    stack.leave()
+
+    def open_entry(self) -> TreeEntry | None:
+        """Open what now has the name that was listed last, which may be of another type. Return None if it has vanished."""
+        if self._opened is None:
+            try:
+                self._stack.enter(self._name.rpartition("/")[2], os.O_PATH | os.O_NOFOLLOW)
+            except FileNotFoundError:
+                return None
+            descriptor = self._stack.descriptor
+            self._opened = TreeEntry(self._name, os.fstat(descriptor), descriptor)
+        return self._opened
+
+    def close(self) -> None:
+        """Close all descriptors."""
+        self._stack.close()
+
+
+def _list_directory(directory: TreeEntry) -> Iterator[str]:
+    try:
+        return iter(sorted(os.listdir(directory.fd_path)))
+    except FileNotFoundError:
+        return iter(())
+
+
+def scan(root: Path) -> Generator[tuple[str, os.stat_result], None, None]:
+    """Yield the name and the `lstat` result of each entry of a `TreeScan`. This takes a third of the time of `walk`."""
+    with closing(TreeScan(root)) as tree:
+        yield from tree
+
+
 def walk(root: Path) -> Generator[TreeEntry, None, None]:
-    """Yield the entries of a tree, each directory before its contents. Entries that vanish during the walk are skipped.
-
-    Symbolic links are not followed, unless `root` itself is a link.
-    """
-    # For each level: the length of its prefix in `name`, and its remaining entries. Storing the prefixes themselves would take
-    # memory quadratic in the depth.
-    levels: list[tuple[int, Iterator[str]]] = []
-    name: str | None = "."
-    with closing(DirectoryStack(root)) as stack:
-        while name is not None:
-            entry = TreeEntry(name, os.fstat(stack.descriptor), stack.descriptor)
-            yield entry
-            entries: list[str] = []
-            if stat.S_ISDIR(entry.info.st_mode):
-                with suppress(FileNotFoundError):
-                    entries = sorted(os.listdir(entry.fd_path))
-            levels.append((len(name) + 1 if levels else 0, iter(entries)))
-            name = _open_next_entry(stack, levels, name)
-
-
-def _open_next_entry(stack: DirectoryStack, levels: list[tuple[int, Iterator[str]]], previous: str) -> str | None:
-    """Advance to the next entry in the innermost directory that still has unvisited entries. Return the entry's path,
-    or None at the end of the tree.
-    """
-    while True:
-        prefix_length, names = levels[-1]
-        for name in names:
-            with suppress(FileNotFoundError):
-                stack.enter(name, os.O_PATH | os.O_NOFOLLOW)
-                return f"{previous}/"[:prefix_length] + name
-        levels.pop()
-        if not levels:
-            return None
-        stack.leave()
+    """Open and yield each entry of a `TreeScan`."""
+    with closing(TreeScan(root)) as tree:
+        for _ in tree:
+            if (entry := tree.open_entry()) is not None:
+                yield entry
 
 
 def create_reflink(file: IO[bytes], folder: Path) -> IO[bytes] | None:

@@ -30,6 +30,7 @@ import stat
 from collections import Counter
 from collections.abc import Generator, Iterator
 from contextlib import closing, suppress
+from functools import cache
 from itertools import groupby
 from pathlib import Path
 from typing import IO
@@ -46,9 +47,12 @@ from swarm.ports.volumes.tree_copy import (
     SentFile,
     TreeCopyError,
     TreeSender,
+    encode_metadata,
+    flush_stamped_file,
     read_change_stamp,
 )
-from swarm.ports.volumes.tree_files import TreeEntry, walk
+from swarm.ports.volumes.tree_files import TreeEntry, scan, walk
+from swarm.ports.volumes.tree_flushes import SourceFlusher
 
 MANIFEST_BYTES_MAX = 1 << 30
 """The maximum memory that a sender spends on one manifest: enough for 500 GiB of data, or for two million files."""
@@ -104,7 +108,7 @@ def _iter_manifest_values(root: Path) -> Iterator[object]:
             if not stat.S_ISREG(entry.info.st_mode):
                 yield None  # every pass sends directories and symbolic links anyway
                 continue
-            yield os.fsencode(entry.name), entry.info.st_ino, _digest_metadata(entry)
+            yield os.fsencode(entry.name), entry.info.st_ino, _digest_metadata(*_read_metadata(entry))
             with open(entry.fd_path, "rb") as opened:
                 yield from _read_digests(opened)
 
@@ -187,36 +191,41 @@ def _collect_identical_files(
     # Two names of one receiver inode may be separate files here. Only the first may keep the inode; if they are hard links here
     # too, the pass links the others to it.
     kept_inodes: set[int] = set()
+    flusher = SourceFlusher()
     with closing(walk(root)) as tree:
         for local_file in tree:
             yield
             entry = manifest.get(local_file.name)
             if entry is None or entry.inode in kept_inodes or not stat.S_ISREG(local_file.info.st_mode):
                 continue
-            if stamp := (yield from _compare_file(local_file, entry)):
+            if record := (yield from _compare_file(local_file, entry, flusher)):
                 kept_inodes.add(entry.inode)
-                identical[local_file.name] = SentFile(
-                    local_file.info.st_ino, stamp, bytes(manifest.pop(local_file.name).digests)
-                )
+                identical[local_file.name] = record
+                del manifest[local_file.name]
 
 
-def _compare_file(local_file: TreeEntry, entry: ManifestFile) -> Generator[None, None, tuple[int, ...]]:
-    """Compare a local file with its manifest entry. Return the file's change stamp (inode, size and timestamps) if they
-    are identical, and an empty tuple otherwise. Yield after each read.
+def _compare_file(
+    local_file: TreeEntry, entry: ManifestFile, flusher: SourceFlusher
+) -> Generator[None, None, SentFile | None]:
+    """Compare a local file with its manifest entry. Return the sender's record of the file if they are identical, and
+    None otherwise. Yield after each read.
     """
     with open(local_file.fd_path, "rb") as opened:
         # The stamp comes first: a change during the comparison then outdates it, and the pass reads the file again.
-        stamp = read_change_stamp(opened, {}, is_synced=True)
+        stamp = read_change_stamp(opened, {})
+        info, attributes = _read_metadata(local_file)
         # The metadata must match too. The receiver would otherwise set it on an inode that it shares with the previous replica.
-        if not stamp or _digest_metadata(local_file) != entry.metadata_digest:
-            return ()
+        if not stamp or _digest_metadata(info, attributes) != entry.metadata_digest:
+            return None
+        flush_stamped_file(flusher, opened, stamp)
         offset = 0
         for digests in _read_digests(opened):
             if digests != entry.digests[offset : offset + len(digests)]:
-                return ()
+                return None
             offset += len(digests)
             yield
-        return stamp if offset == len(entry.digests) else ()
+    metadata = encode_metadata(info.st_mode, info.st_uid, info.st_gid, attributes)
+    return SentFile(info.st_ino, stamp, bytes(entry.digests), metadata) if offset == len(entry.digests) else None
 
 
 def punch_holes(root: Path) -> None:
@@ -225,11 +234,12 @@ def punch_holes(root: Path) -> None:
     This restores holes that were filled in two ways: a copy pass writes zeros where the source now has a hole, and
     breaking a hard link fills the file's small holes.
     """
-    names = Counter(entry.info.st_ino for entry in walk(root))
-    with closing(walk(root)) as tree:
-        for entry in tree:
-            info, path = entry.info, root / entry.name
-            if stat.S_ISREG(info.st_mode) and names.pop(info.st_ino, 0) == info.st_nlink:
+    names = Counter(info.st_ino for _, info in scan(root))
+    with closing(tree_files.TreeScan(root)) as tree:
+        for name, info in tree:
+            is_private = stat.S_ISREG(info.st_mode) and names.pop(info.st_ino, 0) == info.st_nlink
+            if is_private and (entry := tree.open_entry()) is not None:
+                path = root / name
                 attributes = tree_files.read_attributes(path, follow_symlinks=False)
                 # Without root, a read-only file keeps its zeros.
                 with suppress(PermissionError), open(entry.fd_path, "r+b") as opened:
@@ -239,13 +249,18 @@ def punch_holes(root: Path) -> None:
 
 
 def _punch_holes_in_file(file: IO[bytes]) -> None:
-    libc, offset = ctypes.CDLL(None), 0
+    offset = 0
     for is_zero, run in groupby(iter(lambda: file.read(BLOCK_BYTES), b""), _ZERO_BLOCK.__eq__):
         size = sum(map(len, run))
         if is_zero:
             # The result is ignored: where the file system cannot punch holes, the zeros stay, and the content is the same.
-            libc.fallocate(file.fileno(), _PUNCH_HOLE_FLAGS, ctypes.c_int64(offset), ctypes.c_int64(size))
+            _load_libc().fallocate(file.fileno(), _PUNCH_HOLE_FLAGS, ctypes.c_int64(offset), ctypes.c_int64(size))
         offset += size
+
+
+@cache
+def _load_libc() -> ctypes.CDLL:
+    return ctypes.CDLL(None)
 
 
 def _read_digests(file: IO[bytes]) -> Iterator[bytes]:
@@ -254,9 +269,13 @@ def _read_digests(file: IO[bytes]) -> Iterator[bytes]:
         yield b"".join(digest_of(data[offset : offset + BLOCK_BYTES]) for offset in range(0, len(data), BLOCK_BYTES))
 
 
-def _digest_metadata(entry: TreeEntry) -> bytes:
-    """Return a digest of a file's current size and of all the metadata that a pass sets."""
-    info, attributes = os.fstat(entry.descriptor), tree_files.read_attributes(entry.fd_path, follow_symlinks=True)
+def _read_metadata(entry: TreeEntry) -> tuple[os.stat_result, dict[str, str]]:
+    """Return a file's current `stat` result and extended attributes."""
+    return os.fstat(entry.descriptor), tree_files.read_attributes(entry.fd_path, follow_symlinks=True)
+
+
+def _digest_metadata(info: os.stat_result, attributes: dict[str, str]) -> bytes:
+    """Return a digest of a file's size and of all the metadata that a pass sets."""
     fields = info.st_size, info.st_mode, info.st_uid, info.st_gid, info.st_mtime_ns, sorted(attributes.items())
     return digest_of(ascii(fields).encode())
 

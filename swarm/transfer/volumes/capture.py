@@ -24,6 +24,8 @@ from swarm.transfer.volumes.pauses import ContainerPauses
 
 CONTAINER_PAUSE_MAX_S = 10.0
 """The longest pause in seconds. A snapshot that would pause the containers for longer is abandoned."""
+UNUSED_CAPTURE_MAX_S = 60.0
+"""The limit that applies instead if no container runs. It must stay below `passes.READ_TIMEOUT_S`."""
 LONG_PAUSE_THRESHOLD_S = 2.0
 """The pause duration, in seconds, that counts as long. A snapshot that fails after a long pause is abandoned instead of
 retried, because each retry would pause the containers again.
@@ -96,10 +98,11 @@ class ChangeCapture:
     async def _capture_while_paused(
         self, senders: Mapping[str, TreeSender], containers: list[str], spool_directory: Path
     ) -> CapturedChanges:
+        limit_s = CONTAINER_PAUSE_MAX_S if containers else UNUSED_CAPTURE_MAX_S
         with ExitStack() as on_failure:
             async with self._pauses.pause(containers) as pause:
                 changes = await threads.run_sync(
-                    replica_records.capture_snapshots, senders.values(), spool_directory, CONTAINER_PAUSE_MAX_S
+                    replica_records.capture_snapshots, senders.values(), spool_directory, limit_s
                 )
                 on_failure.callback(replica_records.discard_snapshots, changes)
             # The engine unpauses a container in order to stop it, and a new container was never paused. Either may have

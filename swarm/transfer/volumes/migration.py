@@ -43,13 +43,10 @@ from swarm.transfer.peers import DialPeer
 from swarm.transfer.volumes import passes
 from swarm.transfer.volumes.access import EngineVolumes
 from swarm.transfer.volumes.execution import UnknownTransferToken
+from swarm.transfer.volumes.passes import CONVERGENCE_RATIO as CONVERGENCE_RATIO
 
 MIGRATION_URL_PREFIX = "/volumes/"
 COPY_PASSES_MAX = 8
-CONVERGENCE_RATIO = 0.8
-"""The convergence threshold of a move. Copy passes are repeated while each takes at most this fraction of the time of
-the previous one.
-"""
 FINAL_PASS_WAIT_S = 3600.0
 """Seconds for which the target's transfer process stays running to wait for the final copy pass while the service stops."""
 
@@ -164,18 +161,8 @@ class VolumeMigration:
 
         While the service runs, passes are repeated until they stop getting shorter, so that little is left for the final one.
         """
-        previous_s = math.inf
-        for _ in range(COPY_PASSES_MAX):
-            started_at = trio.current_time()
+        for _ in passes.iter_catch_up_passes(1 if request.is_final else COPY_PASSES_MAX):
             await self._receive_pass_with_space_check(request)
-            duration_s = trio.current_time() - started_at
-            if (
-                request.is_final
-                or duration_s <= passes.SHORT_COPY_PASS_S
-                or duration_s > CONVERGENCE_RATIO * previous_s
-            ):
-                break
-            previous_s = duration_s
         return Done()
 
     async def _receive_pass_with_space_check(self, request: ReceiveVolume) -> None:

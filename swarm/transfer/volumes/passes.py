@@ -44,6 +44,10 @@ SHORT_COPY_PASS_S = 1.0
 """The maximum duration, in seconds, of a copy pass that counts as short. No further pass is needed after a short pass,
 because few changes are left for the final pass.
 """
+CONVERGENCE_RATIO = 0.8
+"""Copy passes are repeated while each takes at most this fraction of the time of the previous one. A pass over many files is
+never short, even if none of them has changed.
+"""
 WRITE_BATCH_BYTES = 2 << 20
 """The number of bytes that the target node writes to disk in one call. Writes are batched because, on a busy host,
 handing a 64 KiB chunk to a thread takes longer than writing it.
@@ -52,6 +56,20 @@ handing a 64 KiB chunk to a thread takes longer than writing it.
 
 class TargetDiskFull(TreeCopyError):
     """A copy pass does not fit on the target's disk."""
+
+
+def iter_catch_up_passes(count_max: int) -> Iterator[None]:
+    """Yield once for each copy pass that the caller should run before the final one: until a pass is short, or is no longer
+    much shorter than the previous one.
+    """
+    previous_s = math.inf
+    for _ in range(count_max):
+        started_at = trio.current_time()
+        yield
+        duration_s = trio.current_time() - started_at
+        if duration_s <= SHORT_COPY_PASS_S or duration_s > CONVERGENCE_RATIO * previous_s:
+            return
+        previous_s = duration_s
 
 
 def confirm_generation(requested: Generation | None, verified_token: str | None) -> Generation | None:

@@ -254,12 +254,9 @@ class VolumeReplication:
         for name, receiver in receivers.items():
             if await needs_manifest(receiver, status.bases.get(name)):
                 await self._resync_with_source(request, name, receiver, rounds)
-        for _ in range(COPY_PASSES_MAX):
-            started_at = trio.current_time()
+        for _ in passes.iter_catch_up_passes(COPY_PASSES_MAX):
             for name, receiver in receivers.items():
                 await self._receive_pass_freeing_space(request, name, receiver, rounds)
-            if trio.current_time() - started_at <= passes.SHORT_COPY_PASS_S:
-                break
 
         # Take the snapshot, receive its changes, and commit the replicas.
         snapshot = await self._request_status(request, hold=1)
