@@ -27,6 +27,8 @@ from swarm.ports.volumes.tree_files import scan
 
 VOLUME = "shop_photos"
 STEP_TIMEOUT_S = 3600.0
+ATTEMPTS_MAX = 5
+"""The number of times that a command is tried. A busy machine can exceed the limit of a pause."""
 POLL_INTERVAL_S = 2.0
 COMPOSE_FILE = """\
 services:
@@ -41,12 +43,14 @@ volumes:
 
 
 def run_swarm(node: Machine, *words: str) -> str:
-    """Run a `swarm` command that may take long, and return its output. Raise `RuntimeError` if it fails."""
-    process = node.start(sys.executable, "-m", "swarm", *words)
-    output, _ = process.communicate(timeout=STEP_TIMEOUT_S)
-    if process.returncode:
-        raise RuntimeError(f"swarm {' '.join(words)} failed: {output[-2000:]}")
-    return output
+    """Run a `swarm` command that may take long, and return its output. Each failed attempt is printed."""
+    for _attempt in range(ATTEMPTS_MAX):
+        process = node.start(sys.executable, "-m", "swarm", *words)
+        output, _ = process.communicate(timeout=STEP_TIMEOUT_S)
+        if not process.returncode:
+            return output
+        print(f"  failed at load {os.getloadavg()[0]:.1f}: {output[-500:].strip()}", flush=True)
+    raise RuntimeError(f"swarm {' '.join(words)} keeps failing")
 
 
 def locate_data(node: Machine) -> Path:

@@ -36,7 +36,7 @@ from swarm.ports.volumes.storage import (
     VolumeNote,
 )
 from swarm.ports.volumes.tree_copy import TreeSender
-from swarm.ports.volumes.tree_files import fsync_path, remove, resolve_root, walk
+from swarm.ports.volumes.tree_files import fsync_path, remove, resolve_root, scan
 from swarm.ports.volumes.tree_receiver import TreeReceiver
 
 _SPACE_RESERVE_FILE = "_reserve"
@@ -272,14 +272,14 @@ class DiskVolumeStorage:
 
     def is_written_since(self, volume: str, name: str, time_ns: int) -> bool:
         # A write sets both times. A rename sets only ctime, and mtime alone may come from another host's clock.
-        with closing(walk(self._get_path(volume, name))) as tree:
-            return any(min(entry.info.st_mtime_ns, entry.info.st_ctime_ns) > time_ns for entry in tree)
+        with closing(scan(self._get_path(volume, name))) as tree:
+            return any(min(info.st_mtime_ns, info.st_ctime_ns) > time_ns for _, info in tree)
 
     def shares_files(self, volume: str, name: str) -> bool:
         links_elsewhere = Counter[int]()
-        for entry in walk(self._get_path(volume, name)):
-            if not stat.S_ISDIR(entry.info.st_mode) and entry.info.st_nlink > 1:
-                links_elsewhere[entry.info.st_ino] = links_elsewhere.get(entry.info.st_ino, entry.info.st_nlink) - 1
+        for _, info in scan(self._get_path(volume, name)):
+            if not stat.S_ISDIR(info.st_mode) and info.st_nlink > 1:
+                links_elsewhere[info.st_ino] = links_elsewhere.get(info.st_ino, info.st_nlink) - 1
         return any(links_elsewhere.values())
 
     def read_rename_time_ns(self, volume: str, name: str) -> int:
@@ -287,12 +287,12 @@ class DiskVolumeStorage:
 
     def measure(self, volume: str, name: str) -> DirectoryMeasurement:
         size_bytes, written_at, linked = 0, 0.0, set[int]()
-        for entry in walk(self._get_path(volume, name)):
-            written_at = max(written_at, entry.info.st_mtime)
-            if stat.S_ISREG(entry.info.st_mode) and entry.info.st_ino not in linked:
-                size_bytes += entry.info.st_size
-                if entry.info.st_nlink > 1:
-                    linked.add(entry.info.st_ino)
+        for _, info in scan(self._get_path(volume, name)):
+            written_at = max(written_at, info.st_mtime)
+            if stat.S_ISREG(info.st_mode) and info.st_ino not in linked:
+                size_bytes += info.st_size
+                if info.st_nlink > 1:
+                    linked.add(info.st_ino)
         return DirectoryMeasurement(size_bytes, Instant(written_at))
 
 

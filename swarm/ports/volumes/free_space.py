@@ -19,7 +19,7 @@ from swarm.plan.volumes.disk_room import compute_room
 from swarm.ports.volumes import tree_files
 from swarm.ports.volumes.disk_reserve import measure_disk
 from swarm.ports.volumes.tree_copy import BLOCK_BYTES, BYTES_READ_PER_CHUNK_MAX, encode_no_space_refusal
-from swarm.ports.volumes.tree_files import TreeEntry, walk
+from swarm.ports.volumes.tree_files import TreeEntry, TreeScan
 from swarm.ports.volumes.tree_receiver import TreeReceiver
 
 MOUNTINFO_PATH = Path("/proc/self/mountinfo")
@@ -56,7 +56,8 @@ def measure_receiver_space(receiver: TreeReceiver) -> ReceiverSpace | None:
         return None
     if not receiver.number:
         tree_files.clear_directory(receiver.root)
-    held_bytes = sum(entry.info.st_blocks for entry in _walk_regular_files(receiver.root)) * _ST_BLOCKS_UNIT_BYTES
+    with closing(TreeScan(receiver.root)) as tree:
+        held_bytes = sum(info.st_blocks for info in _scan_regular_files(tree)) * _ST_BLOCKS_UNIT_BYTES
     free_bytes = read_free_bytes(receiver.root)
     return None if free_bytes is None else ReceiverSpace(free_bytes, held_bytes)
 
@@ -91,10 +92,11 @@ def generate_chunks_with_space_check(root: Path, available_bytes: int, chunks: I
     reads file contents only if the files occupy more than `available_bytes` on the sender.
     """
     taken_bytes = 0
-    for count, entry in enumerate(_walk_regular_files(root), 1):
-        taken_bytes += entry.info.st_blocks * _ST_BLOCKS_UNIT_BYTES
-        if count % FILES_PER_KEEPALIVE == 0:
-            yield b" "
+    with closing(TreeScan(root)) as tree:
+        for count, info in enumerate(_scan_regular_files(tree), 1):
+            taken_bytes += info.st_blocks * _ST_BLOCKS_UNIT_BYTES
+            if count % FILES_PER_KEEPALIVE == 0:
+                yield b" "
     if taken_bytes > available_bytes and (yield from _tree_exceeds_size(root, available_bytes)):
         yield encode_no_space_refusal(taken_bytes)
     else:
@@ -106,8 +108,10 @@ def _tree_exceeds_size(root: Path, limit_bytes: int) -> Generator[bytes, None, b
     keepalives.
     """
     data_bytes = read_bytes = 0
-    with closing(_walk_regular_files(root)) as files:
-        for entry in files:
+    with closing(TreeScan(root)) as tree:
+        for _ in _scan_regular_files(tree):
+            if (entry := tree.open_entry()) is None or not stat.S_ISREG(entry.info.st_mode):
+                continue  # it has just been removed or replaced
             for piece in _read_data_extents(entry):
                 blocks = (piece[offset : offset + BLOCK_BYTES] for offset in range(0, len(piece), BLOCK_BYTES))
                 data_bytes += sum(len(block) for block in blocks if block != _ZERO_BLOCK)
@@ -119,16 +123,15 @@ def _tree_exceeds_size(root: Path, limit_bytes: int) -> Generator[bytes, None, b
     return False
 
 
-def _walk_regular_files(root: Path) -> Generator[TreeEntry, None, None]:
-    """Yield each regular file once, even if it has several hard links."""
+def _scan_regular_files(tree: TreeScan) -> Iterator[os.stat_result]:
+    """Yield the `lstat` result of each regular file once, even if it has several hard links."""
     seen: set[tuple[int, int]] = set()
-    with closing(walk(root)) as tree:
-        for entry in tree:
-            key = entry.info.st_dev, entry.info.st_ino
-            if stat.S_ISREG(entry.info.st_mode) and key not in seen:
-                if entry.info.st_nlink > 1:
-                    seen.add(key)
-                yield entry
+    for _, info in tree:
+        key = info.st_dev, info.st_ino
+        if stat.S_ISREG(info.st_mode) and key not in seen:
+            if info.st_nlink > 1:
+                seen.add(key)
+            yield info
 
 
 def _read_data_extents(entry: TreeEntry) -> Iterator[bytes]:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import fcntl
 import os
 import stat
+import sys
 import time
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import closing, suppress
@@ -32,7 +33,7 @@ from swarm.ports.volumes.disk_reserve import DiskReserve
 from swarm.ports.volumes.replica_records import HeldSnapshot
 from swarm.ports.volumes.snapshot_procedures import USAGE_FILE
 from swarm.ports.volumes.storage import VolumeError
-from swarm.ports.volumes.tree_copy import SentFile, TreeSender
+from swarm.ports.volumes.tree_copy import SentFile, TreeSender, get_stamp
 from swarm.ports.volumes.tree_receiver import TreeReceiver
 
 Steps: TypeAlias = Generator[None, None, None]
@@ -45,7 +46,8 @@ STEP_BATCH_S = 0.2
 """Seconds of work after which `run_steps` returns, so that a cancellation takes effect."""
 _INDEX_FILE = ".index"
 _STAGING_DIRECTORY = ".clones"
-_INDEX_FORMAT = 2
+_INDEX_FORMAT = 3
+_INDEX_FORMAT_WITHOUT_METADATA = 2
 _DIGEST_BYTES = 16
 _ST_BLOCKS_UNIT_BYTES = 512
 _FILE_COST_BYTES = 64 << 10
@@ -258,11 +260,10 @@ def _resynchronize(copy: _VolumeCopy) -> Steps:
 
 
 def _measure_files(root: Path, copied: Mapping[str, SentFile]) -> _TreeSizes:
-    """Measure a tree. A file counts as changed unless `copied` has its current stamp."""
+    """Measure a tree. A file counts as changed unless `copied` has its current stamp and its metadata."""
     total_bytes, small_bytes, changed_bytes, inodes, linked = 0, 0, 0, 0, set[int]()
-    with closing(tree_files.walk(root)) as tree:
-        for entry in tree:
-            info = entry.info
+    with closing(tree_files.scan(root)) as tree:
+        for name, info in tree:
             inodes += info.st_ino not in linked
             if not stat.S_ISREG(info.st_mode) or info.st_ino in linked:
                 continue
@@ -271,8 +272,8 @@ def _measure_files(root: Path, copied: Mapping[str, SentFile]) -> _TreeSizes:
             size_bytes = info.st_blocks * _ST_BLOCKS_UNIT_BYTES
             total_bytes += size_bytes
             small_bytes += size_bytes if info.st_size < tree_clones.CLONED_FILE_BYTES_MIN else 0
-            before = copied.get(entry.name)
-            if before is None or before.stamp != (info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns):
+            before = copied.get(name)
+            if before is None or before.stamp != get_stamp(info) or not before.metadata:
                 changed_bytes += info.st_size + _FILE_COST_BYTES
     return _TreeSizes(total_bytes, small_bytes, changed_bytes, inodes)
 
@@ -296,7 +297,10 @@ def _write_index(path: Path, index: Mapping[str, _IndexEntry]) -> None:
         volume: (
             entry.signature,
             (entry.sizes.total_bytes, entry.sizes.small_bytes),
-            [(os.fsencode(name), file.inode, file.stamp, file.digests) for name, file in entry.files.items()],
+            [
+                (os.fsencode(name), file.inode, file.stamp, file.digests, file.metadata)
+                for name, file in entry.files.items()
+            ],
         )
         for volume, entry in index.items()
         if entry.signature
@@ -315,7 +319,7 @@ def _read_index(path: Path) -> dict[str, _IndexEntry]:
     if data[:_DIGEST_BYTES] != digest_of(data[_DIGEST_BYTES:]):
         return {}
     index_format, content = msgpack.unpackb(data[_DIGEST_BYTES:], use_list=False)
-    if index_format != _INDEX_FORMAT:
+    if index_format not in (_INDEX_FORMAT, _INDEX_FORMAT_WITHOUT_METADATA):
         return {}
     boot_id, rows = content
     # `fdatasync` does not flush timestamps, so after a power failure a file may have new data and its old stamp.
@@ -323,8 +327,8 @@ def _read_index(path: Path) -> dict[str, _IndexEntry]:
     return {
         volume: _IndexEntry(
             {
-                os.fsdecode(name): SentFile(inode, stamp if trusts_stamps else (), digests)
-                for name, inode, stamp, digests in files
+                os.fsdecode(name): SentFile(inode, stamp if trusts_stamps else (), digests, *map(sys.intern, metadata))
+                for name, inode, stamp, digests, *metadata in files
             },
             signature,
             _TreeSizes(*sizes),

@@ -16,7 +16,7 @@ from attrs import define, field
 
 from swarm.model.volumes.disk_usage import DiskUsage
 from swarm.ports.storage import disk
-from swarm.ports.volumes.tree_files import walk
+from swarm.ports.volumes.tree_files import scan
 
 RESTIC_CHUNK_BYTES_MIN = 512 << 10
 """The size of restic's smallest chunk, which is the most that it writes of a hole."""
@@ -73,10 +73,10 @@ def measure_allocated(root: Path) -> DiskUsage:
     """Return the blocks and inodes that a tree occupies. The tree may change meanwhile."""
     blocks = inodes = 0
     linked = set[int]()
-    with closing(walk(root)) as tree:
-        for entry in tree:
-            if entry.info.st_ino not in linked:
-                blocks, inodes = blocks + entry.info.st_blocks, inodes + 1
-                if entry.info.st_nlink > 1:
-                    linked.add(entry.info.st_ino)
+    with closing(scan(root)) as tree:
+        for _, info in tree:
+            if info.st_ino not in linked:
+                blocks, inodes = blocks + info.st_blocks, inodes + 1
+                if info.st_nlink > 1:
+                    linked.add(info.st_ino)
     return DiskUsage(blocks * _ST_BLOCKS_UNIT_BYTES, inodes)

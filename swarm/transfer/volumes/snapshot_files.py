@@ -21,7 +21,7 @@ from swarm.transfer.volumes.capture import (
     ContainersChanged,
     FailedAfterLongPause,
 )
-from swarm.transfer.volumes.passes import SHORT_COPY_PASS_S
+from swarm.transfer.volumes.passes import iter_catch_up_passes
 from swarm.transfer.volumes.snapshots import SnapshotTiming
 
 CAPTURE_ATTEMPTS_MAX = 3
@@ -47,11 +47,8 @@ class DiskSnapshotFiles:
                     on_bytes(*snapshot.progress)
 
         async def catch_up_and_capture() -> CapturedChanges:
-            for _ in range(COPY_PASSES_MAX if snapshot.needs_catching_up else 0):
-                started_at = trio.current_time()
+            for _ in iter_catch_up_passes(COPY_PASSES_MAX if snapshot.needs_catching_up else 0):
                 await run(snapshot.copy_pass())
-                if trio.current_time() - started_at <= SHORT_COPY_PASS_S:
-                    break
             return await self._capture.capture(snapshot.senders, directory)
 
         try:

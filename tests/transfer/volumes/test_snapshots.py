@@ -10,8 +10,10 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
+import msgpack
 import pytest
 import trio
+from xxhash import xxh3_128_digest
 
 from swarm.model.ids import Instant
 from swarm.model.volumes.markers import PromotionSource, VolumePromotion, start_generation
@@ -224,6 +226,51 @@ async def test_long_pause_is_abandoned(tmp_path: Path, monkeypatch: pytest.Monke
     node = Node(tmp_path)
     monkeypatch.setattr(capture, "CONTAINER_PAUSE_MAX_S", 0.0)
     assert expect_failure(await node.ask(UPDATE)).kind is FailureKind.PAUSE_TOO_LONG and node.pauses == 1
+
+
+async def test_snapshot_of_unused_volumes_is_not_limited_like_a_pause(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = Node(tmp_path)
+    node.users = []
+    monkeypatch.setattr(capture, "CONTAINER_PAUSE_MAX_S", 0.0)
+    await node.ask(UPDATE)
+    assert read_tree(node.copy / "data") == read_tree(node.data)
+
+
+async def test_backup_is_told_the_number_of_files_that_exhausted_the_pause(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = Node(tmp_path)
+    await trio.sleep(0.03)
+    await node.ask(UPDATE)
+    monkeypatch.setattr(capture, "CONTAINER_PAUSE_MAX_S", 0.0)
+    monkeypatch.setattr(replica_records, "MANY_FILES_MIN", 2)
+    failure = expect_failure(await node.ask(UPDATE))
+    assert failure.kind is not FailureKind.PAUSE_TOO_LONG, "the backup job would blame the changes"
+    assert failure.text.startswith("2 files are too many") and node.pauses == 2
+
+
+@pytest.mark.parametrize("is_released_index", [False, True])
+async def test_pause_after_a_restart_opens_no_unchanged_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_released_index: bool
+) -> None:
+    node, index = Node(tmp_path), tmp_path / "volumes/data/_snapshot/.index"
+    await trio.sleep(0.03)
+    await node.ask(UPDATE)
+    table = get_identity(node.copy / "data/table")
+    if is_released_index:
+        _, (boot_id, rows) = msgpack.unpackb(index.read_bytes()[16:])
+        for row in rows.values():
+            row[2] = [file[:4] for file in row[2]]
+        body = msgpack.packb((2, (boot_id, rows)))
+        index.write_bytes(xxh3_128_digest(body) + body)
+    node.restart()
+    monkeypatch.setattr(local_snapshot, "DIRECT_CAPTURE_BYTES_MAX", 0)
+    monkeypatch.setattr(tree_copy.SendPass, "_send_blocks", lambda *args: pytest.fail("a file is read"))
+    node.on_pause = lambda: monkeypatch.setattr(tree_copy, "read_change_stamp", lambda *args: pytest.fail("opened"))
+    await node.ask(UPDATE)
+    assert read_tree(node.copy / "data") == read_tree(node.data) and get_identity(node.copy / "data/table") == table
 
 
 async def test_cancellation_during_the_pause_unpauses_and_leaves_nothing(tmp_path: Path) -> None:
