@@ -1,6 +1,6 @@
 """Validates the address and credentials of a backup target. Pure.
 
-The command and the leader apply the same rules. No error quotes a URL or a value, because either may hold a credential.
+The command and the leader apply the same rules. No error quotes a value or a malformed URL: either may hold a credential.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping
 from enum import StrEnum
 
-from swarm.model.backups.targets import TargetConnection
+from swarm.model.backups.targets import BUCKET_LOOKUP_VARIABLE, TargetConnection
 
 URL_LENGTH_MAX = 512
 VARIABLE_LENGTH_MAX = 8 * 1024
@@ -22,7 +22,7 @@ S3_KEY_VARIABLES = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 _TUNING_VARIABLES = ("RESTIC_COMPRESSION", "RESTIC_PACK_SIZE")
 ALLOWED_VARIABLES = (
     *S3_KEY_VARIABLES, "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY",
-    *_TUNING_VARIABLES,
+    BUCKET_LOOKUP_VARIABLE, *_TUNING_VARIABLES,
 )  # fmt: skip
 """The variables that a target may set. restic runs as root, and other variables, such as `RESTIC_PASSWORD_COMMAND` or
 `LD_PRELOAD`, would let it run any program.
@@ -37,11 +37,23 @@ _VARIABLE_ALIASES = {
 _NAME_PATTERN = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,62}")
 _QUOTABLE_VARIABLE_PATTERN = re.compile(r"[A-Z][A-Z0-9]{0,15}(_[A-Z0-9]{1,15}){1,5}")
 """Matches conventional variable names. Any other text before an equals sign may be part of a key, so it is not quoted."""
+_ENTRY_PATTERN = re.compile(r"(?:export\s+)?(?P<name>[^=]*?)\s*=(?P<rest>.*)")
+_QUOTED_VALUE_PATTERN = re.compile(r"""\s*(['"])(?P<value>.*?)\1(?:\s+#.*|#.*(?<!\1))?""")
+_COMMENT_PATTERN = re.compile(r"\s#.*")
 # A host or user never begins with a dash, which ssh would read as an option.
 _HOST = r"(?:[a-zA-Z0-9][a-zA-Z0-9._-]*|\[[0-9a-fA-F:.]+\])"
 _USER = r"(?:[a-zA-Z0-9_][a-zA-Z0-9._-]*@)?"
 _PATH = r"[a-zA-Z0-9._+=,~/-]+"
 _S3_PATTERN = re.compile(rf"s3:(?:https?://)?(?P<host>{_HOST})(?::(?P<port>\d{{1,5}}))?/(?P<path>(?!/){_PATH})")
+_VIRTUAL_HOST_PATTERN = re.compile(
+    r"(?P<scheme>s3:(?:https?://)?)(?P<bucket>[a-z0-9][a-z0-9.-]*?)\.(?P<server>"
+    r"s3(?:[.-][a-z0-9-]+){0,2}(?<!\.vpce)\.(?:amazonaws\.com(?:\.cn)?|backblazeb2\.com|wasabisys\.com|scw\.cloud)"
+    r"|[a-z0-9-]+\.(?:digitaloceanspaces|linodeobjects|your-objectstorage)\.com"
+    r"|[0-9a-f]{32}(?:\.[a-z]+)?\.r2\.cloudflarestorage\.com|storage\.googleapis\.com"
+    rf")(?::443)?(?P<prefix>/{_PATH})?",
+    re.IGNORECASE,
+)
+"""Matches the URLs of well-known providers that have the bucket in the host name. Other host names are ambiguous."""
 _SFTP_PATTERNS = (
     re.compile(rf"sftp://{_USER}(?P<host>{_HOST})(?::(?P<port>\d{{1,5}}))?/(?P<path>{_PATH})"),
     re.compile(rf"sftp:{_USER}(?P<host>{_HOST}):(?P<port>)(?P<path>{_PATH})"),
@@ -94,7 +106,18 @@ def _check_s3_url(url: str) -> None:
     if url.startswith("s3://"):
         raise ValueError("an S3 URL names the server first, as in s3:https://s3.amazonaws.com/BUCKET")
     if not _S3_PATTERN.fullmatch(url):
+        refuse_bucket_in_host(url)
         raise ValueError("an S3 URL has the form s3:https://HOST[:PORT]/BUCKET[/PREFIX]")
+
+
+def refuse_bucket_in_host(url: str) -> None:
+    """Raise `ValueError` for a virtual-hosted S3 URL, whose prefix restic would take for the bucket.
+
+    This is not part of `check_connection`, which must accept every stored target.
+    """
+    if match := _VIRTUAL_HOST_PATTERN.fullmatch(url):
+        corrected = f"{match['scheme']}{match['server']}/{match['bucket']}{match['prefix'] or ''}"
+        raise ValueError(f"the bucket belongs in the URL's path, not in its host name: use {corrected}")
 
 
 def _check_sftp_url(url: str) -> None:
@@ -127,20 +150,20 @@ def _split_location(url: str) -> tuple[str, ...]:
 def parse_environment(text: str) -> dict[str, str]:
     """Parse the `NAME=VALUE` lines of an environment file. Comments, `export` and quotes around a value are accepted.
 
-    Raises `ValueError` for a malformed line, or a variable that is not allowed.
+    A comment after a value begins with a space and `#`. Unlike in Compose's files, `$` and backslashes are literal, because
+    keys may contain them. Raises `ValueError` for a malformed line, or a variable that is not allowed.
     """
     environment: dict[str, str] = {}
     for number, line in enumerate(map(str.strip, text.splitlines()), 1):
         if not line or line.startswith("#"):
             continue
-        name, separator, value = map(str.strip, line.removeprefix("export ").partition("="))
-        if not separator:
+        if (entry := _ENTRY_PATTERN.fullmatch(line)) is None:
             raise ValueError(f"line {number} is not NAME=VALUE")
-        name = _VARIABLE_ALIASES.get(name, name)
+        name = _VARIABLE_ALIASES.get(entry["name"], entry["name"])
         if name not in ALLOWED_VARIABLES:
             raise ValueError(f"line {number}: {_describe_refused_variable(name)}")
-        is_quoted = len(value) > 1 and value[0] == value[-1] and value[0] in "'\""
-        environment[name] = value[1:-1] if is_quoted else value
+        quoted = _QUOTED_VALUE_PATTERN.fullmatch(entry["rest"])
+        environment[name] = quoted["value"] if quoted else _COMMENT_PATTERN.sub("", entry["rest"]).strip()
     return environment
 
 
@@ -182,6 +205,8 @@ def _check_environment(environment: Mapping[str, str], kind: TargetKind) -> None
             raise ValueError(f"{name} applies only to S3 targets")
         if not 0 < len(value) <= VARIABLE_LENGTH_MAX or not value.isprintable():
             raise ValueError(f"the value of {name} must have 1 to {VARIABLE_LENGTH_MAX} printable characters")
+    if environment.get(BUCKET_LOOKUP_VARIABLE, "auto") not in ("auto", "dns", "path"):
+        raise ValueError(f"{BUCKET_LOOKUP_VARIABLE} must be auto, dns or path")
     # Without keys, restic would fall back on whichever credentials each node happens to have.
     if kind is TargetKind.S3 and not all(name in environment for name in S3_KEY_VARIABLES):
         raise ValueError(f"an S3 target needs --env-file with {' and '.join(S3_KEY_VARIABLES)}")

@@ -29,6 +29,9 @@ VOLUME_REPOSITORY_PREFIX = "volumes/"
 DEFAULT_CLUSTER_SCHEDULE = "H * * * *"
 DEFAULT_CLUSTER_RETENTION = Retention(hourly=24, daily=7, weekly=4, monthly=6)
 DEFAULT_CHECK_SCHEDULE = "H 4 * * H"
+BUCKET_LOOKUP_VARIABLE = "S3_BUCKET_LOOKUP"
+"""The variable that stands for restic's option `s3.bucket-lookup`."""
+RESTIC_VERSION_MIN = (0, 14)
 _GROUP_DIGEST_DIGITS = 12
 _GROUP_NAME_LENGTH_MAX = 64
 
@@ -59,6 +62,8 @@ class RepositoryAccess:
     path: str
     """The repository's path within the target."""
     password: str = field(repr=False)
+    former_passwords: tuple[str, ...] = field(default=(), repr=False)
+    """The passwords to try if the repository has no key for `password` yet, newest first."""
 
 
 @frozen(weakref_slot=False)

@@ -102,6 +102,48 @@ def test_environment_file_accepts_shell_syntax_and_aliases():
 
 
 @pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        ("key # rotated in May", "key"),
+        ("key\t# it's new", "key"),
+        ('"key" # the "new" one', "key"),
+        ("'key'# new", "key"),
+        (" # to do", ""),
+        ("#k#ey", "#k#ey"),
+        ('"k # ey"', "k # ey"),
+        ('"k"#ey"', 'k"#ey'),
+        ('"$k\\ney"', "$k\\ney"),
+        ('"key', '"key'),
+    ],
+)
+def test_comment_after_value_is_dropped_and_the_rest_is_literal(text, value):
+    assert connections.parse_environment(f"export\tAWS_SECRET_ACCESS_KEY={text}") == {"AWS_SECRET_ACCESS_KEY": value}
+
+
+@pytest.mark.parametrize(
+    ("url", "expected"),
+    [
+        ("s3:https://shop.s3.eu-west-1.amazonaws.com/a/b", "s3:https://s3.eu-west-1.amazonaws.com/shop/a/b"),
+        ("s3:my.shop.s3.amazonaws.com", "s3:s3.amazonaws.com/my.shop"),
+        ("s3:https://shop.fra1.digitaloceanspaces.com/a", "s3:https://fra1.digitaloceanspaces.com/shop/a"),
+        ("s3:https://shop.s3.us-west-004.backblazeb2.com", "s3:https://s3.us-west-004.backblazeb2.com/shop"),
+        ("s3:https://s3.dualstack.eu-west-1.amazonaws.com/shop", ""),
+        ("s3:https://bucket.vpce-1a2b.s3.eu-west-1.vpce.amazonaws.com/shop", ""),
+        ("s3:https://fra1.digitaloceanspaces.com/shop", ""),
+        ("s3:https://minio.s3.example.com/shop", ""),
+        ("/mnt/shop.s3.amazonaws.com", ""),
+    ],
+)
+def test_bucket_in_host_name_is_refused_with_the_right_url(url, expected):
+    if not expected:
+        connections.refuse_bucket_in_host(url)
+        return
+    with pytest.raises(ValueError, match=f"use {expected}$"):
+        connections.refuse_bucket_in_host(url)
+    connections.refuse_bucket_in_host(connections.normalize_url(expected))
+
+
+@pytest.mark.parametrize(
     ("line", "error"),
     [
         ("canary", "line 2 is not NAME=VALUE"),
@@ -120,6 +162,8 @@ def test_bad_line_is_reported_by_number(line, error):
     [
         (evolve(S3, url=f"{S3.url}/"), "slash"),
         (evolve(S3, environment={}), "needs --env-file"),
+        (evolve(S3, url="s3:https://shop.s3.amazonaws.com"), "use s3:https://s3.amazonaws.com/shop"),
+        (evolve(S3, environment={**S3.environment, "S3_BUCKET_LOOKUP": "canary"}), "must be auto, dns or path"),
         (evolve(S3, environment={**KEYS, "LD_PRELOAD": "canary"}), "cannot set LD_PRELOAD"),
         (evolve(S3, environment={**KEYS, "NO_PROXY": "canary\0"}), "printable"),
         (evolve(S3, ssh_key=SFTP.ssh_key), "only to SFTP"),
@@ -133,7 +177,7 @@ def test_bad_line_is_reported_by_number(line, error):
         (evolve(SFTP, known_hosts="\n"), "ssh-keyscan"),
         (evolve(SFTP, known_hosts=SFTP.ssh_key), "may not contain a private key"),
     ],
-    ids=range(14),
+    ids=range(16),
 )
 def test_invalid_connection_is_refused_without_quoting_a_value(connection, error):
     with pytest.raises(ValueError, match=error) as refusal:
