@@ -2,7 +2,8 @@
 
 Credentials and passwords reach restic only through its environment and private files, and never appear in an error.
 A canceled call stops restic before it returns, and restic never outlives the daemon. Each call removes the stale locks
-that would block it, but never a lock that a running restic may still hold.
+that would block it, but never a lock that a running restic may still hold. An exclusive lock blocks backups, so a call
+takes one only after the target has just deleted a shared one.
 """
 
 from __future__ import annotations
@@ -31,6 +32,8 @@ class ResticErrorKind(StrEnum):
     NO_REPOSITORY = "no-repository"
     WRONG_PASSWORD = "wrong-password"
     LOCKED = "locked"
+    LOCK_KEPT = "lock-kept"
+    """The target accepts locks, but does not delete them. Backups and restores still work."""
     INCOMPLETE = "incomplete"
     """Some files could not be read or restored."""
     DAMAGED = "damaged"
@@ -100,6 +103,22 @@ class Restic(Protocol):
         """Raise `ResticError` if restic is not installed. No process is started."""
         ...
 
+    async def read_version(self) -> tuple[int, ...]:
+        """Return restic's major and minor version, or () if they are unknown."""
+        ...
+
+    async def test_writing(self, access: RepositoryAccess) -> None:
+        """Write a shared lock and delete it again. Raises LOCK_KEPT if only the deletion fails."""
+        ...
+
+    async def change_password(self, access: RepositoryAccess) -> None:
+        """Make the repository open with `access.password`, and with none of `access.former_passwords`.
+
+        The call may be interrupted and repeated: one of these passwords always opens the repository. The keys of other
+        passwords are kept.
+        """
+        ...
+
     async def ensure_repository(self, access: RepositoryAccess) -> bool:
         """Open the repository, creating it if it does not exist. Return True if it was created.
 
@@ -164,7 +183,10 @@ class Restic(Protocol):
         ...
 
     async def remove_stale_locks(self, access: RepositoryAccess) -> None:
-        """Remove the locks of dead processes on this host, and all locks that have not been refreshed for 30 minutes."""
+        """Remove the locks of dead processes on this host, and all locks that have not been refreshed for 30 minutes.
+
+        It is not an error if the target does not delete them.
+        """
         ...
 
     async def forget(self, access: RepositoryAccess, snapshots: Sequence[str]) -> None:

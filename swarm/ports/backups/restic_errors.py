@@ -16,7 +16,7 @@ from urllib.parse import quote, unquote, urlsplit
 
 from attrs import define
 
-from swarm.model.backups.targets import RepositoryAccess
+from swarm.model.backups.targets import BUCKET_LOOKUP_VARIABLE, RepositoryAccess
 from swarm.ports.backups.restic import ResticError, ResticErrorKind
 
 ERROR_LENGTH_MAX = 400
@@ -32,22 +32,29 @@ REQUEST_RETRY_TIME_MAX_S = 60.0
 failing for this many seconds. restic 0.18 would retry for 15 minutes.
 """
 
+UNLOCK_ATTEMPTS_MAX = 3
+"""The number of failed attempts after which a lock counts as impossible to delete."""
 LOST_DATA_ATTEMPTS_MAX = 3
 """The number of attempts after which a file that is missing or too short counts as lost. restic 0.14 would retry each
 request for 45 seconds.
 """
 
-_PUBLIC_VARIABLES = ("AWS_DEFAULT_REGION", "NO_PROXY", "RESTIC_COMPRESSION", "RESTIC_PACK_SIZE")
+_PUBLIC_VARIABLES = ("AWS_DEFAULT_REGION", "NO_PROXY", "RESTIC_COMPRESSION", "RESTIC_PACK_SIZE", BUCKET_LOOKUP_VARIABLE)
 _TERMINAL_CODE = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
 _RETRY = re.compile(r"(?P<request>\w+\(.*?\)) returned error, retrying after \S+: (?P<cause>.*)")
 _RECOVERY = re.compile(r"(?P<request>\w+\(.*?\)) operation successful after")
-_REFUSAL = re.compile(r"Access Denied|signature we calculated|access key id|bucket does not exist|x509:", re.IGNORECASE)
+_REFUSAL = re.compile(
+    r"Access Denied|signature we calculated|access key id|bucket does not exist|x509:"
+    r"|(read-only file system|permission denied)$",
+    re.IGNORECASE,
+)
 """Matches the errors that are not retryable."""
 _NOISE = re.compile(r"Is there a repository|signal \w+ received|(s3|sftp):|/|github\.com/|main\.|runtime\.|Killed$")
 """Matches hints, the repository's location, the lines of a Go stack trace, and the shell's report of a signal."""
 _PREFIXES = re.compile(
     r"^(Fatal: |subprocess ssh: |unable to (open config file|save snapshot|create lock in backend): "
-    r"|(create key in|create|unable to open) repository at \S+( failed)?: |(client\.)?(Stat|PutObject|BucketExists): )+"
+    r"|(create key in|create|unable to open) repository at \S+( failed)?: "
+    r"|(client\.)?(Stat|PutObject|RemoveObject|BucketExists): )+"
 )
 _MISSING_REPOSITORY = re.compile(
     r"(repository does not exist: .*|unable to open config file: .*"
@@ -69,6 +76,9 @@ _DAMAGED_PACK = re.compile(
     r"pack ([0-9a-f]{64})(?:: unexpected file size| contains \d+ errors)|Pack ID does not match, want ([0-9a-f]{64})"
 )
 DAMAGED_SNAPSHOT = re.compile(r"<snapshot/(?P<id>\w+)>\)?: invalid data returned")
+_LOCK_REMOVAL = "Remove(<lock/"
+_UNLOCK_FAILURE = re.compile(r"error while unlocking: (?P<cause>.*)")
+_LOST_CONFIG = re.compile(r"repository already contains (keys|snapshots)$|^config or key \w+ is damaged")
 _SILENT_FAILURE = re.compile(r"could not load snapshots: |unable to remove ")
 """Matches the failures after which restic exits with code 0."""
 
@@ -95,6 +105,10 @@ class ErrorOutput:
         self.read_ssh_log: Callable[[], str] = str
         """A function that returns the errors of ssh, for an SFTP target."""
         self.should_give_up = False
+        self.lock_problem = ""
+        """The cause of the latest failure to delete a lock, unless a retry has succeeded."""
+        self.is_lock_stuck = False
+        """Whether further attempts to delete that lock are futile."""
         self.silent_failure = ""
         """A failure that restic reports only as a warning."""
 
@@ -106,7 +120,11 @@ class ErrorOutput:
             self._file_error = self._file_error or text
         elif retry := _RETRY.match(text):
             self._record_retry(retry["request"], retry["cause"], now)
+        elif failure := _UNLOCK_FAILURE.match(text) or (text.startswith(_LOCK_REMOVAL) and _FAILED_REQUEST.match(text)):
+            self.lock_problem = failure["cause"]
         elif recovery := _RECOVERY.match(text):
+            if text.startswith(_LOCK_REMOVAL):
+                self.lock_problem, self.is_lock_stuck = "", False
             self._requests.pop(recovery["request"], None)
             self.retry_cause = self.retry_cause if self._requests else ""
         elif text and not _NOISE.match(text):
@@ -115,7 +133,7 @@ class ErrorOutput:
                 self.silent_failure = text
 
     def _record_damage(self, text: str) -> None:
-        if _RETRY.match(text):
+        if _RETRY.match(text) or text.startswith(_LOCK_REMOVAL):
             return  # the next attempt may succeed
         if failed := _FAILED_REQUEST.match(text):
             self._has_failed_request = True
@@ -127,6 +145,10 @@ class ErrorOutput:
     def _record_retry(self, name: str, cause: str, now: float) -> None:
         request = self._requests.setdefault(name, _FailingRequest(now))
         request.attempts += 1
+        if name.startswith(_LOCK_REMOVAL):
+            self.lock_problem = cause
+            self.is_lock_stuck = request.attempts >= UNLOCK_ATTEMPTS_MAX or _REFUSAL.search(cause) is not None
+            return
         self.retry_cause = cause
         if _is_lost_data(name, cause):
             if is_futile := request.attempts >= LOST_DATA_ATTEMPTS_MAX:
@@ -147,6 +169,14 @@ class ErrorOutput:
             ResticErrorKind.NO_REPOSITORY if is_missing else ResticErrorKind.OTHER, self.retry_cause
         )
 
+    def build_lock_error(self) -> ResticError:
+        """Return the error for a process that has done its work, but has left a lock behind."""
+        if self._file_error:
+            return self.build_error(ResticErrorKind.INCOMPLETE, f"some files are incomplete: {self._file_error}")
+        cause = _PREFIXES.sub("", self.lock_problem).rstrip(".")
+        text = f"locks cannot be deleted ({cause}); the storage must allow deleting */locks/*"
+        return self.build_error(ResticErrorKind.LOCK_KEPT, text)
+
     def build_exit_error(self, status: int) -> ResticError:
         """Return the error for a process that has failed without being stopped by the daemon."""
         lines = [*self._first_lines, *self._last_lines]
@@ -160,6 +190,9 @@ class ErrorOutput:
         if locked := next((line for line in lines if "repository is already locked" in line), ""):
             hint = "the lock of a lost machine expires after 30 minutes"
             return self.build_error(ResticErrorKind.LOCKED, f"{locked.partition(' (UID')[0]}; {hint}")
+        if _LOST_CONFIG.search(fatal):
+            text = f"{self._access.path}/config is lost or damaged: put it back, or move {self._access.path} aside"
+            return self.build_error(ResticErrorKind.DAMAGED, f"{text} to start a new repository")
         if self._damage:
             return self._build_damage_error(self._damage)
         if self._file_error:
@@ -197,6 +230,12 @@ def parse_damaged_pack(line: str) -> str:
     return match[1] or match[2] if match else ""
 
 
+def parse_version(output: str) -> tuple[int, ...]:
+    """Return the major and minor version in the output of `restic version`, or ()."""
+    match = re.match(r"restic (\d{1,4})\.(\d{1,4})", output)
+    return tuple(map(int, match.groups())) if match else ()
+
+
 def _is_lost_data(request: str, cause: str) -> bool:
     # An error of the HTTP client quotes the URL, and says EOF if the server has closed the connection.
     return request.startswith("Load(<data/") and _LOST_DATA.search(cause) is not None and '"http' not in cause
@@ -221,7 +260,7 @@ def _decode_line(line: str) -> tuple[str, bool]:
 
 def redact(text: str, access: RepositoryAccess) -> str:
     """Return the text without the repository's password and the target's credentials, which a server may quote."""
-    secrets = {access.password, *access.connection.ssh_key.splitlines()}
+    secrets = {access.password, *access.former_passwords, *access.connection.ssh_key.splitlines()}
     for name, value in access.connection.environment.items():
         if name not in _PUBLIC_VARIABLES:
             secrets.add(value)

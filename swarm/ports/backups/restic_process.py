@@ -78,6 +78,8 @@ class ResticCommand:
     directory: Path = Path("/")
     input: bytes = field(default=b"", repr=False)
     takes_lock: bool = False
+    is_done: Callable[[], bool] | None = None
+    """For a command that holds no exclusive lock, a function that returns whether only the deletion of locks remains."""
     on_output: Callable[[bytes], None] = field(default=lambda data: None, repr=False)
     """A callback that receives the standard output in pieces."""
     on_written: Callable[[int], None] = lambda size_bytes: None
@@ -149,8 +151,15 @@ class ResticProcess:
             number = -status if status < 0 else status - _SIGNAL_STATUS_BASE
             hint = "; check whether the node ran out of memory" if number == signal.SIGKILL else ""
             raise ResticError(ResticErrorKind.KILLED, f"restic was ended by signal {number}{hint}")
+        if self._errors.lock_problem and self._is_done():
+            raise self._errors.build_lock_error()
         if status or self._errors.silent_failure:
             raise self._errors.build_exit_error(status)
+        if self._errors.lock_problem:  # restic exits with code 0 although its lock remains
+            raise self._errors.build_lock_error()
+
+    def _is_done(self) -> bool:
+        return self._command.is_done is not None and self._command.is_done()
 
     async def _supervise(self, stack: ExitStack) -> int:
         """Start the script, follow its output, and return its exit status."""
@@ -215,6 +224,9 @@ class ResticProcess:
         self._errors.add_line(text, trio.current_time())
         if self._errors.should_give_up:
             self._abort(self._errors.build_retry_error())
+        # restic also deletes a lock whenever it refreshes it, and a failure to do so need not end the command.
+        elif self._errors.is_lock_stuck and self._is_done():
+            self._abort(self._errors.build_lock_error())
 
     def _abort(self, error: ResticError) -> None:
         error.is_aborted = True

@@ -28,12 +28,12 @@ _PACK_BYTES_MAX = 2**32
 
 async def repair_repository(runner: ResticRunner, access: RepositoryAccess) -> None:
     """Make the index list exactly the data that can be read."""
-    can_salvage = await runner.read_version(access) >= SALVAGE_VERSION_MIN
+    can_salvage = await runner.read_version() >= SALVAGE_VERSION_MIN
     if can_salvage:
         # A truncated pack has lost its table of contents, so it can be salvaged only with the old index.
         await _salvage_packs(runner, access, await _find_damaged_packs(runner, access))
     rebuild = ["repair", "index"] if can_salvage else ["rebuild-index"]
-    await runner.run_with_lock(access, ResticCommand(rebuild, cache_option="--no-cache"))
+    await runner.run_exclusively(access, ResticCommand(rebuild, cache_option="--no-cache"))
     if packs := await _find_damaged_packs(runner, access, "--read-data"):
         await (_salvage_packs if can_salvage else _remove_packs_from_index)(runner, access, packs)
 
@@ -46,7 +46,7 @@ async def _find_damaged_packs(runner: ResticRunner, access: RepositoryAccess, *o
             packs.add(pack)
 
     try:
-        await runner.run_with_lock(access, ResticCommand(["check", *options], on_error_line=collect))
+        await runner.run_exclusively(access, ResticCommand(["check", *options], on_error_line=collect))
     except ResticError as error:
         if error.kind is not ResticErrorKind.DAMAGED or error.is_aborted:
             raise
@@ -57,7 +57,7 @@ async def _salvage_packs(runner: ResticRunner, access: RepositoryAccess, packs: 
     for start in range(0, len(packs), SALVAGED_PACKS_MAX):
         with runner.create_scratch_directory() as directory:
             arguments = ["repair", "packs", *packs[start : start + SALVAGED_PACKS_MAX]]
-            await runner.run_with_lock(access, ResticCommand(arguments, directory, cache_option="--no-cache"))
+            await runner.run_exclusively(access, ResticCommand(arguments, directory, cache_option="--no-cache"))
 
 
 async def _remove_packs_from_index(runner: ResticRunner, access: RepositoryAccess, packs: Sequence[str]) -> None:
@@ -74,7 +74,7 @@ async def _remove_packs_from_index(runner: ResticRunner, access: RepositoryAcces
             with path.open("wb") as file:
                 file.truncate(_PACK_BYTES_MAX)
         command = ResticCommand(["rebuild-index", "--read-all-packs"], cache_option=f"--cache-dir={cache}")
-        await runner.run_with_lock(access, command)
+        await runner.run_exclusively(access, command)
 
 
 async def find_damaged_snapshots(runner: ResticRunner, access: RepositoryAccess, snapshots: Sequence[str]) -> list[str]:

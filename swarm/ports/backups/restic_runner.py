@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -16,7 +17,7 @@ import trio
 from attrs import evolve
 
 from swarm.model.backups.connections import TargetKind, check_connection, get_target_kind
-from swarm.model.backups.targets import CLUSTER_REPOSITORY, RepositoryAccess, TargetConnection
+from swarm.model.backups.targets import BUCKET_LOOKUP_VARIABLE, CLUSTER_REPOSITORY, RepositoryAccess, TargetConnection
 from swarm.plan.conditions.disks import is_nearly_full
 from swarm.plan.volumes.disk_room import compute_room
 from swarm.ports import threads
@@ -26,7 +27,7 @@ from swarm.ports.backups.restic import (
     ResticErrorKind,
     build_unmounted_target_error,
 )
-from swarm.ports.backups.restic_errors import ErrorOutput
+from swarm.ports.backups.restic_errors import ErrorOutput, parse_version
 from swarm.ports.backups.restic_process import (
     UNLOCK_GRACE_S,
     ResticCommand,
@@ -40,6 +41,7 @@ from swarm.runtime.scope import run_shielded
 TEMPORARY_BYTES_MAX = 256 << 20
 """The space for the packs that restic assembles in temporary files: about 16 MiB for each upload and each of its packers."""
 MEMORY_DIRECTORY = Path("/dev/shm")
+VERSION_TIMEOUT_S = 10.0
 _INHERITED_VARIABLES = ("TMPDIR", "SSL_CERT_FILE", "SSL_CERT_DIR")
 _SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"
 _SSH_OPTIONS = (
@@ -64,8 +66,21 @@ class ResticRunner:
         _find_program(self._program, NOT_INSTALLED_MESSAGE)
 
     async def remove_stale_locks(self, access: RepositoryAccess) -> None:
-        """Run `restic unlock`."""
-        await self.run(access, ResticCommand(["unlock"]))
+        """Run `restic unlock`. Raises LOCK_KEPT if the target does not delete a lock."""
+        await self.run(access, ResticCommand(["unlock"], is_done=lambda: True))
+
+    async def test_writing(self, access: RepositoryAccess) -> None:
+        """Run a command that only takes a shared lock. Raises LOCK_KEPT if the lock remains."""
+        await self.run_with_lock(access, ResticCommand(["cat", "config"], is_done=lambda: True))
+
+    async def run_exclusively(self, access: RepositoryAccess, command: ResticCommand) -> None:
+        """Run a command that takes an exclusive lock, which would block all backups if it could not be deleted.
+
+        A shared lock is tried first. Even if the target only pretends to delete that one, the command is safe: restic
+        finds it, and takes no exclusive lock.
+        """
+        await self.test_writing(access)
+        await self.run_with_lock(access, command)
 
     @contextmanager
     def create_scratch_directory(self) -> Iterator[Path]:
@@ -79,10 +94,9 @@ class ResticRunner:
                 ResticErrorKind.OTHER, f"cannot write {self._cache_directory}: {error.strerror}"
             ) from None
 
-    async def read_version(self, access: RepositoryAccess) -> tuple[int, ...]:
-        """Return restic's major and minor version, or () if its output is not understood."""
-        match = re.match(rb"restic (\d+)\.(\d+)", await self.read(access, "version"))
-        return tuple(map(int, match.groups())) if match else ()
+    async def read_version(self) -> tuple[int, ...]:
+        """Return restic's major and minor version, or () if they are unknown."""
+        return await threads.run_sync(read_program_version, _find_program(self._program, NOT_INSTALLED_MESSAGE))
 
     async def read(self, access: RepositoryAccess, *arguments: str) -> bytes:
         """Run a command that does not write to the repository, and return its output."""
@@ -120,8 +134,9 @@ class ResticRunner:
             await self.run(access, evolve(command, takes_lock=True))
             should_unlock = location in self._possibly_locked
         except ResticError as error:
-            should_unlock = error.kind in (ResticErrorKind.KILLED, ResticErrorKind.DAMAGED)
-            if error.kind is ResticErrorKind.OTHER:
+            blocks_backups = error.kind is ResticErrorKind.LOCK_KEPT and command.is_done is None
+            should_unlock = blocks_backups or error.kind in (ResticErrorKind.KILLED, ResticErrorKind.DAMAGED)
+            if error.kind in (ResticErrorKind.OTHER, ResticErrorKind.LOCK_KEPT):
                 self._possibly_locked.add(location)
             raise
         finally:
@@ -129,6 +144,17 @@ class ResticRunner:
                 await run_shielded(try_unlock)
 
     async def run(self, access: RepositoryAccess, command: ResticCommand) -> None:
+        """Run a command with the repository's password, or else with a former one."""
+        for password in (access.password, *access.former_passwords):
+            try:
+                return await self._run_once(access, command, password)
+            except ResticError as error:
+                if error.kind is not ResticErrorKind.WRONG_PASSWORD:
+                    raise
+                refusal = error
+        raise refusal
+
+    async def _run_once(self, access: RepositoryAccess, command: ResticCommand, password: str) -> None:
         """Run restic once, with the options and environment that open the repository."""
         connection, errors = access.connection, ErrorOutput(access)
         program = _find_program(self._program, NOT_INSTALLED_MESSAGE)
@@ -146,7 +172,7 @@ class ResticRunner:
             "PATH": _get_search_path(),
             "TZ": "UTC",
             "RESTIC_REPOSITORY": f"{connection.url}/{access.path}",
-            "RESTIC_PASSWORD": access.password,
+            "RESTIC_PASSWORD": password,
             "RESTIC_PROGRESS_FPS": "1",
         }
         try:
@@ -201,6 +227,17 @@ def _choose_temporary_directory() -> dict[str, str]:
     return {}
 
 
+def read_program_version(path: str) -> tuple[int, ...]:
+    """Return the major and minor version of the restic at `path`, or () if they are unknown. Blocks."""
+    try:
+        result = subprocess.run(
+            [path, "version"], stdin=subprocess.DEVNULL, capture_output=True, timeout=VERSION_TIMEOUT_S, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired):
+        return ()
+    return parse_version(result.stdout.decode(errors="replace"))
+
+
 def _get_search_path() -> str:
     return f"{os.environ.get('PATH') or _SYSTEM_PATH}:{_SYSTEM_PATH}"
 
@@ -213,10 +250,12 @@ def _find_program(name: str, missing_message: str) -> str:
 
 def _build_connection_options(connection: TargetConnection, stack: ExitStack, errors: ErrorOutput) -> list[str]:
     """Return restic's options for a target. The files that they name exist until `stack` is closed."""
-    if connection.ca_certificate:
-        return [f"--cacert={create_private_file(stack, connection.ca_certificate.encode())}"]
     if get_target_kind(connection.url) is not TargetKind.SFTP:
-        return []
+        lookup, certificate = connection.environment.get(BUCKET_LOOKUP_VARIABLE), connection.ca_certificate.encode()
+        return [
+            *([f"--option=s3.bucket-lookup={lookup}"] if lookup else ()),
+            *([f"--cacert={create_private_file(stack, certificate)}"] if certificate else ()),
+        ]
     _find_program("ssh", "ssh is not installed: apt-get install openssh-client")
     # restic often exits before it has passed on ssh's messages, so ssh writes them to a file.
     log = create_private_file(stack, b"")

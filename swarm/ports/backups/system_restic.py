@@ -23,7 +23,7 @@ from attrs import evolve
 from swarm.model.backups.targets import RepositoryAccess
 from swarm.model.ids import Instant
 from swarm.model.volumes.disk_usage import DiskUsage
-from swarm.ports.backups import restic_repair
+from swarm.ports.backups import restic_keys, restic_repair
 from swarm.ports.backups.restic import (
     ENTRIES_TAG,
     RESTORE_SIZE_TAG,
@@ -63,6 +63,18 @@ class SystemRestic:
     def check_installed(self) -> None:
         """Look for restic in the PATH."""
         self._runner.check_installed()
+
+    async def read_version(self) -> tuple[int, ...]:
+        """Run `restic version`."""
+        return await self._runner.read_version()
+
+    async def test_writing(self, access: RepositoryAccess) -> None:
+        """Write a shared lock and delete it again."""
+        await self._runner.test_writing(access)
+
+    async def change_password(self, access: RepositoryAccess) -> None:
+        """Add a key for the password, then remove the keys of the former passwords."""
+        await restic_keys.change_password(self._runner, access)
 
     async def ensure_repository(self, access: RepositoryAccess) -> bool:
         """Open the repository, creating it if necessary. Only this method creates a directory target's first repository."""
@@ -116,7 +128,7 @@ class SystemRestic:
     async def measure_restore(self, access: RepositoryAccess, snapshot: str) -> DiskUsage:
         """Read the size from the snapshot's tag, or else let restic add up its files."""
         header, _ = await self._require_snapshot(access, snapshot)
-        keeps_holes = await self._keeps_holes(access)
+        keeps_holes = await self._keeps_holes()
         if match := _RESTORE_SIZE.fullmatch(header.tags.get(RESTORE_SIZE_TAG, "")):
             return DiskUsage(int(match[2 if keeps_holes else 1]), int(match[3]))
         # Both modes count hard links once. The first also counts the repeated chunks of a file, such as holes, once.
@@ -133,7 +145,7 @@ class SystemRestic:
         header, names = await self._require_snapshot(access, snapshot)
         size_bytes = int(size) if (size := header.tags.get(SIZE_TAG, "")).isdecimal() else 0
         on_bytes(0, size_bytes)
-        sparse = ["--sparse"] if await self._keeps_holes(access) else []
+        sparse = ["--sparse"] if await self._keeps_holes() else []
         command = ResticCommand(
             ["restore", "--no-lock", *sparse, f"--target={directory}", "--", snapshot],
             # restic 0.14 does not report the progress of a restore.
@@ -180,21 +192,25 @@ class SystemRestic:
 
     async def remove_stale_locks(self, access: RepositoryAccess) -> None:
         """Run `restic unlock`."""
-        await self._runner.remove_stale_locks(access)
+        try:
+            await self._runner.remove_stale_locks(access)
+        except ResticError as error:
+            if error.kind is not ResticErrorKind.LOCK_KEPT:
+                raise
 
     async def forget(self, access: RepositoryAccess, snapshots: Sequence[str]) -> None:
         """Remove snapshots."""
         if snapshots:
-            await self._runner.run_with_lock(access, ResticCommand(["forget", "--", *snapshots]))
+            await self._runner.run_exclusively(access, ResticCommand(["forget", "--", *snapshots]))
 
     async def prune(self, access: RepositoryAccess) -> None:
         """Run `restic prune`."""
-        await self._runner.run_with_lock(access, ResticCommand(["prune"]))
+        await self._runner.run_exclusively(access, ResticCommand(["prune"]))
 
     async def check(self, access: RepositoryAccess, sample_percent: int) -> None:
         """Run `restic check`, which does not use the cache."""
         sample = [f"--read-data-subset={sample_percent}%"] if sample_percent else []
-        await self._runner.run_with_lock(access, ResticCommand(["check", *sample]))
+        await self._runner.run_exclusively(access, ResticCommand(["check", *sample]))
 
     async def repair(self, access: RepositoryAccess) -> None:
         """Make the index list exactly the data that can be read."""
@@ -229,7 +245,7 @@ class SystemRestic:
         restored = count.restored
         if restored.inodes:
             all_tags[RESTORE_SIZE_TAG] = f"{restored.dense_bytes}/{restored.sparse_bytes}/{restored.inodes}"
-        is_sparse = restored.sparse_bytes < restored.dense_bytes and await self._keeps_holes(access)
+        is_sparse = restored.sparse_bytes < restored.dense_bytes and await self._keeps_holes()
         restore_size = DiskUsage(restored.sparse_bytes if is_sparse else restored.dense_bytes, restored.inodes)
         arguments = [
             *("backup", "--json", "--cleanup-cache", f"--host={SNAPSHOT_HOST}"),
@@ -237,16 +253,16 @@ class SystemRestic:
             *(f"--tag={key}={quote(value, _TAG_SAFE_CHARACTERS)}" for key, value in all_tags.items()),
             *source.arguments,
         ]
-        command = evolve(source, arguments=arguments, on_output=LineSplitter(handle_line).feed)
+        command = evolve(
+            source, arguments=arguments, on_output=LineSplitter(handle_line).feed, is_done=lambda: bool(summary)
+        )
         on_bytes(0, count.size_bytes)
         try:
-            await self._runner.run_with_lock(access, command)
+            await self._run_creating_repository(access, command)
         except ResticError as error:
-            if error.kind is not ResticErrorKind.NO_REPOSITORY:
+            # The snapshot is stored, and a shared lock does not block other backups.
+            if error.kind is not ResticErrorKind.LOCK_KEPT or not summary:
                 raise
-            await self._runner.require_mounted_target(access)
-            await self._runner.run(access, ResticCommand(["init"]))
-            await self._runner.run_with_lock(access, command)
         if not summary.get("snapshot_id"):
             raise ResticError(ResticErrorKind.OTHER, "restic did not report a snapshot")
         # restic only warns about a directory that has disappeared.
@@ -258,14 +274,24 @@ class SystemRestic:
             summary["snapshot_id"][:SNAPSHOT_ID_DIGITS], count.size_bytes, summary.get("data_added", 0), restore_size
         )
 
-    async def _keeps_holes(self, access: RepositoryAccess) -> bool:
-        return await self._runner.read_version(access) >= _SPARSE_RESTORE_VERSION_MIN
+    async def _keeps_holes(self) -> bool:
+        return await self._runner.read_version() >= _SPARSE_RESTORE_VERSION_MIN
 
     async def _require_snapshot(self, access: RepositoryAccess, snapshot: str) -> tuple[ResticSnapshot, list[str]]:
         found = await self._list_snapshots(access, snapshot)
         if not found:
             raise ResticError(ResticErrorKind.OTHER, f"backup {snapshot} is not in the repository")
         return found[0]
+
+    async def _run_creating_repository(self, access: RepositoryAccess, command: ResticCommand) -> None:
+        try:
+            await self._runner.run_with_lock(access, command)
+        except ResticError as error:
+            if error.kind is not ResticErrorKind.NO_REPOSITORY:
+                raise
+            await self._runner.require_mounted_target(access)
+            await self._runner.run(access, ResticCommand(["init"]))
+            await self._runner.run_with_lock(access, command)
 
     async def _list_snapshots(self, access: RepositoryAccess, *ids: str) -> list[tuple[ResticSnapshot, list[str]]]:
         """Return the given snapshots, or all if none is given, each with the names of its top-level entries."""

@@ -100,6 +100,8 @@ class ResticCall:
     ended_at: float | None = None
     """The time on trio's clock at which the process ended, or None while it runs."""
     is_killed: bool = False
+    forgotten: tuple[str, ...] = ()
+    """The IDs of the snapshots that the call has removed."""
 
     @property
     def is_running(self) -> bool:
@@ -134,6 +136,12 @@ class MemoryRepository:
     """The data that the index lists, but that cannot be decrypted. A check notices only if its sample includes it."""
     unindexed_blobs: set[bytes] = field(factory=set, repr=False)
     """The lost data that a repair has removed from the index. The next backup that has it uploads it again."""
+    other_passwords: list[str] = field(factory=list, repr=False)
+    """The passwords of the keys that the repository has besides that of `password`."""
+
+    @property
+    def passwords(self) -> list[str]:
+        return [self.password, *self.other_passwords]
 
     def lose_pack(self, snapshot: str) -> None:
         """Delete the data of a snapshot's files, which other snapshots may share."""
@@ -167,6 +175,8 @@ class MemoryTarget:
     """The extra duration of each transfer."""
     refuses_credentials: bool = False
     refuses_passwords: bool = False
+    refuses_writes: bool = False
+    refuses_deletions: bool = False
     required_environment: Mapping[str, str] = field(factory=dict, repr=False)
     """The credentials that a connection must have."""
 
@@ -207,11 +217,12 @@ class ResticHost:
     storage: BackupStorage = field(factory=BackupStorage)
     directories: Directories = field(factory=MemoryDirectories)
     is_installed: bool = True
+    version: tuple[int, ...] = (0, 18)
     unreadable_backups: int = 0
     """The number of upcoming backups that cannot read a file. As with exit code 3, each saves a partial snapshot."""
 
 
-WRITING_METHODS = frozenset({"back_up", "back_up_bytes", "forget", "prune", "check", "repair"})
+WRITING_METHODS = frozenset({"back_up", "back_up_bytes", "forget", "prune", "check", "repair", "change_password"})
 """The methods that lock the repository."""
 
 
@@ -227,6 +238,25 @@ class MemoryRestic:
     def check_installed(self) -> None:
         if not self._host.is_installed:
             raise ResticError(ResticErrorKind.NOT_INSTALLED, NOT_INSTALLED_MESSAGE)
+
+    async def read_version(self) -> tuple[int, ...]:
+        await trio.lowlevel.checkpoint()
+        self.check_installed()
+        return self._host.version
+
+    async def test_writing(self, access: RepositoryAccess) -> None:
+        async with self._open("test_writing", access) as (call, repository):
+            self._lock(repository, call, is_exclusive=False)
+            self._require_deletions(call)
+
+    async def change_password(self, access: RepositoryAccess) -> None:
+        async with self._open("change_password", access) as (call, repository):
+            if access.password not in repository.passwords:
+                repository.other_passwords.append(access.password)
+            await self._transfer(call)
+            kept = [password for password in repository.passwords if password not in access.former_passwords]
+            repository.password, *repository.other_passwords = kept
+            await self._wait(call, 0.1)
 
     async def ensure_repository(self, access: RepositoryAccess) -> bool:
         is_new = self._storage.find_repository(access.connection.url, access.path) is None
@@ -317,8 +347,7 @@ class MemoryRestic:
             return
         async with self._open("forget", access) as (call, repository):
             await self._transfer(call)
-            for snapshot in snapshots:
-                repository.snapshots.pop(snapshot, None)
+            call.forgotten = tuple([id for id in snapshots if repository.snapshots.pop(id, None) is not None])
             await self._wait(call, 0.1)
 
     async def prune(self, access: RepositoryAccess) -> None:
@@ -362,6 +391,8 @@ class MemoryRestic:
             await self._wait(call, self._storage.entropy.uniform(*STEP_DURATION_RANGE_S))
             repository = self._open_repository(method, access, may_create=may_create)
             if method in WRITING_METHODS:
+                if not may_create:
+                    self._require_deletions(call)
                 self._lock(repository, call, is_exclusive=not may_create)
             yield call, repository
         finally:
@@ -384,6 +415,7 @@ class MemoryRestic:
         if (
             target.refuses_credentials
             or not target.required_environment.items() <= access.connection.environment.items()
+            or (target.refuses_writes and method in (*WRITING_METHODS, "ensure_repository", "test_writing"))
         ):
             raise ResticError(ResticErrorKind.OTHER, "Access Denied")
         is_unmounted = url.startswith("/") and CLUSTER_REPOSITORY not in target.repositories
@@ -394,9 +426,13 @@ class MemoryRestic:
                 raise ResticError(ResticErrorKind.NO_REPOSITORY, f"there is no repository at {url}/{access.path}")
             target.repositories[access.path] = MemoryRepository(access.password)
         repository = target.repositories[access.path]
-        if target.refuses_passwords or repository.password != access.password:
+        if target.refuses_passwords or {*repository.passwords}.isdisjoint([access.password, *access.former_passwords]):
             raise ResticError(ResticErrorKind.WRONG_PASSWORD, "wrong password or no key found")
         return repository
+
+    def _require_deletions(self, call: ResticCall) -> None:
+        if self._storage.get_target(call.url).refuses_deletions:
+            raise ResticError(ResticErrorKind.LOCK_KEPT, "locks cannot be deleted (Access Denied)")
 
     def _lock(self, repository: MemoryRepository, call: ResticCall, *, is_exclusive: bool) -> None:
         if any(is_exclusive or lock.is_exclusive for lock in repository.locks):

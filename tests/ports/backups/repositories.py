@@ -6,6 +6,7 @@ import base64
 import hashlib
 import json
 import os
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -38,24 +39,19 @@ def probe_io_counters() -> str:
     return "" if Path("/proc/self/io").exists() else "the kernel does not count the I/O of processes"
 
 
-def create_repository(target: Path, path: str = CLUSTER_REPOSITORY) -> RepositoryAccess:
+def create_repository(
+    target: Path, path: str = CLUSTER_REPOSITORY, other_passwords: Sequence[str] = ()
+) -> RepositoryAccess:
     """Write an empty repository into a directory target.
 
     `restic init` chooses a key derivation that adds about 0.7 s to every command. This key costs nothing. The format is
     described in restic's `design.rst`.
     """
-    root, master_key, salt = target / path, os.urandom(64), os.urandom(64)
+    root, master_key = target / path, os.urandom(64)
     for name in ("data", "index", "keys", "locks", "snapshots"):
         (root / name).mkdir(parents=True)
-    user_key = hashlib.scrypt(PASSWORD.encode(), salt=salt, dklen=64, n=2, r=1, p=1)
-    master = {
-        "encrypt": _encode(master_key[:32]),
-        "mac": {"k": _encode(master_key[32:48]), "r": _encode(master_key[48:])},
-    }
-    key = json.dumps(
-        {"kdf": "scrypt", **_SCRYPT_COST, "salt": _encode(salt), "data": _encode(_encrypt(user_key, master))}
-    )
-    (root / "keys" / hashlib.sha256(key.encode()).hexdigest()).write_text(key)
+    for password in (PASSWORD, *other_passwords):
+        _write_key(root, master_key, password)
     config = {"version": 2, "id": os.urandom(32).hex(), "chunker_polynomial": "25b468838dcb75"}
     (root / "config").write_bytes(_encrypt(master_key, config))
     return RepositoryAccess(TargetConnection(str(target)), path, PASSWORD)
@@ -64,6 +60,19 @@ def create_repository(target: Path, path: str = CLUSTER_REPOSITORY) -> Repositor
 def find_largest_file(directory: Path) -> Path:
     """Return the largest file below a directory. In a repository, this is a pack with the content of files."""
     return max((path for path in directory.rglob("*") if path.is_file()), key=lambda path: path.stat().st_size)
+
+
+def _write_key(root: Path, master_key: bytes, password: str) -> None:
+    salt = os.urandom(64)
+    user_key = hashlib.scrypt(password.encode(), salt=salt, dklen=64, n=2, r=1, p=1)
+    master = {
+        "encrypt": _encode(master_key[:32]),
+        "mac": {"k": _encode(master_key[32:48]), "r": _encode(master_key[48:])},
+    }
+    key = json.dumps(
+        {"kdf": "scrypt", **_SCRYPT_COST, "salt": _encode(salt), "data": _encode(_encrypt(user_key, master))}
+    )
+    (root / "keys" / hashlib.sha256(key.encode()).hexdigest()).write_text(key)
 
 
 def _encode(data: bytes) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import shutil
 import subprocess
@@ -21,11 +22,13 @@ from tests.ports.backups.repositories import (
     PASSWORD,
     PROGRAMS,
     create_repository,
+    find_largest_file,
     ignore_progress,
     probe_io_counters,
     write_program,
 )
-from tests.ports.backups.s3 import S3Server, run_s3_server
+from tests.ports.backups.s3 import S3_PORT, S3Server, run_s3_server
+from tests.ports.backups.s3_proxy import PROXY_PORT, S3Proxy, run_s3_proxy
 from tests.ports.spaces import Space, new_space
 
 pytestmark = pytest.mark.needs("netns")
@@ -90,6 +93,79 @@ async def test_s3_server_that_is_down_frozen_or_refuses_gives_its_reason(
 async def test_first_backup_to_s3_creates_repository(program: str, s3: S3Server, tmp_path: Path) -> None:
     access = RepositoryAccess(s3.build_connection("bucket"), f"volumes/{tmp_path.name}", PASSWORD)
     await check_round_trip(SystemRestic(tmp_path / "cache", program), access, tmp_path)
+
+
+@pytest.fixture
+def proxy(space: Space, tmp_path: Path) -> Iterator[S3Proxy]:
+    with run_s3_proxy(tmp_path, space.inside, S3_PORT) as running:
+        yield running
+
+
+def upload_target(space: Space, s3: S3Server, root: Path) -> RepositoryAccess:
+    """Copy a directory target to S3, and return the access to the copy through the proxy."""
+    login = ("--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{s3.access_key}:{s3.secret_key}")
+    curl = (*space.inside, "curl", "-sS", "--noproxy", "*", *login, "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD")
+    bucket = s3.build_url("bucket").removeprefix("s3:")
+    subprocess.run([*curl, "-X", "PUT", bucket], check=True, capture_output=True)  # it may exist
+    for file in filter(Path.is_file, root.rglob("*")):
+        subprocess.run([*curl, "--fail", "-T", file, f"{bucket}/{file.relative_to(root.parent.parent)}"], check=True)
+    url = f"s3:http://127.0.0.1:{PROXY_PORT}/bucket/{root.parent.name}/{root.name}"
+    return RepositoryAccess(TargetConnection(url, s3.environment), "cluster", PASSWORD)
+
+
+@pytest.mark.needs("seaweedfs", "curl")
+async def test_storage_that_keeps_locks_fails_only_maintenance(
+    program: str, space: Space, s3: S3Server, proxy: S3Proxy, tmp_path: Path
+) -> None:
+    create_repository(tmp_path / "target")
+    restic, access = SystemRestic(tmp_path / "cache", program), upload_target(space, s3, tmp_path / "target")
+    proxy.refuse(DELETE=403)
+
+    assert "must allow deleting" in await expect_error(restic.check(access, 0), ResticErrorKind.LOCK_KEPT)
+    await check_round_trip(restic, access, tmp_path)
+
+    proxy.refuse(PUT=403)
+    assert "Access Denied" in await expect_error(restic.test_writing(access))
+    proxy.refuse()
+    await restic.check(access, 0)
+
+
+@pytest.mark.needs("seaweedfs", "curl")
+async def test_lost_and_corrupted_packs_on_s3_are_repaired(
+    program: str, space: Space, s3: S3Server, proxy: S3Proxy, tmp_path: Path
+) -> None:
+    restic, root, source = SystemRestic(tmp_path / "cache", program), tmp_path / "target", tmp_path / "db"
+    local, packs = create_repository(root), []
+    source.mkdir()
+    for size_bytes in (50_000, 100_000):
+        (source / str(size_bytes)).write_bytes(os.urandom(size_bytes))
+        await restic.back_up(local, {"db": source}, AT, {}, ignore_progress)
+        packs.append(find_largest_file(root))
+    packs[0].unlink()
+    content = packs[1].read_bytes()
+    packs[1].unlink()
+    packs[1].write_bytes(bytes(100) + content[100:])
+    access = upload_target(space, s3, root)
+    await expect_error(restic.check(access, 100), ResticErrorKind.DAMAGED)
+
+    await restic.repair(access)
+    assert len(await restic.list_damaged_snapshots(access)) == 2
+    await restic.back_up(access, {"db": source}, AT, {}, ignore_progress, reread=True)
+
+    await restic.check(access, 100)
+
+
+@pytest.mark.needs("seaweedfs")
+async def test_bucket_lookup_puts_bucket_in_host_name(
+    program: str, s3: S3Server, proxy: S3Proxy, tmp_path: Path
+) -> None:
+    variables = {**s3.environment, "S3_BUCKET_LOOKUP": "dns", "HTTP_PROXY": f"http://127.0.0.1:{PROXY_PORT}"}
+    connection = TargetConnection("s3:http://storage.test/shop", {**variables, "AWS_DEFAULT_REGION": "us-east-1"})
+    proxy.refuse(GET=403, HEAD=403)
+    await expect_error(
+        SystemRestic(tmp_path / "cache", program).list_snapshots(RepositoryAccess(connection, "cluster", PASSWORD))
+    )
+    assert proxy.list_hosts() == {"shop.storage.test"}
 
 
 def generate_ssh_key(path: Path) -> str:

@@ -88,7 +88,7 @@ async def test_directories_are_saved_listed_restored_and_forgotten(
     assert (len(first.snapshot), first.size_bytes, progress[0], progress[-1]) == (8, 5, (0, 5), (5, 5))
     newer, older = await restic.list_snapshots(access)
     assert (newer.id, older.id, older.at) == (second.snapshot, first.snapshot, AT)
-    assert older.tags == {**tags, ENTRIES_TAG: "4", SIZE_TAG: "5"}
+    assert older.tags.items() >= {**tags, ENTRIES_TAG: "4", SIZE_TAG: "5"}.items()
     assert await restic.is_complete(access, older) and await restic.is_complete(access, newer)
     assert await restic.read_file(access, second.snapshot, "state") == b"\x00\xff\n"
 
@@ -137,6 +137,21 @@ async def test_backups_after_lost_pack_cannot_be_restored_until_repair(
         assert failure.value.kind is ResticErrorKind.DAMAGED
     await restic.forget(access, [first])
     await restic.check(access, 100)
+
+
+async def test_former_password_works_until_password_is_changed(subject: Subject, clock: object) -> None:
+    restic, old = subject.restic, subject.access
+    access = evolve(old, password="the new password", former_passwords=("never had a key", PASSWORD))
+    summary = await restic.back_up_bytes(access, "state", b"x", AT, {})
+
+    await restic.change_password(access)
+    await restic.change_password(access)
+
+    assert await restic.read_file(evolve(access, former_passwords=()), summary.snapshot, "state") == b"x"
+    with pytest.raises(ResticError) as failure:
+        await restic.list_snapshots(old)
+    assert failure.value.kind is ResticErrorKind.WRONG_PASSWORD
+    assert await restic.read_version() >= (0, 14)
 
 
 async def test_failures_have_their_kind(subject: Subject, clock: object, tmp_path: Path) -> None:

@@ -68,6 +68,15 @@ def test_failed_download_is_not_damage() -> None:
     assert not parse(retry.format("unexpected EOF")).should_give_up
 
 
+def test_lock_that_is_not_deleted_is_noticed_without_stopping_the_command() -> None:
+    failure = "Remove(<lock/1f0c6a9e22>) returned error, retrying after 1s: client.RemoveObject: The object is locked."
+    assert not parse(*[failure] * 2).is_lock_stuck
+    assert not parse(*[failure] * 3, "Remove(<lock/1f0c6a9e22>) operation successful after 3 retries").lock_problem
+    output = parse(*[failure] * 10, interval_s=60)
+    assert output.is_lock_stuck and not output.should_give_up
+    assert str(output.build_lock_error()).startswith("locks cannot be deleted (The object is locked)")
+
+
 def test_file_name_does_not_decide_kind_of_error() -> None:
     line = '{"message_type":"error","error":{"Op":"open","Err":13},"item":"db/repository is already locked"}'
     error = parse(line).build_exit_error(3)

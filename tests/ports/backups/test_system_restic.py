@@ -59,9 +59,9 @@ class Bench:
             file.truncate(ENDLESS_FILE_BYTES)
 
     def list_starts(self) -> list[tuple[int, str]]:
-        """Return the process ID and the arguments of each start of restic."""
+        """Return the process ID and the arguments of each start of restic that opens the repository."""
         lines = (line.partition(" ") for line in (self.root / "starts").read_text().splitlines())
-        return [(int(pid), arguments) for pid, _, arguments in lines]
+        return [(int(pid), arguments) for pid, _, arguments in lines if arguments != "version"]
 
     def list_locks(self) -> list[str]:
         return [name for name in os.listdir(self.root / "target" / "cluster" / "locks") if "tmp" not in name]
@@ -209,6 +209,26 @@ async def test_corrupted_snapshot_file_does_not_stop_backups_and_check_names_it(
         await bench.restic.check(bench.access, 0)
 
 
+async def test_interrupted_password_change_is_finished_and_keeps_other_keys(bench: Bench) -> None:
+    old = create_repository(bench.root / "other", other_passwords=["new password", "own password", PASSWORD])
+    access = evolve(old, password="new password", former_passwords=(PASSWORD,))
+
+    await bench.restic.change_password(access)
+
+    assert len(os.listdir(bench.root / "other" / "cluster" / "keys")) == 2
+    for password in ("new password", "own password"):
+        assert await bench.restic.list_snapshots(evolve(old, password=password)) == []
+
+
+async def test_lost_config_is_reported_as_damage(bench: Bench) -> None:
+    access = create_repository(bench.root / "target", "images")
+    await bench.restic.back_up_bytes(access, "image", b"x", AT, {})
+    (bench.root / "target" / "images" / "config").unlink()
+    with pytest.raises(ResticError) as failure:
+        await bench.restic.back_up_bytes(access, "image", b"x", AT, {})
+    assert failure.value.kind is ResticErrorKind.DAMAGED
+
+
 async def test_lock_of_running_backup_is_kept_and_canceling_removes_it(bench: Bench) -> None:
     bench.make_backups_endless()
     async with trio.open_nursery() as nursery:
@@ -324,7 +344,7 @@ async def test_credentials_are_in_no_command_line_or_error(
     with pytest.raises(ResticError, match=r"refused \[redacted\]") as failure:
         await restic.prune(RepositoryAccess(connection, "cluster", "canary-password"))
     arguments = (tmp_path / "arguments").read_text()
-    assert "prune" in arguments and "canary" not in f"{arguments} {failure.value!r}"
+    assert "--cache-dir" in arguments and "canary" not in f"{arguments} {failure.value!r}"
 
 
 async def test_lock_left_by_target_outage_is_removed_after_next_backup(bench: Bench) -> None:
