@@ -196,6 +196,21 @@ def test_entry_that_becomes_a_link_after_its_lstat_is_not_followed(
     assert (receiver.root / what).is_symlink() and str(tmp_path).encode() + b"{" not in b"".join(chunks)
 
 
+def test_unchanged_file_that_is_renamed_during_the_scan_is_copied_under_both_names(
+    pair: Pair, flushes: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The line that keeps the old name comes last, so the receiver must not be told to rename the file."""
+    sender, receiver = pair
+    create_files(sender.root, 2)
+    copy(*pair)
+    monkeypatch.setattr(tree_copy, "ENTRIES_PER_CHUNK_MAX", 3)
+    chunks = sender.generate_chunks(receiver.number)
+    first = next(chunks)  # the root, the directory `0` and its file
+    (sender.root / "0/file-0").rename(sender.root / "1/moved")
+    receive(receiver, iter([first, *chunks]))
+    assert (receiver.root / "0/file-0").read_text() == (receiver.root / "1/moved").read_text() == "0"
+
+
 def test_metadata_of_an_unchanged_file_is_repaired_on_the_receiver(pair: Pair, flushes: list[str]) -> None:
     create_files(pair[0].root, 2)
     copy(*pair)
