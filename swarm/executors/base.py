@@ -20,6 +20,7 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.addresses.subnets import NETWORK_PLUGIN as NETWORK_PLUGIN
 from swarm.model.addresses.subnets import NodeNetwork
+from swarm.model.backups.verification import StartReport, VerificationTask
 from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.logs import LineEnd as LineEnd
 from swarm.model.logs import LogOptions as LogOptions
@@ -76,6 +77,8 @@ class Workload:
     """Set for a one-off task. `expand_workload` applies these overrides to the spec. They are guaranteed to be the
     client's only for a controller that prepares or starts the task.
     """
+    verification: VerificationTask | None = field(default=None, kw_only=True)
+    """Set for a one-off task that verifies a backup. Its spec is already isolated."""
 
     @property
     def name(self) -> str:
@@ -113,6 +116,8 @@ class Running:
     """
     image_volumes: tuple[str, ...] = ()
     """The mount points of anonymous volumes that the image declares and that no mount in the spec covers."""
+    start_report: StartReport | None = None
+    """The observations of a verification's task. The agent sets this field, not the executor."""
 
 
 OUT_OF_MEMORY = "the task was killed because it exceeded its memory limit or the host ran out of memory"
@@ -127,6 +132,8 @@ class Exit:
 
     code: int | None
     detail: str = ""
+    is_out_of_memory: bool = field(default=False, eq=False, kw_only=True)
+    """Whether the executor knows that the kernel killed the workload for lack of memory. `detail` says so too."""
 
 
 class ExecutorError(Exception):

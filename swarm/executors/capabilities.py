@@ -14,6 +14,7 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.addresses.subnets import NodeNetwork
+from swarm.model.backups.verification import VolumeSurvey
 from swarm.model.ids import ClusterId, NodeId, TaskId
 from swarm.model.specs import NodeDescription
 
@@ -269,4 +270,17 @@ class Networking(Protocol):
         """Return the numbers of the networks that this node is connected to. The agent disconnects the node from any
         network that no local task uses.
         """
+        ...
+
+
+@runtime_checkable
+class SupportsSurvey(Protocol):
+    """A controller whose task can verify a backup. The methods need a started task, and raise `ExecutorError`."""
+
+    async def has_health_check(self) -> bool:
+        """Return whether the task has a health check, from either its spec or its image."""
+        ...
+
+    async def survey_volumes(self) -> tuple[VolumeSurvey, ...]:
+        """Return the content of each volume that the task can write to, including anonymous ones."""
         ...

@@ -168,6 +168,8 @@ class Feature(IntEnum):
     """
     PROXY_PROTOCOL = 13
     """The PROXY protocol from trusted proxies, whose connections an older proxy would refuse."""
+    VERIFICATION = 13
+    """Verifications of backups, and their schedules. An older node would run such a task on the live volumes."""
     DETACHED_RUNS = 13
     """One-off tasks without a client, which an older node would stop."""
     BACKUP_ORIGINS = 13

@@ -20,6 +20,7 @@ from swarm.model.audit import AuditPage
 from swarm.model.backups.operations import BackupOperation
 from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.backups.targets import BackupTarget
+from swarm.model.backups.verification import StartReport
 from swarm.model.certificates import AcmeAccount, AcmeRateBucket, HostCertificate
 from swarm.model.cluster import Cluster as Cluster
 from swarm.model.cluster import JoinTokens as JoinTokens
@@ -140,6 +141,8 @@ class TaskStatus:
     """Whether `error` is the reason why the node is waiting for one of the task's volumes."""
     readiness: Shown[Readiness | None] = field(default=None, metadata=ungated("a running task then counts as ready"))
     """The state of the task's routed ports. None if it has none, or if its node has not checked them."""
+    start_report: Withheld[StartReport | None] = field(default=None, metadata=since(Feature.VERIFICATION))
+    """For the task of a verification, what its node has observed once the task had started or failed to."""
 
     @property
     def is_unready(self) -> bool:
@@ -217,6 +220,11 @@ class Task:
     def is_live(self) -> bool:
         """Whether the task is meant to run, or to run to completion."""
         return self.desired <= TaskState.COMPLETE
+
+    @property
+    def is_verification(self) -> bool:
+        """Whether the task verifies a backup. It then has neither the volumes nor the networks of its revision."""
+        return self.one_off is not None and self.one_off.verification is not None
 
     @property
     def is_on_node(self) -> bool:

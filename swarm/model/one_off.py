@@ -12,12 +12,14 @@ from __future__ import annotations
 from attrs import evolve, field
 
 from swarm.classes import frozen
+from swarm.model.backups.verification import VerificationTask
 from swarm.model.features import Feature, Reader, class_since, since
 from swarm.model.ids import NodeId
 from swarm.model.restrictions import Unrestricted
+from swarm.model.sandbox import build_sandbox_spec
 from swarm.model.specs import ContainerSpec, HealthCheck, LogDriver, ProcessSpec, Replicated, ServiceSpec
 from swarm.model.union_tags import union_tag
-from swarm.model.visibility import Redacted, Shown
+from swarm.model.visibility import Redacted, Shown, Withheld
 
 ONE_OFF_NAME_SUFFIX = "run"
 """The text that replaces the slot number in a one-off task's name, as in `web.run`."""
@@ -46,10 +48,16 @@ class OneOff:
     """The number of times that the client's manager has renewed the task's lease. See `plan/one_off.py`."""
     is_detached: Shown[bool] = field(default=False, metadata=since(Feature.DETACHED_RUNS, needs=Reader.NODE))
     """Whether the task outlives its client once it has started. Its output is logged, and its record is kept."""
+    verification: Withheld[VerificationTask | None] = field(
+        default=None, metadata=since(Feature.VERIFICATION, needs=Reader.NODE)
+    )
+    """Set if the task verifies a backup. It has no client, and the `verifications` planner removes it."""
 
     @property
     def feature(self) -> Feature:
         """The feature that the managers and the task's node must support."""
+        if self.verification is not None:
+            return Feature.VERIFICATION
         return Feature.DETACHED_RUNS if self.is_detached else Feature.ONE_OFF_TASKS
 
 
@@ -77,8 +85,13 @@ class OneOffSpec:
     """Whether the client leaves once the task has started. Such a task has no input and no terminal."""
 
 
-def build_one_off_spec(spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec of a service's one-off tasks: no published ports, health check, dependencies or replica limit."""
+def build_one_off_spec(spec: ServiceSpec, one_off: OneOff | None = None) -> ServiceSpec:
+    """Return the spec of a service's one-off tasks: no published ports, health check, dependencies or replica limit.
+
+    The task of a verification gets an isolated spec instead.
+    """
+    if one_off is not None and one_off.verification is not None:
+        return build_sandbox_spec(spec, one_off.verification)
     runtime = spec.task.runtime
     if isinstance(runtime, ContainerSpec | ProcessSpec):
         grace_s = runtime.stop_grace_s and min(runtime.stop_grace_s, ONE_OFF_STOP_GRACE_S_MAX)

@@ -81,6 +81,7 @@ class VolumeBackup:
     keep: Retention | None = None
     may_create: bool = True
     """Whether to accept a volume that does not exist yet."""
+    verify: str | None = field(default=None, metadata=since(Feature.VERIFICATION))
 
 
 @frozen

@@ -93,7 +93,11 @@ class OneOffPlanner:
             seen = task.one_off.renewals, is_running
             since = min(lease[1], now) if lease is not None and lease[0] == seen else now
             memory.leases[id] = seen, since
-            if is_finished_detached_task(task):
+            if task.one_off.verification is not None:
+                # The `verifications` planner removes it, unless the operation is gone, as after a restore of the cluster.
+                is_orphan = view.backups.get_operation(task.one_off.verification.operation_id) is None
+                wake[id] = now if is_orphan else Instant(now + ONE_OFF_LEASE_S)
+            elif is_finished_detached_task(task):
                 wake[id] = Instant(_get_end_time(task) + DETACHED_RECORD_RETENTION_S)
                 services_with_records[task.service_id] = None
             elif not is_running:

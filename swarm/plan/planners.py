@@ -9,6 +9,7 @@ from swarm.plan.backups.image_planner import ImageBackupsPlanner
 from swarm.plan.backups.planner import BackupsPlanner
 from swarm.plan.backups.recovery_planner import RecoveryPlanner
 from swarm.plan.backups.restore_planner import RestoresPlanner
+from swarm.plan.backups.verification_planner import VerificationsPlanner
 from swarm.plan.base import Planner
 from swarm.plan.cron.planner import RunsPlanner
 from swarm.plan.nodes.numbers import NodeNumbersPlanner
@@ -52,6 +53,7 @@ PLANNERS: tuple[Callable[[], Planner[Any]], ...] = (
     StrandedSidecarPlanner,
     BackupsPlanner,
     RestoresPlanner,
+    VerificationsPlanner,
     ImageBackupsPlanner,
     RecoveryPlanner,
 )

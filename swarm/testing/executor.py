@@ -29,6 +29,7 @@ from swarm.executors.base import (
 )
 from swarm.executors.exec import ExecSpec, FileCopySpec, FileStat
 from swarm.executors.template import expand_workload
+from swarm.model.backups.verification import VolumeSurvey
 from swarm.model.ids import TaskId
 from swarm.model.objects import PortStatus
 from swarm.model.specs import NANO_CPUS_PER_CORE, STOP_GRACE_S, NodeDescription, Platform, Resources
@@ -80,6 +81,7 @@ class SimulatedMachine:
     """The database at each path that a server has mounted, with the trio time of its creation. See `sim/writers.py`."""
     read_volume: Callable[[str], DirectoryContent] | None = field(default=None, kw_only=True)
     """A function that returns a volume's content, if the host has a volume disk. It overrides `databases`."""
+    survey_volume: Callable[[str], VolumeSurvey] | None = field(default=None, kw_only=True)
 
     def task(self, workload: Workload) -> SimulatedTask:
         """Return the task for this workload, creating it if necessary."""
@@ -157,7 +159,7 @@ class SimulatedController:
         )
         if task.started_at is None:
             self._start_task(task)
-        if _has_health_check(self._workload):
+        if has_health_check(self._workload):
             exit = await self._wait_for_exit(task, task.script.healthy_s)
             if exit is not None and exit.code != 0:
                 raise TaskExited(f"the task exited with exit code {exit.code} before it was healthy", exit)
@@ -174,7 +176,7 @@ class SimulatedController:
         if task is None:
             await trio.lowlevel.checkpoint()
             return Exit(None, "the task was never started")
-        if task.script.unhealthy_s is not None and task.started_at is not None and _has_health_check(self._workload):
+        if task.script.unhealthy_s is not None and task.started_at is not None and has_health_check(self._workload):
             if (exit := await self._wait_for_exit(task, task.script.unhealthy_s)) is not None:
                 return exit
             raise TaskExited("health check failed: simulated failure from the task script", await self.shutdown())
@@ -275,7 +277,8 @@ class SimulatedController:
         self._machine.on_start(self._machine, task)
 
 
-def _has_health_check(workload: Workload) -> bool:
+def has_health_check(workload: Workload) -> bool:
+    """Return whether the spec has a health check. Simulated images have none."""
     health = getattr(workload.spec.task.runtime, "health", None)
     return health is not None and health.test[:1] != ("NONE",)
 

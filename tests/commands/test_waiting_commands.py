@@ -147,6 +147,7 @@ WAITS = {
         "PruneDirectories",
     ),
     "volume restore x --yes": BACKUP,
+    "volume verify x": BACKUP,
 }
 WITHOUT_TIMEOUT = ("drill", "recover")
 

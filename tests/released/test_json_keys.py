@@ -182,6 +182,8 @@ volume prune 0123456789ab --yes
 volume prune x --yes --detach
 volume restore x --cancel
 volume restore x --yes
+volume verify x
+volume verify x --cancel
 volume rm x
 volume update x --availability drain
 volume update x --copies 1
@@ -211,6 +213,7 @@ VALUES: dict[str, dict[Any, Any]] = {
     "svc update": {GetService: [_PLAIN_SERVICE]},
     "volume backup": {(BackupOperation, "phase"): OperationPhase.DONE},
     "volume restore": {(BackupOperation, "phase"): OperationPhase.DONE, (BackupOperation, "is_confirmed"): True},
+    "volume verify": {(BackupOperation, "phase"): OperationPhase.DONE},
     "what-if deploy": {(DeployResult, "problems"): ()},
 }
 """Values that a command needs in order to print its result, keyed by the start of its command line."""

@@ -29,7 +29,7 @@ from tests.sim.storm.storm import Storm
 WRITES: Final = frozenset("""
     alerts.add_webhook alerts.remove_webhooks
     backups.add_target backups.back_up_volume backups.remove_target backups.set_policy backups.start_operations
-    backups.update_target restores.cancel restores.confirm restores.start
+    backups.update_target restores.cancel restores.confirm restores.start verifications.cancel verifications.start
     certificates.remove certificates.renew certificates.set
     ca.join control.cluster.update control.node.fence control.node.remove control.node.rotate_keys control.node.update
     control.run.start control.service.create control.service.remove control.service.rollback control.service.update
@@ -46,7 +46,7 @@ WRITES: Final = frozenset("""
 """Requests that can change the cluster or a machine, at least with some arguments."""
 READS: Final = frozenset("""
     alerts.list alerts.list_webhooks alerts.test_webhooks
-    backups.follow_operation backups.list backups.list_targets control.recovery.get restores.get
+    backups.follow_operation backups.list backups.list_targets control.recovery.get restores.get verifications.get
     certificates.list
     ca.root control.backup control.cluster.get control.cluster.watch control.events control.foresee control.logs control.names
     control.node.get control.node.list control.node.progress control.service.get control.service.history control.service.list

@@ -225,6 +225,8 @@ def list_writes(world: World, visible: ServiceSpec) -> Iterator[Any]:
     yield from (backups.ListVolumeBackups("shop_data"), backup_jobs.FollowBackupOperation("unknown"))
     yield from (volume_restores.RestoreVolume("shop_data"), volume_restores.InspectRestore("unknown"))
     yield from (volume_restores.ConfirmRestore("shop_data", "unknown"), volume_restores.CancelRestore("shop_data"))
+    yield from (volume_restores.VerifyBackup("shop_data"), volume_restores.InspectVerification("unknown"))
+    yield volume_restores.CancelVerification("shop_data")
     yield csi_volumes.CreateCsiVolume(CsiVolumeSpec("shop_disk", "disk"))
     yield csi_volumes.UpdateCsiVolume("shop_disk", Availability.PAUSE)
     yield volumes.RemoveVolumes(("shop_disk",), force=True)

@@ -68,4 +68,5 @@ class AgentConfig:
             description=description,
             files_dir=files_dir,
             one_off=None if task.one_off is None else OneOffSpec(is_detached=task.one_off.is_detached),
+            verification=None if task.one_off is None else task.one_off.verification,
         )

@@ -27,6 +27,7 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.backups.catalog import apply_job_success, clamp_size, find_node_operation
 from swarm.plan.backups.operations import LEADER_KINDS, fail_operation, mark_interrupted, sanitize_error
+from swarm.plan.backups.verifications import record_copies
 from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Sink
@@ -159,7 +160,7 @@ class BackupCoordinator(WorkPublisherActor[api.BackupJobs]):
                 return fail_operation(view, operation, result.error, now)
             return apply_job_success(
                 view,
-                operation,
+                record_copies(operation, result.copies),
                 now,
                 snapshot=result.snapshot,
                 age_s=result.age_s,

@@ -86,6 +86,7 @@ def _build_job(
         image_names=tuple(list_shared_names(view, extract_digest(operation.image))) if is_image_backup else (),
         target=target.name,
         size_bytes=operation.size_bytes,
+        is_verification=operation.verification is not None,
     )
 
 

@@ -1,20 +1,31 @@
-"""Implements the leader's `restore-api` actor, which serves `swarm volume restore`.
+"""Implements the leader's `restore-api` actor, which serves `swarm volume restore` and `swarm volume verify`.
 
-The decisions are in `plan/requests/volume_restores.py`.
+The decisions are in `plan/requests/volume_restores.py` and `volume_verifications.py`.
 """
 
 from __future__ import annotations
 
-from swarm.actors.control.requests import OperatorApiActor
+import trio
+from attrs import evolve
+
+from swarm.actors.control.requests import OperatorApiActor, ReplyBuilder
+from swarm.actors.node_calls import ask_nodes
 from swarm.model.backups.operations import BackupOperation
 from swarm.model.changes import Transaction
+from swarm.model.ids import NodeId
 from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
-from swarm.plan.requests import volume_restores
+from swarm.model.volumes.markers import VolumeDirectory
+from swarm.plan.requests import volume_restores, volume_verifications
 from swarm.plan.requests.authorization import find_author
 from swarm.runtime.actor import handles
 from swarm.runtime.turn import Turn
 from swarm.wire.messages import volume_restores as api
+from swarm.wire.messages.volume_moves import MeasureDirectories
+
+DELETION_WAIT_S = 8.0
+"""Seconds for which the reply about a finished verification waits for the deletion of its copies."""
+DELETION_POLL_INTERVAL_S = 0.25
 
 
 class RestoreApi(OperatorApiActor):
@@ -61,3 +72,56 @@ class RestoreApi(OperatorApiActor):
             return volume_restores.cancel_restores(view, request.name, request.operation_id, user, name, now)
 
         self._write_and_return(turn, decide)
+
+    @handles(api.VerifyBackup)
+    def verify_backup(self, request: api.VerifyBackup, turn: Turn[api.VerificationView]) -> None:
+        author, new_id = self._get_author(turn), self._manager.entropy.new()
+
+        def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[api.VerificationView]]:
+            id, transaction = volume_verifications.start_verification(view, request, author, new_id, self._clock.now())
+
+            def build_reply(after: StoreView) -> api.VerificationView:
+                operation = volume_verifications.find_verification(after, id, None)
+                return volume_verifications.build_verification_view(after, operation)
+
+            return transaction, build_reply
+
+        self._serve_write(turn, decide)
+
+    @handles(api.InspectVerification)
+    def inspect_verification(self, request: api.InspectVerification, turn: Turn[api.VerificationView]) -> None:
+        author = self._get_author(turn)
+
+        async def read() -> api.VerificationView:
+            view = await self._read_latest_view()
+            operation = volume_verifications.find_verification(view, request.operation_id, find_author(view, author))
+            reply = volume_verifications.build_verification_view(view, operation)
+            return evolve(reply, is_copy_deleted=operation.is_finished and await self._wait_for_deletion(operation))
+
+        self.answer_in_job(turn, read)
+
+    async def _wait_for_deletion(self, operation: BackupOperation) -> bool:
+        """Return True once the operation's node no longer has the copies, or False if it does not say so in time."""
+        with trio.move_on_after(DELETION_WAIT_S):
+            for name in operation.destinations:
+                while (directories := await self._scan(operation.node_id, name)) != ():
+                    if directories is None:
+                        return False
+                    await trio.sleep(DELETION_POLL_INTERVAL_S)
+            return True
+        return False
+
+    async def _scan(self, node_id: NodeId, volume: str) -> tuple[VolumeDirectory, ...] | None:
+        replies: dict[NodeId, tuple[VolumeDirectory, ...]] = {}
+        requests, timeout_s = {node_id: MeasureDirectories(volume, False)}, DELETION_WAIT_S
+        await ask_nodes(self._manager, requests, replies.__setitem__, timeout_s=timeout_s, total_timeout_s=timeout_s)
+        return replies.get(node_id)
+
+    @handles(api.CancelVerification)
+    def cancel_verification(
+        self, request: api.CancelVerification, turn: Turn[tuple[api.VerificationView, ...]]
+    ) -> None:
+        author = self._get_author(turn)
+        self._write_and_return(
+            turn, lambda view: volume_verifications.cancel_verifications(view, request.name, author, self._clock.now())
+        )

@@ -1,4 +1,4 @@
-"""Deletes the staged data on this node that no restore, import or promotion needs anymore.
+"""Deletes the staged data on this node that no restore, import, promotion or verification needs anymore.
 
 Nothing is deleted until a leader has said which data it needs, so a restarted daemon keeps a download that waits for its
 confirmation.
@@ -16,8 +16,8 @@ from typing import NoReturn
 
 import trio
 
-from swarm.ports.volumes import staging
-from swarm.ports.volumes.storage import IMPORT_STAGING_PREFIX, VolumeAccess, VolumeError
+from swarm.ports.volumes import staging, verification_copies
+from swarm.ports.volumes.storage import IMPORT_STAGING_PREFIX, VolumeAccess, VolumeError, VolumeStorage
 
 log = logging.getLogger(__name__)
 
@@ -77,7 +77,7 @@ class NodeStagings:
         deadline = math.inf
         if self._retained is None:
             return deadline
-        for staging_id in sorted(await self.access.run(staging.list_stagings)):
+        for staging_id in sorted(await self.access.run(_list_data)):
             if staging_id in self._retained or staging_id in self._holds:
                 self._unneeded_since.pop(staging_id, None)
                 continue
@@ -87,10 +87,19 @@ class NodeStagings:
                 deadline = min(deadline, due)
                 continue
             try:
-                await self.access.run(partial(staging.discard_staging, staging_id=staging_id))
+                await self.access.run(partial(_discard_data, staging_id=staging_id))
             except (VolumeError, OSError) as error:
                 log.warning("cannot delete the data of a canceled restore or import: %s", error)
                 deadline = min(deadline, trio.current_time() + RETRY_DELAY_S)
             else:
                 self._unneeded_since.pop(staging_id, None)
         return deadline
+
+
+def _list_data(storage: VolumeStorage) -> set[str]:
+    return staging.list_stagings(storage) | verification_copies.list_copies(storage)
+
+
+def _discard_data(storage: VolumeStorage, staging_id: str) -> None:
+    verification_copies.discard_copies(storage, staging_id)
+    staging.discard_staging(storage, staging_id)

@@ -25,6 +25,7 @@ from swarm.commands.common.context import (
 from swarm.commands.common.progress import Done, Goal, Pending, Status, WaitOptions, stream, wait_for
 from swarm.commands.diagnostics.events import parse_instant
 from swarm.model.backups.operations import OperationPhase
+from swarm.model.ids import Instant
 from swarm.model.text.quantities import format_size
 from swarm.plan.volumes.swap import SwapPreview
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -49,8 +50,8 @@ class RestoreOptions:
     is_confirmed: bool = False
 
 
-def restore(context: Context, name: str, options: RestoreOptions, wait: WaitOptions, now: float) -> None:
-    """Restore a volume and the other volumes in its backup."""
+def restore(context: Context, name: str, options: RestoreOptions, wait: WaitOptions, now: float) -> tuple[str, ...]:
+    """Restore a volume and the other volumes in its backup. Return the volumes whose data has been replaced."""
     view = context.ask(_build_request(name, options, wait, now))
     if not context.quiet:
         output.note(_describe_download(view, now))
@@ -65,10 +66,11 @@ def restore(context: Context, name: str, options: RestoreOptions, wait: WaitOpti
     hint = f"`swarm events` shows the result, and `swarm volume restore {destination} --cancel` cancels the download"
     if wait.detach:
         context.show(view, [destination], lambda: output.note(f"the restore is queued; {hint}"))
-        return
+        return ()
     _follow_restore(context, name, view.operation.id, wait, OperationPhase.DONE, hint, is_new=bool(options.new_name))
     view = context.ask(InspectRestore(view.operation.id))
     context.show(view, filter(None, view.operation.destinations), lambda: output.print_lines(_describe_result(view)))
+    return () if options.new_name else view.operation.destinations
 
 
 def cancel(context: Context, name: str, options: RestoreOptions) -> None:
@@ -80,16 +82,23 @@ def cancel(context: Context, name: str, options: RestoreOptions) -> None:
     context.show(operations, [name], lambda: output.print_lines(lines))
 
 
-def _build_request(name: str, options: RestoreOptions, wait: WaitOptions, now: float) -> RestoreVolume:
-    flags = {"--at": options.at, "--backup": options.snapshot, "--as": options.new_name, "--node": options.node}
+def parse_backup_choice(
+    at: str | None, snapshot: str | None, node: str | None, now: float, new_name: str | None = None
+) -> Instant | None:
+    """Check the options that choose a backup and its destination, and return the time of `--at`."""
+    flags = {"--at": at, "--backup": snapshot, "--as": new_name, "--node": node}
     # An unset shell variable must not turn a rehearsal into a restore in place, or select the newest backup.
     if empty := [flag for flag, value in flags.items() if value == ""]:
         exit_with_usage_error(f"{empty[0]} is empty")
-    if options.at and options.snapshot:
+    if at and snapshot:
         exit_with_usage_error("--at and --backup cannot be used together")
     with report_usage_errors():
         # `swarm volume backups` prints times with the suffix ` UTC`.
-        at = parse_instant("--at", options.at and options.at.replace(" UTC", "Z"), now)
+        return parse_instant("--at", at and at.replace(" UTC", "Z"), now)
+
+
+def _build_request(name: str, options: RestoreOptions, wait: WaitOptions, now: float) -> RestoreVolume:
+    at = parse_backup_choice(options.at, options.snapshot, options.node, now, options.new_name)
     if not (options.is_confirmed or options.new_name):
         if wait.detach:
             exit_with_usage_error(

@@ -27,6 +27,7 @@ class BackupOptions:
     schedule: str | None = None
     keep: str | None = None
     is_disabled: bool = False
+    verify: str | None = None
 
 
 def build_policy_request(name: str, options: BackupOptions, *, may_create: bool) -> SetBackupPolicy | None:
@@ -34,7 +35,9 @@ def build_policy_request(name: str, options: BackupOptions, *, may_create: bool)
     if options == BackupOptions():
         return None
     if options.is_disabled and options != BackupOptions(is_disabled=True):
-        exit_with_usage_error("--no-backup cannot be used with --backup, --backup-schedule or --keep")
+        exit_with_usage_error(
+            "--no-backup cannot be used with --backup, --backup-schedule, --verify-schedule or --keep"
+        )
     if options.target == "":
         exit_with_usage_error("--backup is empty: specify a target, or use --no-backup")
     return SetBackupPolicy(
@@ -43,6 +46,7 @@ def build_policy_request(name: str, options: BackupOptions, *, may_create: bool)
         parse_schedule_flag("--backup-schedule", options.schedule),
         parse_keep_flag("--keep", options.keep),
         may_create,
+        parse_schedule_flag("--verify-schedule", options.verify),
     )
 
 
@@ -50,9 +54,10 @@ def describe_policy(name: str, policy: BackupPolicy | None) -> str:
     """Describe a volume's backup policy in one sentence."""
     if policy is None:
         return f"{name} has no backup target; its existing backups are kept"
+    verified = policy.verify and f"; the newest backup is verified {format_schedule(policy.verify)}"
     return (
         f"{name} is backed up to {policy.target} {format_schedule(policy.schedule)}, keeping "
-        f"{format_retention(policy.keep)}"
+        f"{format_retention(policy.keep)}{verified}"
     )
 
 

@@ -37,9 +37,8 @@ def parse_backup(element: ComposeValue, volume: Mount, specs: Sequence[ServiceSp
     # credentials, so it is not repeated.
     if not is_target_name(target := fields["to"].text()):
         element.refuse("`to` must be the name of a backup target: see `swarm backup-target ls`")
-    yield VolumeBackup(
-        volume.source, target, fields["schedule"].read(_parse_schedule, None), _read_keep(fields["keep"])
-    )
+    schedule, verify = (fields[key].read(_parse_schedule, None) for key in ("schedule", "verify"))
+    yield VolumeBackup(volume.source, target, schedule, _read_keep(fields["keep"]), verify=verify)
 
 
 def _describe_unsupported_volume(volume: Mount, specs: Sequence[ServiceSpec]) -> str:
@@ -88,4 +87,5 @@ def export_backup_policy(policy: BackupPolicy | None) -> dict[str, Any] | None:
     """Return the value of `x-backup` for a policy, or None without one."""
     if policy is None:
         return None
-    return {"to": policy.target, "schedule": policy.schedule or NO_SCHEDULE, "keep": format_retention(policy.keep)}
+    settings = {"to": policy.target, "schedule": policy.schedule or NO_SCHEDULE, "keep": format_retention(policy.keep)}
+    return settings | ({"verify": policy.verify} if policy.verify else {})

@@ -329,6 +329,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         to="the name of a backup target; required",
         schedule="a cron expression, or `none` for backups only on request; `H 3 * * *` by default",
         keep="a string or list such as `5,7d,4w,6m`, which is the default, or `all`",
+        verify="a cron expression for verifying the newest backup, or `none`, which is the default",
     ),
     "volumes.NAME.x-cluster-spec": _mark_supported(
         "group access_mode accessibility_requirements capacity_range secrets availability",

@@ -87,6 +87,21 @@ Keep = Annotated[
         metavar="RULE", help="Latest, daily, weekly and monthly backups to keep, or all (default: 5,7d,4w,6m)"
     ),
 ]
+VerifySchedule = Annotated[
+    str | None,
+    typer.Option(metavar="CRON", help="When to verify the newest backup, in UTC, or none (default: none)"),
+]
+BackupTime = Annotated[
+    str | None,
+    typer.Option(
+        metavar="TIME",
+        help="Use the last backup at or before this time, such as '2026-12-24 18:00' (local time unless a zone "
+        "is given) or 3h (default: the newest backup)",
+    ),
+]
+BackupId = Annotated[
+    str | None, typer.Option(metavar="ID", help="Use this backup, as listed by `swarm volume backups`")
+]
 
 # Options for CSI volumes:
 Driver = Annotated[
@@ -165,6 +180,7 @@ def create(
     backup: BackupTarget = None,
     backup_schedule: BackupSchedule = None,
     keep: Keep = None,
+    verify_schedule: VerifySchedule = None,
     driver: Driver = None,
     size: Size = None,
     max_size: MaxSize = None,
@@ -195,7 +211,9 @@ def create(
         "group": group,
         "owner": owner,
     }
-    wishes = local.VolumeOptions(home or (), copies, copy_every, on_loss, copy_max_age, backup, backup_schedule, keep)
+    wishes = local.VolumeOptions(
+        home or (), copies, copy_every, on_loss, copy_max_age, backup, backup_schedule, keep, False, verify_schedule
+    )
     if csi.is_csi_request(driver, csi_options, wishes != local.VolumeOptions()):
         csi.create(context, name, driver or "", csi_options)
     else:
@@ -215,6 +233,7 @@ def update(
     backup: BackupTarget = None,
     backup_schedule: BackupSchedule = None,
     keep: Keep = None,
+    verify_schedule: VerifySchedule = None,
     no_backup: Annotated[bool, typer.Option("--no-backup", help="Stop backing up; existing backups are kept")] = False,
     availability: Availability = None,
     yes: Yes = False,
@@ -223,7 +242,7 @@ def update(
     from swarm.commands.volumes import csi, local
 
     wishes = local.VolumeOptions(
-        home or (), copies, copy_every, on_loss, copy_max_age, backup, backup_schedule, keep, no_backup
+        home or (), copies, copy_every, on_loss, copy_max_age, backup, backup_schedule, keep, no_backup, verify_schedule
     )
     if availability is not None:
         csi.update(context, name, availability, wishes != local.VolumeOptions())
@@ -255,17 +274,8 @@ def restore(
     context: Context,
     wait: WaitOptions,
     name: VolumeName,
-    at: Annotated[
-        str | None,
-        typer.Option(
-            metavar="TIME",
-            help="Use the last backup at or before this time, such as '2026-12-24 18:00' (local time unless a zone "
-            "is given) or 3h (default: the newest backup)",
-        ),
-    ] = None,
-    backup: Annotated[
-        str | None, typer.Option(metavar="ID", help="Use this backup, as listed by `swarm volume backups`")
-    ] = None,
+    at: BackupTime = None,
+    backup: BackupId = None,
     new_name: Annotated[
         str | None,
         typer.Option(
@@ -293,9 +303,11 @@ def restore(
 
     The backup is downloaded while the services run. The command then shows what will be replaced, prompts for
     confirmation, and restarts the services on the restored data. The replaced data is kept as NAME.lost-DATE.
+    It returns when the services are ready again, or at once with --detach.
     """
     from swarm.commands.backups import restore as volume_restore
     from swarm.commands.common.context import exit_with_usage_error
+    from swarm.commands.volumes.restarts import restore_and_wait
     from swarm.commands.volumes.undo import undo_restore
 
     options = volume_restore.RestoreOptions(at, backup, new_name, node, yes)
@@ -306,7 +318,40 @@ def restore(
     elif cancel:
         volume_restore.cancel(context, name, options)
     else:
-        volume_restore.restore(context, name, options, wait, now())
+        restore_and_wait(context, name, options, wait, now())
+
+
+@app.command("verify")
+@pass_context
+def verify(
+    context: Context,
+    wait: WaitOptions,
+    name: VolumeName,
+    command: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[-- COMMAND...]", help="Command that must succeed in the copy once it is healthy"),
+    ] = None,
+    at: BackupTime = None,
+    backup: BackupId = None,
+    node: Annotated[
+        str | None, typer.Option(help="Node to verify on (default: the primary node)", autocompletion=completion.nodes)
+    ] = None,
+    cancel: Annotated[bool, typer.Option("--cancel", help="Cancel the volume's verification")] = False,
+) -> None:
+    """Prove that a backup works, by starting the volume's service on a temporary copy of it.
+
+    The copy runs without a network, other volumes or host paths, and is then deleted. The live service and its data are
+    not touched. The exit code is 0 if the backup passes, and 1 if it does not.
+    """
+    from swarm.commands.backups import verify as volume_verify
+    from swarm.commands.common.context import exit_with_usage_error
+
+    if not cancel:
+        volume_verify.verify(context, name, command or (), wait, now(), at=at, snapshot=backup, node=node)
+    elif command or (at, backup, node) != (None, None, None):
+        exit_with_usage_error("--cancel cannot be used with --at, --backup, --node or a command")
+    else:
+        volume_verify.cancel(context, name)
 
 
 @app.command("move")

@@ -95,9 +95,9 @@ def format_directories(directories: Sequence[DirectoryView]) -> list[str]:
 
 def promote(
     context: Context, name: str, directory: str, wait: WaitOptions, now: float, *, is_empty: bool, is_confirmed: bool
-) -> None:
+) -> list[str]:
     """Promote a volume directory to be the primary. If `is_empty` is set, create an empty primary directory instead, on
-    the node that `directory` names.
+    the node that `directory` names. Return the names of the volumes that were promoted.
     """
     view = context.ask(InspectVolume(name))
     directories = context.ask(ListVolumeDirectories(name))
@@ -107,7 +107,7 @@ def promote(
     if was_promoted and not is_empty and (is_pending or all(it.id != directory for it in directories)):
         output.note(f"note: {directory} was already promoted together with the other volumes of its group")
         _report_promotion(context, view, [name], wait)
-        return
+        return [name]
     if is_empty:
         context.ask(GetNode(directory))  # Reject a mistyped node before asking for confirmation.
     chosen = None if is_empty else _find_directory(name, directories, directory)
@@ -133,7 +133,9 @@ def promote(
     # The token makes the leader refuse if the directory has changed while the operator was reading.
     token = None if chosen is None else chosen.token
     view = context.ask(PromoteDirectory(name, directory, is_empty, token, None if group is None else group.promoted))
-    _report_promotion(context, view, [name, *(other.volume.name for other in companions)], wait)
+    names = [name, *(other.volume.name for other in companions)]
+    _report_promotion(context, view, names, wait)
+    return names
 
 
 def _report_promotion(context: Context, view: VolumeView, names: Sequence[str], wait: WaitOptions) -> None:

@@ -21,6 +21,7 @@ from swarm.commands.common.losses import fetch_effects
 from swarm.commands.common.progress import Ask, Done, Goal, Pending, Status, WaitOptions, poll, try_wait_for, wait_for
 from swarm.commands.volumes import csi
 from swarm.commands.volumes.directories import fetch_directories, format_directories
+from swarm.model.backups.verification import VerificationHistory, VerificationOutcome
 from swarm.model.ids import NodeId
 from swarm.model.reports.views import BackupStatus
 from swarm.model.rules.backup_policies import format_retention
@@ -188,6 +189,7 @@ class VolumeOptions:
     backup_schedule: str | None = None
     keep: str | None = None
     no_backup: bool = False
+    verify_schedule: str | None = None
 
 
 def update(
@@ -196,7 +198,9 @@ def update(
     """Set a volume's primary nodes, its replication rule and its backup policy."""
     from swarm.commands.backups import volumes as backups  # `volume ls` does not need it
 
-    backup_options = backups.BackupOptions(options.backup, options.backup_schedule, options.keep, options.no_backup)
+    backup_options = backups.BackupOptions(
+        options.backup, options.backup_schedule, options.keep, options.no_backup, options.verify_schedule
+    )
     policy_request = backups.build_policy_request(name, backup_options, may_create=may_create or bool(options.homes))
     every_s = None if options.copy_every is None else parse_duration_flag("--copy-every", options.copy_every)
     copies = (
@@ -357,7 +361,9 @@ def format_backup_column(view: VolumeView, now: float) -> str:
     parts = []
     for status in view.backups:
         age = "no backup yet" if status.latest is None else f"{output.format_age(now, status.latest.at)} old"
-        parts.append(f"{status.target}, {age}{_format_backup_state(status)}")
+        started = status.verifications.started
+        verified = "" if started is None else f", verified {output.format_age(now, started.at)} ago"
+        parts.append(f"{status.target}, {age}{verified}{_format_backup_state(status)}")
     return "; ".join(parts)
 
 
@@ -374,6 +380,7 @@ def build_backup_fields(view: VolumeView, now: float) -> Iterator[tuple[str, str
         for policy in status.policies:
             schedule, keep = format_schedule(policy.schedule), format_retention(policy.keep)
             yield "Backups", f"to {status.target} {schedule}, keeping {keep}{read_only}"
+            yield "Verification", policy.verify and format_schedule(policy.verify)
         yield "Together with", ", ".join(name for name in status.volumes if name != view.volume.name)
         running = "; a backup is running" if status.is_running else ""
         if (backup := status.latest) is None:
@@ -383,4 +390,19 @@ def build_backup_fields(view: VolumeView, now: float) -> Iterator[tuple[str, str
             yield "Last backup", f"{backup.snapshot}, {age} old, {size}{running}"
         if status.checked_at:
             yield "Last check", f"{output.format_age(now, status.checked_at)} ago"
+        yield from _build_verification_fields(status.verifications, now)
         yield from (("Backup problem", text) for text in status.problems)
+
+
+def _build_verification_fields(history: VerificationHistory, now: float) -> Iterator[tuple[str, str]]:
+    if (started := history.started) is not None:
+        age = output.format_age(now, started.at)
+        yield "Last verified", f"{age} ago: service {started.service} started on backup {started.snapshot}"
+    result = history.inconclusive or history.verdict
+    if result is None:
+        return
+    if result.outcome is not VerificationOutcome.STARTED:
+        summary = f"{output.format_age(now, result.at)} ago: backup {result.snapshot}, {result.outcome.value}"
+        yield "Last verification", "; ".join(filter(None, (summary, result.reason, result.remedy)))
+    yield from (("Not proven", text) for text in result.limits)
+    yield from (("Last output", line) for line in result.output)

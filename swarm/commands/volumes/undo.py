@@ -6,6 +6,7 @@ from swarm.commands.backups.restore import RestoreOptions
 from swarm.commands.common.context import Context, exit_with_error, exit_with_usage_error
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.volumes.directories import promote
+from swarm.commands.volumes.restarts import wait_for_consumers
 from swarm.plan.volumes.replacements import find_data_before_restore
 from swarm.wire.messages.volumes import InspectVolume, ListVolumeDirectories
 
@@ -25,4 +26,7 @@ def undo_restore(context: Context, name: str, options: RestoreOptions, wait: Wai
             f"volume {name} has no restore to undo: none is on record, or the replaced data is gone or in use again",
             hint=f"`swarm volume inspect {name}` lists the directories that `swarm volume promote` can return to",
         )
-    promote(context, name, ids[0], wait, now, is_empty=False, is_confirmed=options.is_confirmed)
+    names = promote(context, name, ids[0], wait, now, is_empty=False, is_confirmed=options.is_confirmed)
+    if not wait.detach:
+        remedy = f"--undo has kept the restored data; `swarm volume inspect {name}` lists it"
+        wait_for_consumers(context, names, wait.start_timer(), remedy)

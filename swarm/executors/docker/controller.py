@@ -68,8 +68,10 @@ from swarm.executors.docker.redaction import redact_share_credentials
 from swarm.executors.docker.removal import remove_container as remove_container  # released here
 from swarm.executors.docker.removal import treat_refusals_as_temporary
 from swarm.executors.docker.sidecars import make_sidecar_target
+from swarm.executors.docker.written_directories import DirectoryReader
 from swarm.executors.exec import ExecProcess, ExecSpec, FileCopySpec, FileStat
 from swarm.executors.race import race
+from swarm.model.backups.verification import VolumeSurvey
 from swarm.model.objects import PortStatus
 from swarm.model.one_off import EXEC_FAILURE_EXIT_CODES
 from swarm.model.specs import ContainerSpec
@@ -303,6 +305,19 @@ class DockerController:
     @_redact_errors
     async def connect_to_port(self, port: int) -> trio.SocketStream:
         return await connect_to_container(await self._inspect(), port)
+
+    # --- verifying a backup ------------------------------------------------------------------------------------------
+    @_redact_errors
+    async def has_health_check(self) -> bool:
+        container_info = await self._inspect()
+        return container_info is not None and has_health_check(container_info)
+
+    @_redact_errors
+    async def survey_volumes(self) -> tuple[VolumeSurvey, ...]:
+        container_info = await self._inspect()
+        if container_info is None:
+            raise self._make_container_removed_error()
+        return await DirectoryReader(self._engine).survey_volumes(container_info)
 
     # --- helpers ---------------------------------------------------------------------------------------------------
     def _redact(self, text: str) -> str:

@@ -62,7 +62,7 @@ def is_running(found: dict[str, Any]) -> bool:
 def parse_exit_status(state: dict[str, Any]) -> Exit:
     code = int(state["ExitCode"])
     if state.get("OOMKilled") and code == SIGKILL_EXIT_CODE:  # OOMKilled is set if any of its processes was ever killed
-        return Exit(code, OUT_OF_MEMORY)
+        return Exit(code, OUT_OF_MEMORY, is_out_of_memory=True)
     return Exit(code, state.get("Error") or "")
 
 

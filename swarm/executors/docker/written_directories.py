@@ -7,17 +7,23 @@ a volume, or as a share under two names. `MountedDirectory.path` is the same for
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from pathlib import PurePosixPath
 from posixpath import join
 from typing import Any
+
+from attrs import evolve
 
 from swarm.classes import frozen
 from swarm.executors.docker.archives import has_container_path
 from swarm.executors.docker.config import HOSTS_FILE
 from swarm.executors.docker.connection.calls import RawEngineClient
 from swarm.executors.docker.connection.engine import Engine
+from swarm.model.backups.verification import VolumeSurvey
 from swarm.model.volumes.contents import DATABASE_MARKERS, DirectoryContent, recognize_database
+from swarm.ports import threads
 from swarm.ports.volumes.content_scan import ContentScanner
+from swarm.ports.volumes.survey import survey_directory
 
 PROBED_SUBDIRECTORIES = ("", "data", "pgdata")
 """The places in a mount where the engine is asked for markers. It can look up a name, but cannot list a directory."""
@@ -80,6 +86,14 @@ class DirectoryReader:
         content = await self._scanner.scan(directory.local_path, str(path.relative_to(directory.path)))
         is_hidden = directory.is_mounted_by_engine and content is DirectoryContent.EMPTY
         return DirectoryContent.UNKNOWN if is_hidden else content
+
+    async def survey_volumes(self, container: Mapping[str, Any]) -> tuple[VolumeSurvey, ...]:
+        """Return the content of the volumes that an inspected container can write to. It must have no bind mounts."""
+        surveys = []
+        for directory in await self.list_directories(container):
+            survey = partial(survey_directory, directory.local_path, directory.source, wants_damage=False)
+            surveys.append(evolve(await threads.run_sync(survey, abandon_on_cancel=True), target=directory.target))
+        return tuple(surveys)
 
     async def probe(self, container: str, path: str) -> DirectoryContent:
         """Ask the engine for the markers at a path in a container. Return the database, or UNKNOWN."""

@@ -10,6 +10,7 @@ from enum import StrEnum
 from attrs import field
 
 from swarm.classes import frozen
+from swarm.model.backups.verification import Verification
 from swarm.model.features import Feature, class_since, since
 from swarm.model.ids import NEVER, NO_NODE, Instant, NodeId, Version
 from swarm.model.union_tags import union_tag
@@ -97,6 +98,8 @@ class BackupOperation:
     """The time since which a restore has been waiting for its confirmation."""
     lineages: Shown[tuple[str, ...]] = field(default=(), metadata=since(Feature.BACKUP_ORIGINS))
     """For a backup of volumes that has started, the `Backup.lineages` of its snapshot."""
+    verification: Shown[Verification | None] = field(default=None, metadata=since(Feature.VERIFICATION))
+    """Set for a restore into temporary copies, which stays DOWNLOADED while a task runs on them."""
 
     @property
     def is_finished(self) -> bool:

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from attrs import field
+
 from swarm.classes import frozen
+from swarm.model.features import Feature
+from swarm.model.features import since as since_feature
 from swarm.model.ids import NEVER, Instant
 from swarm.model.restrictions import Unrestricted
 from swarm.model.visibility import Shown
@@ -53,3 +57,7 @@ class BackupPolicy:
     the time at which the volume got this target, the target was taken over from another cluster, an older state of the
     cluster was restored, or another volume of the group lost its policy. `--keep` without `--backup` clears it.
     """
+    verify: Shown[str] = field(default="", metadata=since_feature(Feature.VERIFICATION))
+    """A cron expression for verifications of the newest backup. If it is empty, they run only on request."""
+    verify_since: Shown[Instant] = field(default=NEVER, metadata=since_feature(Feature.VERIFICATION))
+    """The time at which the target or `verify` was last changed, or NEVER without such a schedule."""

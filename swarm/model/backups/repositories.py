@@ -7,6 +7,7 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.backups.operations import OperationKind
 from swarm.model.backups.targets import build_repository_id
+from swarm.model.backups.verification import VerificationHistory
 from swarm.model.features import Feature, class_since, since
 from swarm.model.ids import NEVER, Instant, Version
 from swarm.model.union_tags import union_tag
@@ -81,6 +82,7 @@ class BackupRepository:
     """Whether damage was found and the index has not been rebuilt since. Until then, any backup may be damaged."""
     needs_reread: bool = field(default=False, metadata=since(Feature.BACKUP_ORIGINS))
     """Whether the next backup must read every file, in order to upload the data that the repository has lost."""
+    verifications: VerificationHistory = field(default=VerificationHistory(), metadata=since(Feature.VERIFICATION))
 
     @property
     def id(self) -> str:

@@ -12,6 +12,7 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.backups.repositories import Backup
+from swarm.model.backups.verification import VerificationHistory
 from swarm.model.ids import NEVER, FileNumber, Instant, NodeId
 from swarm.model.objects import Network, Service, Volume
 from swarm.model.specs import Labels
@@ -37,6 +38,7 @@ class BackupStatus:
     """The `BackupProblemKind` values that apply. Later releases may add other values."""
     problems: Redacted[tuple[str, ...]] = ()
     """The descriptions of the problems."""
+    verifications: Shown[VerificationHistory] = VerificationHistory()
 
 
 @frozen

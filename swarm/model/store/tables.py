@@ -150,7 +150,7 @@ class StoreTables:
         use = None if lineage is None else lineage.get_entry(task.revision)
         if use is None:
             return None
-        return use.revision.spec if task.one_off is None else build_one_off_spec(use.revision.spec)
+        return use.revision.spec if task.one_off is None else build_one_off_spec(use.revision.spec, task.one_off)
 
     def get_sole_task_spec(self, task: Task) -> ServiceSpec | None:
         lineage = self._lineages.get(task.service_id)
@@ -378,7 +378,7 @@ class StoreTables:
             elif after.status.state <= PENDING:
                 self._restore_pending_task(after.id)
         if task.one_off is not None:  # it holds the revision's reservations, but none of its host ports
-            use = RevisionEntry(evolve(use.revision, spec=build_one_off_spec(use.revision.spec)))
+            use = RevisionEntry(evolve(use.revision, spec=build_one_off_spec(use.revision.spec, task.one_off)))
         if before is not None and before.node_id:
             self._update_node_totals(before, after, use, lineage)
         elif after is not None and after.node_id:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.model.backups.policy import BackupPolicy
 from swarm.model.cron.crontab import parse_cron_expression, split_time_zone
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.objects import Volume
@@ -53,14 +52,21 @@ def authorize_policy_change(view: StoreView, user: User, volume: Volume) -> None
         return
     require_own_group(view, user, volume.name, "change the backups of")
     # A deployer may keep a schedule that an admin has set.
-    if new is not None and (old is None or old.schedule != new.schedule) and _is_too_frequent(new):
+    if (
+        new is not None
+        and (old is None or old.schedule != new.schedule)
+        and _count_hourly_runs(new.schedule) > DEPLOYER_BACKUPS_PER_HOUR_MAX
+    ):
         text = f"{user.name} may schedule at most {DEPLOYER_BACKUPS_PER_HOUR_MAX} backups of {volume.name} per hour"
         raise SwarmError(ErrorCode.DENIED, text, {"hint": "use a schedule such as 'H/15 * * * *', or ask an admin"})
+    if new is not None and (old is None or old.verify != new.verify) and _count_hourly_runs(new.verify) > 1:
+        text = f"{user.name} may schedule at most one verification of {volume.name} per hour"
+        raise SwarmError(ErrorCode.DENIED, text, {"hint": "use a schedule such as '@weekly', or ask an admin"})
 
 
-def _is_too_frequent(policy: BackupPolicy) -> bool:
-    _, times = split_time_zone(policy.schedule)
-    return bool(times) and len(parse_cron_expression(times, "").minutes) > DEPLOYER_BACKUPS_PER_HOUR_MAX
+def _count_hourly_runs(schedule: str) -> int:
+    _, times = split_time_zone(schedule)
+    return len(parse_cron_expression(times, "").minutes) if times else 0
 
 
 def require_own_operation(view: StoreView, user: User, operation_id: str) -> None:

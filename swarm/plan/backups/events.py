@@ -14,6 +14,7 @@ from attrs import evolve
 from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationKind, OperationPhase
 from swarm.model.backups.targets import BackupTarget
+from swarm.model.backups.verification import VerificationOutcome
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.users import User, UserRole, owns_name
@@ -31,6 +32,8 @@ class BackupAction(StrEnum):
     """A backup has failed."""
     RESTORE = "restore"
     RESTORE_FAIL = "restore-fail"
+    VERIFY = "verify"
+    VERIFY_FAIL = "verify-fail"
     CHECK = "check"
     CHECK_FAIL = "check-fail"
     MAINTENANCE_FAIL = "maintenance-fail"
@@ -68,6 +71,8 @@ def find_operation_event(view: StoreView, before: object, after: BackupOperation
         return None
     has_failed = after.phase is OperationPhase.FAILED
     on_success, on_failure = _ACTIONS_BY_KIND.get(after.kind, (None, None))
+    if after.verification is not None:
+        on_success, on_failure = BackupAction.VERIFY, BackupAction.VERIFY_FAIL
     action = on_failure if has_failed else on_success
     if action is None:
         return None
@@ -82,6 +87,9 @@ def find_operation_event(view: StoreView, before: object, after: BackupOperation
     if has_failed:
         names_target = after.error.startswith(f"{repository.target} ")
         text = after.error if names_target else f"target {repository.target}: {after.error}"
+    elif after.verification is not None and (result := after.verification.result) is not None:
+        proof = f"started {result.service} on" if result.outcome is VerificationOutcome.STARTED else "found data in"
+        text = f"{proof} a copy of backup {after.snapshot} in {repository.target}"
     elif action is BackupAction.CHECK:
         text = f"read back a sample from {repository.target}"
     elif action is BackupAction.RESTORE:

@@ -15,6 +15,7 @@ from swarm.classes import frozen
 from swarm.model.backups.operations import OperationPhase
 from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, IMAGES_REPOSITORY, BackupTarget, build_repository_id
+from swarm.model.backups.verification import VerificationHistory
 from swarm.model.ids import NEVER, Instant
 from swarm.model.store.view import StoreView
 from swarm.model.text.quantities import format_span
@@ -29,6 +30,7 @@ from swarm.plan.backups.schedule import (
     find_group_overdue_time,
     find_latest_valid_backup,
 )
+from swarm.plan.backups.verification_health import find_verification_problem
 from swarm.plan.formatting import format_list
 
 FIRST_UPLOAD_OVERDUE_AFTER_S = 7 * 86400.0
@@ -40,6 +42,7 @@ PROBLEM_FINDERS: tuple[ProblemFinder, ...] = (
     coverage.find_uncovered_data,
     coverage.find_lost_content,
     coverage.find_stopped_backups,
+    find_verification_problem,
 )
 """The functions that find the problems other than failed operations and missed schedules, each of its own kinds."""
 
@@ -61,6 +64,7 @@ class BackupHealth:
     """At most one problem of each kind, in the order of `BackupProblemKind`."""
     changes_at: Instant | None = None
     """The next time at which the result of `PROBLEM_FINDERS` changes even if the store does not, or None."""
+    verifications: VerificationHistory = VerificationHistory()
 
     def find_problem(self, kind: BackupProblemKind) -> BackupProblem | None:
         return next((problem for problem in self.problems if problem.kind is kind), None)
@@ -136,6 +140,7 @@ def _assess(
     times = [it.at if isinstance(it, Deadline) else it.certain_at for it in results if it is not None]
     return evolve(
         health,
+        verifications=repository.verifications,
         problems=tuple(sorted(problems, key=lambda it: it.kind.rank)),
         changes_at=find_earliest(time for time in times if time is not None and time > now),
     )

@@ -131,11 +131,15 @@ def cancel_restore(view: StoreView, operation: BackupOperation, reason: str, now
     """Return the transaction that ends a restore, whose node then deletes the download. It is empty if the swap has begun."""
     if operation.is_finished or operation.phase is OperationPhase.SWAPPING:
         return ()
+    if operation.verification is not None:
+        operation = evolve(operation, verification=evolve(operation.verification, is_canceled=True))
     return _finish(operation, now, reason)
 
 
 def advance_restore(view: StoreView, operation: BackupOperation, now: Instant, ids: IdGenerator) -> Transaction:
     """Return the next step of a restore that is DOWNLOADED or SWAPPING, or an empty transaction if it has to wait."""
+    if operation.verification is not None:
+        return ()  # it is never swapped in; see `verifications.py`
     if operation.phase is OperationPhase.SWAPPING:
         return _follow_swap(view, operation, now)
     node = view.node(operation.node_id)

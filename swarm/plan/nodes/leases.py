@@ -66,7 +66,7 @@ def find_lease_holders(view: StoreView) -> frozenset[NodeId]:
     """Return the nodes that have live tasks of at-most-one services."""
     services = [service.id for service in view.services() if service.spec.at_most_one]
     tasks = (task for id in services for task in (*view.tasks_of_service(id), *view.one_off_tasks_of(id)))
-    return frozenset(task.node_id for task in tasks if task.node_id and task.is_live)
+    return frozenset(task.node_id for task in tasks if task.node_id and task.is_live and not task.is_verification)
 
 
 def list_possibly_running_tasks(view: StoreView, node: Node, now: Instant) -> list[Task]:
@@ -102,7 +102,8 @@ def get_strictest_spec(view: StoreView, task: Task) -> ServiceSpec | None:
     task's own spec.
     """
     service = view.service(task.service_id)
-    return service.spec if service is not None and service.spec.at_most_one else view.spec_of(task)
+    is_exclusive = service is not None and service.spec.at_most_one and not task.is_verification
+    return service.spec if service is not None and is_exclusive else view.spec_of(task)
 
 
 def _is_at_most_one(spec: ServiceSpec | None) -> bool:

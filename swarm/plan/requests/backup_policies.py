@@ -45,6 +45,8 @@ class SetBackupPolicyParameters(Protocol):
     def keep(self) -> Retention | None: ...
     @property
     def may_create(self) -> bool: ...
+    @property
+    def verify(self) -> str | None: ...
 
 
 def set_backup_policy(view: StoreView, request: SetBackupPolicyParameters, now: Instant) -> Transaction:
@@ -64,7 +66,7 @@ def set_backup_policy(view: StoreView, request: SetBackupPolicyParameters, now: 
 def _merge_backup_policy(old: BackupPolicy | None, request: SetBackupPolicyParameters) -> BackupPolicy | None:
     target = old.target if request.target is None and old is not None else request.target
     if not target:
-        if request.schedule is not None or request.keep is not None:
+        if request.schedule is not None or request.keep is not None or request.verify is not None:
             text = f"volume {request.name} has no backup target, and this setting applies only to backups"
             raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "add --backup TARGET"})
         return None
@@ -77,6 +79,7 @@ def _merge_backup_policy(old: BackupPolicy | None, request: SetBackupPolicyParam
         base.schedule if request.schedule is None else request.schedule,
         base.keep if request.keep is None else request.keep,
         keeps_before=NEVER if applies_to_all else base.keeps_before,
+        verify=base.verify if request.verify is None else request.verify,
     )
 
 
@@ -86,6 +89,7 @@ def apply_backup_policy(view: StoreView, volume: Volume, policy: BackupPolicy | 
     if policy is None:
         return evolve(volume, backup=None)
     check_schedule(policy.schedule)
+    check_schedule(policy.verify)
     check_retention(policy.keep)
     target = find_target(view, policy.target)
     # A recovered cluster keeps its policies while the target is read-only, so that its stacks can still be deployed.
@@ -93,6 +97,9 @@ def apply_backup_policy(view: StoreView, volume: Volume, policy: BackupPolicy | 
         require_writable(target)
         # The repository may hold backups of a removed volume of this name, or of a policy that kept more.
         policy = evolve(policy, keeps_before=now)
+    is_same_verification = old is not None and (old.target, old.verify) == (policy.target, policy.verify)
+    verify_since = old.verify_since if old is not None and is_same_verification else now
+    policy = evolve(policy, verify_since=verify_since if policy.verify else NEVER)
     is_same_series = old is not None and (old.target, old.schedule) == (policy.target, policy.schedule)
     return evolve(volume, backup=evolve(policy, since=old.since if old is not None and is_same_series else now))
 

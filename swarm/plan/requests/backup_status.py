@@ -38,7 +38,7 @@ def build_repository_status(view: StoreView, target: BackupTarget, path: str, no
 
 
 def _build_status(view: StoreView, group: BackupGroup, now: Instant) -> BackupStatus:
-    policies = {(policy.schedule, policy.keep): policy for policy in group.policies}
+    policies = {(policy.schedule, policy.keep, policy.verify): policy for policy in group.policies}
     return _convert_health(view, assess_group(view, group, now), tuple(policies.values()))
 
 
@@ -54,4 +54,5 @@ def _convert_health(view: StoreView, health: BackupHealth, policies: tuple[Backu
         target is not None and target.is_read_only,
         tuple([problem.kind.value for problem in health.problems]),
         tuple(health.list_problem_texts()),
+        verifications=health.verifications,
     )

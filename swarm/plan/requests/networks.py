@@ -432,7 +432,7 @@ def _iter_network_tasks(view: StoreView, network: Network) -> Iterator[tuple[str
     for id in dict.fromkeys(service for service, _ in revisions):
         for task in (*view.tasks_of_service(id), *view.one_off_tasks_of(id)):
             name = revisions.get((id, task.revision))
-            if name is not None and task.node_id and not task.status.state.is_terminal:
+            if name is not None and task.node_id and not (task.status.state.is_terminal or task.is_verification):
                 yield name, task
 
 

@@ -103,7 +103,7 @@ def _stop_unstarted_replicas(view: StoreView, service: Service) -> list[Change]:
     """
     check_no_task_is_running(view, service)
     for task in view.one_off_tasks_of(service.id):
-        if task.is_live and not task.status.state.is_terminal:
+        if task.is_live and not task.status.state.is_terminal and not task.is_verification:
             text = f"service {service.spec.name} has --at-most-one, and {describe_one_off_task(view, task)} is active"
             hint = f"wait for that task to finish, or stop it with `swarm task rm {task.id}`"
             raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})

@@ -19,6 +19,7 @@ from swarm.model.backups.operations import BackupOperation, OperationKind, Opera
 from swarm.model.changes import Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import NEVER, Instant
+from swarm.model.objects import Node
 from swarm.model.reports.backups import VolumeBackupView
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
@@ -78,22 +79,33 @@ def start_restore(
     """Return the transaction that creates the restore `id`. `user` is None for an operator on a node."""
     chosen = select_backup(view, request.name, request.at, request.snapshot, now)
     destinations = name_destinations(chosen.volumes, request.name, request.new_name)
-    _authorize(view, user, chosen.volumes, destinations)
+    authorize_restore(view, user, chosen.volumes, destinations)
     if not request.new_name:
         bystanders = find_bystanders(view, request.name, destinations)
         destinations = tuple(["" if name in bystanders else name for name in destinations])
-    if request.node and user is not None and user.access is not UserRole.ADMIN:
-        text = f"{user.name} may not choose the node of a restore: only admins move volumes"
-        raise SwarmError(ErrorCode.DENIED, text, {"hint": "omit --node"})
-    named = find_node(view, request.node) if request.node else None
-    node = named or choose_restore_node(view, destinations, beside=chosen.volumes)
+    node = find_named_node(view, user, request.node) or choose_restore_node(view, destinations, beside=chosen.volumes)
     is_confirmed = request.is_confirmed or bool(request.new_name)
     queued = queue_restore(
         view, chosen.backup, destinations, node.id, id, now, is_confirmed=is_confirmed, requested_by=author
     )
     # The store detects conflicts by object. These updates change nothing, but make concurrent requests conflict.
     guarded = [view.backups.get_repository(chosen.backup.repository), *map(view.volumes.get_by_name, destinations)]
-    return (*(Update(stored) for stored in guarded if stored is not None), *queued)
+    # A verification would keep the repository busy, and its copy may take the space that the restore needs.
+    canceled = [
+        change
+        for other in list_unfinished_restores(view)
+        if other.verification is not None and other.repository == chosen.backup.repository
+        for change in cancel_restore(view, other, f"canceled to make way for a restore by {author}", now)
+    ]
+    return (*(Update(stored) for stored in guarded if stored is not None), *canceled, *queued)
+
+
+def find_named_node(view: StoreView, user: User | None, name: str) -> Node | None:
+    """Return the node that `--node` names, or None without the option. Raises DENIED for a deployer."""
+    if name and user is not None and user.access is not UserRole.ADMIN:
+        text = f"{user.name} may not choose the node of a restore: only admins move volumes"
+        raise SwarmError(ErrorCode.DENIED, text, {"hint": "omit --node"})
+    return find_node(view, name) if name else None
 
 
 def select_backup(view: StoreView, name: str, at: Instant | None, snapshot: str, now: Instant) -> VolumeBackupView:
@@ -164,7 +176,7 @@ def cancel_restores(
     operations = [it for it in list_unfinished_restores(view) if operation_id in ("", it.id)]
     # A restore into the volume takes precedence over the rehearsals that only read its backups.
     matches = [it for it in operations if name in list_destinations(it)] or [
-        it for it in operations if name in _list_sources(view, it)
+        it for it in operations if name in list_sources(view, it)
     ]
     if not matches:
         raise SwarmError(ErrorCode.NOT_FOUND, f"volume {quote_input(name)} is not being restored")
@@ -182,7 +194,7 @@ def find_restore(view: StoreView, operation_id: str, user: User | None) -> Backu
     operation = view.backups.get_operation(operation_id)
     if operation is None or operation.kind is not OperationKind.RESTORE_VOLUMES:
         raise SwarmError(ErrorCode.NOT_FOUND, f"there is no restore {quote_input(operation_id)}")
-    _authorize(view, user, _list_sources(view, operation), list_destinations(operation))
+    authorize_restore(view, user, list_sources(view, operation), list_destinations(operation))
     return operation
 
 
@@ -192,7 +204,7 @@ def build_restore_view(view: StoreView, operation: BackupOperation) -> RestoreVi
     return RestoreView(
         operation,
         operation.repository.partition("/")[0],
-        _list_sources(view, operation),
+        list_sources(view, operation),
         next((backup.at for backup in backups if backup.snapshot == operation.snapshot), NEVER),
         preview_swap(view, list_destinations(operation), operation.node_id),
         tuple(_find_set_aside_volumes(view, operation)),
@@ -208,16 +220,20 @@ def _find_set_aside_volumes(view: StoreView, operation: BackupOperation) -> Iter
                 yield directory.set_aside_as
 
 
-def _list_sources(view: StoreView, operation: BackupOperation) -> tuple[str, ...]:
+def list_sources(view: StoreView, operation: BackupOperation) -> tuple[str, ...]:
+    """Return the names of the volumes in the backup that a restore reads."""
     repository = view.backups.get_repository(operation.repository)
     return () if repository is None else repository.volumes
 
 
-def _authorize(view: StoreView, user: User | None, sources: Iterable[str], destinations: Sequence[str]) -> None:
+def authorize_restore(
+    view: StoreView, user: User | None, sources: Iterable[str], destinations: Sequence[str], action: str = "restore"
+) -> None:
+    """Raise DENIED unless the user owns all of these volumes, and everything that is used together with a destination."""
     if user is None or user.access is UserRole.ADMIN:
         return
     if foreign := [name for name in (*sources, *destinations) if not owns_name(user, name)]:
-        text = f"{user.name} may not restore this backup: volume {foreign[0]} is in none of their stacks"
+        text = f"{user.name} may not {action} this backup: volume {foreign[0]} is in none of their stacks"
         raise SwarmError(ErrorCode.DENIED, text, {"hint": "ask an admin"})
     for name in destinations:
-        require_own_group(view, user, name, "restore")
+        require_own_group(view, user, name, action)

@@ -107,7 +107,7 @@ def _compute_data_affinity(
     view: StoreView, service: Service, spec: ServiceSpec, task: Task, claims: VolumeClaims
 ) -> VolumeAffinity | None:
     """Return the nodes that have the data of the task's slot: its local volumes, and the directories that it binds."""
-    if isinstance(spec.mode, Global | GlobalJob):
+    if isinstance(spec.mode, Global | GlobalJob) or task.is_verification:
         return None
     # The one-off spec has one replica, so no node qualifies only because the service may add a volume instance there.
     affinity = compute_volume_affinity(view, evolve(service, spec=spec), spec, task.slot, claims)

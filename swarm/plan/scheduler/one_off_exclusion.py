@@ -25,12 +25,12 @@ def find_exclusive_one_off_task(view: StoreView, service_id: ServiceId) -> Task 
 def describe_one_off_wait(view: StoreView, task: Task) -> str:
     """Return why `--at-most-one` keeps a pending one-off task from being assigned, or an empty string."""
     first = find_exclusive_one_off_task(view, task.service_id)
-    if first is None:
+    if first is None or task.is_verification:
         return ""
     if first.id != task.id:
         return f"waiting for {describe_one_off_task(view, first)} to finish (--at-most-one)"
     for other in (*view.tasks_of_service(task.service_id), *view.one_off_tasks_of(task.service_id)):
-        if other.is_on_node:
+        if other.is_on_node and not other.is_verification:
             return f"waiting for task {other.id} on {format_node_name(view, other.node_id)} to stop (--at-most-one)"
     return ""
 

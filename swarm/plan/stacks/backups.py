@@ -79,11 +79,13 @@ def plan_backup_steps(declaration: StackDeclaration, inventory: Inventory) -> It
             continue
         base = stored or BackupPolicy(rule.target)
         schedule = base.schedule if rule.schedule is None else rule.schedule
-        desired = evolve(base, target=rule.target, schedule=schedule, keep=rule.keep or base.keep)
+        verify = base.verify if rule.verify is None else rule.verify
+        desired = evolve(base, target=rule.target, schedule=schedule, keep=rule.keep or base.keep, verify=verify)
         if stored is None:
             # The policy would be refused while a service still uses the name for another kind of volume.
             is_blocked = any(_mounts_other_kind(service.spec, rule.name) for service in inventory.services)
-            text = ", ".join(f"{key} {value}" for key, value in _describe_policy(desired).items())
+            settings = _describe_policy(desired).items()
+            text = ", ".join(f"{key} {value}" for key, value in settings if key != "verify" or verify)
             stage = StepStage.CLEANUP if is_blocked else StepStage.RESOURCES
             yield ReleaseStep(StepVerb.CREATE, BACKUP_STEP_KIND, rule.name, text, stage)
         elif desired != stored:
@@ -98,8 +100,8 @@ def _mounts_other_kind(spec: ServiceSpec, name: str) -> bool:
 
 
 def _describe_policy(policy: BackupPolicy) -> dict[str, str]:
-    schedule = f"'{policy.schedule}'" if policy.schedule else "none"
-    return {"to": policy.target, "schedule": schedule, "keep": format_retention(policy.keep)}
+    schedule, verify = (f"'{it}'" if it else "none" for it in (policy.schedule, policy.verify))
+    return {"to": policy.target, "schedule": schedule, "keep": format_retention(policy.keep), "verify": verify}
 
 
 @frozen

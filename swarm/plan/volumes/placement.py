@@ -267,7 +267,8 @@ def _find_owner_tasks(view: StoreView, volume: LocalVolume) -> list[Task]:
         for revision in consumers
         if volume.source in find_owned_volumes(revision.spec)
     }
-    return [task for task in tasks if task.node_id and (task.service_id, task.revision) in revisions]
+    assigned = [task for task in tasks if task.node_id and not task.is_verification]
+    return [task for task in assigned if (task.service_id, task.revision) in revisions]
 
 
 def _find_last_writers(tasks: Iterable[Task]) -> list[Task]:

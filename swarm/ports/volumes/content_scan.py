@@ -10,7 +10,7 @@ import os
 import stat
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import islice
 from typing import TypeVar
 from weakref import WeakValueDictionary
@@ -51,7 +51,7 @@ def scan_directory(root: str, subpath: str = "") -> DirectoryContent:
             break
         path = pending.popleft()
         try:
-            names = _list_names(root, f"{subpath}/{path}")
+            names = list_names(root, f"{subpath}/{path}")
         except NotADirectoryError:  # a mounted file, or a symbolic link
             has_files = True
             continue
@@ -70,13 +70,20 @@ def scan_directory(root: str, subpath: str = "") -> DirectoryContent:
     return DirectoryContent.FILES if has_files or pending else DirectoryContent.EMPTY
 
 
-def _list_names(root: str, path: str) -> set[str]:
-    """Return the names in a directory below `root`, with a slash after those of subdirectories."""
+@contextmanager
+def open_directory(root: str, path: str) -> Iterator[int]:
+    """Open a directory below `root` without following a symbolic link, and yield its descriptor."""
     with ExitStack() as stack:
         stack.callback(os.close, fd := os.open(root, _OPEN_FLAGS))
         for part in filter(None, path.split("/")):
             stack.callback(os.close, fd := os.open(part, _OPEN_FLAGS | os.O_NOFOLLOW, dir_fd=fd))
-        entries = islice(stack.enter_context(os.scandir(fd)), NAMES_PER_DIRECTORY_MAX)
+        yield fd
+
+
+def list_names(root: str, path: str) -> set[str]:
+    """Return the names in a directory below `root`, with a slash after those of subdirectories."""
+    with open_directory(root, path) as fd, os.scandir(fd) as listing:
+        entries = islice(listing, NAMES_PER_DIRECTORY_MAX)
         names = {f"{entry.name}/" if entry.is_dir(follow_symlinks=False) else entry.name for entry in entries}
         return names if len(names) < NAMES_PER_DIRECTORY_MAX else names.union(_look_up_markers(fd))
 

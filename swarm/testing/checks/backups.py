@@ -211,7 +211,7 @@ class BackupRules:
             self._start_swap(operation)
         elif phase is OperationPhase.DONE and kind is OperationKind.BACK_UP_VOLUMES:
             self._check_backup_content(operation)
-        elif phase is OperationPhase.DONE and kind is OperationKind.RESTORE_VOLUMES:
+        elif phase is OperationPhase.DONE and kind is OperationKind.RESTORE_VOLUMES and not operation.verification:
             self._check_swap_is_complete(operation)
         if operation.is_finished:
             self._checkers.probe(f"{kind.value} {phase.value}")

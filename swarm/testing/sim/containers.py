@@ -14,11 +14,12 @@ from attrs import evolve
 
 from swarm.executors.base import NETWORK_PLUGIN, Executor, Running, TemporaryError
 from swarm.model.addresses.subnets import NodeNetwork
+from swarm.model.backups.verification import VolumeSurvey
 from swarm.model.ids import TaskId
 from swarm.model.objects import TaskAddress
-from swarm.model.specs import NodeDescription
+from swarm.model.specs import ContainerSpec, NodeDescription
 from swarm.testing.doubles.bridges import SimulatedBridge
-from swarm.testing.executor import SimulatedController, SimulatedExecutor, SimulatedMachine
+from swarm.testing.executor import SimulatedController, SimulatedExecutor, SimulatedMachine, has_health_check
 from swarm.testing.sim.machine import SimMachine, simulated_executors
 from swarm.testing.sim.writers import admit_container
 from swarm.testing.tasks import SimulatedTask
@@ -51,6 +52,20 @@ class SimulatedContainerController(SimulatedController):
         address = task.addresses[0].address if task.addresses else _compute_engine_address(self._workload.task_id)
         task.published_at = address
         return evolve(running, addresses=task.addresses, published_at=address)
+
+    async def has_health_check(self) -> bool:
+        await trio.lowlevel.checkpoint()
+        return has_health_check(self._workload)
+
+    async def survey_volumes(self) -> tuple[VolumeSurvey, ...]:
+        """Return the content of the named volumes. Simulated containers have no anonymous ones."""
+        await trio.lowlevel.checkpoint()
+        self._machine.ask()
+        spec, survey = self._workload.spec.task.runtime, self._machine.survey_volume
+        assert isinstance(spec, ContainerSpec) and survey is not None, "a verification needs `SimVolumes`"
+        return tuple(
+            [evolve(survey(it.source), target=it.target) for it in spec.mounts if it.source and not it.read_only]
+        )
 
     def _start_task(self, task: SimulatedTask) -> None:
         admit_container(self._machine, task)

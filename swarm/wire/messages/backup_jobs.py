@@ -7,6 +7,7 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.targets import RepositoryAccess
+from swarm.model.backups.verification import VolumeSurvey
 from swarm.model.restrictions import Unrestricted
 from swarm.model.specs import SharedName
 from swarm.model.users import UserRole
@@ -50,6 +51,8 @@ class BackupJob:
     needs_repair: bool = False
     """`needs_repair` and `needs_reread` are copied from the `BackupRepository`."""
     needs_reread: bool = False
+    is_verification: bool = False
+    """Whether the destinations of a restore are the temporary copies of a verification."""
 
 
 @frozen
@@ -78,6 +81,8 @@ class BackupJobResult:
     paused_s: float = 0.0
     is_damaged: bool = False
     """Whether the job has failed because the repository is damaged."""
+    copies: tuple[VolumeSurvey, ...] = ()
+    """For a verification, the content of each destination."""
 
 
 @frozen

@@ -9,6 +9,7 @@ from swarm.model.backups.connections import is_target_name
 from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.policy import Retention
 from swarm.model.backups.targets import TargetConnection
+from swarm.model.features import Feature, since
 from swarm.model.reports.backups import BackupTargetView as BackupTargetView
 from swarm.model.reports.backups import RepositoryView as RepositoryView
 from swarm.model.reports.backups import VolumeBackupView as VolumeBackupView
@@ -124,6 +125,7 @@ def _describe_backup_policy_change(request: SetBackupPolicy) -> AuditOperation:
         f"to {request.target}": is_target_name(request.target or ""),
         "schedule changed": request.schedule is not None,
         "retention changed": request.keep is not None,
+        "verification changed": request.verify is not None,
     }
     return describe_change("volume.set-backup", request.name, detail=join_details(parts))
 
@@ -142,6 +144,8 @@ class SetBackupPolicy(Request[VolumeView]):
     keep: Nested[Retention | None] = None
     may_create: Unrestricted[bool] = False
     """Whether to accept a volume that does not exist yet."""
+    verify: Unrestricted[str | None] = field(default=None, metadata=since(Feature.VERIFICATION))
+    """The schedule of verifications. An empty one turns them off."""
 
 
 @wire_message("backups.back_up_volume", to=BACKUP_API_ACTOR_NAME, at=At.LEADER, roles=OPERATORS)

@@ -1,13 +1,17 @@
-"""Operator requests for `swarm volume restore`. A command follows the restore with `FollowBackupOperation`."""
+"""Operator requests for `swarm volume restore` and `verify`. A command follows the operation with `FollowBackupOperation`."""
 
 from __future__ import annotations
 
+from attrs import field
+
 from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation
+from swarm.model.features import Feature, class_since
 from swarm.model.ids import Instant
 from swarm.model.restrictions import OwnVolume, Unrestricted
 from swarm.model.users import UserRole
 from swarm.plan.requests.volume_restores import RestoreView as RestoreView
+from swarm.plan.requests.volume_verifications import VerificationView as VerificationView
 from swarm.runtime.message import Request
 from swarm.wire.audit_rules import AuditOperation, AuditScope, audited, describe_change, join_details
 from swarm.wire.permissions import allow
@@ -77,3 +81,51 @@ class CancelRestore(Request[tuple[BackupOperation, ...]]):
 
     name: OwnVolume[str]
     operation_id: Unrestricted[str] = ""
+
+
+def _describe_verification(request: VerifyBackup) -> AuditOperation:
+    parts = {
+        f"backup {request.snapshot}": request.snapshot,
+        "backup selected by time": request.at is not None,
+        f"on {request.node}": request.node,
+        "with a check command": bool(request.command),
+    }
+    return describe_change("volume.verify", request.name, detail=join_details(parts))
+
+
+@wire_message("verifications.start", to=RESTORE_API_ACTOR_NAME, at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.DEPLOYER)  # `plan/requests/volume_verifications.py` checks the backup, `node` and `command`
+@audited(_describe_verification)
+@class_since(Feature.VERIFICATION)
+@frozen
+class VerifyBackup(Request[VerificationView]):
+    """Queue the verification of a volume's backup. `at`, `snapshot` and `node` are as in `RestoreVolume`."""
+
+    name: OwnVolume[str]
+    at: Unrestricted[Instant | None] = None
+    snapshot: Unrestricted[str] = ""
+    node: Unrestricted[str] = ""
+    command: Unrestricted[tuple[str, ...]] = field(default=(), repr=False)
+    """A command that must succeed in the task once it is healthy."""
+
+
+@wire_message("verifications.get", to=RESTORE_API_ACTOR_NAME, at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.DEPLOYER)  # `plan/requests/volume_verifications.py` checks `operation_id`
+@audited(AuditScope.DENIALS)
+@class_since(Feature.VERIFICATION)
+@frozen
+class InspectVerification(Request[VerificationView]):
+    """Get a verification. If it has finished, first wait a few seconds for its node to delete the copies."""
+
+    operation_id: Unrestricted[str]
+
+
+@wire_message("verifications.cancel", to=RESTORE_API_ACTOR_NAME, at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.DEPLOYER)  # `plan/requests/volume_verifications.py` checks the backup
+@audited(lambda m: describe_change("volume.cancel-verify", m.name))
+@class_since(Feature.VERIFICATION)
+@frozen
+class CancelVerification(Request[tuple[VerificationView, ...]]):
+    """Cancel the verifications of a volume's backups, and return them."""
+
+    name: OwnVolume[str]

@@ -42,6 +42,7 @@ PLANNERS = (
     "parted",
     "backups",
     "volume-restores",
+    "verifications",
     "image-backups",
     "recovery",
 )

@@ -141,7 +141,7 @@ VALUES: dict[str, str] = {
         x-backup: {to: far}, x-writers: one
     }""",
     "volumes.NAME.x-copies": "{count: 2, every: 1h, on_loss: copy, max_age: 3h}",
-    "volumes.NAME.x-backup": "{to: far, schedule: none, keep: all}",
+    "volumes.NAME.x-backup": "{to: far, schedule: none, keep: all, verify: '@weekly'}",
     "volumes.NAME.x-cluster-spec": """{
         access_mode: {scope: multi}, accessibility_requirements: {requisite: [{segments: {zone: a}}]},
         capacity_range: {required_bytes: 1G}, secrets: [{key: k, secret: s}], availability: pause, group: g,

@@ -18,6 +18,7 @@ from swarm.actors.agent.tasks.leftovers import StrayReaper
 from swarm.actors.agent.tasks.logs import LogReaders
 from swarm.actors.agent.tasks.network_keepers import MeshKeeper, NetworkKeeper
 from swarm.actors.agent.tasks.one_off_session import OneOffSession
+from swarm.actors.agent.tasks.verification_start import StartFailed, start_and_observe
 from swarm.actors.agent.tasks.volume_gate import StartGate
 from swarm.classes import frozen
 from swarm.executors.attach import SupportsAttach
@@ -226,6 +227,8 @@ class TaskOperations:
                 await self._check_start_gate(is_starting=True)
                 if self._session is not None and not self._session.is_detached:
                     await self._attach_client(controller, self._session)
+                if self._workload.verification is not None:
+                    return await start_and_observe(controller, self._workload.verification.command)
                 return await controller.start()
             case TaskOperation.WAIT:
                 exit = await controller.wait()
@@ -263,13 +266,15 @@ class TaskOperations:
 def compute_next_status(old_status: TaskStatus, step: TaskStep, outcome: OperationOutcome, now: Instant) -> TaskStatus:
     """Return the task's status after an operation with the given outcome."""
     match outcome:
+        case StartFailed(exit=exit, report=report):
+            return mark_failed(evolve(old_status, start_report=report), str(outcome), now, exit.code)
         case TaskExited(exit=exit):
             return mark_failed(old_status, str(outcome), now, exit.code)
         case ExecutorError():
             return mark_failed(old_status, str(outcome), now)
         case Running() as running:
             return mark_started(
-                old_status,
+                evolve(old_status, start_report=running.start_report) if running.start_report else old_status,
                 now,
                 pid=running.pid,
                 handle=running.handle,

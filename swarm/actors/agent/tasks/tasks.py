@@ -217,7 +217,8 @@ class AgentTasks:
         assert self.ports is not None, "the task scope must be open before a task is supervised"
         known_task, ports = self.known[id], self.ports
         workload = self.workload_of(known_task.stored)
-        if known_task.stored.task.one_off is not None and known_task.session is None:
+        has_client = workload.one_off is not None and workload.verification is None
+        if has_client and known_task.session is None:
             known_task.session = open_one_off_session(known_task.stored.task, known_task.status)
 
         def make_supervisor() -> TaskActor:
@@ -283,7 +284,7 @@ class AgentTasks:
         existing = self.known.get(task.id)
         spec = self._specs.get(task)
         if spec is not None and task.one_off is not None:
-            spec = build_one_off_spec(spec)
+            spec = build_one_off_spec(spec, task.one_off)
         if spec is None and existing is not None:
             spec = existing.stored.spec
         if spec is None:

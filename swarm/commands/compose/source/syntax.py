@@ -38,7 +38,7 @@ _STANDARD_TAG_PREFIX = "tag:yaml.org,2002:"
 _YAML_NULL_WORDS = frozenset({"", "~", "null", "Null", "NULL"})
 _YAML_MERGE_KEY = "<<"
 _BACKUP_KEY = "x-backup"
-_BACKUP_COMMA_KEYS = ("keep", "schedule")
+_BACKUP_COMMA_KEYS = ("keep", "schedule", "verify")
 """The keys of `x-backup` whose values may contain commas."""
 
 

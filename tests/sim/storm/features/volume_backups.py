@@ -18,6 +18,7 @@ from swarm.model.backups.policy import KEEP_ALL, Retention
 from swarm.model.backups.targets import TargetConnection
 from swarm.plan.backups.operations import list_unfinished_operations
 from swarm.ports.volumes.staging import list_stagings
+from swarm.ports.volumes.verification_copies import list_copies
 from swarm.runtime.errors import SwarmError
 from swarm.testing.checks.backups import BackupRules
 from swarm.testing.faults import WorldAction
@@ -31,7 +32,13 @@ from swarm.wire.messages.backups import (
     StartTargetOperations,
     UpdateBackupTarget,
 )
-from swarm.wire.messages.volume_restores import CancelRestore, ConfirmRestore, RestoreVolume
+from swarm.wire.messages.volume_restores import (
+    CancelRestore,
+    CancelVerification,
+    ConfirmRestore,
+    RestoreVolume,
+    VerifyBackup,
+)
 from tests.sim.storm.features.base import Action, Feature
 from tests.sim.storm.features.volumes import APPLICATIONS, Volumes
 
@@ -90,13 +97,15 @@ class VolumeBackups(Feature):
 
     def _draw_policy(self, volume: str, target: str) -> SetBackupPolicy:
         schedule = self.draw.pick(("", EVERY_MINUTE))
-        return SetBackupPolicy(volume, target, schedule, self.draw.pick(RETENTIONS), may_create=True)
+        verify = EVERY_MINUTE if self.draw.one_in(4) else ""
+        return SetBackupPolicy(volume, target, schedule, self.draw.pick(RETENTIONS), may_create=True, verify=verify)
 
     # --- operators -------------------------------------------------------------------------------------------------
     def actions(self) -> Sequence[Action]:
         return (
             *[self.back_up_volume] * 4, *[self.restore_volume] * 3, self.restore_as_copy, self.cancel_restore,
             self.set_backup_policy, self.maintain_target, self.update_target, self.use_spare_target,
+            *[self.verify_backup] * 2,
         )  # fmt: skip
 
     async def set_backup_policy(self) -> None:
@@ -136,6 +145,15 @@ class VolumeBackups(Feature):
         """Run `swarm volume restore --as`."""
         name, snapshot = await self._pick_backup()
         await self.story.ask(RestoreVolume(name, snapshot=snapshot, new_name=f"check{next(self._copy_numbers)}"))
+
+    async def verify_backup(self) -> None:
+        """Run `swarm volume verify`, and sometimes cancel it."""
+        name, snapshot = await self._pick_backup()
+        node = self.pick_node().id if self.draw.one_in(4) else ""
+        await self.story.ask(VerifyBackup(name, snapshot=snapshot, node=node))
+        if self.draw.one_in(3):
+            await trio.sleep(self.draw.uniform(0.0, 8.0))
+            await self.story.ask(CancelVerification(name))
 
     async def cancel_restore(self) -> None:
         await self.story.ask(CancelRestore(self._volumes.pick_volume().name))
@@ -223,7 +241,9 @@ class VolumeBackups(Feature):
 
     async def _answer_restores(self) -> None:
         for operation in list_unfinished_operations(self.store):
-            if operation.kind is OperationKind.RESTORE_VOLUMES and not operation.is_confirmed:
+            if operation.kind is OperationKind.RESTORE_VOLUMES and not (
+                operation.is_confirmed or operation.verification
+            ):
                 name, id = next(filter(None, operation.destinations)), operation.id
                 request = CancelRestore(name, id) if self.draw.one_in(2) else ConfirmRestore(name, id)
                 with suppress(SwarmError):
@@ -251,8 +271,12 @@ class VolumeBackups(Feature):
                 return f"{operation.kind} in {operation.repository} is still {operation.phase}: {operation.error}"
         if not any(operation.kind is OperationKind.RESTORE_VOLUMES for operation in unfinished):
             for node in self.store.nodes():
-                if (disk := self._volumes.volumes.find_disk(node.id)) is not None and list_stagings(disk):
+                if (disk := self._volumes.volumes.find_disk(node.id)) is not None and (
+                    list_stagings(disk) or list_copies(disk)
+                ):
                     return f"{disk.host} still has the download of a restore that has ended"
+            if any(task.is_verification and task.is_live for task in self.store.tasks()):
+                return "the task of a verification that has ended is still live"
         return self.rules.find_catalog_problem()
 
     async def _check_backup_succeeds(self, name: str) -> None:
