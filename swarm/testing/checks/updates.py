@@ -10,8 +10,9 @@ because the newest task took their place.
 from __future__ import annotations
 
 from collections.abc import Collection
+from math import inf
 
-from attrs import define
+from attrs import define, field
 
 from swarm.model.events import Event
 from swarm.model.features import Feature
@@ -142,18 +143,24 @@ class EarlyStopChecker:
 
     _stopped: Task | None = None
     """The healthy task that the latest event asked to stop, as it was before."""
+    _started_at: dict[TaskId, float] = field(factory=dict)
+    """The time at which the store first showed each task as running."""
 
-    def check_event(self, store: Store, event: Event) -> str:
-        """Return the violation that this event completes, or "" if there is none."""
+    def check_event(self, store: Store, event: Event, now: float = -inf) -> str:
+        """Return the violation that this event completes, or "" if there is none. `now` is the wall clock's time."""
         before, after, stopped = event.before, event.after, self._stopped
         self._stopped = None
         if not isinstance(after, Task):
             return ""
         if isinstance(before, Task):
+            if after.is_up and not before.is_up:
+                self._started_at[after.id] = now
             self._stopped = before if before.is_up and not after.is_live else None
             return ""
         if stopped is None or after.origin is not TaskOrigin.UPDATE or stopped.service_id != after.service_id:
             return ""
+        if self._started_at.pop(stopped.id, -inf) > after.created_at:
+            return ""  # the task was still starting when the update decided to replace it
         # All tasks of a global service have slot 0, so the node tells them apart.
         is_successor = stopped.slot == after.slot and (after.slot != 0 or stopped.node_id == after.node_id)
         return find_early_stop(store, stopped, after) if is_successor else ""
