@@ -24,7 +24,7 @@ from swarm.model.events import Event
 from swarm.model.ids import NodeId
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.ports.entropy import Entropy
-from swarm.ports.volumes.storage import VolumeStorage
+from swarm.ports.volumes.storage import DATA, VolumeStorage
 from swarm.ports.volumes.tree_copy import TreeCopyError
 from swarm.testing.checks.volumes import VolumeRules, list_mounted_volumes
 from swarm.testing.sim.images import EngineHooks
@@ -112,6 +112,7 @@ class SimVolumes:
         disk.machine = machine
         machine.volumes = partial(SimVolumeAccess, self, disk)
         machine.tasks.read_volume = disk.read_content
+        machine.tasks.survey_volume = partial(disk.survey, name=DATA)
         machine.restic.directories = VolumeDirectories(disk)
         machine.on_power_off = partial(self._simulate_power_loss, disk)
 
@@ -137,7 +138,12 @@ class SimVolumes:
         disk, work = self._disks[machine.name], task.workload
         for name in list_mounted_volumes(work.spec, work.slot):
             disk.mounts.append(ContainerMount(work.name, name, lambda: task.is_running, work.service_id))
-            self.rules.start(task, disk, name, disk.mount(name))
+            if work.verification is None:
+                self.rules.start(task, disk, name, disk.mount(name))
+            elif self.world.checkers.store.volumes.get_by_name(name) or not disk.has_volume(name):
+                self.world.checkers.fail(f"verification task {work.name} mounts {name}, which is not a restored copy")
+            else:
+                disk.touch(disk.mount(name))
         if (writer := describe_writer(task)) is not None and writer.program.server is not None:
             trees = [tree for directory in writer.directories if (tree := disk.find_mounted(directory.source))]
             self.world.start_soon(self._create_database, task, writer.program.server, trees)

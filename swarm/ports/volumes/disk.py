@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Protocol
 
 from swarm.classes import frozen
+from swarm.model.backups.verification import VolumeSurvey
 from swarm.model.ids import Instant
 from swarm.model.volumes.disk_usage import DiskUsage
 from swarm.plan.volumes.disk_room import DiskState
@@ -35,6 +36,7 @@ from swarm.ports.volumes.storage import (
     VolumeError,
     VolumeNote,
 )
+from swarm.ports.volumes.survey import survey_directory
 from swarm.ports.volumes.tree_copy import TreeSender
 from swarm.ports.volumes.tree_files import fsync_path, remove, resolve_root, scan
 from swarm.ports.volumes.tree_receiver import TreeReceiver
@@ -269,6 +271,9 @@ class DiskVolumeStorage:
                 return next(entries, None) is None
         except PermissionError:
             return False  # with a rootless engine, a container's user may own the directory
+
+    def survey(self, volume: str, name: str) -> VolumeSurvey:
+        return survey_directory(str(self._get_path(volume, name)), volume, wants_damage=True)
 
     def is_written_since(self, volume: str, name: str, time_ns: int) -> bool:
         # A write sets both times. A rename sets only ctime, and mtime alone may come from another host's clock.

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Protocol, TypeVar
 
 from swarm.classes import frozen
+from swarm.model.backups.verification import VolumeSurvey
 from swarm.model.ids import NEVER, Instant
 from swarm.model.volumes.disk_usage import DiskUsage
 from swarm.plan.volumes.disk_room import DiskState
@@ -193,6 +194,10 @@ class VolumeStorage(Protocol):
 
     def is_empty(self, volume: str, name: str) -> bool:
         """Return whether a directory has no entries."""
+        ...
+
+    def survey(self, volume: str, name: str) -> VolumeSurvey:
+        """Return the databases in a directory that no container is using, and any damage to them."""
         ...
 
     def is_written_since(self, volume: str, name: str, time_ns: int) -> bool:

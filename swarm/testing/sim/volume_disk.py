@@ -16,6 +16,7 @@ from typing import TypeAlias
 
 from attrs import define, field
 
+from swarm.model.backups.verification import DatabaseDirectory, VolumeSurvey
 from swarm.model.ids import NEVER, Instant
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.disk_usage import DiskUsage
@@ -181,6 +182,10 @@ class VolumeDisk:
         tree.flushed |= {number}
         tree.changed_ns, tree.written_at = next(self._clock), self.machine.clock.now()
 
+    def touch(self, tree: SimDirectory) -> None:
+        """Change a directory without adding a write, as a server does when it opens its database."""
+        tree.changed_ns = next(self._clock)
+
     def receive(self, volume: str, name: str, source: SimDirectory) -> None:
         """Replace a directory's content with a copy of `source`, creating the directory if necessary. Nothing is flushed."""
         self._begin_disk_change(needs_space=True)
@@ -333,6 +338,12 @@ class VolumeDisk:
 
     def is_empty(self, volume: str, name: str) -> bool:
         return not self._require_directory(volume, name).writes
+
+    def survey(self, volume: str, name: str) -> VolumeSurvey:
+        tree = self._require_directory(volume, name)
+        if tree.database is None:
+            return VolumeSurvey(volume, DirectoryContent.FILES if tree.writes else DirectoryContent.EMPTY)
+        return VolumeSurvey(volume, tree.database, (DatabaseDirectory("", tree.database, tree.changed_ns),))
 
     def is_written_since(self, volume: str, name: str, time_ns: int) -> bool:
         return self._require_directory(volume, name).changed_ns > time_ns
