@@ -154,6 +154,8 @@ class MachineFacts:
     """The one-minute load average per CPU."""
     installed_version: str = ""
     """The version of swarm that the daemon would run after a restart, or empty if it is unknown."""
+    restic_version: tuple[int, ...] = ()
+    """The major and minor version of restic, or empty if it is missing or they are unknown."""
 
     @property
     def disk(self) -> DiskSpace:

@@ -230,12 +230,6 @@ def parse_damaged_pack(line: str) -> str:
     return match[1] or match[2] if match else ""
 
 
-def parse_version(output: str) -> tuple[int, ...]:
-    """Return the major and minor version in the output of `restic version`, or ()."""
-    match = re.match(r"restic (\d{1,4})\.(\d{1,4})", output)
-    return tuple(map(int, match.groups())) if match else ()
-
-
 def _is_lost_data(request: str, cause: str) -> bool:
     # An error of the HTTP client quotes the URL, and says EOF if the server has closed the connection.
     return request.startswith("Load(<data/") and _LOST_DATA.search(cause) is not None and '"http' not in cause

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import shutil
-import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -27,7 +26,7 @@ from swarm.ports.backups.restic import (
     ResticErrorKind,
     build_unmounted_target_error,
 )
-from swarm.ports.backups.restic_errors import ErrorOutput, parse_version
+from swarm.ports.backups.restic_errors import ErrorOutput
 from swarm.ports.backups.restic_process import (
     UNLOCK_GRACE_S,
     ResticCommand,
@@ -35,13 +34,13 @@ from swarm.ports.backups.restic_process import (
     StallLimits,
     create_private_file,
 )
+from swarm.ports.system.restic_version import read_restic_version
 from swarm.ports.volumes.disk_reserve import measure_disk
 from swarm.runtime.scope import run_shielded
 
 TEMPORARY_BYTES_MAX = 256 << 20
 """The space for the packs that restic assembles in temporary files: about 16 MiB for each upload and each of its packers."""
 MEMORY_DIRECTORY = Path("/dev/shm")
-VERSION_TIMEOUT_S = 10.0
 _INHERITED_VARIABLES = ("TMPDIR", "SSL_CERT_FILE", "SSL_CERT_DIR")
 _SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"
 _SSH_OPTIONS = (
@@ -96,7 +95,7 @@ class ResticRunner:
 
     async def read_version(self) -> tuple[int, ...]:
         """Return restic's major and minor version, or () if they are unknown."""
-        return await threads.run_sync(read_program_version, _find_program(self._program, NOT_INSTALLED_MESSAGE))
+        return await threads.run_sync(read_restic_version, _find_program(self._program, NOT_INSTALLED_MESSAGE))
 
     async def read(self, access: RepositoryAccess, *arguments: str) -> bytes:
         """Run a command that does not write to the repository, and return its output."""
@@ -225,17 +224,6 @@ def _choose_temporary_directory() -> dict[str, str]:
             needed_bytes = min(TEMPORARY_BYTES_MAX, memory.free.size_bytes)
             return {"TMPDIR": str(MEMORY_DIRECTORY)} if compute_room(disk).size_bytes < needed_bytes else {}
     return {}
-
-
-def read_program_version(path: str) -> tuple[int, ...]:
-    """Return the major and minor version of the restic at `path`, or () if they are unknown. Blocks."""
-    try:
-        result = subprocess.run(
-            [path, "version"], stdin=subprocess.DEVNULL, capture_output=True, timeout=VERSION_TIMEOUT_S, check=False
-        )
-    except (OSError, subprocess.TimeoutExpired):
-        return ()
-    return parse_version(result.stdout.decode(errors="replace"))
 
 
 def _get_search_path() -> str:

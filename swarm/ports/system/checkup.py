@@ -21,6 +21,7 @@ from swarm.ports.system.kernel_tables import (
     list_joined_networks,
     read_kernel_tables,
 )
+from swarm.ports.system.restic_version import read_restic_version
 
 FSYNC_SAMPLES = 5
 """The number of test writes used to measure fsync latency. The number is small so that the test does not delay the Raft
@@ -62,6 +63,7 @@ def collect_machine_facts(directory: Path) -> MachineFacts:
         has_watchdog=_has_watchdog(),
         load=os.getloadavg()[0] / (os.cpu_count() or 1),
         installed_version=read_installed_version(Path(swarm.__file__)),
+        restic_version=read_restic_version(restic) if (restic := find_tool(RESTIC_TOOL)) else (),
     )
 
 

@@ -252,6 +252,14 @@ def test_missing_restic_is_a_finding_only_where_it_would_run() -> None:
     assert list(check_restic(world.store, examined)) == []
 
 
+@pytest.mark.parametrize(("version", "is_outdated"), [((0, 12), True), ((0, 14), False), ((1, 0), False), ((), False)])
+def test_outdated_restic_is_a_finding(version: tuple[int, ...], is_outdated: bool) -> None:
+    world = HealthWorld()
+    facts = NodeFacts(world.now, world.now, "1", "ready", machine=MachineFacts(restic_version=version))
+    examined = [ExaminedNode(it, it.id, TimedNodeFacts(facts, world.now, world.now)) for it in world.store.nodes()]
+    assert ["0.12 is older than 0.14" in it.text for it in check_restic(world.store, examined)] == [True] * is_outdated
+
+
 def test_slot_without_a_policy_is_a_suggestion_if_another_slot_has_one() -> None:
     world = HealthWorld(make_service("data-{{.Task.Slot}}", replicas=2))
     assert list(assess_slot_backups(world.store, world.service("db"), world.now)) == []
