@@ -238,8 +238,8 @@ class NodePorts(Protocol):
         """Return the interface to this node's HTTP proxy. The proxy is not started."""
         ...
 
-    def make_name_server(self) -> NameServer:
-        """Create the DNS server for containers."""
+    def make_name_server(self, *, forwards: bool = True) -> NameServer:
+        """Create the DNS server for containers. Without `forwards`, it asks no other server."""
         ...
 
     async def resolve_address(self, host: str) -> str:

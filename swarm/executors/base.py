@@ -79,6 +79,8 @@ class Workload:
     """
     verification: VerificationTask | None = field(default=None, kw_only=True)
     """Set for a one-off task that verifies a backup. Its spec is already isolated."""
+    is_rehearsal: bool = field(default=False, kw_only=True)
+    """Whether the executor confines the task to this machine. See `ConfinesRehearsals`."""
 
     @property
     def name(self) -> str:

@@ -248,6 +248,15 @@ class ReportsStandaloneContainers(Protocol):
 
 
 @runtime_checkable
+class ConfinesRehearsals(Protocol):
+    """The capability of an executor that can keep its tasks from reaching other machines. A rehearsal uses no other."""
+
+    def confine_to_machine(self) -> None:
+        """Confine all tasks, and refuse those that cannot be confined. This is called before any other method."""
+        ...
+
+
+@runtime_checkable
 class Networking(Protocol):
     """The capability of an executor whose tasks can attach to cluster networks. Such an executor also reports the
     plugin `NETWORK_PLUGIN`.

@@ -104,6 +104,8 @@ class Cluster:
     """The maintenance records, keyed by host. `plan/ingress/maintenance.py` decides which of them apply."""
     backup_writers: Withheld[tuple[BackupWriter, ...]] = field(default=(), metadata=since(Feature.BACKUP_ORIGINS))
     """The writer IDs that restores and recoveries have given the cluster, newest first."""
+    is_rehearsal: Shown[bool] = field(default=False, metadata=since(Feature.REHEARSALS))
+    """Whether `swarm recover --rehearse` created this copy of the cluster. It is never cleared."""
 
     @property
     def trusted_roots(self) -> bytes:

@@ -176,6 +176,8 @@ class Feature(IntEnum):
     """The writer and lineage of each backup, and the records of damage. An older node tags no snapshot, and repairs no
     repository.
     """
+    REHEARSALS = 13
+    """The mark of a rehearsal, whose tasks an older node would not confine."""
 
 
 VERSION = int(max(Feature))

@@ -118,7 +118,7 @@ class Agent(TaskAccessHandlers):
         self._clock = clock
         self._entropy = entropy
         self._tasks = AgentTasks(store, self._build_workload, self._handle_persist_failure)
-        self._usage = UsageCollector(executors, self._iter_measured_tasks)
+        self._usage = UsageCollector(executors, self._iter_measured_tasks, is_rehearsal=config.is_rehearsal)
         self._leases = LeaseKeeper(executors)
         for executor in executors.values():
             executor.leases = self._leases

@@ -52,6 +52,7 @@ class AgentConfig:
     """The status of the hidden ports, which are the routing mesh ports through which the proxy reaches routed services.
     The `mesh` actor writes the status, and the node's `proxy` actor reads it.
     """
+    is_rehearsal: bool = field(default=False, kw_only=True)
 
     def build_workload(self, stored: StoredTask, description: NodeDescription, files_dir: str) -> Workload:
         """Build the workload that the executor receives for a task. `files_dir` holds the task's secrets and configs."""

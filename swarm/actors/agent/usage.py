@@ -55,7 +55,14 @@ class MeasuredTask:
 class UsageCollector:
     """The collector of task metrics on one node. `tasks` returns the node's tasks with their latest statuses."""
 
-    def __init__(self, executors: Mapping[str, GuardedExecutor], tasks: Callable[[], Iterable[MeasuredTask]]) -> None:
+    def __init__(
+        self,
+        executors: Mapping[str, GuardedExecutor],
+        tasks: Callable[[], Iterable[MeasuredTask]],
+        *,
+        is_rehearsal: bool = False,
+    ) -> None:
+        self._is_rehearsal = is_rehearsal
         self.session: SessionUp | None = None
         self._executors = executors
         self._tasks = tasks
@@ -163,6 +170,8 @@ class UsageCollector:
         try:
             with trio.fail_after(SAMPLE_TIMEOUT_S):
                 if metric.measure is MetricKind.URL:
+                    if self._is_rehearsal and metric.is_service_wide:
+                        return "a rehearsal requests no URL outside its tasks"
                     runtime, published_at = task.workload.spec.task.runtime, task.status.published_at
                     text = await _fetch_metric_url(
                         metric.source, "" if metric.is_service_wide else get_task_address(runtime, published_at)

@@ -19,6 +19,7 @@ from swarm.actors.store.messages import ProposeChanges, ReadBarrier
 from swarm.model.changes import Transaction
 from swarm.model.ids import NodeId
 from swarm.model.store.view import StoreView
+from swarm.plan.rehearsals import check_rehearsal_changes
 from swarm.plan.requests.authorization import add_quota_guards, authorize_changes
 from swarm.plan.requests.route_inheritance import pass_on_access_rules
 from swarm.plan.requests.stack_registration import register_new_stacks
@@ -129,6 +130,7 @@ class OperatorApiActor(Actor):
                 group, _ = pass_on_access_rules(view, group, author, self._clock.now())
                 group = add_quota_guards(view, group, author)
             check_manager_versions(view, group)
+            check_rehearsal_changes(view, group)
             if author is not None:
                 group = set_change_authors(view, group, author, self._clock.now())
             refusal = await self._commit(group) if group else None

@@ -15,6 +15,7 @@ from attrs import evolve
 
 from swarm.actors.engine_api.cluster.client import ClusterClient
 from swarm.actors.engine_api.engine import EngineBackend
+from swarm.actors.engine_api.rehearsal import REHEARSAL_REJECTION, is_allowed_in_rehearsal
 from swarm.actors.engine_api.remote_containers import RemoteContainers
 from swarm.actors.engine_api.user_requests import EXEC_CREATE_FIELDS, build_exec_spec, parse_fields
 from swarm.executors.exec import FileCopySpec
@@ -34,8 +35,10 @@ async def record_engine_request(
     remote_containers: RemoteContainers, cluster: ClusterClient, request: HttpRequest
 ) -> HttpRequest | HttpRejection:
     """Write an operator's or admin's request to the audit log before it is forwarded to an engine. Return the request
-    with its body still readable.
+    with its body still readable, or a rejection if the request must not be forwarded.
     """
+    if cluster.node.file.is_rehearsal and not is_allowed_in_rehearsal(request):
+        return REHEARSAL_REJECTION
     # Match the path as the engine will: it decodes first, and redirects paths that need cleaning.
     parts = unquote(request.path).split("/")
     is_container = len(parts) >= 4 and parts[1] == "containers"

@@ -44,6 +44,7 @@ from swarm.model.specs import NodeSpec
 from swarm.model.states import Membership, Role
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes.manager_addresses import list_manager_addresses
+from swarm.plan.rehearsals import make_rehearsal_error
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.runtime.actor import Actor, handles
@@ -144,6 +145,8 @@ class CertificateAuthorityActor(Actor):
                 return await self._issue_node_certificate(request.csr_pem, node_id)
             now = self._clock.now()
             role, tokens = redeem_join_token(request.token, cluster, now)
+            if cluster.is_rehearsal:
+                raise make_rehearsal_error("add nodes")
             pem = await self._sign_csr(cluster, request.csr_pem, node_id, role)
             stored = NODE_ROLES_BY_PEER_ROLE[role]
             spec = NodeSpec(request.labels, stored, Membership.ACCEPTED, request.availability)

@@ -7,24 +7,37 @@ an interrupted restore leaves a directory without a node.
 
 from __future__ import annotations
 
+from attrs import evolve
+
 from swarm.actors.context import DEFAULT_LISTEN_ADDRESS, NodeConfig, NodePorts
 from swarm.actors.identity.authority import record_certificate
 from swarm.actors.raft.membership import RAFT_ID_MAX
 from swarm.actors.store.snapshots import decode_snapshot, encode_snapshot
-from swarm.ca.certificates import KEY_RANDOM_BYTES, SERIAL_RANDOM_BYTES, create_csr, generate_key
+from swarm.ca.certificates import (
+    KEY_RANDOM_BYTES,
+    SERIAL_RANDOM_BYTES,
+    create_csr,
+    create_root_certificate,
+    generate_key,
+)
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
+from swarm.ca.tokens import SECRET_RANDOM_BYTES, generate_token
 from swarm.classes import frozen
+from swarm.model.changes import Update
+from swarm.model.cluster import JoinTokens
 from swarm.model.codec.plain import CodecError
-from swarm.model.ids import NodeId, RaftId, Version
+from swarm.model.ids import Instant, NodeId, RaftId, Version
 from swarm.model.objects import ManagerStatus, Node
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Role
 from swarm.model.store.store import Store
 from swarm.model.users import User
 from swarm.plan.backups.lost_cluster import RecoveryOptions
+from swarm.plan.rehearsals import mark_as_rehearsal, separate_volumes
 from swarm.plan.restore import restore_cluster_state
-from swarm.ports.storage.node_file import NodeFile
+from swarm.ports.entropy import Entropy
+from swarm.ports.storage.node_file import REHEARSAL_FORMAT, NodeFile
 from swarm.ports.storage.raft_log.store import LogBatch, LogStore
 from swarm.raft.messages import HardState, Member, RaftMembership, RaftSnapshot, SnapshotMeta
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -67,19 +80,19 @@ async def restore_state(
     """Create a manager's state directory from a backup.
 
     `recovery_marker` is saved in the directory, so that `swarm recover` can resume an interrupted recovery.
+    The backup of a rehearsal is always restored as a rehearsal.
     Raise EXISTS if the directory already belongs to a cluster, or INVALID if the backup cannot be read.
     """
     state = ports.open_state(config.state_dir)
     try:
         state.require_empty()
-        store = Store()
-        try:
-            store.replace(await decode_snapshot([body]), Version(index))
-        except CodecError as error:
-            raise SwarmError(ErrorCode.INVALID, f"the backup cannot be read: {error}") from None
-        cluster, now = store.cluster, ports.clock.now()
-        if cluster is None:
-            raise SwarmError(ErrorCode.INVALID, "the backup does not contain a cluster object")
+        store, now = await load_backup_state(body, index), ports.clock.now()
+        if recovery is not None and recovery.is_rehearsal:
+            assert not recovery.keeps_workers, "a rehearsal must replace all nodes"
+            keeps_webhooks, recovery = False, evolve(recovery, is_read_only=True)
+            _start_rehearsal(store, ports.entropy, now)
+        cluster = store.cluster
+        assert cluster is not None, "a loaded backup must contain a cluster object"
         node_id, raft_id = NodeId(ports.entropy.new()), RaftId(ports.entropy.integer(1, RAFT_ID_MAX))
         advertise = config.advertise or ""
         key = generate_key(ports.entropy.bytes(KEY_RANDOM_BYTES))
@@ -109,6 +122,8 @@ async def restore_state(
             raft_id=raft_id,
             joined_at=now,
         )
+        if cluster.is_rehearsal:
+            node = evolve(node, is_rehearsal=True, format=REHEARSAL_FORMAT)
         state.save_recovery_marker(recovery_marker)
         state.save_node(node)
         workers = sum(1 for node in store.nodes() if node.id != node_id)
@@ -120,6 +135,28 @@ async def restore_state(
         )
     finally:
         state.close()
+
+
+async def load_backup_state(body: bytes, index: int) -> Store:
+    """Return the cluster state in a backup. Raise INVALID if the backup cannot be read."""
+    store = Store()
+    try:
+        store.replace(await decode_snapshot([body]), Version(index))
+    except CodecError as error:
+        raise SwarmError(ErrorCode.INVALID, f"the backup cannot be read: {error}") from None
+    if store.cluster is None:
+        raise SwarmError(ErrorCode.INVALID, "the backup does not contain a cluster object")
+    return store
+
+
+def _start_rehearsal(store: Store, entropy: Entropy, now: Instant) -> None:
+    assert store.cluster is not None, "a loaded backup must contain a cluster object"
+    key = generate_key(entropy.bytes(KEY_RANDOM_BYTES))
+    root = create_root_certificate(key, entropy.bytes(SERIAL_RANDOM_BYTES), now)
+    tokens = JoinTokens(*[generate_token(root, entropy.bytes(SECRET_RANDOM_BYTES)) for _ in ("worker", "manager")])
+    changes = (Update(mark_as_rehearsal(store.cluster, root, key, tokens)), *separate_volumes(store, entropy))
+    [refusal], _ = store.apply([changes], Version(store.version + 1))
+    assert refusal is None, f"the transaction must succeed, because the store has no other writer: {refusal}"
 
 
 async def _write_initial_log(log_store: LogStore, store: Store, member: Member) -> None:

@@ -75,8 +75,9 @@ log = logging.getLogger("swarm.agent")
 class Resolver:
     """The DNS server of one node. `serve` runs as a job for each network on which the node has tasks."""
 
-    def __init__(self, net: DnsNet, entropy: Entropy) -> None:
+    def __init__(self, net: DnsNet, entropy: Entropy, *, forwards: bool = True) -> None:
         self._net = net
+        self._forwards = forwards
         self._entropy = entropy
         self._served: list[NodeNetwork] = []
         """The network of each running `serve` job. A network may appear twice while one job replaces another."""
@@ -218,7 +219,7 @@ class Resolver:
         """Try the servers in order and return the first conclusive reply. Each gets an equal share of the remaining time."""
         # Never forward to our own gateways, which would loop.
         gateways = [network.gateway for network in self._served]
-        servers = [server for server in servers if server not in gateways]
+        servers = [server for server in servers if server not in gateways and self._forwards]
         for tried, server in enumerate(servers):
             share_s = (deadline - trio.current_time()) / (len(servers) - tried)
             with trio.move_on_after(max(0.0, share_s)):

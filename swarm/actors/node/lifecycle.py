@@ -22,6 +22,7 @@ from swarm.actors.node.actor_table import NodeActorDependencies, start_actors
 from swarm.actors.node.host_resources import HostResources, open_host_resources
 from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
 from swarm.actors.node.node import NodeActor, apply_node_credentials
+from swarm.actors.node.rehearsal_ports import confine_ports
 from swarm.actors.node.role_states import RoleStateMachine
 from swarm.classes import frozen
 from swarm.executors.registry import AUTO_EXECUTOR_NAME
@@ -101,6 +102,8 @@ async def _run_node_once(
     trace: Trace | None,
 ) -> ExitReason:
     state = resources.state
+    if (stored := state.node()) is not None and stored.is_rehearsal:
+        ports = confine_ports(ports)
     if config.executor is not None and config.executor != AUTO_EXECUTOR_NAME:
         # Fail before any cluster is created or joined, and before anything is stored.
         ports.check_executor(config.executor)

@@ -274,6 +274,7 @@ class NodeActor(Actor):
             http_address="" if anonymous else file.http,
             runtime_notes=agent.runtime_notes if agent is not None and not anonymous else (),
             awaits_leader=self._is_awaiting_leader(agent),
+            is_rehearsal=file.is_rehearsal,
         )
 
     def _is_awaiting_leader(self, agent: AgentStatus | None) -> bool:

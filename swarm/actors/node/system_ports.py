@@ -274,11 +274,11 @@ class SystemPorts:
         """Return the interface to HAProxy."""
         from swarm.ports.ingress.haproxy import HAProxy  # only nodes with routes need it
 
-        return HAProxy(state.root, os.environ.get("XDG_RUNTIME_DIR", ""))
+        return HAProxy(state.root, os.environ.get("XDG_RUNTIME_DIR", ""), is_loopback_only=file.is_rehearsal)
 
-    def make_name_server(self) -> NameServer:
+    def make_name_server(self, *, forwards: bool = True) -> NameServer:
         """Create a DNS server that listens on the networks' gateway addresses."""
-        return Resolver(SystemDnsNet(), self.entropy)
+        return Resolver(SystemDnsNet(), self.entropy, forwards=forwards)
 
     async def resolve_address(self, host: str) -> str:
         """Resolve `host` with the system resolver."""

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode
 from swarm.commands.common.daemon_version import note_pending_restart
+from swarm.model.text.rehearsals import DISCARD_COMMAND, HELD_BACK_TEXT
 from swarm.wire.messages.node import GetNodeStatus, NodeStatusView
 
 
@@ -41,6 +42,8 @@ def _print_status(view: NodeStatusView, now: float) -> None:
 def _build_status_fields(view: NodeStatusView, now: float) -> Iterable[tuple[str, str]]:
     yield "Node", f"{view.node_id} ({view.hostname})" if view.node_id else view.hostname
     yield "Cluster", view.cluster_id
+    if view.is_rehearsal:
+        yield "Rehearsal", f"{HELD_BACK_TEXT}; discard it with `{DISCARD_COMMAND}`"
     yield "Role", view.role
     yield "State", view.state
     yield "Leader", view.leader

@@ -107,10 +107,13 @@ def get_stack_network_name(workload: Workload) -> str:
     """
     confinement, task = workload.spec.confinement, workload.spec.task
     spec = task.runtime
-    if confinement is None or not isinstance(spec, ContainerSpec):
+    if not isinstance(spec, ContainerSpec):
         return ""
     if task.networks or spec.network is NetworkMode.HOST or spec.isolation.network_of:
         return ""
+    if confinement is None:
+        # The firewall of a rehearsal cannot cover the default bridge, which other containers may use.
+        return f"swarm-rehearsal-{workload.node_id}" if workload.is_rehearsal else ""
     return f"swarm-stack-{confinement.stack}-{workload.node_id}"
 
 

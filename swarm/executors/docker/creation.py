@@ -40,6 +40,7 @@ from swarm.executors.docker.listings import ContainerLister
 from swarm.executors.docker.log_limits import LogLimiter
 from swarm.executors.docker.output import LogBuffer
 from swarm.executors.docker.prune_guard import add_prune_guards, create_guarded
+from swarm.executors.docker.rehearsal import RehearsalGuard, confine_config
 from swarm.executors.docker.sidecars import SidecarTarget
 from swarm.executors.docker.stack_bridges import StackBridges
 from swarm.executors.docker.task_volumes import (
@@ -95,6 +96,8 @@ class ControllerDependencies:
     """The path of the node's Docker API socket, which replaces the engine's socket in containers. See `api_socket.py`."""
     prune_guard_file: str = ""
     """The path of the file that exists while new volumes get the prune guard."""
+    rehearsal: RehearsalGuard | None = None
+    """The guard that every container must pass if the cluster is a rehearsal."""
     writer_gate: WriterGate = field(init=False)
     static_addresses: StaticAddressStarter = field(init=False)
 
@@ -127,6 +130,8 @@ class TaskContainer:
         self._config = build_container_config(
             apply_quota_caps(workload), spec, "".join(self._networks[:1]), self._resolver_file, self._hosts_file
         )
+        if services.rehearsal is not None:
+            self._config = confine_config(self._config)
         labels = self._config["Labels"]
         assert isinstance(labels, dict), "the container configuration must have a Labels object"
         labels.update(services.labels)
@@ -135,6 +140,8 @@ class TaskContainer:
 
     async def prepare(self) -> None:
         """Create the container, pulling its image if necessary, and attach it to its networks."""
+        if self._services.rehearsal is not None:
+            await self._services.rehearsal.check_task(self._workload, self._spec)
         listed = await self._services.listings.list_service_containers(self._workload.service_id)
         if all(container["Labels"][LABEL_TASK_ID] != self._workload.task_id for container in listed):
             await self._provision_container(listed)
@@ -143,6 +150,8 @@ class TaskContainer:
 
     async def start(self, container_id: str) -> None:
         """Ask the engine to start the created container. Raises the errors of `Engine.call`."""
+        if self._services.rehearsal is not None:
+            await self._services.rehearsal.enclose(self._workload, container_id)
         if self._hosts_file:
             await self._services.static_addresses.start(self._workload, self._spec, container_id)
         else:

@@ -52,6 +52,7 @@ from swarm.executors.docker.listings import (
 )
 from swarm.executors.docker.log_limits import LogLimiter
 from swarm.executors.docker.output import ContainerLogReader, LogBuffer
+from swarm.executors.docker.rehearsal import RehearsalGuard
 from swarm.executors.docker.removal import treat_refusals_as_temporary
 from swarm.executors.docker.stack_bridges import StackBridges
 from swarm.executors.docker.stats import ContainerStatsCollector
@@ -104,7 +105,8 @@ class DockerExecutor(LeaseGuardMixin):
         super().__init__()
         self._engine = engine
         self._node_id = node_id
-        self._networks = DockerNetworks(engine, node_id, directory, links or NetworkDevices())
+        self._links = links or NetworkDevices()
+        self._networks = DockerNetworks(engine, node_id, directory, self._links)
         self._logged_network_problem = ""
         """The most recently logged reason why cluster networks are unavailable on this node."""
         self._changes = ContainerChangeNotifier()
@@ -151,6 +153,11 @@ class DockerExecutor(LeaseGuardMixin):
     def use_images(self, images: ClusterImages) -> None:
         """Look for images on other nodes before contacting a registry. See `SharesImages`."""
         self._images.cluster = images
+
+    def confine_to_machine(self) -> None:
+        """Put all containers behind the firewall of a rehearsal. See `ConfinesRehearsals`."""
+        guard = RehearsalGuard(self._engine, self._links, self._networks.list_tunnel_ports)
+        self._services = evolve(self._services, rehearsal=guard)
 
     @property
     def images_pulled(self) -> int:
@@ -211,6 +218,8 @@ class DockerExecutor(LeaseGuardMixin):
     def controller(self, workload: Workload) -> DockerController:
         """Return the controller for a container task. Raises `ExecutorError` for another runtime or an invalid spec."""
         expanded = expand_workload(workload)
+        if self._services.rehearsal is not None:
+            expanded = evolve(expanded, is_rehearsal=True)
         spec = expanded.spec.task.runtime
         if not isinstance(spec, ContainerSpec):
             raise ExecutorError(f"the docker executor cannot run a {workload.spec.task.runtime_kind} task")
@@ -329,6 +338,8 @@ class DockerExecutor(LeaseGuardMixin):
             nursery.start_soon(self._events.run)
             nursery.start_soon(self._networks.run_repair_loop)
             nursery.start_soon(self._stack_bridges.run_sweep_loop)
+            if self._services.rehearsal is not None:
+                nursery.start_soon(self._services.rehearsal.run_repair_loop)
 
     async def _check_network_support(self) -> str:
         reason = await self._networks.find_unsupported_reason()

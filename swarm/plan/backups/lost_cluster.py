@@ -50,6 +50,8 @@ class RecoveryOptions:
     is_read_only: bool = False
     keeps_workers: bool = False
     """Whether only the managers were lost, so that the workers return with their volumes."""
+    is_rehearsal: bool = False
+    """Whether the recovered cluster must have no effect outside its machine. This implies `is_read_only`."""
 
 
 def reconnect_targets(view: StoreView, options: RecoveryOptions) -> Transaction:

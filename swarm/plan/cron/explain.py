@@ -14,6 +14,7 @@ from swarm.model.text.durations import format_exact_duration
 from swarm.plan.cron.due import find_next_due, load_time_zone
 from swarm.plan.cron.planner import get_handled_until
 from swarm.plan.formatting import format_list
+from swarm.plan.rehearsals import is_rehearsal
 
 OPEN_RUNS_SHOWN_MAX = 5
 
@@ -27,7 +28,10 @@ def describe_job_runs(view: StoreView, job: Service, now: Instant) -> Iterator[s
         yield f"run {started[-1].number}: {started[-1].note}"
     if any(run.state is RunState.WAITING for run in job.runs):
         yield "a run is queued, and starts when the run in progress has ended"
-    yield from _describe_next_run(job, now)
+    if job.spec.schedule is not None and is_rehearsal(view):
+        yield f"next run: none, a rehearsal pauses all schedules; start one with `swarm svc run {job.spec.name}`"
+    else:
+        yield from _describe_next_run(job, now)
 
 
 def _describe_open_run(view: StoreView, job: Service, run: JobRun) -> Iterator[str]:

@@ -26,6 +26,7 @@ from swarm.plan.cron import history
 from swarm.plan.cron.due import find_last_due, find_next_due
 from swarm.plan.cron.run_status import evaluate_run
 from swarm.plan.quarantine import working_on
+from swarm.plan.rehearsals import is_rehearsal
 from swarm.plan.services.eligible import affects_eligibility
 
 CLOCK_SETBACK_MAX_S = 2 * 86_400.0
@@ -97,6 +98,8 @@ class RunsPlanner:
                 continue
             with working_on(key):
                 changed, schedule = _update_run_records(view, service, memory, now), service.spec.schedule
+                if schedule is not None and is_rehearsal(view):
+                    schedule = evolve(schedule, is_paused=True)
                 # Finished runs were recorded first, so one that completed while there was no leader does not fail here.
                 changed = history.enforce_time_limit(changed, now)
                 if schedule is not None and schedule.is_paused:  # no next run would end the wait for lost nodes

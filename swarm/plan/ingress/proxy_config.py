@@ -50,6 +50,8 @@ class ProxyConfig:
     """The user and group ID to switch to once the ports are open, or None to keep the daemon's."""
     open_files_max: int = OPEN_FILES_MAX
     """The daemon's hard limit on open files."""
+    is_loopback_only: bool = False
+    """Whether only this machine may connect, as in a rehearsal."""
 
 
 def render_config(config: ProxyConfig) -> str:
@@ -58,6 +60,8 @@ def render_config(config: ProxyConfig) -> str:
     if not (0 < http_port < 65536 and 0 < https_port < 65536) or http_port == https_port:
         raise ValueError(f"cannot listen on ports {http_port} and {https_port}: choose others with --ingress-ports")
     addresses = ("0.0.0.0", "::") if config.has_ipv6 else ("0.0.0.0",)
+    if config.is_loopback_only:
+        addresses = ("127.0.0.1",)
     open_files_max = min(config.open_files_max, OPEN_FILES_MAX)
     return f"# Template {TEMPLATE_DIGEST}\n" + _TEMPLATE.format(
         account="uid {:d}\n    gid {:d}".format(*config.account) if config.account else "",

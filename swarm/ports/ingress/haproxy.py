@@ -67,8 +67,16 @@ class HAProxy:
     `runtime_dir` is XDG_RUNTIME_DIR, or empty. `netns_prefix` is a command prefix that enters a network namespace.
     """
 
-    def __init__(self, state_dir: Path, runtime_dir: str = "", *, netns_prefix: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        state_dir: Path,
+        runtime_dir: str = "",
+        *,
+        netns_prefix: Sequence[str] = (),
+        is_loopback_only: bool = False,
+    ) -> None:
         self._state_dir = state_dir
+        self._is_loopback_only = is_loopback_only
         self._runtime_dir = runtime_dir
         self._netns_prefix = netns_prefix
         self._files: ProxyFiles | None = None
@@ -106,7 +114,7 @@ class HAProxy:
     async def apply(self, state: ProxyState) -> Mapping[str, str]:
         """Make HAProxy serve `state`. Return the reason for each refused certificate or skipped route, by host."""
         with _translate_os_errors():
-            config = await threads.run_sync(_render_config, state.settings)
+            config = await threads.run_sync(_render_config, state.settings, self._is_loopback_only)
             await self._adopt()
             files = self._files or await self._create_files()
             new_map = await threads.run_sync(render_map, state, self._map)
@@ -330,11 +338,13 @@ class HAProxy:
         self._bundles.pop(host, None)
 
 
-def _render_config(settings: ProxySettings) -> str:
+def _render_config(settings: ProxySettings, is_loopback_only: bool) -> str:
     has_ipv6, account = proxy_process.probe_ipv6(), proxy_process.choose_account()
     open_files_max = proxy_process.read_open_files_limit()
     try:
-        return render_config(ProxyConfig(settings.http_port, settings.https_port, has_ipv6, account, open_files_max))
+        return render_config(
+            ProxyConfig(settings.http_port, settings.https_port, has_ipv6, account, open_files_max, is_loopback_only)
+        )
     except ValueError as error:
         raise ProxyError(str(error)) from None
 

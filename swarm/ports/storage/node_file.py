@@ -9,12 +9,15 @@ import cattrs
 from attrs import field
 
 from swarm.classes import frozen
+from swarm.model.features import Feature, since
 from swarm.model.ids import ClusterId, Instant, NodeId, RaftId
 from swarm.model.states import Role
 from swarm.ports.storage.files import parse_json
 from swarm.ports.storage.paths import DOCKER_SOCKET_DISABLED, ENGINE_MOUNTS
 
 NODE_FILE_FORMAT = 1
+REHEARSAL_FORMAT = 2
+"""The format number of a rehearsal's file. An older version must refuse the file, because it would not confine the node."""
 
 
 class NewerFormatError(ValueError):
@@ -81,6 +84,8 @@ class NodeFile:
     """
     refuses: tuple[str, ...] = ()
     """The kinds of host privileges that this node denies to all tasks."""
+    is_rehearsal: bool = field(default=False, metadata=since(Feature.REHEARSALS))
+    """A copy of `Cluster.is_rehearsal`, which the daemon needs before it has read the cluster's state."""
 
     @property
     def serves_docker_api_to_containers(self) -> bool:
@@ -98,7 +103,9 @@ def decode_node(data: bytes) -> NodeFile:
     if not isinstance(plain, dict):
         raise ValueError("the file is not a JSON object")
     file_format = plain.get("format", NODE_FILE_FORMAT)
-    if not isinstance(file_format, int) or file_format > NODE_FILE_FORMAT:
+    if not isinstance(file_format, int) or file_format > (
+        REHEARSAL_FORMAT if plain.get("is_rehearsal") else NODE_FILE_FORMAT
+    ):
         raise NewerFormatError(f"was written by a newer version of swarm (format {file_format})")
     try:
         node = _CONVERTER.structure(plain, NodeFile)

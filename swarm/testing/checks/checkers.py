@@ -37,6 +37,7 @@ from swarm.model.states import Availability, NodeState, Role, TaskState, VolumeR
 from swarm.model.store.store import Store, get_kind
 from swarm.model.versions import compute_transaction_version
 from swarm.plan.nodes.liveness import HEARTBEAT_JITTER_FRACTION_MAX, MISSED_HEARTBEATS_MAX
+from swarm.plan.rehearsals import is_rehearsal
 from swarm.raft.messages import RaftSnapshot
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller
@@ -417,7 +418,10 @@ class Checkers:
                 continue
             if is_all_lost and isinstance(stored_object, Volume):
                 continue
-            expected = None if stored_object.id in managers else stored_object
+            is_removed = stored_object.id in managers or (
+                isinstance(stored_object, Webhook) and is_rehearsal(self.store)
+            )
+            expected = None if is_removed else stored_object
             if _strip_reset_fields(restored.get(key)) != _strip_reset_fields(expected):
                 self.fail(f"after the restore, {key} differs: got {restored.get(key)!r}, expected {expected!r}")
         for node in self.store.nodes():

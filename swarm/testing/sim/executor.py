@@ -114,3 +114,6 @@ class SimSharingExecutor(SimBalancingExecutor):
         self.engine_socket = inner.engine_socket
         self.inventory = inner.inventory
         self.use_images = inner.use_images
+
+    def confine_to_machine(self) -> None:
+        """Do nothing, because simulated containers send no packets. See `ConfinesRehearsals`."""

@@ -210,7 +210,7 @@ class SimPorts:
     def make_proxy(self, file: NodeFile, state: StateDir) -> Proxy:
         return SimProxy(self.machine, self.life)
 
-    def make_name_server(self) -> NameServer:
+    def make_name_server(self, *, forwards: bool = True) -> NameServer:
         return SimNameServer(self.machine)
 
     async def resolve_address(self, host: str) -> str:

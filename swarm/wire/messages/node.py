@@ -81,6 +81,8 @@ class NodeStatusView:
     """The `notes` that report an unresponsive runtime, as (runtime kind, note) pairs."""
     awaits_leader: Shown[bool] = field(default=False, metadata=ungated("only the node reads it"))
     """Whether the node is not ready because no leader is known."""
+    is_rehearsal: Shown[bool] = field(default=False, metadata=ungated("it is only displayed"))
+    """Whether the cluster is a rehearsal (`swarm recover --rehearse`)."""
 
 
 @wire_message("node.status", to="node", at=At.NODE, roles=ANYONE)

@@ -178,6 +178,10 @@ class DockerNetworks:
                 await self._balancer.remove(number)
             await self._update_firewall_exceptions(number)
 
+    def list_tunnel_ports(self) -> set[int]:
+        """Return the UDP ports of the connected networks' tunnels."""
+        return {network.port for network, _ in self._desired.values()}
+
     async def _update_firewall_exceptions(self, *removed_numbers: int) -> str:
         return await self._firewalls.admit([network for network, _ in self._desired.values()], *removed_numbers)
 
