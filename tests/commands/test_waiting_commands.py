@@ -91,6 +91,7 @@ PUSH = Wait("ListImages", "on 0 of 1 node; waiting for x", {(ImageView, "nodes")
 WAITS = {
     "backup-target backup x": BACKUP,
     "backup-target check x": BACKUP,
+    "backup-target forget x --damaged --yes": BACKUP,
     "backup-target prune x": BACKUP,
     "backup-target scan x": BACKUP,
     "ca rotate": Wait("WatchRoot", "nodes have moved", {}, {(RootView, "rotation"): None}),

@@ -60,6 +60,7 @@ audit
 backup-target add x /backups
 backup-target backup x
 backup-target check x
+backup-target forget x --damaged --yes
 backup-target inspect x
 backup-target ls
 backup-target prune x

@@ -9,14 +9,14 @@ import trio
 from attrs import evolve
 
 from swarm.actors.control.requests import OperatorApiActor
-from swarm.model.backups.operations import BackupOperation
+from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, BackupTarget
 from swarm.model.changes import Transaction, Update
 from swarm.model.ids import NodeId
 from swarm.model.reports.views import VolumeView
 from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
-from swarm.plan.requests import backup_policies, backup_targets, backup_views
+from swarm.plan.requests import backup_policies, backup_removals, backup_targets, backup_views
 from swarm.plan.requests.authorization import find_author
 from swarm.plan.requests.backup_policies import find_target
 from swarm.plan.requests.transactions import check_manager_versions, make_out_of_date_error
@@ -105,6 +105,7 @@ class BackupApi(OperatorApiActor):
             raise self._explain_test_failure(target, error) from None
         if not may_be_foreign:
             backup_targets.refuse_foreign_location(target, self._manager.cluster_id, [it.tags for it in snapshots])
+            backup_targets.refuse_live_twin(self._local_view(), target, snapshots)
         return True
 
     async def _create_repository(self, target: BackupTarget) -> None:
@@ -141,6 +142,8 @@ class BackupApi(OperatorApiActor):
     def start_operations(self, request: api.StartTargetOperations, turn: Turn[tuple[BackupOperation, ...]]) -> None:
         def decide(view: StoreView) -> tuple[tuple[BackupOperation, ...], Transaction]:
             author = format_author_name(view, self._get_author(turn))
+            if request.kind is OperationKind.FORGET:
+                return backup_removals.forget_backups(view, request, author, self._clock.now(), self._manager.entropy)
             return backup_targets.start_target_operations(
                 view, request.name, request.kind, request.volumes, author, self._clock.now(), self._manager.entropy
             )

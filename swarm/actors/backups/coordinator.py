@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -157,7 +157,7 @@ class BackupCoordinator(WorkPublisherActor[api.BackupJobs]):
             if operation is None:
                 return ()
             if result.error:
-                return fail_operation(view, operation, result.error, now)
+                return fail_operation(view, operation, result.error, now, is_damaged=result.is_damaged)
             return apply_job_success(
                 view,
                 record_copies(operation, result.copies),
@@ -200,7 +200,8 @@ class BackupCoordinator(WorkPublisherActor[api.BackupJobs]):
         target = self._local_view().backups.get_target(name)
         if target is None:
             return lambda view, it, now: fail_operation(view, it, f"backup target {name} was removed", now)
-        return await run_leader_operation(self._manager, self._restic, target, path, operation)
+        commit = partial(self._commit_while_running, operation.id)
+        return await run_leader_operation(self._manager, self._restic, target, path, operation, commit)
 
     def _record_interruption(self, view: StoreView, operation: BackupOperation) -> Transaction:
         """Return the change that requests syncs, which remove the former leader's lock and record any snapshot that it

@@ -29,7 +29,7 @@ async def back_up_image(job: BackupJob, tools: JobTools) -> BackupJobResult:
     digest, directory = extract_digest(job.image), _get_job_directory(job, tools) / IMAGE_DIRECTORY_NAME
     tools.start_step("reading the image")
     await tools.call_transfer(ExportImage(digest, str(directory), job.image_names))
-    tags = {NAME_TAG: job.image.partition("@")[0], **format_images_tag([digest])}
+    tags = {NAME_TAG: job.image.partition("@")[0], **format_images_tag([digest]), **job.tags}
     summary = await tools.restic.back_up(
         job.access, {IMAGE_DIRECTORY_NAME: directory}, tools.clock.now(), tags, tools.start_step("uploading")
     )

@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from swarm.actors.backups.image_jobs import back_up_image, restore_image
 from swarm.actors.backups.job_tools import JobFunction, JobTools, TransferFailed
+from swarm.actors.backups.repair import repair_before_backup
 from swarm.actors.backups.volume_backup_job import back_up_volumes
 from swarm.actors.backups.volume_restore_job import restore_volumes
 from swarm.model.backups.operations import OperationKind
@@ -30,11 +31,16 @@ async def run_job(job: BackupJob, tools: JobTools) -> BackupJobResult:
     if function is None:
         return _build_failure(job, tools, "upgrade swarm on that node")
     try:
+        if job.needs_repair:
+            tools.start_step("repairing the repository")
+            await repair_before_backup(tools.restic, job.access)
         return await function(job, tools)
     except ResticError as error:
         if error.kind in (ResticErrorKind.NOT_INSTALLED, ResticErrorKind.INCOMPLETE, ResticErrorKind.KILLED):
             return _build_failure(job, tools, str(error))  # the node is at fault, not the target
-        return BackupJobResult(f"{job.target or job.access.connection.url} says: {error}")
+        return BackupJobResult(
+            f"{job.target or job.access.connection.url} says: {error}", is_damaged=error.kind is ResticErrorKind.DAMAGED
+        )
     except SwarmError as error:
         return _build_failure(job, tools, error.text)
     except (TransferFailed, VolumeError, OSError) as error:

@@ -13,9 +13,10 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.markers import Generation
 from swarm.plan.backups.groups import list_backup_groups
-from swarm.plan.backups.operations import LEADER_KINDS, list_unfinished_operations
+from swarm.plan.backups.operations import BACKUP_KINDS, LEADER_KINDS, list_unfinished_operations
 from swarm.plan.backups.restores import map_retained_stagings
 from swarm.plan.backups.sources import Waiting, check_readiness, find_uploading_replica
+from swarm.plan.backups.writers import build_origin_tags
 from swarm.plan.images.access import list_shared_names
 from swarm.plan.images.needs import extract_digest
 from swarm.wire.messages.backup_jobs import BackupJob, BackupJobs, JobProgress, OperationStatus
@@ -86,6 +87,9 @@ def _build_job(
         image_names=tuple(list_shared_names(view, extract_digest(operation.image))) if is_image_backup else (),
         target=target.name,
         size_bytes=operation.size_bytes,
+        tags=build_origin_tags(view, operation) if operation.kind in BACKUP_KINDS else {},
+        needs_repair=repository.needs_repair and operation.kind in BACKUP_KINDS,
+        needs_reread=repository.needs_reread and operation.kind in BACKUP_KINDS,
         is_verification=operation.verification is not None,
     )
 

@@ -108,9 +108,10 @@ async def _upload(job: BackupJob, tools: JobTools, snapshot: SnapshotHeld) -> Ba
         job.access,
         {volume: Path(path) for volume, path in snapshot.directories.items()},
         Instant(tools.clock.now() - snapshot.age_s),
-        {},
+        job.tags,
         tools.start_step("uploading"),
         verified_parent=snapshot.verified_parent,
+        reread=job.needs_reread,
     )
     return BackupJobResult(
         snapshot=summary.snapshot,

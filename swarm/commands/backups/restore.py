@@ -55,6 +55,7 @@ def restore(context: Context, name: str, options: RestoreOptions, wait: WaitOpti
     view = context.ask(_build_request(name, options, wait, now))
     if not context.quiet:
         output.note(_describe_download(view, now))
+    output.warn(filter(None, [view.notice]))
     if view.operation.is_confirmed:
         if not options.new_name:
             _show_preview(view.preview, is_quiet=context.quiet)

@@ -20,7 +20,7 @@ from swarm.commands.backups.connection import (
 from swarm.commands.backups.settings import format_schedule, parse_keep_flag, parse_schedule_flag
 from swarm.commands.backups.waiting import wait_for_operations
 from swarm.commands.common import listing, output
-from swarm.commands.common.confirmation import confirm
+from swarm.commands.common.confirmation import confirm, is_interactive
 from swarm.commands.common.context import (
     DAEMON_REQUEST_TIMEOUT_S,
     Context,
@@ -167,6 +167,13 @@ def update_target(
     if request.cluster_keep is not None:
         preview = PreviewClusterRetention(name, request.cluster_keep)
         confirm(fetch_effects(context, preview), "Delete these backups?", is_confirmed=is_confirmed)
+    if is_read_only is False and not force and is_interactive():
+        effects = [
+            f"{name} has been read-only since a recovery; if the original cluster still runs, both will write to it"
+            for target in fetch_preview(context, ListBackupTargets((name,))) or ()
+            if target.is_rehearsal
+        ]
+        confirm(effects, "Is the original cluster gone for good?", is_confirmed=is_confirmed)
     if changes_connection or is_read_only is False:
         _note(context, "testing the target from the leader")
     context.show(context.ask(request, _REPLY_TIMEOUT_S), [name])
@@ -238,7 +245,7 @@ def list_targets(context: Context, now: float) -> None:
         statuses = [status for it in volumes for status in it.backups if status.target == view.name]
         latest = [*(it.latest for it in view.repositories), *(it.latest for it in statuses)]
         failures = [failure for it in view.repositories for _, failure in _list_failures(it.repository)]
-        problems = (text for status in statuses for text in status.problems)
+        problems = filter(None, [view.other_writer, *(text for status in statuses for text in status.problems)])
         return (
             view.name,
             view.url or "(admins only)",
@@ -266,6 +273,7 @@ def _build_fields(view: BackupTargetView, now: float) -> Iterator[tuple[str, str
     yield "Mode", "read-only" if view.is_read_only else "read-write"
     if not view.url:
         return  # only admins see the other fields
+    yield "Other writer", view.other_writer
     yield "Variables", ", ".join(view.variables)
     if not view.is_read_only:
         yield (
@@ -276,6 +284,15 @@ def _build_fields(view: BackupTargetView, now: float) -> Iterator[tuple[str, str
     yield "Volumes", ", ".join(view.volumes)
     for entry in view.repositories:
         yield "Repository", _describe_repository(entry, now)
+        for label, count, flag in (
+            ("Damaged", entry.damaged_count, "damaged"),
+            ("Other data", entry.other_data_count, "other-data"),
+        ):
+            if count:
+                yield (
+                    f"  {label}",
+                    f"{pluralize(count, 'backup')}, kept until `swarm backup-target forget {view.name} --{flag}`",
+                )
         for label, failure in _list_failures(entry.repository):
             repeated = f" ({failure.count} times in a row)" if failure.count > 1 else ""
             yield f"  Failed {label}", f"{_format_ago(now, failure.at)}{repeated}: {failure.error}"

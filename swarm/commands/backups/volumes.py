@@ -103,9 +103,10 @@ def list_backups(context: Context, name: str, now: float) -> None:
             ", ".join(view.volumes),
             format_size(backup.size_bytes),
             format_size(backup.added_bytes) if backup.added_bytes else "",
+            view.note,
         )
 
-    columns = "ID", "TIME", "AGE", "TARGET", "VOLUMES", "SIZE", "ADDED"
+    columns = "ID", "TIME", "AGE", "TARGET", "VOLUMES", "SIZE", "ADDED", "NOTE"
     keys = {"id": lambda view: [view.backup.snapshot], "target": lambda view: [view.target]}
     views = context.ask(ListVolumeBackups(name))
     listing.show_list(context, views, Listing(columns, partial(map, build_row), _get_snapshot, keys))

@@ -190,6 +190,9 @@ def _read_backup(access: RepositoryAccess, until: Instant) -> StoredClusterBacku
     if stored is None:
         before = f" from before {output.format_time(until)}" if until else ""
         exit_with_error(f"{access.connection.url} has no complete backup of a cluster{before}")
+    output.warn(filter(None, [stored.warning]))
+    if stored.doubt:
+        exit_with_error(stored.doubt, hint=stored.doubt_hint)
     return stored
 
 

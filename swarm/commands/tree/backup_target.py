@@ -123,7 +123,7 @@ def update(
         bool | None, typer.Option("--read-only/--read-write", help="Stop or resume writing", show_default=False)
     ] = None,
     force: Annotated[
-        bool, typer.Option("--force", help="Write even if another cluster made the latest backup")
+        bool, typer.Option("--force", help="Take the target over from another cluster that has written to it")
     ] = False,
     options: TargetOptions,
     yes: Yes = False,
@@ -172,6 +172,39 @@ def prune(context: Context, wait: WaitOptions, name: TargetName) -> None:
     from swarm.model.backups.operations import OperationKind
 
     targets.run_operations(context, name, OperationKind.PRUNE, (), wait)
+
+
+@app.command("forget")
+@pass_context
+def forget(
+    context: Context,
+    wait: WaitOptions,
+    name: TargetName,
+    snapshots: Annotated[
+        list[str] | None, typer.Argument(metavar="[ID...]", help="Backup IDs, as `swarm volume backups` lists them")
+    ] = None,
+    damaged: Annotated[bool, typer.Option("--damaged", help="Delete the backups that cannot be restored")] = False,
+    other_data: Annotated[
+        bool, typer.Option("--other-data", help="Delete the backups of other clusters, and of data that was replaced")
+    ] = False,
+    vanished: Annotated[
+        bool, typer.Option("--vanished", help="Stop reporting the backups that have disappeared from the storage")
+    ] = False,
+    yes: Yes = False,
+) -> None:
+    """Delete backups, including those that never expire."""
+    from swarm.commands.backups.forget import forget
+
+    forget(
+        context,
+        name,
+        snapshots or (),
+        wait,
+        selects_damaged=damaged,
+        selects_other_data=other_data,
+        selects_vanished=vanished,
+        is_confirmed=yes,
+    )
 
 
 @app.command("scan")

@@ -1,4 +1,4 @@
-"""Applies the results of backups and syncs to the catalog. Pure.
+"""Applies the results of backups, syncs and checks to the catalog. Pure.
 
 A node's result is untrusted: it is accepted only for an operation that is running on that node, and its values are
 checked before they are stored.
@@ -8,18 +8,31 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
 
 from attrs import evolve
 
 from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationKind, OperationPhase
 from swarm.model.backups.repositories import Backup, BackupRepository
-from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Update
+from swarm.model.backups.targets import CLUSTER_REPOSITORY, BackupTarget, build_repository_id
+from swarm.model.changes import Change, Create, Kind, Transaction, Update
 from swarm.model.ids import Instant, NodeId
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.backups.operations import LEADER_KINDS, fail_operation, finish_operation
+from swarm.model.text.quantities import pluralize
+from swarm.plan.backups.damage import mark_damaged_backups
+from swarm.plan.backups.differences import SyncResult as SyncResult
+from swarm.plan.backups.differences import (
+    apply_differences,
+    describe_vanished_backups,
+    format_dismissal_command,
+    is_recent,
+    look_for_other_writer,
+)
+from swarm.plan.backups.operations import LEADER_KINDS, cancel_operation, fail_operation, finish_operation
+from swarm.plan.backups.writers import records_origins
 from swarm.plan.images.needs import extract_digest
 
 SIZE_BYTES_MAX = 2**62
@@ -28,15 +41,15 @@ _SNAPSHOT_PATTERN = re.compile(r"[0-9a-f]{8}")
 
 
 @frozen
-class SyncResult:
-    """The differences that a sync has found between a repository and the catalog."""
+class CheckResult:
+    """The outcome of a check, and of the repair that has followed if it found damage."""
 
-    added: Sequence[Backup] = ()
-    """The complete snapshots that the catalog does not have."""
-    missing: Collection[str] = ()
-    """The IDs of the catalog's snapshots that no longer exist."""
-    is_partial: bool = False
-    """Whether there are more differences, so that another sync must follow."""
+    error: str = ""
+    """restic's description of the damage, if there is one."""
+    damaged: Collection[str] = ()
+    """The IDs of the snapshots that cannot be restored."""
+    unlisted: Sequence[Backup] = ()
+    """Those of them that the catalog does not have."""
 
 
 def find_node_operation(view: StoreView, operation_id: str, node_id: NodeId) -> BackupOperation | None:
@@ -90,15 +103,97 @@ def _find_replica_pause_s(view: StoreView, operation: BackupOperation) -> float:
 
 def apply_sync_result(view: StoreView, operation: BackupOperation, result: SyncResult, now: Instant) -> Transaction:
     """Return the changes that finish a sync and bring the catalog up to date."""
-    added = {backup.id: backup for backup in result.added if view.backups.get(Kind.BACKUP, backup.id) is None}
-    changes: list[Change] = [Delete(Kind.BACKUP, f"{operation.repository}@{it}") for it in sorted(result.missing)]
-    changes += [Create(backup) for backup in added.values()]
-    for change in finish_operation(view, operation, now):
-        if result.is_partial and isinstance(change, Update) and isinstance(change.object, BackupRepository):
-            changes.append(Update(evolve(change.object, needs_sync=True)))
+
+    def amend(repository: BackupRepository) -> tuple[BackupRepository, Transaction]:
+        repository, changes = apply_differences(view, repository, result, now)
+        return repository if result.is_partial else evolve(repository, forgetting=()), changes
+
+    return _amend(view, operation, finish_operation(view, operation, now), amend)
+
+
+def apply_comparison(
+    view: StoreView, operation: BackupOperation, result: SyncResult, state: SyncResult | None, now: Instant
+) -> Transaction:
+    """Return the changes that record what a running check or deletion has found before it begins its work.
+
+    `state` has the differences of the target's `cluster` repository, to which another cluster writes first. A deletion is
+    canceled if there is another writer, or if it was planned on the basis of backups that no longer exist.
+    """
+    changes = _amend(view, operation, (), lambda repository: apply_differences(view, repository, result, now))
+    if operation.kind is OperationKind.CHECK:
+        return changes
+    name = operation.repository.partition("/")[0]
+    if state is not None and not _updates_target(changes):
+        cluster = view.backups.get_repository(build_repository_id(name, CLUSTER_REPOSITORY))
+        changes += look_for_other_writer(view, cluster or BackupRepository(name, CLUSTER_REPOSITORY), state)
+    target = view.backups.get_target(name)
+    if _updates_target(changes) or (target is not None and target.other_writer is not None):
+        return (*changes, *cancel_operation(operation, f"another cluster writes to {name}: nothing was deleted", now))
+    is_outdated = result.is_partial or not set(result.missing) <= set(operation.expired_snapshots)
+    if is_outdated and not (operation.kind is OperationKind.FORGET and operation.requested_by):
+        return (*changes, *cancel_operation(operation, "some backups have disappeared: nothing was deleted", now))
+    return changes
+
+
+def _updates_target(changes: Transaction) -> bool:
+    return any(isinstance(change, Update) and isinstance(change.object, BackupTarget) for change in changes)
+
+
+def apply_check_result(view: StoreView, operation: BackupOperation, result: CheckResult, now: Instant) -> Transaction:
+    """Return the changes that end a check. It succeeds only if it has found nothing wrong."""
+    if result.damaged:
+        count = pluralize(len(result.damaged), "backup")
+        error = f"{count} cannot be restored, but the repository was repaired for new ones: {result.error or 'data is missing'}"
+    else:
+        error = result.error and f"the index was rebuilt, and no listed backup lacks data: {result.error}"
+    ended = fail_operation(view, operation, error, now) if error else finish_operation(view, operation, now)
+    if not records_origins(view):
+        return ended
+    repository = view.backups.get_repository(operation.repository)
+    vanished = None if repository is None else repository.vanished
+    if not error and operation.requested_by and vanished is not None and is_recent(vanished, now):
+        # The repository is intact, so this is no failure of it. But the operator must not be told that all is well.
+        command = format_dismissal_command(operation.repository.partition("/")[0])
+        text = f"{describe_vanished_backups(vanished)}; the others have no errors, so `{command}` ends this report"
+        ended = (*cancel_operation(operation, text, now), *ended[1:])
+    return _amend(view, operation, ended, partial(_apply_check, view, result))
+
+
+def _apply_check(
+    view: StoreView, result: CheckResult, repository: BackupRepository
+) -> tuple[BackupRepository, Transaction]:
+    known = {backup.snapshot: backup.is_damaged for backup in view.backups.list_backups(repository.id)}
+    has_new_damage = any(not known.get(snapshot) for snapshot in result.damaged)
+    failure = repository.check_failure
+    repository = evolve(
+        repository,
+        needs_repair=False,
+        needs_reread=bool(result.damaged) and (repository.needs_reread or has_new_damage),
+        # A repair that has lost nothing is confirmed at once. If that check fails too, the retries back off.
+        needs_check=failure is not None and not result.damaged and (failure.count == 1 or repository.needs_repair),
+    )
+    # An incomplete snapshot is not in the catalog. If it is damaged too, it fails every check until it is removed.
+    unlisted = [Create(evolve(it, is_damaged=True)) for it in result.unlisted if it.snapshot not in known]
+    return repository, (*mark_damaged_backups(view, repository.id, result.damaged), *unlisted)
+
+
+def _amend(
+    view: StoreView,
+    operation: BackupOperation,
+    changes: Transaction,
+    amend: Callable[[BackupRepository], tuple[BackupRepository, Transaction]],
+) -> Transaction:
+    """Return `changes` followed by those of `amend`, with one update of the operation's repository for both."""
+    repository, others = view.backups.get_repository(operation.repository), list[Change]()
+    for change in changes:
+        if isinstance(change, Update) and isinstance(change.object, BackupRepository):
+            repository = change.object
         else:
-            changes.append(change)
-    return tuple(changes)
+            others.append(change)
+    if repository is None:
+        return changes
+    repository, added = amend(repository)
+    return (*others, Update(repository), *added)
 
 
 def clamp_size(size_bytes: int) -> int:

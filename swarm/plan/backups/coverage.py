@@ -32,7 +32,10 @@ def find_lost_content(view: StoreView, scope: BackupScope, now: Instant) -> Back
     """Report a newest backup that is empty, or much smaller than the one before it."""
     if scope.group is None or (latest := scope.latest) is None:
         return None
-    earlier = (it for it in view.backups.list_backups(latest.repository) if it.at < latest.at)
+    # A twin's backups say nothing about this data. A first backup is compared with them all the same, because it may be
+    # that of a reinstallation.
+    older = [it for it in view.backups.list_backups(latest.repository) if it.at < latest.at]
+    earlier = iter([it for it in older if not it.is_foreign] or older)
     volume = quote(scope.group.names[0])
     if not latest.size_bytes:
         filled = next((it for it in earlier if it.size_bytes), None)
@@ -81,6 +84,8 @@ def _find_expected_time(view: StoreView, scope: BackupScope, now: Instant) -> In
 
 
 def _has_protected_cluster(view: StoreView, scope: BackupScope) -> bool:
-    # Only the backups that this cluster has made itself are known to have added data.
+    # An earlier release records no writer, but only the backups that it has made itself are known to have added data.
     backups = view.backups.list_backups(scope.repository.id)
-    return scope.target.may_have_other_writer or any(backup.added_bytes for backup in backups)
+    return scope.target.may_have_other_writer or any(
+        it.added_bytes or (it.writer and not it.is_foreign) for it in backups
+    )

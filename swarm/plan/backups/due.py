@@ -13,10 +13,11 @@ from swarm.model.backups.targets import CLUSTER_REPOSITORY, IMAGES_REPOSITORY, B
 from swarm.model.ids import NEVER, Instant
 from swarm.model.stacks import BACKUP_STEP_KIND
 from swarm.model.store.view import StoreView
+from swarm.plan.backups.damage import list_damaged_backups
 from swarm.plan.backups.groups import BackupGroup
 from swarm.plan.backups.images import find_expired_image_backups
 from swarm.plan.backups.recovery_state import is_repository_recovering, is_volume_recovering
-from swarm.plan.backups.retention import list_expired_backups, list_snapshots_being_restored
+from swarm.plan.backups.retention import list_expired_backups, list_snapshots_being_restored, may_expire
 from swarm.plan.backups.schedule import (
     find_cluster_due_time,
     find_earliest,
@@ -30,6 +31,8 @@ VOLUME_RETRY_DELAYS_S = (300.0, 6 * 3600.0)
 """The first and the longest delay before a failed backup of volumes is retried. Each attempt pauses the service."""
 CHECK_RETRY_DELAYS_S = (600.0, 24 * 3600.0)
 """The first and the longest delay before a failed check is retried. Each attempt downloads data."""
+DAMAGED_CHECK_INTERVAL_S = 7 * 86400.0
+"""Seconds between the checks of a repository whose damaged backups are known."""
 RETRY_DELAYS_S = (30.0, 3600.0)
 """The first and the longest delay before any other failed operation is retried."""
 FORGET_SNAPSHOTS_MAX = 500
@@ -41,6 +44,8 @@ def find_volume_backup_time(view: StoreView, target: BackupTarget, group: Backup
     if target.is_read_only or any(is_volume_recovering(it) or not has_data(it) for it in group.volumes):
         return None
     due_at, repository = find_group_due_time(view, group, now=now), view.backups.get_repository(group.repository_id)
+    if due_at is not None and repository is not None and repository.needs_reread:
+        due_at = NEVER
     if (
         due_at is None
         or repository is None
@@ -61,7 +66,8 @@ def find_cluster_backup_time(view: StoreView, target: BackupTarget, now: Instant
     repository = view.backups.get_repository(build_repository_id(target.name, CLUSTER_REPOSITORY))
     if repository is not None and repository.backup_failure is not None:
         return _compute_retry_time(repository.backup_failure, RETRY_DELAYS_S, now)
-    return NEVER if list_changed_repositories(view, target) else due_at
+    is_damaged = repository is not None and repository.needs_reread
+    return NEVER if is_damaged or list_changed_repositories(view, target) else due_at
 
 
 def list_changed_repositories(view: StoreView, target: BackupTarget) -> list[BackupRepository]:
@@ -78,7 +84,10 @@ def find_maintenance_times(
     sync_retry_at = retry_at if failure is not None and failure.kind is OperationKind.SYNC else NEVER
     # Nothing is deleted on the basis of a catalog that may be wrong.
     if repository.needs_sync:
-        return {OperationKind.SYNC: sync_retry_at}
+        # A sync may fail until the repository has been repaired.
+        is_blocked = repository.needs_repair and sync_retry_at != NEVER and not target.is_read_only
+        check_at = _find_check_time(view, target, repository, now) if is_blocked else None
+        return {OperationKind.SYNC: sync_retry_at} | ({} if check_at is None else {OperationKind.CHECK: check_at})
     if target.is_read_only:
         return {}
     # The other operations need an exclusive lock, and would fail until the old lock has been removed.
@@ -93,14 +102,23 @@ def find_maintenance_times(
         last_at = _pick_latest(repository.pruned_at, repository.created_at, now)
         if (prune_at := find_next_time(target.check_schedule, repository.id, last_at)) is not None:
             times[OperationKind.PRUNE] = max(prune_at, retry_at)
-    check_at = find_next_time(
-        target.check_schedule, repository.id, _pick_latest(repository.checked_at, repository.created_at, now)
-    )
-    if repository.check_failure is not None:
-        times[OperationKind.CHECK] = _compute_retry_time(repository.check_failure, CHECK_RETRY_DELAYS_S, now)
-    elif check_at is not None:
+    if (check_at := _find_check_time(view, target, repository, now)) is not None:
         times[OperationKind.CHECK] = check_at
     return times
+
+
+def _find_check_time(
+    view: StoreView, target: BackupTarget, repository: BackupRepository, now: Instant
+) -> Instant | None:
+    if repository.needs_check:
+        return NEVER
+    if (failure := repository.check_failure) is None:
+        last_at = _pick_latest(repository.checked_at, repository.created_at, now)
+        return find_next_time(target.check_schedule, repository.id, last_at)
+    # Only a backup or an operator can change the result now, and each failed check downloads the whole repository.
+    if not repository.needs_repair and not is_misdated(failure.at, now) and list_damaged_backups(view, repository.id):
+        return Instant(failure.at + DAMAGED_CHECK_INTERVAL_S)
+    return _compute_retry_time(failure, CHECK_RETRY_DELAYS_S, now)
 
 
 def may_delete(view: StoreView, target: BackupTarget, repository: BackupRepository, group: BackupGroup | None) -> bool:
@@ -117,22 +135,26 @@ def may_delete(view: StoreView, target: BackupTarget, repository: BackupReposito
 def find_prune_obstacle(
     view: StoreView, target: BackupTarget, repository: BackupRepository, group: BackupGroup | None
 ) -> str:
-    """Return the reason why the repository must not be pruned, or an empty string."""
+    """Return the reason why the repository must not be pruned and its backups must not expire, or an empty string."""
     if not may_delete(view, target, repository, group):
         return "all backups of the repository are kept"
-    # Unreferenced data may be needed to repair a damaged repository.
-    return "" if repository.check_failure is None else "the latest check of the repository has failed"
+    if target.other_writer is not None:
+        return f"another cluster writes to {target.name}"
+    # Old backups may be the only intact ones, and unreferenced data may be needed for a repair.
+    is_intact = repository.check_failure is None and not repository.needs_check
+    return "" if is_intact else "the latest check of the repository has failed"
 
 
 def select_snapshots_to_forget(
     view: StoreView, target: BackupTarget, repository: BackupRepository, group: BackupGroup | None, now: Instant
 ) -> tuple[str, ...]:
     """Return the IDs of the snapshots that a FORGET would remove now."""
-    if repository.needs_sync or not may_delete(view, target, repository, group):
+    if repository.needs_sync or find_prune_obstacle(view, target, repository, group):
         return ()
     if repository.path == IMAGES_REPOSITORY:
         in_use = list_snapshots_being_restored(view, repository.id)
-        expired = [backup for backup in find_expired_image_backups(view, target) if backup.snapshot not in in_use]
+        unneeded = find_expired_image_backups(view, target)
+        expired = [backup for backup in unneeded if backup.snapshot not in in_use and may_expire(view, backup, now)]
     else:
         rules = _list_retention_rules(target, repository, group)
         keeps_before = target.keeps_before if group is None else group.keeps_before

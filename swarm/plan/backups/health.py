@@ -19,7 +19,7 @@ from swarm.model.backups.verification import VerificationHistory
 from swarm.model.ids import NEVER, Instant
 from swarm.model.store.view import StoreView
 from swarm.model.text.quantities import format_span
-from swarm.plan.backups import coverage
+from swarm.plan.backups import coverage, storage_problems
 from swarm.plan.backups.groups import BackupGroup, list_backup_groups
 from swarm.plan.backups.images import find_needed_images, find_target_images
 from swarm.plan.backups.operations import BACKUP_KINDS
@@ -42,6 +42,9 @@ PROBLEM_FINDERS: tuple[ProblemFinder, ...] = (
     coverage.find_uncovered_data,
     coverage.find_lost_content,
     coverage.find_stopped_backups,
+    storage_problems.find_damaged_backups,
+    storage_problems.find_other_writer,
+    storage_problems.find_vanished_backups,
     find_verification_problem,
 )
 """The functions that find the problems other than failed operations and missed schedules, each of its own kinds."""

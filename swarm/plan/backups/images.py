@@ -64,9 +64,10 @@ def find_image_backups(view: StoreView) -> dict[str, list[Backup]]:
 
 
 def find_target_images(view: StoreView, target: BackupTarget) -> dict[str, Backup]:
-    """Return the newest backup of each image in a target, by digest."""
+    """Return the newest undamaged backup of each image in a target, by digest. The cluster's own are preferred."""
     backups = view.backups.list_backups(build_repository_id(target.name, IMAGES_REPOSITORY))
-    return {digest: backup for backup in reversed(backups) for digest in backup.images}
+    ranked = sorted(backups, key=lambda backup: (not backup.is_foreign, backup.at, backup.snapshot))
+    return {digest: backup for backup in ranked if not backup.is_damaged for digest in backup.images}
 
 
 def find_expired_image_backups(view: StoreView, target: BackupTarget) -> list[Backup]:

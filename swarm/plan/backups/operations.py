@@ -16,7 +16,9 @@ from swarm.model.backups.targets import build_repository_id
 from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Update
 from swarm.model.ids import NEVER, Instant
 from swarm.model.store.view import StoreView
+from swarm.plan.backups.damage import record_damage
 from swarm.plan.backups.schedule import is_misdated
+from swarm.plan.backups.writers import UPLOADS_MAX, list_writers, records_origins
 
 BACKUP_KINDS = frozenset([OperationKind.BACK_UP_VOLUMES, OperationKind.BACK_UP_IMAGE, OperationKind.BACK_UP_CLUSTER])
 RESTORE_KINDS = frozenset([OperationKind.RESTORE_VOLUMES, OperationKind.RESTORE_IMAGE])
@@ -71,31 +73,68 @@ def finish_operation(
     if repository is None:
         return tuple(changes)
     if backup is not None and view.backups.get(Kind.BACKUP, backup.id) is None:
-        changes.append(Create(backup))
+        writer = list_writers(view)[0].id if records_origins(view) else ""
+        changes.append(Create(evolve(backup, writer=writer, lineages=operation.lineages)))
     changes += [Delete(Kind.BACKUP, f"{repository.id}@{forgotten}") for forgotten in operation.expired_snapshots]
-    return (*changes, *_update_repository(repository, _record_success(repository, operation.kind, now)))
+    changed = _record_success(repository, operation.kind, now)
+    if records_origins(view):
+        changed = _request_follow_up(changed, operation)
+    return (*changes, *_update_repository(repository, changed))
+
+
+def record_start(view: StoreView, repository: BackupRepository, operation: BackupOperation) -> BackupRepository:
+    """Return the repository with a record of the snapshots that a starting operation may add or remove."""
+    if records_origins(view) and operation.kind in BACKUP_KINDS:
+        return evolve(repository, uploads=(operation.id, *repository.uploads)[:UPLOADS_MAX])
+    if records_origins(view) and operation.kind is OperationKind.FORGET:
+        return evolve(repository, forgetting=tuple(sorted({*repository.forgetting, *operation.expired_snapshots})))
+    return repository
+
+
+def _request_follow_up(repository: BackupRepository, operation: BackupOperation) -> BackupRepository:
+    """Return the repository with the sync or the check that must follow a successful operation."""
+    if operation.kind in BACKUP_KINDS:
+        # The sync finds other writers and vanished backups. The check finds out which backups have been healed.
+        needs_check = repository.needs_check or repository.needs_reread
+        return evolve(repository, needs_sync=True, needs_check=needs_check, needs_reread=False)
+    if operation.kind is OperationKind.FORGET:
+        forgetting = tuple([it for it in repository.forgetting if it not in operation.expired_snapshots])
+        needs_check = repository.needs_check or repository.check_failure is not None
+        return evolve(repository, forgetting=forgetting, needs_check=needs_check)
+    return repository
 
 
 def fail_operation(
-    view: StoreView, operation: BackupOperation, error: str, now: Instant, *, is_interrupted: bool = False
+    view: StoreView,
+    operation: BackupOperation,
+    error: str,
+    now: Instant,
+    *,
+    is_interrupted: bool = False,
+    is_damaged: bool = False,
 ) -> Transaction:
     """Return the changes that end an operation with an error.
 
     `is_interrupted` means that the outcome is unknown, so restic may still be running or may have left a lock behind.
+    `is_damaged` means that the operation has found the repository damaged.
     """
     error = sanitize_error(error)
     failed = Update(evolve(operation, phase=OperationPhase.FAILED, finished_at=now, error=error))
     repository = view.backups.get_repository(operation.repository)
-    if repository is None or operation.kind in RESTORE_KINDS:
-        return (failed,)  # a restore writes nothing to the repository
-    changed = _record_failure(repository, operation.kind, error, now)
-    if operation.phase is OperationPhase.RUNNING:
-        # A backup may have saved a snapshot before it failed, and `forget` may have removed some.
-        if operation.kind in BACKUP_KINDS or operation.kind is OperationKind.FORGET:
-            changed = evolve(changed, needs_sync=True)
-        if is_interrupted:
-            changed = mark_interrupted(changed, now)
-    return failed, Update(changed)
+    if repository is None:
+        return (failed,)
+    changed, marks = repository, tuple[Change, ...]()
+    if operation.kind not in RESTORE_KINDS:  # a restore writes nothing to the repository
+        changed = _record_failure(repository, operation.kind, error, now)
+        if operation.phase is OperationPhase.RUNNING:
+            # A backup may have saved a snapshot before it failed, and `forget` may have removed some.
+            if operation.kind in BACKUP_KINDS or operation.kind is OperationKind.FORGET:
+                changed = evolve(changed, needs_sync=True)
+            if is_interrupted:
+                changed = mark_interrupted(changed, now)
+    if is_damaged and records_origins(view):
+        changed, marks = record_damage(view, changed, operation, error, now)
+    return failed, *_update_repository(repository, changed), *marks
 
 
 def cancel_operation(operation: BackupOperation, reason: str, now: Instant) -> Transaction:
@@ -125,7 +164,7 @@ def _record_success(repository: BackupRepository, kind: OperationKind, now: Inst
         return evolve(repository, backup_failure=None, needs_cluster_backup=kind is not OperationKind.BACK_UP_CLUSTER)
     if kind is OperationKind.CHECK:
         # The periodic sync finds the snapshots of backups that were run twice because a daemon restarted.
-        return evolve(repository, checked_at=now, check_failure=None, needs_sync=True)
+        return evolve(repository, checked_at=now, check_failure=None, needs_sync=True, needs_check=False)
     # A failed `forget` is followed by a sync, whose success must not reset the backoff of the `forget`.
     if repository.maintenance_failure is not None and repository.maintenance_failure.kind is kind:
         repository = evolve(repository, maintenance_failure=None)
@@ -144,7 +183,7 @@ def _record_failure(repository: BackupRepository, kind: OperationKind, error: st
     if kind in BACKUP_KINDS:
         return evolve(repository, backup_failure=count(repository.backup_failure))
     if kind is OperationKind.CHECK:
-        return evolve(repository, check_failure=count(repository.check_failure))
+        return evolve(repository, check_failure=count(repository.check_failure), needs_check=False)
     return evolve(repository, maintenance_failure=count(repository.maintenance_failure))
 
 

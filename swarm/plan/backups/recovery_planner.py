@@ -5,7 +5,7 @@ tasks from starting; the volume's primary without a node does that. For each gro
 
 1. It waits until the repositories are synchronized, because the restored catalog lacks the newest backups.
 2. It queues one restore at a time, so that the group's later restores choose the same node as the first.
-3. It retries a failed restore with backoff. It never falls back to an older backup, which is the operator's decision.
+3. It retries a failed restore with backoff. It falls back to an older backup only if the newer one is damaged.
 4. It cancels the restore if a volume gets data in any other way.
 """
 
@@ -26,9 +26,10 @@ from swarm.model.events import Event
 from swarm.model.ids import NEVER, IdGenerator, Instant
 from swarm.model.objects import Volume
 from swarm.model.store.view import StoreView
+from swarm.plan.backups.choice import choose_volume_backup
 from swarm.plan.backups.recovery_state import is_volume_recovering
 from swarm.plan.backups.restores import cancel_restore, choose_restore_node, list_unfinished_restores, queue_restore
-from swarm.plan.backups.schedule import find_newest_backup, is_misdated
+from swarm.plan.backups.schedule import is_misdated
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
 from swarm.plan.volumes.colocation import find_volume_group
@@ -246,4 +247,4 @@ def _find_backup(view: StoreView, name: str, recovery: VolumeRecovery, now: Inst
         if is_within_time_limit(backup.at, recovery.until)
     ]
     # Without a time limit, `swarm recover` has checked that the clock is not behind the backup of the cluster's state.
-    return find_newest_backup(backups, now if recovery.until == NEVER else None)
+    return choose_volume_backup(view, name, backups, now if recovery.until == NEVER else None)

@@ -12,6 +12,7 @@ from swarm.model.image import format_image_name
 from swarm.model.objects import Volume
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.plan.backups.choice import describe_passed_over_backups
 from swarm.plan.backups.image_planner import has_live_holder, list_image_restore_nodes
 from swarm.plan.backups.images import find_image_backups, find_image_restore_error, find_needed_images
 from swarm.plan.backups.operations import RESTORE_KINDS, list_unfinished_operations
@@ -40,7 +41,8 @@ def _list_volume_items(view: StoreView) -> list[RecoveryItem]:
             # A group has one restore at a time, so a volume without a restore is held up by the obstacle of another.
             if not reason and recovery.state is RecoveryState.RESTORING and not recovery.operation:
                 reason = _describe_group_obstacle(view, volume)
-            warning = _build_consistency_warning(view, volume.name)
+            warnings = _build_consistency_warning(view, volume.name), _build_choice_warning(view, volume.name)
+            warning = "; ".join(filter(None, warnings))
             items.append(RecoveryItem("volume", volume.name, recovery.state, recovery.backup_at, node, reason, warning))
     return items
 
@@ -63,6 +65,14 @@ def _build_consistency_warning(view: StoreView, name: str) -> str:
                     f"consistent, run `swarm volume restore {name} --backup {backup.snapshot}` before you use them"
                 )
     return ""
+
+
+def _build_choice_warning(view: StoreView, name: str) -> str:
+    """Return a warning if the recovery has passed over a damaged backup, or one of other data."""
+    repositories, restored_at = view.backups.list_volume_repositories(name), _find_restored_time(view, name)
+    backups = [backup for repository in repositories for backup in view.backups.list_backups(repository.id)]
+    chosen = next((backup for backup in backups if backup.at == restored_at), None)
+    return "" if chosen is None else describe_passed_over_backups(view, name, chosen, backups)
 
 
 def _find_restored_time(view: StoreView, name: str) -> Instant:

@@ -37,8 +37,10 @@ from swarm.plan.backups.operations import (
     fail_operation,
     list_unfinished_operations,
     queue_operation,
+    record_start,
 )
 from swarm.plan.backups.recovery_state import is_repository_recovering
+from swarm.plan.backups.series import list_lineages
 from swarm.plan.backups.sources import (
     Blocked,
     NeedsRound,
@@ -48,6 +50,7 @@ from swarm.plan.backups.sources import (
     find_node_problem,
     start_backup_round,
 )
+from swarm.plan.backups.writers import records_origins
 
 FINISHED_OPERATION_KEEP_S = 3600.0
 """Seconds for which a finished operation is kept, so that a command can read its result."""
@@ -142,10 +145,9 @@ class RepositoryStep:
     def _find_prohibition(self, target: BackupTarget, repository: BackupRepository, operation: BackupOperation) -> str:
         if target.is_read_only and operation.kind not in (*RESTORE_KINDS, OperationKind.SYNC):
             return f"backup target {target.name} is read-only"
-        if operation.kind is OperationKind.PRUNE:
+        is_named = operation.kind is OperationKind.FORGET and operation.requested_by  # no rule keeps what a user names
+        if operation.kind in (OperationKind.FORGET, OperationKind.PRUNE) and not is_named:
             return due.find_prune_obstacle(self._view, target, repository, self._group)
-        if operation.kind is OperationKind.FORGET and not due.may_delete(self._view, target, repository, self._group):
-            return "all backups of the repository are now kept"
         return ""
 
     def _cancel_first(self, reason: str) -> Transaction:
@@ -216,13 +218,15 @@ class RepositoryStep:
             outdated_replica="",
             started_at=self._now,
         )
-        if operation.kind is OperationKind.FORGET:
+        if operation.kind is OperationKind.BACK_UP_VOLUMES and records_origins(self._view):
+            started = evolve(started, lineages=list_lineages(self._view, repository.volumes))
+        if operation.kind is OperationKind.FORGET and not operation.requested_by:
             expired = due.select_snapshots_to_forget(self._view, target, repository, self._group, self._now)
             if not expired:
                 self._jobs[NO_NODE] -= 1
                 return (Delete(Kind.BACKUP_OPERATION, operation.id, operation.version),)
             started = evolve(started, expired_snapshots=expired)
-        return Update(started), Update(repository)
+        return Update(started), Update(record_start(self._view, repository, started))
 
     # --- queueing ---
     def _queue_maintenance(self, target: BackupTarget, repository: BackupRepository) -> Transaction:

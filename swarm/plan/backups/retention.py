@@ -18,7 +18,13 @@ from swarm.model.ids import NEVER, Instant
 from swarm.model.store.view import StoreView
 from swarm.plan.backups.operations import RESTORE_KINDS
 from swarm.plan.backups.schedule import is_misdated
+from swarm.plan.backups.series import is_current
+from swarm.plan.backups.writers import is_inherited, list_writers
 
+INHERIT_AFTER_S = 30 * 86400.0
+"""Seconds after a recovery from which the predecessor's backups expire. The predecessor may still run, and a recovered
+cluster finds that out only when the predecessor writes again.
+"""
 _PERIOD_BY_FIELD: dict[str, Callable[[datetime], object]] = {
     "hourly": lambda time: (time.date(), time.hour),
     "daily": lambda time: time.date(),
@@ -53,14 +59,26 @@ def list_expired_backups(
 ) -> list[Backup]:
     """Return the backups of a repository that no rule keeps and no unfinished restore reads, newest first.
 
-    Without a rule, no backup expires. Backups that are older than `keeps_before` never expire. A backup that is dated
-    in the future is kept, and displaces no other.
+    Without a rule, no backup expires. Backups that are older than `keeps_before` never expire.
     """
     if not rules or any(rule.keeps_all for rule in rules):
         return []
-    backups = [backup for backup in view.backups.list_backups(repository) if not is_misdated(backup.at, now)]
+    backups = [backup for backup in view.backups.list_backups(repository) if may_expire(view, backup, now)]
     kept = select_kept_backups(backups, rules) | list_snapshots_being_restored(view, repository)
     return [backup for backup in backups if backup.snapshot not in kept and backup.at >= keeps_before]
+
+
+def may_expire(view: StoreView, backup: Backup, now: Instant) -> bool:
+    """Return whether retention applies to a backup. Any other backup is kept, and displaces none.
+
+    That includes a backup that is dated in the future, is damaged or holds other data (`series.py`), and a predecessor's
+    backup until the cluster has inherited it.
+    """
+    if is_misdated(backup.at, now) or not is_current(view, backup):
+        return False
+    target = view.backups.get_target(backup.repository.partition("/")[0])
+    sole_since = max(list_writers(view)[0].since, NEVER if target is None else target.taken_over_at)
+    return not is_inherited(view, backup) or now >= sole_since + INHERIT_AFTER_S
 
 
 def protect_shared_backups(view: StoreView, leaving: Collection[str], now: Instant) -> Transaction:

@@ -17,6 +17,8 @@ from swarm.model.ids import NEVER, Instant
 from swarm.model.specs import CronSchedule
 from swarm.model.store.view import StoreView
 from swarm.plan.backups.groups import BackupGroup
+from swarm.plan.backups.series import is_current
+from swarm.plan.backups.writers import list_writers
 from swarm.plan.cron.due import find_next_due
 from swarm.plan.volumes.usage import has_data
 
@@ -41,8 +43,9 @@ def find_newest_backup(backups: Iterable[Backup], now: Instant | None) -> Backup
 
 
 def find_latest_valid_backup(view: StoreView, repository: str, now: Instant | None) -> Backup | None:
-    """Return a repository's newest backup that is not misdated, or None."""
-    return next((it for it in view.backups.list_backups(repository) if not is_misdated(it.at, now)), None)
+    """Return a repository's newest backup of the current data that is neither damaged nor misdated, or None."""
+    backups = view.backups.list_backups(repository)
+    return next((it for it in backups if not is_misdated(it.at, now) and is_current(view, it)), None)
 
 
 def find_next_time(schedule: str, repository: str, after: Instant) -> Instant | None:
@@ -69,14 +72,16 @@ def find_group_due_time(
 def find_cluster_due_time(view: StoreView, target: BackupTarget, *, now: Instant | None = None) -> Instant | None:
     """Return when the cluster's state is next due to be backed up to a target, or None if it has no schedule.
 
-    The first backup is due as soon as the target has been added. `now` is as for `find_group_due_time`.
+    The first backup is due as soon as the target has been added or the cluster recovered, which also shows a recovered
+    cluster to an original that still runs. `now` is as for `find_group_due_time`.
     """
     if not target.cluster_schedule:
         return None
     repository = build_repository_id(target.name, CLUSTER_REPOSITORY)
     latest_at = _find_latest_time(view, repository, now)
-    if latest_at < target.created_at and not is_misdated(target.created_at, now):
-        return target.created_at
+    first_at = max(target.created_at, NEVER if target.is_read_only else list_writers(view)[0].since)
+    if latest_at < first_at and not is_misdated(first_at, now):
+        return first_at
     return find_next_time(target.cluster_schedule, repository, latest_at)
 
 
@@ -88,7 +93,10 @@ def find_group_overdue_time(view: StoreView, group: BackupGroup, *, now: Instant
     target = view.backups.get_target(group.target)
     if (target is not None and target.is_read_only) or not all(has_data(volume) for volume in group.volumes):
         return None
-    return _add_grace_period(view, group.repository_id, find_group_due_time(view, group, now=now))
+    # A backup is due again if the data is replaced or the backup damaged, but the cluster has not missed it.
+    backups = view.backups.list_backups(group.repository_id)
+    made_at = next((it.at for it in backups if not it.is_foreign and not is_misdated(it.at, now)), NEVER)
+    return _add_grace_period(view, group.repository_id, find_group_due_time(view, group, made_at, now=now))
 
 
 def find_cluster_overdue_time(view: StoreView, target: BackupTarget, *, now: Instant | None = None) -> Instant | None:
@@ -103,7 +111,7 @@ def find_earliest(times: Iterable[Instant | None]) -> Instant | None:
 
 
 def _find_latest_time(view: StoreView, repository: str, now: Instant | None) -> Instant:
-    """Return the time of the newest backup that is not misdated, or NEVER."""
+    """Return the time of the newest valid backup, or NEVER."""
     latest = find_latest_valid_backup(view, repository, now)
     return NEVER if latest is None else latest.at
 

@@ -37,6 +37,8 @@ WRITERS_MAX = 16
 """The number of writer IDs that a cluster remembers, besides its first."""
 UPLOADS_MAX = 32
 """The number of upload IDs that a repository remembers. A sync follows each upload, so only the last is usually needed."""
+UPLOAD_MAX_S = 86400.0
+"""Seconds by which a clone's new snapshot may be older than the previous look at the repository."""
 ID_LENGTH_MAX = 64
 """The length to which an ID in a tag is cut. Any node that has written to a repository can choose its tags."""
 
@@ -93,7 +95,9 @@ def _is_foreign(
     # The predecessor's clock may be ahead, and a rehearsal has not replaced it. In both cases, its times prove nothing.
     is_predecessor_current = is_first_look or target.is_read_only
     if backup.writer == writers[0].id:
-        return bool(upload) and not is_first_look and upload not in repository.uploads
+        # An old snapshot of its own may reappear, and a damaged one may be the remains of a failed upload.
+        is_new = not is_first_look and not backup.is_damaged and backup.at > repository.compared_at - UPLOAD_MAX_S
+        return is_new and bool(upload) and upload not in repository.uploads
     if backup.writer:
         for successor, writer in pairwise(writers):
             if writer.id == backup.writer:
@@ -115,4 +119,4 @@ def shows_other_writer(view: StoreView, target: BackupTarget, backup: Backup) ->
 def is_inherited(view: StoreView, backup: Backup) -> bool:
     """Return whether a backup that is not foreign was made by a predecessor of the cluster."""
     writer = list_writers(view)[0]
-    return backup.writer != writer.id if backup.writer else backup.at <= writer.since
+    return backup.writer != writer.id if backup.writer else backup.at < writer.since

@@ -60,7 +60,7 @@ def list_affected_objects(event: Event) -> Iterator[ObjectKey]:
         case Volume(id=name):
             yield SubjectType.VOLUME, name
             # Replication rounds change none of these.
-            if event.alters(Volume, lambda it: (it.backup, it.is_unlisted, has_data(it))):
+            if event.alters(Volume, lambda it: (it.backup, it.is_unlisted, has_data(it), it.lineage)):
                 yield SubjectType.BACKUP, _GROUP_SCOPE + name
         case DataMount(service_id=service_id) if event.alters(DataMount, lambda it: (it.content, it.is_in_use)):
             yield SubjectType.BACKUP, _SERVICE_SCOPE + service_id

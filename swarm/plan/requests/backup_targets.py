@@ -35,10 +35,14 @@ from swarm.model.reports.backups import BackupTargetView
 from swarm.model.rules.containers import find_volume_name_problem
 from swarm.model.specs import Labels
 from swarm.model.store.view import StoreView
+from swarm.plan.backups.choice import TaggedSnapshot, format_utc
 from swarm.plan.backups.due import find_prune_obstacle
 from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.backups.operations import RESTORE_KINDS, list_unfinished_operations
 from swarm.plan.backups.retention import protect_volume_backups
+from swarm.plan.backups.storage_problems import format_takeover_command
+from swarm.plan.backups.writers import CLUSTER_TAG as CLUSTER_TAG
+from swarm.plan.backups.writers import get_snapshot_writer, list_writers, records_origins
 from swarm.plan.requests.backup_policies import (
     check_retention,
     check_schedule,
@@ -46,14 +50,13 @@ from swarm.plan.requests.backup_policies import (
     request_operations,
     require_writable,
 )
+from swarm.plan.requests.backup_removals import require_sole_writer
 from swarm.plan.requests.backup_views import build_target_view, list_target_repositories, list_target_volumes
 
 T = TypeVar("T")
 
 TARGETS_MAX = 16
 """The maximum number of targets. The leader backs up the cluster's state to each of them."""
-CLUSTER_TAG = "cluster"
-"""The snapshot tag that holds the cluster's ID, in the `cluster` repository."""
 
 
 class TargetSettingsParameters(Protocol):
@@ -143,6 +146,8 @@ def update_target(view: StoreView, request: UpdateTargetParameters, now: Instant
         target = evolve(target, keeps_before=NEVER)
     elif is_takeover:
         target = evolve(target, keeps_before=now)
+    if (is_takeover or (request.force and not target.is_read_only)) and records_origins(view):
+        target = evolve(target, other_writer=None, taken_over_at=now)
     if target == old:
         return old, ()
     if not is_new_location(old, target):
@@ -150,9 +155,9 @@ def update_target(view: StoreView, request: UpdateTargetParameters, now: Instant
     _refuse_overlap(view, target)
     # The catalog may be outdated: a new address may hold other snapshots, and another cluster may have written to a
     # target that was read-only.
-    stale = [it for it in list_target_repositories(view, target.name) if not it.needs_sync]
+    stale = [evolve(it, needs_sync=True, compared_at=NEVER) for it in list_target_repositories(view, target.name)]
     cutoffs = protect_volume_backups(view, target.name, now) if is_takeover else ()
-    return target, (Update(target), *[Update(evolve(it, needs_sync=True)) for it in stale], *cutoffs)
+    return target, (Update(target), *map(Update, stale), *cutoffs)
 
 
 def is_new_location(old: BackupTarget, new: BackupTarget) -> bool:
@@ -208,8 +213,29 @@ def refuse_foreign_location(target: BackupTarget, cluster_id: str, snapshot_tags
     if writer != cluster_id and not target.is_read_only:
         text = f"another cluster writes its backups to {target.connection.url}, and each would expire the other's"
         hint = (
-            "use a separate bucket or prefix, or add the target with --read-only to restore from it; if the other "
-            f"cluster is gone for good, then run `swarm backup-target update {target.name} --read-write --force`"
+            f"if this machine replaces that cluster, run `swarm leave --force`, then `swarm recover {target.connection.url}`, "
+            "which brings back its services and data; otherwise use a separate bucket or prefix, or add the target with "
+            "--read-only to restore single volumes, and take it over once that cluster is gone for good, with "
+            f"`{format_takeover_command(target)}`"
+        )
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
+
+
+def refuse_live_twin(view: StoreView, target: BackupTarget, snapshots: Sequence[TaggedSnapshot]) -> None:
+    """Raise PRECONDITION if the target is writable, and a copy of this cluster has written to it since the two parted.
+
+    `snapshots` are those of the `cluster` repository, newest first.
+    """
+    writer, newest = list_writers(view)[0], next((it for it in snapshots if CLUSTER_TAG in it.tags), None)
+    if newest is None or target.is_read_only or get_snapshot_writer(newest.tags) == writer.id:
+        return
+    if newest.at > writer.since:
+        text = (
+            f"another copy of this cluster writes to {target.connection.url}, most recently at {format_utc(newest.at)}"
+        )
+        hint = (
+            "keep the target read-only while that cluster runs; if it is gone for good, restore its newer backups with "
+            f"`swarm backup-target scan {target.name}` and `swarm volume restore`, and run `{format_takeover_command(target)}`"
         )
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
 
@@ -265,6 +291,7 @@ def start_target_operations(
 def _list_prunable_repositories(view: StoreView, target: BackupTarget) -> list[BackupRepository]:
     """Return the repositories that may hold unused data and allow its deletion. Raise PRECONDITION if there are none."""
     require_writable(target)
+    require_sole_writer(target)
     groups = {group.repository_id: group for group in list_backup_groups(view)}
     prunable = [
         repository

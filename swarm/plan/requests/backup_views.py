@@ -8,12 +8,13 @@ from swarm.model.ids import Instant
 from swarm.model.reports.backups import BackupTargetView, RepositoryView, VolumeBackupView
 from swarm.model.store.view import StoreView
 from swarm.model.users import User, UserRole, owns_name
-from swarm.plan.backups.schedule import find_newest_backup
+from swarm.plan.backups.schedule import find_latest_valid_backup, find_newest_backup
+from swarm.plan.backups.series import describe_backup, is_other_data
+from swarm.plan.backups.storage_problems import describe_other_writer
 
 
 def build_target_view(view: StoreView, target: BackupTarget, now: Instant | None = None) -> BackupTargetView:
     """Describe a target and its repositories. If `now` is given, a misdated backup does not hide the latest one."""
-    catalogs = [(it, view.backups.list_backups(it.id)) for it in list_target_repositories(view, target.name)]
     return BackupTargetView(
         target.name,
         target.is_read_only,
@@ -23,8 +24,21 @@ def build_target_view(view: StoreView, target: BackupTarget, now: Instant | None
         target.cluster_keep,
         target.check_schedule,
         tuple(list_target_volumes(view, target.name)),
-        tuple([RepositoryView(it, len(backups), find_newest_backup(backups, now)) for it, backups in catalogs]),
+        tuple([_build_repository_view(view, it, now) for it in list_target_repositories(view, target.name)]),
         target.created_at,
+        describe_other_writer(target),
+        target.may_have_other_writer,
+    )
+
+
+def _build_repository_view(view: StoreView, repository: BackupRepository, now: Instant | None) -> RepositoryView:
+    backups = view.backups.list_backups(repository.id)
+    return RepositoryView(
+        repository,
+        len(backups),
+        find_latest_valid_backup(view, repository.id, now) or find_newest_backup(backups, now),
+        sum(backup.is_damaged for backup in backups),
+        sum(is_other_data(view, repository, backup) for backup in backups),
     )
 
 
@@ -44,7 +58,7 @@ def list_volume_backups(view: StoreView, name: str, user: User | None) -> tuple[
     `user` is None for an operator on a node. A deployer sees only backups in which every volume is their own.
     """
     backups = [
-        VolumeBackupView(backup, repository.target, repository.volumes)
+        VolumeBackupView(backup, repository.target, repository.volumes, describe_backup(view, repository, backup))
         for repository in view.backups.list_volume_repositories(name)
         if user is None or user.access is UserRole.ADMIN or all(owns_name(user, it) for it in repository.volumes)
         for backup in view.backups.list_backups(repository.id)

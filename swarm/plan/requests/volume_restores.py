@@ -16,6 +16,7 @@ from attrs import evolve
 
 from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationKind, OperationPhase
+from swarm.model.backups.repositories import Backup
 from swarm.model.changes import Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import NEVER, Instant
@@ -27,6 +28,13 @@ from swarm.model.users import User, UserRole, owns_name
 from swarm.model.visibility import Shown
 from swarm.plan.access.backups import require_own_group
 from swarm.plan.backups.bystanders import find_bystanders
+from swarm.plan.backups.choice import (
+    choose_volume_backup,
+    describe_passed_over_backups,
+    find_rival_backup,
+    may_be_empty_successor,
+    summarize_backup,
+)
 from swarm.plan.backups.restores import (
     cancel_restore,
     choose_restore_node,
@@ -34,7 +42,6 @@ from swarm.plan.backups.restores import (
     list_unfinished_restores,
     queue_restore,
 )
-from swarm.plan.backups.schedule import is_misdated
 from swarm.plan.requests.backup_views import list_volume_backups
 from swarm.plan.requests.lookup import find_node
 from swarm.plan.requests.volume_archives import check_destination_name
@@ -71,6 +78,8 @@ class RestoreView:
     """The effects that a swap would have now."""
     set_aside: Shown[tuple[str, ...]] = ()
     """For a finished restore, the Docker volumes in which its node keeps the replaced data."""
+    notice: Shown[str] = ""
+    """A warning about the backups that were passed over, or an empty string."""
 
 
 def start_restore(
@@ -80,6 +89,8 @@ def start_restore(
     chosen = select_backup(view, request.name, request.at, request.snapshot, now)
     destinations = name_destinations(chosen.volumes, request.name, request.new_name)
     authorize_restore(view, user, chosen.volumes, destinations)
+    if request.at is None and not request.snapshot:
+        _refuse_doubtful_choice(view, request.name, chosen.backup)
     if not request.new_name:
         bystanders = find_bystanders(view, request.name, destinations)
         destinations = tuple(["" if name in bystanders else name for name in destinations])
@@ -108,10 +119,21 @@ def find_named_node(view: StoreView, user: User | None, name: str) -> Node | Non
     return find_node(view, name) if name else None
 
 
+def _refuse_doubtful_choice(view: StoreView, name: str, chosen: Backup) -> None:
+    rival = find_rival_backup(view, name, chosen, view.backups.list_backups(chosen.repository))
+    if rival is not None and may_be_empty_successor(view, name, chosen, rival):
+        text = (
+            f"volume {name} has started over: its newest backup, {summarize_backup(chosen)}, is smaller than the last one "
+            f"of its earlier data, {summarize_backup(rival)}"
+        )
+        hint = f"choose the earlier data with `--backup {rival.snapshot}`, or the current data with `--backup {chosen.snapshot}`"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
+
+
 def select_backup(view: StoreView, name: str, at: Instant | None, snapshot: str, now: Instant) -> VolumeBackupView:
     """Return the volume's backup with the ID `snapshot`, or its last backup at or before `at`, or else its newest.
 
-    A misdated backup counts as the newest only if there is no other.
+    `choose_volume_backup` defines the newest.
     """
     if at is not None and (snapshot or not math.isfinite(at)):
         raise SwarmError(ErrorCode.INVALID, "specify either a valid time or a backup ID")
@@ -128,7 +150,8 @@ def select_backup(view: StoreView, name: str, at: Instant | None, snapshot: str,
             raise SwarmError(ErrorCode.NOT_FOUND, f"volume {name} has no backup {quote_input(snapshot)}", details)
         return matches[0]
     if at is None:
-        return next((it for it in backups if not is_misdated(it.backup.at, now)), backups[0])
+        newest = choose_volume_backup(view, name, [it.backup for it in backups], now)
+        return next(it for it in backups if it.backup is newest)
     # Times are listed in whole seconds, and the listed time of a backup must select that backup.
     earlier = [it for it in backups if math.floor(it.backup.at) <= at]
     if not earlier:
@@ -137,7 +160,7 @@ def select_backup(view: StoreView, name: str, at: Instant | None, snapshot: str,
             f"volume {name} has no backup from that time or earlier; the oldest is from {oldest:%Y-%m-%d %H:%M:%S} UTC"
         )
         raise SwarmError(ErrorCode.NOT_FOUND, text, details)
-    return earlier[0]
+    return min(earlier, key=lambda it: (it.backup.is_damaged, it.backup.is_foreign))
 
 
 def name_destinations(volumes: Sequence[str], name: str, new_name: str) -> tuple[str, ...]:
@@ -208,7 +231,18 @@ def build_restore_view(view: StoreView, operation: BackupOperation) -> RestoreVi
         next((backup.at for backup in backups if backup.snapshot == operation.snapshot), NEVER),
         preview_swap(view, list_destinations(operation), operation.node_id),
         tuple(_find_set_aside_volumes(view, operation)),
+        _build_notice(view, operation, backups),
     )
+
+
+def _build_notice(view: StoreView, operation: BackupOperation, backups: Sequence[Backup]) -> str:
+    name = next(
+        (source for source, to in zip(list_sources(view, operation), operation.destinations, strict=False) if to), ""
+    )
+    newest = choose_volume_backup(view, name, backups, operation.created_at)
+    if newest is None or newest.snapshot != operation.snapshot:
+        return ""  # the user has chosen the backup
+    return describe_passed_over_backups(view, name, newest, backups)
 
 
 def _find_set_aside_volumes(view: StoreView, operation: BackupOperation) -> Iterator[str]:

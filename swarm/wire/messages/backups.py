@@ -85,7 +85,7 @@ class UpdateBackupTarget(Request[BackupTargetView]):
     check_schedule: str | None = None
     is_read_only: bool | None = None
     force: bool = False
-    """Whether to start writing to the location even if another cluster made its newest backup."""
+    """Whether to take the location over from any other cluster that has written to it."""
 
 
 @wire_message("backups.remove_target", to=BACKUP_API_ACTOR_NAME, at=At.LEADER, roles=OPERATORS)
@@ -108,15 +108,27 @@ class ListBackupTargets(Request[tuple[BackupTargetView, ...]]):
 
 
 @wire_message("backups.start_operations", to=BACKUP_API_ACTOR_NAME, at=At.LEADER, roles=OPERATORS)
-@audited(lambda m: _describe_target_change("run", m.name, m.kind.value))
+@audited(
+    lambda m: _describe_target_change(
+        "run", m.name, m.kind.value, is_dry_run=m.plan_only and m.kind is OperationKind.FORGET
+    )
+)
 @frozen
 class StartTargetOperations(Request[tuple[BackupOperation, ...]]):
-    """Queue a backup of the cluster's state, or a check, prune or sync of a target's repositories."""
+    """Queue a backup of the cluster's state, a check, prune or sync of a target, or the deletion of backups."""
 
     name: str
     kind: OperationKind
     volumes: tuple[str, ...] = ()
     """For a check, the volumes whose repositories are selected. For a sync, all volumes of one repository."""
+    snapshots: tuple[str, ...] = ()
+    """For FORGET, the IDs of the backups to delete. The next two fields select further ones."""
+    selects_damaged: bool = False
+    selects_other_data: bool = False
+    selects_vanished: bool = False
+    """For FORGET, whether to end the reports of backups that have vanished from the storage."""
+    plan_only: bool = False
+    """For FORGET, whether to return the operations without queuing them."""
 
 
 def _describe_backup_policy_change(request: SetBackupPolicy) -> AuditOperation:

@@ -66,7 +66,14 @@ class Node:
         pass
 
     async def back_up(
-        self, access: object, directories: object, at: float, tags: object, on_bytes: OnBytes, verified_parent: str
+        self,
+        access: object,
+        directories: object,
+        at: float,
+        tags: object,
+        on_bytes: OnBytes,
+        verified_parent: str,
+        reread: bool,
     ) -> UploadSummary:
         if self.restic_error is not None:
             raise self.restic_error

@@ -14,6 +14,7 @@ from swarm.model.states import Role
 from swarm.plan.backups.due import select_snapshots_to_forget
 from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.backups.lost_cluster import RecoveryOptions
+from swarm.plan.backups.retention import INHERIT_AFTER_S
 from swarm.plan.requests.backup_policies import set_backup_policy
 from swarm.plan.requests.backup_targets import update_target
 from swarm.plan.restore import restore_cluster_state
@@ -103,7 +104,8 @@ def test_outdated_rule_does_not_expire_the_backups_of_the_cluster(options, sched
     world.add_backup("00000002", world.now + 1, path="cluster")
     target = evolve(world.store.backups.get_target("offsite"), is_read_only=False)
     repository = evolve(world.store.backups.get_repository("offsite/cluster"), needs_sync=False)
-    assert select_snapshots_to_forget(world.store, target, repository, None, world.now) == expired
+    assert select_snapshots_to_forget(world.store, target, repository, None, world.now) == ()
+    assert select_snapshots_to_forget(world.store, target, repository, None, world.now + INHERIT_AFTER_S) == expired
 
 
 def test_recovery_does_not_expire_the_backups_in_another_target():

@@ -66,11 +66,11 @@ def test_planner_has_no_keys_without_a_target():
 # --- schedules ---
 def test_backups_follow_the_schedule_and_missed_times_are_caught_up_once():
     world = make_planner_world(NIGHTLY, keep=KEEP_ALL)
-    assert world.work_for(2 * DAY_S) == [VOLUMES, SYNC, VOLUMES]
+    assert world.work_for(2 * DAY_S) == [VOLUMES, SYNC, VOLUMES, SYNC]
     assert {it.at % DAY_S for it in world.store.backups.list_backups(world.repository().id)} == {3 * HOUR_S}
     world.rehearsal.now += 5 * DAY_S
     world.new_leader()
-    assert world.drain() == [VOLUMES]
+    assert world.drain() == [VOLUMES, SYNC]
 
 
 def test_clock_that_was_a_year_ahead_suspends_nothing():
@@ -117,13 +117,13 @@ def test_cluster_is_backed_up_at_once_on_schedule_and_after_other_backups():
     world = make_planner_world()
     world.add_target("other", cluster_schedule=NIGHTLY, cluster_keep=KEEP_ALL)
     assert world.drain() == [CLUSTER, SYNC]
-    assert world.work_for(DAY_S) == [CLUSTER]
+    assert world.work_for(DAY_S) == [CLUSTER, SYNC]
     for count in (2, 1):  # also at the start of the first backup
         world.queue(target="other")
         assert world.drain().count(CLUSTER) == count
     world.queue(IMAGE, path="images", target="other", node_id="w2", image=f"app@sha256:{'a' * 64}")
     assert world.drain(failing=[CLUSTER]).count(CLUSTER) == 1
-    assert world.work_for(60) == [CLUSTER]
+    assert world.work_for(60) == [CLUSTER, SYNC]
     back_up(world)
     assert CLUSTER not in world.drain()
 

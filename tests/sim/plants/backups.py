@@ -29,8 +29,8 @@ class _WithoutCompletenessCheck:
 
 def partial_snapshot_is_offered() -> list[Patch]:
     """A sync adds every snapshot that it finds to the catalog, including those of failed backups."""
-    compare = leader_operations._compare_with_catalog
-    return patch_everywhere(compare, lambda restic, *rest: compare(_WithoutCompletenessCheck(restic), *rest))
+    examine = leader_operations._examine_snapshot
+    return patch_everywhere(examine, lambda restic, *rest: examine(_WithoutCompletenessCheck(restic), *rest))
 
 
 def backup_uploads_an_old_replica() -> list[Patch]:
