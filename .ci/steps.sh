@@ -160,6 +160,9 @@ step_careless() {
 }
 step_careless_lab() { run_in_lab .venv/bin/python -m tests.careless "$seed" --seeds 20 --jobs 4; }
 
+# Good, empty and truncated backups of a real PostgreSQL server, with both restic versions and an S3 server.
+step_verify_lab() { run_in_lab .venv/bin/python -m tests.verification; }
+
 # Good and bad releases of two real sites under requests. `make releases` runs fifty.
 step_releases_lab() { run_in_lab .venv/bin/python -m tests.releases "$seed" --count 6; }
 

@@ -80,7 +80,8 @@ def _check_task(before: Task | None, after: Task, author: str) -> None:
     assert state is not TaskState.REMOVE
     assert after.node_id or not TaskState.ASSIGNED <= state <= TaskState.RUNNING, "it is on its way nowhere"
     if before is None:
-        assert not author or (author in ORCHESTRATORS and state is TaskState.NEW)
+        creators = ("verifications",) if after.is_verification else ORCHESTRATORS
+        assert not author or (author in creators and state is TaskState.NEW)
         return
     assert state >= before.status.state and after.desired >= before.desired
     assert (after.service_id, after.slot, after.revision, after.job_iteration, after.created_at) == (
@@ -98,6 +99,8 @@ def _check_task(before: Task | None, after: Task, author: str) -> None:
     if author == "order" and after.status == before.status:
         assert after.desired is before.desired
         assert after.waits_for or state is TaskState.READY, "the condition counts when a task starts"
+    elif author == "verifications":
+        assert after.is_verification and after.status == before.status, "a verification only removes its own tasks"
     elif author == "releases":
         assert (after.desired, after.status) == (before.desired, before.status), "a release only requests prefetches"
     elif author in ORCHESTRATORS and state is TaskState.REJECTED and before.status.state is TaskState.NEW:

@@ -4,23 +4,22 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from swarm.actors.backups.job_tools import JobTools
-from swarm.actors.backups.volume_restore_job import restore_volumes
+from swarm.actors.backups.job_tools import JobFunction, JobTools
 from swarm.ports.volumes import verification_copies
 from swarm.ports.volumes.storage import DATA
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.backup_jobs import BackupJob, BackupJobResult
 
 
-async def restore_copies(job: BackupJob, tools: JobTools) -> BackupJobResult:
-    """Restore the job's snapshot into its copies. `NodeStagings` deletes them once the operation has finished."""
+async def restore_copies(job: BackupJob, tools: JobTools, stage: JobFunction) -> BackupJobResult:
+    """Download the snapshot with `stage`, and expose it. `NodeStagings` deletes the copies after the operation."""
     if tools.directories is None:
         raise SwarmError(ErrorCode.PRECONDITION, "the daemon cannot access the Docker Engine's volumes")
     run, staging_id = tools.directories.run_storage_procedure, job.operation_id
     with tools.directories.stagings.hold(staging_id):
         # The daemon may have restarted before its report. No task has used the copies then.
         await run(lambda storage: verification_copies.discard_copies(storage, staging_id))
-        result = await restore_volumes(job, tools)
+        result = await stage(job, tools)
         await run(lambda storage: verification_copies.expose_copies(storage, staging_id, job.destinations))
         tools.start_step("inspecting the files")
         copies = await run(lambda storage: tuple([storage.survey(name, DATA) for name in job.destinations]))

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from swarm.actors.backups.job_tools import JobTools
+from swarm.actors.backups.verification_job import restore_copies
 from swarm.actors.volumes.node_directories import NodeDirectories
 from swarm.actors.volumes.node_space import NoRoom
 from swarm.plan.volumes.disk_room import advise_on_full_disk
@@ -18,6 +19,11 @@ from swarm.wire.messages.backup_jobs import BackupJob, BackupJobResult
 
 
 async def restore_volumes(job: BackupJob, tools: JobTools) -> BackupJobResult:
+    """Download the job's snapshot, for a swap or for a verification."""
+    return await (restore_copies(job, tools, _stage) if job.is_verification else _stage(job, tools))
+
+
+async def _stage(job: BackupJob, tools: JobTools) -> BackupJobResult:
     """Stage the job's snapshot. If the job fails or is canceled, `NodeStagings` deletes what it has downloaded."""
     if tools.directories is None:
         raise SwarmError(ErrorCode.PRECONDITION, "the daemon cannot access the Docker Engine's volumes")

@@ -53,7 +53,7 @@ START_TIMEOUT_S = 2 * 3600.0
 """Seconds for the task to pull its image, become healthy and pass the check command."""
 REMOVAL_TIMEOUT_S = 120.0
 """Seconds for which a decided verification waits for its task to be gone."""
-_DOWNLOAD_REMEDY = "run `swarm backup-target check {target}`, and make a new backup"
+_DOWNLOAD_REMEDY = "if the storage is damaged, run `swarm backup-target check {target}`, and make a new backup"
 _REMOVAL_REASON = TaskReason(ReasonCode.NOT_RESTARTED, "the verification has ended")
 
 

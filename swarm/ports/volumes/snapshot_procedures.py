@@ -20,6 +20,7 @@ from swarm.plan.volumes.disk_room import DiskState
 from swarm.plan.volumes.node_rules import decode_marker
 from swarm.ports.volumes.procedures import get_marker_name
 from swarm.ports.volumes.storage import (
+    COPY_NOTE,
     PARTIAL_STAGING_PREFIX,
     REPLICA_PREFIX,
     STAGED_PREFIX,
@@ -97,7 +98,7 @@ def survey_snapshots(storage: VolumeStorage) -> SnapshotSurvey:
                 reclaimable += _read_usage(storage, volume, name)
             if name in (BACKUP_SNAPSHOT, _EVICTED_SNAPSHOT) and not storage.is_claimed(_locate_folder(storage, volume)):
                 has_idle_snapshots = True
-            elif name.startswith((BACKUP_SNAPSHOT, PARTIAL_STAGING_PREFIX, STAGED_PREFIX)):
+            elif name.startswith((BACKUP_SNAPSHOT, PARTIAL_STAGING_PREFIX, STAGED_PREFIX, COPY_NOTE)):
                 is_changing = True
     if directory is None:
         return SnapshotSurvey()

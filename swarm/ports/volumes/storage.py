@@ -40,6 +40,8 @@ PARTIAL_STAGING_PREFIX = "_staging-"
 """The prefix of the directory that receives the data of a restore or an import. It is followed by the staging ID."""
 STAGED_PREFIX = "_staged-"
 """The prefix of a directory with a volume's complete data from a restore or an import. It is followed by the staging ID."""
+COPY_NOTE = "_verification-copy"
+"""The note in a volume that is the temporary copy of a verification. It holds the staging ID."""
 IMPORT_STAGING_PREFIX = "import-"
 """The prefix of an import's staging ID. A restore uses the ID of its operation."""
 

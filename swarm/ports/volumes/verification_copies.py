@@ -11,9 +11,7 @@ from collections.abc import Iterable, Iterator
 
 from swarm.model.backups.verification import build_copy_name
 from swarm.ports.volumes.procedures import get_marker_name
-from swarm.ports.volumes.storage import DATA, STAGED_PREFIX, VolumeError, VolumeInUse, VolumeStorage
-
-_COPY_NOTE = "_verification-copy"
+from swarm.ports.volumes.storage import COPY_NOTE, DATA, STAGED_PREFIX, VolumeError, VolumeInUse, VolumeStorage
 
 
 def expose_copies(storage: VolumeStorage, staging_id: str, volumes: Iterable[str]) -> None:
@@ -24,7 +22,7 @@ def expose_copies(storage: VolumeStorage, staging_id: str, volumes: Iterable[str
                 raise VolumeError(f"the download was deleted from volume {volume}")
             if storage.is_directory(volume, DATA) and not storage.is_empty(volume, DATA):
                 raise VolumeError(f"volume {volume} is not empty")
-            storage.write_note(volume, _COPY_NOTE, staging_id)
+            storage.write_note(volume, COPY_NOTE, staging_id)
             storage.delete(volume, DATA)
             storage.rename(volume, STAGED_PREFIX + staging_id, volume, DATA)
 
@@ -51,7 +49,7 @@ def _find_copies(storage: VolumeStorage) -> Iterator[tuple[str, str]]:
         if volume.is_opaque or build_copy_name("", "") not in volume.name:
             continue
         try:
-            note, marker = (storage.read_note(volume.name, name) for name in (_COPY_NOTE, get_marker_name(DATA)))
+            note, marker = (storage.read_note(volume.name, name) for name in (COPY_NOTE, get_marker_name(DATA)))
         except OSError:
             continue  # the volume was removed just now, or is reported as unreadable
         if note is not None and marker is None:

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Collection, Mapping
 
 from swarm.executors.attach import SupportsAttach
 from swarm.executors.base import Controller, Executor, LogLine, LogOptions, Workload
-from swarm.executors.capabilities import LoadBalancing, Networking, PrefetchesImages
+from swarm.executors.capabilities import LoadBalancing, Networking, PrefetchesImages, SupportsSurvey
 from swarm.executors.exec import SupportsExec
 from swarm.executors.leased import Leasing
 from swarm.executors.measuring import Measuring
@@ -31,6 +31,8 @@ class SimController:
     run_program = make_revocable_method(SupportsExec.run_program)
     connect_to_port = make_revocable_method(SupportsPortForward.connect_to_port)
     attach = make_revocable_method(SupportsAttach.attach)
+    has_health_check = make_revocable_method(SupportsSurvey.has_health_check)
+    survey_volumes = make_revocable_method(SupportsSurvey.survey_volumes)
     copy = make_revocable_method(SupportsExec.copy)
     file_stat = make_revocable_method(SupportsExec.file_stat)
     remove = make_revocable_method(Controller.remove)

@@ -85,7 +85,12 @@ class World(world.World):
         return task.status.error
 
     def _note(self, event: Event) -> None:
-        if event.kind is Kind.TASK and isinstance(event.after, Task) and event.after.status.state is TaskState.RUNNING:
+        if (
+            event.kind is Kind.TASK
+            and isinstance(event.after, Task)
+            and not event.after.is_verification
+            and event.after.status.state is TaskState.RUNNING
+        ):
             service = self.store.service(event.after.service_id)
             if service is not None:
                 self.wrote.setdefault(service.spec.name, {})[event.after.node_id] = None

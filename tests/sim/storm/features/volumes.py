@@ -30,6 +30,7 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, MountType, NodeState, TaskState, UpdateState, VolumeMovePhase
 from swarm.model.volumes.replicas import REPLICATION_INTERVAL_MIN_S, FailoverPolicy, VolumeReplica
+from swarm.plan.volumes.consumers import find_desired_consumers
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import SwarmError
 from swarm.testing.checks.capacity import fits_on_node, meets_constraints
@@ -322,6 +323,11 @@ class Volumes(Feature):
     async def _resolve_wait(self, name: str) -> None:
         """Promote the best directory, if the volume asks for help and the checker agrees that it needs it."""
         if not self.rules.justify_wait(name):
+            return
+        if (volume := self.store.volumes.get_by_name(name)) is not None and volume.is_unlisted:
+            # A task with an external mount waits for `--home` if its node has only the remains of a removed volume.
+            if any(task.status.is_volume_error for task in find_desired_consumers(self.store, name)):
+                await self._set_home(name, self.pick_node())
             return
         view = await self.story.ask(InspectVolume(name))
         if not (view.problem and view.remedy and (reason := self.rules.justify_wait(name))):
