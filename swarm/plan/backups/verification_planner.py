@@ -22,7 +22,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.backups.groups import find_backup_groups
 from swarm.plan.backups.recovery_state import is_repository_recovering
 from swarm.plan.backups.restores import list_unfinished_restores
-from swarm.plan.backups.schedule import find_earliest, find_newest_backup
+from swarm.plan.backups.schedule import find_earliest, find_latest_valid_backup
 from swarm.plan.backups.verification_schedule import find_next_attempt_time
 from swarm.plan.backups.verifications import (
     VerificationStep,
@@ -127,7 +127,7 @@ def _plan_schedule(
         return (), None
     groups = [group for group in find_backup_groups(view, volume) if group.repository_id == id]
     due_at = find_earliest(find_next_attempt_time(view, group, repository, now) for group in groups)
-    backup = find_newest_backup(view.backups.list_backups(id), now)
+    backup = find_latest_valid_backup(view, id, now)
     if due_at is None or backup is None or due_at > now:
         return (), due_at
     later = Instant(now + BUSY_RETRY_DELAY_S)

@@ -11,7 +11,7 @@ from swarm.model.backups.verification import VerificationResult
 from swarm.model.ids import NEVER, Instant
 from swarm.model.store.view import StoreView
 from swarm.plan.backups.groups import BackupGroup
-from swarm.plan.backups.schedule import find_earliest, find_next_time, is_misdated
+from swarm.plan.backups.schedule import find_earliest, find_latest_valid_backup, find_next_time, is_misdated
 
 RETRY_DELAYS_S = (3600.0, 6 * 3600.0, 24 * 3600.0, 7 * 86400.0)
 """Seconds until a verification that has not passed is repeated. Each attempt downloads the whole backup."""
@@ -29,7 +29,7 @@ def find_next_attempt_time(
     view: StoreView, group: BackupGroup, repository: BackupRepository, now: Instant
 ) -> Instant | None:
     """Return when to start the next scheduled verification, or None if none is expected."""
-    if not is_scheduled(view, group) or view.backups.find_latest_backup(repository.id) is None:
+    if not is_scheduled(view, group) or find_latest_valid_backup(view, repository.id, now) is None:
         return None
     history = repository.verifications
     last_at = _get_time(history.inconclusive or history.verdict, now)

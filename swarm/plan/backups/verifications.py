@@ -41,7 +41,7 @@ from swarm.model.users import USER_PREFIX, UserRole, owns_name
 from swarm.plan.backups import verdicts
 from swarm.plan.backups.operations import sanitize_error
 from swarm.plan.backups.restores import choose_restore_node, list_unfinished_restores, queue_restore
-from swarm.plan.backups.schedule import find_newest_backup
+from swarm.plan.backups.schedule import find_latest_valid_backup
 from swarm.plan.backups.sources import find_node_problem
 from swarm.plan.backups.verdicts import Consumer, Copies
 from swarm.plan.ownership import resolve_user
@@ -87,7 +87,7 @@ def queue_verification(
     names = [build_copy_name(name, id) for name in repository.volumes]
     *others, created = queue_restore(view, backup, names, node.id, id, now, requested_by=requested_by)
     assert isinstance(created, Create) and isinstance(created.object, BackupOperation), "the last change creates it"
-    is_of_newest = backup == find_newest_backup(view.backups.list_backups(repository.id), now)
+    is_of_newest = backup == find_latest_valid_backup(view, repository.id, now)
     operation = evolve(created.object, verification=evolve(verification, is_of_newest=is_of_newest))
     # The update changes nothing, but makes two concurrent verifications of one repository conflict.
     return (*others, Update(repository), Create(operation))

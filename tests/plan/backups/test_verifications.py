@@ -64,7 +64,7 @@ class VerifyWorld(BackupWorld, _WorldWithPlanners):
         return None if task.is_verification and task.is_live else super()._step(task)
 
     def request(self, author="w1", **fields):
-        id, changes = start_verification(
+        _, changes = start_verification(
             self.store, VerifyBackup(self.name, **fields), author, self.ids.new(), self.now
         )
         self.commit(*changes)
