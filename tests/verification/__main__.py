@@ -31,16 +31,15 @@ STACK = """
 services:
   db:
     image: postgres:1
-    command: [-c, "listen_addresses=*"]
     volumes: ["data:%(target)s", "/srv/canary:/canary"]
     ports: ["5432:5432"]
-    healthcheck: {test: [CMD, pg_isready, -h, db], interval: 1s, retries: 3, start_period: 20s}
+    healthcheck: {test: [CMD, pg_isready, -h, /tmp], interval: 1s, retries: 3, start_period: 20s}
     stop_signal: SIGINT
 volumes:
   data:
     x-backup: {to: offsite, schedule: none, keep: all%(settings)s}
 """
-IS_ISOLATED = 'test "$(ls /sys/class/net | grep -c ^eth)" = 0 && test ! -e /canary/file'
+IS_ISOLATED = 'test "$(ls /sys/class/net | grep -c ^eth)" = 0 && test ! -e /canary/file && getent hosts db'
 
 
 class Shop:

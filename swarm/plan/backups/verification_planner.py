@@ -18,6 +18,7 @@ from swarm.model.events import Event
 from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Task, Volume
+from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.backups.groups import find_backup_groups
 from swarm.plan.backups.recovery_state import is_repository_recovering
@@ -64,7 +65,10 @@ class VerificationsPlanner:
     def dirty(self, event: Event, memory: VerificationsMemory) -> Iterable[str]:
         changed = event.object
         if isinstance(changed, Task):
-            return sorted(memory.running) if changed.is_verification else ()
+            if not memory.running:
+                return ()
+            is_relevant = changed.is_verification or changed.status.state is TaskState.PENDING
+            return sorted(memory.running) if is_relevant else ()
         if isinstance(changed, BackupOperation | Backup):
             return (changed.repository,)
         if isinstance(changed, BackupRepository):

@@ -32,7 +32,7 @@ from swarm.model.objects import Node, Task
 from swarm.model.one_off import OneOff
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.sandbox import build_sandbox_spec
-from swarm.model.specs import ServiceSpec
+from swarm.model.specs import NO_RESOURCES, Resources, ServiceSpec
 from swarm.model.states import Availability, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
@@ -46,6 +46,7 @@ from swarm.plan.backups.sources import find_node_problem
 from swarm.plan.backups.verdicts import Consumer, Copies
 from swarm.plan.ownership import resolve_user
 from swarm.plan.quotas import describe_one_off_quota_excess
+from swarm.plan.volumes.targets import MoveTargets
 
 PLACEMENT_TIMEOUT_S = 60.0
 """Seconds for which the task may wait for its node to have room. The copy occupies disk space meanwhile."""
@@ -63,9 +64,25 @@ def list_running_verifications(view: StoreView) -> list[BackupOperation]:
 
 
 def choose_verification_node(view: StoreView, repository: BackupRepository) -> Node:
-    """Return the node for the copies: that of the originals if it is usable and active. Raises PRECONDITION."""
+    """Return the node for the copies. Raises PRECONDITION if there is none.
+
+    It is the node of the originals, unless that is unusable, or has no room for a second task while another node does.
+    """
     names = [build_copy_name(name, "new") for name in repository.volumes]
-    return choose_restore_node(view, names, beside=repository.volumes)
+    node = choose_restore_node(view, names, beside=repository.volumes)
+    specs = [consumer.service.spec for consumer in verdicts.list_consumers(view, repository.volumes)]
+    if all(_has_room(view, node, spec.task.resources.reservations) for spec in specs):
+        return node
+    other_id = MoveTargets(view).choose([*filter(None, map(view.volumes.get_by_name, repository.volumes))])
+    other = None if other_id is None or _find_node_obstacle(view, other_id) else view.node(other_id)
+    return other or node
+
+
+def _has_room(view: StoreView, node: Node, needed: Resources) -> bool:
+    usage, capacity = view.get_node_usage(node.id), node.description.resources
+    return (not needed.nano_cpus or usage.nano_cpus + needed.nano_cpus <= capacity.nano_cpus) and (
+        not needed.memory_bytes or usage.memory_bytes + needed.memory_bytes <= capacity.memory_bytes
+    )
 
 
 def queue_verification(
@@ -235,14 +252,7 @@ class VerificationStep:
             return self._decide(_give_up(f"service {name} or its copy's task was removed"))
         status, report = task.status, task.status.start_report
         if report is None:
-            is_placed = status.state > TaskState.PENDING
-            detail = status.error or (task.reason.text if task.reason and not task.is_live else status.message)
-            if status.state.is_terminal or not task.is_live:
-                return self._decide(_give_up(f"the task of service {name} could not run: {detail}"))
-            if not self._has_passed(task.created_at + (START_TIMEOUT_S if is_placed else PLACEMENT_TIMEOUT_S)):
-                return ()
-            text = f"the task of service {name} did not start in {format_span(self._now - task.created_at)}: {detail}"
-            return self._decide(_give_up(text, "" if is_placed else "free some resources, or use --node"))
+            return self._wait_for_report(task)
         if report.is_out_of_memory:
             return self._decide(_give_up(f"the task of service {name} ran out of memory", "use --node"))
         suspicion = self._verification.suspicion
@@ -256,6 +266,28 @@ class VerificationStep:
         if has_started_before or not missing:
             return self._decide(failure)
         return self._start_task(consumer, VerificationTask(self._operation.id), failure)
+
+    def _wait_for_report(self, task: Task) -> Transaction:
+        """Return the transaction that gives up on a task that has no report yet, or nothing while it may still start."""
+        status, subject = task.status, f"the task of service {self._verification.service}"
+        is_placed = status.state > TaskState.PENDING
+        detail = status.error or (task.reason.text if task.reason and not task.is_live else status.message)
+        if status.state.is_terminal or not task.is_live:
+            return self._decide(_give_up(f"{subject} could not run: {detail}"))
+        if self._has_passed(task.created_at + (START_TIMEOUT_S if is_placed else PLACEMENT_TIMEOUT_S)):
+            text = f"{subject} did not start in {format_span(self._now - task.created_at)}: {detail}"
+            return self._decide(_give_up(text, "" if is_placed else "free some resources, or use --node"))
+        # A task that was waiting before has another reason, and would end every verification.
+        if is_placed and self._has_reservations(task):
+            for other in self._view.pending_tasks():
+                is_blocked = other.is_live and other.status.error and other.created_at > task.created_at
+                if is_blocked and not other.is_verification and self._has_reservations(other):
+                    return self._decide(_give_up(f"{subject} gave up its reserved resources for task {other.id}"))
+        return ()
+
+    def _has_reservations(self, task: Task) -> bool:
+        spec = self._view.spec_of(task)
+        return spec is not None and spec.task.resources.reservations != NO_RESOURCES
 
     def _decide(self, result: VerificationResult) -> Transaction:
         """Return the transaction that stores the verdict, and removes the task."""

@@ -12,7 +12,7 @@ from swarm.model.backups.verification import DatabaseDirectory, StartReport, Ver
 from swarm.model.changes import Create, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
-from swarm.model.specs import Dependency, Mount, Replicated, ReplicatedJob
+from swarm.model.specs import Dependency, Mount, Replicated, ReplicatedJob, ResourceRequirements, Resources
 from swarm.model.states import MountType, TaskState
 from swarm.model.users import Quota, User, UserRole
 from swarm.model.volumes.contents import DirectoryContent
@@ -64,9 +64,7 @@ class VerifyWorld(BackupWorld, _WorldWithPlanners):
         return None if task.is_verification and task.is_live else super()._step(task)
 
     def request(self, author="w1", **fields):
-        _, changes = start_verification(
-            self.store, VerifyBackup(self.name, **fields), author, self.ids.new(), self.now
-        )
+        _, changes = start_verification(self.store, VerifyBackup(self.name, **fields), author, self.ids.new(), self.now)
         self.commit(*changes)
 
     def download(self, survey):
@@ -203,6 +201,26 @@ def test_schedule_retries_a_failure_and_reports_a_verification_that_cannot_run()
         world.commit(Update(evolve(node, description=evolve(node.description, version=Feature.VERIFICATION - 1))))
     world.pass_time(2 * DAY_S)
     assert "older version" in world.problems()["verify-overdue"] and not list_running_verifications(world.store)
+
+
+def reserve(spec, gib):
+    return evolve(spec, task=evolve(spec.task, resources=ResourceRequirements(reservations=Resources(0, gib << 30))))
+
+
+def test_copy_goes_where_there_is_room_and_gives_way_to_production():
+    world = VerifyWorld()
+    for node in world.store.nodes():
+        description = evolve(node.description, resources=Resources(0, (1 if node.id == "w3" else 8) << 30))
+        world.commit(Update(evolve(node, description=description)))
+    world.declare(reserve(mounting("data"), 5))
+    world.pass_time(30)
+    world.request()
+    world.download(FILES)
+    assert [task.node_id for task in world.store.tasks() if task.is_verification] == ["w2"]
+    world.pass_time(1)
+    world.create(reserve(database("web", "other"), 5))
+    world.pass_time(5)
+    assert get_result(world.store, world.operation(world.id)).outcome is INCONCLUSIVE and world.where("web") == ["w2"]
 
 
 def test_deployer_stays_within_their_stacks_and_quota():
