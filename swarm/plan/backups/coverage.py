@@ -11,6 +11,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.text.quantities import format_size
 from swarm.plan.backups.problems import BackupProblem, BackupProblemKind, BackupScope
 from swarm.plan.backups.schedule import OVERDUE_AFTER_S, find_cluster_due_time, find_group_due_time
+from swarm.plan.rehearsals import is_rehearsal
 from swarm.plan.volumes.uncovered import find_backup_gap
 from swarm.plan.volumes.usage import has_data
 
@@ -66,7 +67,7 @@ def _compare_with(backup: Backup) -> str:
 def find_stopped_backups(view: StoreView, scope: BackupScope, now: Instant) -> BackupProblem | None:
     """Report scheduled backups whose target is read-only. That may be intended until the first one is overdue."""
     target = scope.target
-    if not target.is_read_only or (due_at := _find_expected_time(view, scope, now)) is None:
+    if not target.is_read_only or is_rehearsal(view) or (due_at := _find_expected_time(view, scope, now)) is None:
         return None
     text = f"{scope.label}: no backups are made, because target {target.name} is read-only"
     remedy = f"swarm backup-target update {quote(target.name)} --read-write"

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.model.backups.operations import OperationKind
-from swarm.model.changes import Create, Delete, Kind
+from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.states import TaskState
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.plan.backups.coverage import has_shrunk
@@ -105,6 +105,14 @@ def test_read_only_target_is_a_finding_at_once_and_an_alert_when_a_backup_is_mis
     world.change_target(is_read_only=False)
     world.complete(world.start())
     assert (world.list_firing(), world.list_findings()) == ([], [])
+
+
+def test_read_only_target_of_a_rehearsal_is_no_problem():
+    world = HealthWorld()
+    world.change_target(is_read_only=True)
+    world.commit(Update(evolve(world.store.cluster, is_rehearsal=True)))
+    world.rehearsal.now += 2 * DAY
+    assert list_kinds(world) == []
 
 
 @pytest.mark.parametrize(("history", "is_reported"), [("written", True), ("replaced", False), ("only read", False)])
