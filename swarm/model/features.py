@@ -178,6 +178,10 @@ class Feature(IntEnum):
     """
     REHEARSALS = 13
     """The mark of a rehearsal, whose tasks an older node would not confine."""
+    BACKUP_PASSWORDS = 13
+    """Changes of a backup target's password. An older leader would forget the former passwords."""
+    BUCKET_LOOKUP = 13
+    """The `S3_BUCKET_LOOKUP` variable of a backup target. An older node refuses to use such a target."""
 
 
 VERSION = int(max(Feature))

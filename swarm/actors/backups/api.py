@@ -5,9 +5,9 @@ It runs restic only to test a target. All other work is queued in the store as o
 
 from __future__ import annotations
 
-import trio
 from attrs import evolve
 
+from swarm.actors.backups.target_tests import TargetTest
 from swarm.actors.control.requests import OperatorApiActor
 from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, BackupTarget
@@ -21,14 +21,10 @@ from swarm.plan.requests.authorization import find_author
 from swarm.plan.requests.backup_policies import find_target
 from swarm.plan.requests.transactions import check_manager_versions, make_out_of_date_error
 from swarm.plan.requests.volumes import find_local_volume_view, find_volume
-from swarm.ports.backups.restic import ResticError, ResticErrorKind
 from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Turn
 from swarm.wire.messages import backups as api
-
-PROBE_PASSWORD = "no password was given"
-"""The password with which a dry run finds out whether a repository exists. Nothing is ever encrypted with it."""
 
 
 class BackupApi(OperatorApiActor):
@@ -57,14 +53,15 @@ class BackupApi(OperatorApiActor):
         view = await self._read_latest_view()
         transaction, target = await decide(view)
         check_manager_versions(view, transaction)
-        exists = await self._test_target(target, may_be_foreign=False)
+        test = self._prepare_test(target)
+        exists = await self._test_reading(test, may_be_foreign=False)
         if not exists and target.is_read_only:
             raise _make_missing_repository_error(target)
-        if not request.plan_only:
-            if not exists:
-                await self._create_repository(target)
-            target = await self._commit_with_retry(decide, author)
-        return backup_views.build_target_view(self._local_view(), target)
+        if request.plan_only:
+            return backup_views.build_target_view(self._local_view(), target)
+        warnings = () if target.is_read_only else await test.test_writing(should_create=not exists)
+        target = await self._commit_with_retry(decide, author)
+        return evolve(backup_views.build_target_view(self._local_view(), target), warnings=warnings)
 
     @handles(api.UpdateBackupTarget)
     def update_target(self, request: api.UpdateBackupTarget, turn: Turn[api.BackupTargetView]) -> None:
@@ -73,12 +70,11 @@ class BackupApi(OperatorApiActor):
     async def _update_target(self, request: api.UpdateBackupTarget, author: NodeId) -> api.BackupTargetView:
         view = await self._read_latest_view()
         old = find_target(view, request.name)
-        tested, _ = backup_targets.update_target(view, request, self._clock.now())
-        is_new_location = backup_targets.is_new_location(old, tested)
-        # Other changes need no test, so that an admin can change a schedule or stop writing while the target is down.
-        needs_test = is_new_location or tested.connection != old.connection
-        if needs_test and not await self._test_target(tested, may_be_foreign=request.force or not is_new_location):
-            raise _make_missing_repository_error(tested)
+        tested, transaction = backup_targets.update_target(view, request, self._clock.now())
+        check_manager_versions(view, transaction)
+        warnings = await self._test_update(request, old, tested)
+        if request.plan_only:
+            return backup_views.build_target_view(view, tested)
 
         async def decide(view: StoreView) -> tuple[Transaction, BackupTarget]:
             # The test result is invalid if another request has changed the target in the meantime.
@@ -88,51 +84,41 @@ class BackupApi(OperatorApiActor):
             return transaction, target
 
         target = await self._commit_with_retry(decide, author)
-        return backup_views.build_target_view(self._local_view(), target)
+        return evolve(backup_views.build_target_view(self._local_view(), target), warnings=warnings)
 
-    async def _test_target(self, target: BackupTarget, *, may_be_foreign: bool) -> bool:
-        """Open the target's `cluster` repository without writing to it, and return whether it exists. Raises
-        `SwarmError` if it cannot be read, or if another cluster writes to it and `may_be_foreign` is False.
-        """
+    async def _test_update(
+        self, request: api.UpdateBackupTarget, old: BackupTarget, new: BackupTarget
+    ) -> tuple[str, ...]:
+        """Test a changed address, credential or password, and return warnings."""
+        is_new_location = backup_targets.is_new_location(old, new)
+        # Other changes need no test, so that an admin can change a schedule or stop writing while the target is down.
+        if not is_new_location and new.connection == old.connection and new.password_revision == old.password_revision:
+            return ()
+        if request.password is not None:
+            # The stored passwords must not vouch for a mistyped one, which would then replace their keys.
+            new = evolve(new, former_passwords=(request.password,))
+        test = self._prepare_test(new, is_password_stored=request.password is None)
+        if not await self._test_reading(test, may_be_foreign=request.force or not is_new_location):
+            raise _make_missing_repository_error(new)
+        if new.is_read_only or request.plan_only:
+            return ()
+        return await test.test_writing(needs_deletion=request.new_password is not None)
+
+    def _prepare_test(self, target: BackupTarget, *, is_password_stored: bool = False) -> TargetTest:
         node = self._manager.node
-        access = evolve(target, password=target.password or PROBE_PASSWORD).grant_access(CLUSTER_REPOSITORY)
-        try:
-            with trio.fail_after(api.TARGET_TEST_TIMEOUT_S / 2):
-                snapshots = await node.ports.make_restic(node.state).list_snapshots(access)
-        except (ResticError, trio.TooSlowError) as error:
-            if isinstance(error, ResticError) and error.kind is ResticErrorKind.NO_REPOSITORY:
-                return False
-            raise self._explain_test_failure(target, error) from None
+        return TargetTest(node.ports.make_restic(node.state), node.file.hostname, target, is_password_stored)
+
+    async def _test_reading(self, test: TargetTest, *, may_be_foreign: bool) -> bool:
+        """Return whether the target's `cluster` repository exists. Raises `SwarmError` if it cannot be read, or if another
+        cluster writes to it and `may_be_foreign` is False.
+        """
+        target, snapshots = test.target, await test.list_snapshots()
+        if snapshots is None:
+            return False
         if not may_be_foreign:
             backup_targets.refuse_foreign_location(target, self._manager.cluster_id, [it.tags for it in snapshots])
             backup_targets.refuse_live_twin(self._local_view(), target, snapshots)
         return True
-
-    async def _create_repository(self, target: BackupTarget) -> None:
-        node = self._manager.node
-        try:
-            with trio.fail_after(api.TARGET_TEST_TIMEOUT_S / 2):
-                await node.ports.make_restic(node.state).ensure_repository(target.grant_access(CLUSTER_REPOSITORY))
-        except (ResticError, trio.TooSlowError) as error:
-            raise self._explain_test_failure(target, error) from None
-
-    def _explain_test_failure(self, target: BackupTarget, error: Exception) -> SwarmError:
-        leader, url = self._manager.node.file.hostname, target.connection.url
-        kind = error.kind if isinstance(error, ResticError) else None
-        if kind is ResticErrorKind.NOT_INSTALLED:
-            text = f"{leader} cannot test the target: {error}"
-            hint = "every manager needs restic, and so does every node that has volumes to back up"
-        elif kind is ResticErrorKind.WRONG_PASSWORD and not target.password:
-            text = f"{url} already holds a repository, which needs its password"
-            hint = "add --password @FILE, or use a separate bucket or prefix"
-        elif kind is ResticErrorKind.WRONG_PASSWORD:
-            text = f"the password does not open the repository at {url}"
-            hint = "use the password that was shown when this location was first added"
-        else:
-            reason = str(error) if kind else f"no response within {api.TARGET_TEST_TIMEOUT_S / 2:g} s"
-            text = f"{leader} cannot use {url}: {reason}"
-            hint = "check the address and the credentials, and that the leader can reach the server"
-        return SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
 
     @handles(api.RemoveBackupTarget)
     def remove_target(self, request: api.RemoveBackupTarget, turn: Turn[api.BackupTargetView]) -> None:

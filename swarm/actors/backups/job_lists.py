@@ -26,6 +26,7 @@ _LEADER_STEPS = {
     OperationKind.SYNC: "listing the snapshots",
     OperationKind.FORGET: "removing expired backups",
     OperationKind.PRUNE: "deleting unused data",
+    OperationKind.CHANGE_PASSWORD: "replacing the key",
     OperationKind.CHECK: "reading data back",
 }
 

@@ -33,6 +33,7 @@ from swarm.plan.backups.catalog import (
 from swarm.plan.backups.damage import list_damaged_backups
 from swarm.plan.backups.images import parse_images_tag
 from swarm.plan.backups.operations import fail_operation, finish_operation
+from swarm.plan.backups.passwords import finish_password_change, is_password_change_due
 from swarm.ports.backups.restic import SIZE_TAG, Restic, ResticError, ResticErrorKind, ResticSnapshot
 from swarm.runtime.errors import SwarmError
 
@@ -105,6 +106,8 @@ class _OperationRun:
             case OperationKind.CHECK:
                 checked = await self._check()
                 return lambda view, current, now: apply_check_result(view, current, checked, now)
+            case OperationKind.CHANGE_PASSWORD:
+                return await self._change_password()
             case kind:
                 raise AssertionError(f"{kind} runs on a node")
         return finish_operation
@@ -115,6 +118,18 @@ class _OperationRun:
         manager = self.manager
         backup = await back_up_cluster(manager.store, manager.clock, self.restic, self.target, self.operation)
         return lambda view, current, now: finish_operation(view, current, now, backup)
+
+    async def _change_password(self) -> Outcome:
+        if not is_password_change_due(self.manager.view(), self.target, self.repository):
+            return finish_operation
+        try:
+            await self.restic.change_password(self.access)
+        except ResticError as error:
+            # A repository that does not exist yet gets the new password. Without `cluster`, the whole target is absent.
+            if error.kind is not ResticErrorKind.NO_REPOSITORY or self.path == CLUSTER_REPOSITORY:
+                raise
+        # The password may have been changed again in the meantime, so the revision is the one that restic was given.
+        return lambda view, current, now: finish_password_change(view, current, self.target.password_revision, now)
 
     async def _look_for_changes(self) -> bool:
         """Record how the storage differs from the catalog, and return whether the operation is still running."""

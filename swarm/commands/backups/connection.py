@@ -70,6 +70,18 @@ def read_password(flag_value: str | None) -> str | None:
     return password
 
 
+def read_password_flag(flag: str, value: str | None) -> str | None:
+    """Return the password from `FLAG @FILE` or `FLAG -`, or None if the flag was not given. The environment is ignored."""
+    if value is None:
+        return None
+    if value != "-" and not value.startswith("@"):
+        exit_with_usage_error(f"{flag} does not accept the password itself: use {flag} @FILE or {flag} -")
+    password = read_secret(value, "", flag) or ""
+    with report_usage_errors(flag):
+        check_password(password)
+    return password
+
+
 def require_password(flag_value: str | None) -> str:
     """Return the password like `read_password`, but exit with a usage error if none was given."""
     return read_password(flag_value) or exit_with_usage_error(f"the target's password is required: {PASSWORD_HINT}")

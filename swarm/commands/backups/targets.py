@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 
 from attrs import astuple, evolve
 
 from swarm.classes import frozen
+from swarm.commands.backups import passwords
 from swarm.commands.backups.connection import (
     PASSWORD_HINT,
     ConnectionOptions,
     read_connection,
     read_environment,
     read_password,
+    read_password_flag,
     read_text_file,
 )
 from swarm.commands.backups.settings import format_schedule, parse_keep_flag, parse_schedule_flag
@@ -24,7 +25,6 @@ from swarm.commands.common.confirmation import confirm, is_interactive
 from swarm.commands.common.context import (
     DAEMON_REQUEST_TIMEOUT_S,
     Context,
-    exit_with_error,
     exit_with_usage_error,
     report_usage_errors,
 )
@@ -37,7 +37,6 @@ from swarm.model.backups.policy import Retention
 from swarm.model.backups.repositories import BackupRepository, OperationFailure
 from swarm.model.rules.backup_policies import format_retention
 from swarm.model.text.quantities import format_size, pluralize
-from swarm.ports.entropy import SystemEntropy
 from swarm.wire.messages.backups import (
     TARGET_TEST_TIMEOUT_S,
     AddBackupTarget,
@@ -53,7 +52,6 @@ from swarm.wire.messages.losses import (
 )
 from swarm.wire.messages.volumes import ListVolumes
 
-PASSWORD_RANDOM_BYTES = 20
 _REPLY_TIMEOUT_S = TARGET_TEST_TIMEOUT_S + DAEMON_REQUEST_TIMEOUT_S
 _OPERATION_NOUNS = {
     OperationKind.BACK_UP_CLUSTER: "backup",
@@ -80,6 +78,18 @@ class TargetOptions:
         )
 
 
+@frozen
+class PasswordOptions:
+    """The values of `--password`, `--new-password` and `--generate-password` for `backup-target update`."""
+
+    password: str | None = None
+    new_password: str | None = None
+    should_generate: bool = False
+
+
+NO_PASSWORDS = PasswordOptions()
+
+
 def add_target(
     context: Context,
     name: str,
@@ -101,9 +111,9 @@ def add_target(
         # The password is shown before the repository is created, so no interruption can leave a repository that nobody
         # can open. The dry run comes first, so that a mistake in the request does not produce a useless password.
         context.ask(evolve(request, plan_only=True), _REPLY_TIMEOUT_S)
-        request = evolve(request, password=_generate_password())
-        _show_password(context, request)
-    view = context.ask(request, _REPLY_TIMEOUT_S)
+        request = evolve(request, password=passwords.generate_password())
+        passwords.show_password(context, name, connection.url, request.password, "the target was not added")
+    view = _send_change(context, request)
     if password is not None:
         context.show({"name": name, "url": view.url, "password": None}, [name], lambda: None)
     _note(context, f"added backup target {name}{' as read-only' * is_read_only}")
@@ -111,26 +121,6 @@ def add_target(
         _note(
             context, f"note: in a cluster with several nodes, {view.url} must be the same shared mount on all of them"
         )
-
-
-def _generate_password() -> str:
-    return base64.b32encode(SystemEntropy().bytes(PASSWORD_RANDOM_BYTES)).decode().lower()
-
-
-def _show_password(context: Context, request: AddBackupTarget) -> None:
-    """Print the password as the command's only output on stdout. Exit if it cannot be written."""
-    _note(
-        context, "Store this password outside the cluster. It is shown only once, and no backup can be read without it."
-    )
-    document = {"name": request.name, "url": request.connection.url, "password": request.password}
-    text = output.format_json_line(document) if context.json else f"{request.password}\n"
-    try:
-        output.write(text)
-        is_written = output.flush_stdout()
-    except SystemExit:  # `write` treats a closed pipe as success
-        is_written = False
-    if not is_written:
-        exit_with_error("the password could not be written, so the target was not added")
 
 
 def update_target(
@@ -143,10 +133,13 @@ def update_target(
     is_read_only: bool | None,
     force: bool,
     is_confirmed: bool = False,
+    secrets: PasswordOptions = NO_PASSWORDS,
 ) -> None:
-    """Change a target's address, credentials or settings."""
-    _refuse_shared_input(*astuple(files))
-    changes_connection = url is not None or files != ConnectionOptions()
+    """Change a target's address, credentials, password or settings."""
+    _refuse_shared_input(*astuple(files), secrets.password, secrets.new_password)
+    if secrets.should_generate and secrets.new_password is not None:
+        exit_with_usage_error("use either --new-password or --generate-password")
+    changes_connection = url is not None or files != ConnectionOptions() or secrets != NO_PASSWORDS
     if not changes_connection and options == TargetOptions() and is_read_only is None:
         exit_with_usage_error("nothing to change: see `swarm backup-target update --help`")
     if force and url is None and is_read_only is not False:
@@ -163,6 +156,8 @@ def update_target(
         *options.parse(),
         is_read_only,
         force,
+        password=read_password_flag("--password", secrets.password),
+        new_password=read_password_flag("--new-password", secrets.new_password),
     )
     if request.cluster_keep is not None:
         preview = PreviewClusterRetention(name, request.cluster_keep)
@@ -176,7 +171,35 @@ def update_target(
         confirm(effects, "Is the original cluster gone for good?", is_confirmed=is_confirmed)
     if changes_connection or is_read_only is False:
         _note(context, "testing the target from the leader")
-    context.show(context.ask(request, _REPLY_TIMEOUT_S), [name])
+    if secrets.should_generate or request.new_password is not None:
+        _change_password(context, request)
+    else:
+        context.show(_send_change(context, request), [name])
+
+
+def _change_password(context: Context, request: UpdateBackupTarget) -> None:
+    """Send an update with a new password, which is generated if there is none, and wait for all repositories."""
+    is_generated = request.new_password is None
+    if is_generated:
+        # As in `add_target`, the password is shown before anything depends on it, but after a dry run.
+        password = passwords.generate_password()
+        request = evolve(request, new_password=password)
+        url = context.ask(evolve(request, plan_only=True), _REPLY_TIMEOUT_S).url
+        passwords.show_password(context, request.name, url, password, "it was not changed")
+    _note(context, "Keep the old password too, until this command has succeeded.")
+    _send_change(context, request)
+    view = passwords.finish_password_change(context, request.name)
+    for line in passwords.describe_finished_change(view):
+        _note(context, line)
+    if not is_generated:
+        context.show(view, [request.name])
+
+
+def _send_change(context: Context, request: AddBackupTarget | UpdateBackupTarget) -> BackupTargetView:
+    view: BackupTargetView = context.ask(request, _REPLY_TIMEOUT_S)
+    for warning in view.warnings:
+        output.note(f"warning: {warning}")
+    return view
 
 
 def _refuse_shared_input(*sources: str | None) -> None:
@@ -281,6 +304,8 @@ def _build_fields(view: BackupTargetView, now: float) -> Iterator[tuple[str, str
             f"{format_schedule(view.cluster_schedule)}, keeping {format_retention(view.cluster_keep)}",
         )
         yield "Checks", format_schedule(view.check_schedule)
+    if view.old_password_paths:
+        yield "Password", f"being changed; an old one may still open {', '.join(view.old_password_paths)}"
     yield "Volumes", ", ".join(view.volumes)
     for entry in view.repositories:
         yield "Repository", _describe_repository(entry, now)
@@ -312,10 +337,12 @@ def _describe_repository(view: RepositoryView, now: float) -> str:
 
 
 def _list_failures(repository: BackupRepository) -> list[tuple[str, OperationFailure]]:
+    cleanup = repository.maintenance_failure
+    is_password_change = cleanup is not None and cleanup.kind is OperationKind.CHANGE_PASSWORD
     failures = {
         "backup": repository.backup_failure,
         "check": repository.check_failure,
-        "cleanup": repository.maintenance_failure,
+        "password change" if is_password_change else "cleanup": cleanup,
     }
     return [(label, failure) for label, failure in failures.items() if failure is not None]
 

@@ -12,7 +12,7 @@ import os
 import sys
 from collections.abc import Sequence, Set
 
-SECRET_FLAGS = ("--token", "--passphrase", "--registry-auth", "--password")
+SECRET_FLAGS = ("--token", "--passphrase", "--registry-auth", "--password", "--new-password")
 SECRET_VARIABLES = (
     "SWARM_TOKEN",
     "SWARM_PASSPHRASE",

@@ -162,7 +162,9 @@ def _create_manager(options: StartOptions, flags: RecoverFlags, until: Instant, 
             "still runs, each deletes the other's backups, so use --read-only for a rehearsal"
         )
         confirm([effect], "Is the original cluster gone for good?", is_confirmed=flags.is_confirmed)
-    recovery = RecoveryOptions(stored.target, connection, until, flags.is_read_only, flags.is_cluster_only)
+    recovery = RecoveryOptions(
+        stored.target, connection, until, flags.is_read_only, flags.is_cluster_only, password=access.password
+    )
     marker = flags.describe()
     with exit_on_error():
         restored = trio.run(
@@ -200,7 +202,7 @@ def _exit_with_restic_error(error: ResticError, url: str) -> NoReturn:
     if error.kind is ResticErrorKind.NOT_INSTALLED:
         exit_with_error("restic is not installed on this machine", hint="install it, as with `apt-get install restic`")
     if error.kind is ResticErrorKind.WRONG_PASSWORD:
-        hint = "use the password that `swarm backup-target add` printed or was given"
+        hint = "use the password that `swarm backup-target add` printed or was given, or the latest new password"
         exit_with_error(f"the password does not open the backups in {url}", hint=hint)
     if error.kind is ResticErrorKind.NO_REPOSITORY:
         hint = f"use the URL that `swarm backup-target add` was given, without /{CLUSTER_REPOSITORY}"

@@ -13,7 +13,7 @@ from swarm.commands.tree.options import GROUP_SETTINGS, Yes, now
 
 if TYPE_CHECKING:
     from swarm.commands.backups.connection import ConnectionOptions
-    from swarm.commands.backups.targets import TargetOptions
+    from swarm.commands.backups.targets import PasswordOptions, TargetOptions
     from swarm.commands.common.context import Context
     from swarm.commands.common.progress import WaitOptions
 
@@ -57,6 +57,23 @@ def _build_target_options(
     from swarm.commands.backups.targets import TargetOptions
 
     return TargetOptions(cluster_schedule, cluster_keep, check_schedule)
+
+
+def _build_password_options(
+    new_password: Annotated[
+        str | None, typer.Option(metavar="@FILE|-", help="Change the password of all backups in the target")
+    ] = None,
+    generate_password: Annotated[
+        bool, typer.Option("--generate-password", help="Change the password to a generated one, and print it once")
+    ] = False,
+    password: Annotated[
+        str | None,
+        typer.Option(metavar="@FILE|-", help="The password that the storage has now, if the stored one is outdated"),
+    ] = None,
+) -> PasswordOptions:
+    from swarm.commands.backups.targets import PasswordOptions
+
+    return PasswordOptions(password, new_password, generate_password)
 
 
 @app.command("add")
@@ -110,6 +127,7 @@ def inspect(
 @app.command("update")
 @pass_context
 @add_option_group("files", _build_connection_options)
+@add_option_group("secrets", _build_password_options)
 @add_option_group("options", _build_target_options)
 def update(
     context: Context,
@@ -119,6 +137,7 @@ def update(
     ] = None,
     *,
     files: ConnectionOptions,
+    secrets: PasswordOptions,
     read_only: Annotated[
         bool | None, typer.Option("--read-only/--read-write", help="Stop or resume writing", show_default=False)
     ] = None,
@@ -128,10 +147,12 @@ def update(
     options: TargetOptions,
     yes: Yes = False,
 ) -> None:
-    """Update a target's credentials, address or schedules. New credentials are tested before they are stored."""
+    """Update a target's credentials, password, address or schedules. New credentials are tested before they are stored."""
     from swarm.commands.backups import targets
 
-    targets.update_target(context, name, url, files, options, is_read_only=read_only, force=force, is_confirmed=yes)
+    targets.update_target(
+        context, name, url, files, options, is_read_only=read_only, force=force, is_confirmed=yes, secrets=secrets
+    )
 
 
 @app.command("backup")

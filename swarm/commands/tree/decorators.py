@@ -37,7 +37,14 @@ _LIST_OPTIONS: _Options = {"filter": (Filter, None), **_CONTEXT_OPTIONS, "format
 _TASK_LIST_OPTIONS: _Options = {"no_trunc": (NoTrunc, False), **_LIST_OPTIONS}
 _WAIT_OPTIONS: _Options = {"detach": (Detach, False), "timeout": (Timeout, None)}
 _STALE_OPTIONS: _Options = {"stale": (Stale, False)}
-_TYPE_CHECKING_NAMES = ("Context", "WaitOptions", "StartOptions", "ConnectionOptions", "TargetOptions")
+_TYPE_CHECKING_NAMES = (
+    "Context",
+    "WaitOptions",
+    "StartOptions",
+    "ConnectionOptions",
+    "TargetOptions",
+    "PasswordOptions",
+)
 """The types in commands' signatures that are imported only for type checkers."""
 
 

@@ -33,6 +33,12 @@ class OperationKind(StrEnum):
     """Delete the data that no snapshot refers to."""
     CHECK = "check"
     """Verify the repository's structure, and read back a sample of its data."""
+    CHANGE_PASSWORD = "change-password"
+    """Add a key for the target's password, and remove the keys of its former passwords."""
+
+
+KIND_GATES = since(Feature.BACKUP_PASSWORDS, when=lambda kind: kind is OperationKind.CHANGE_PASSWORD)
+"""The metadata of each field that holds an `OperationKind`."""
 
 
 class OperationPhase(StrEnum):
@@ -55,7 +61,7 @@ class BackupOperation:
     """One operation on a repository. A finished operation is kept for a while, so that a command can read its result."""
 
     id: Shown[str]
-    kind: Shown[OperationKind]
+    kind: Shown[OperationKind] = field(metadata=KIND_GATES)
     repository: Shown[str]
     """The ID of the `BackupRepository`."""
     phase: Shown[OperationPhase] = OperationPhase.QUEUED

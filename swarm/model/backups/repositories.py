@@ -5,7 +5,7 @@ from __future__ import annotations
 from attrs import field
 
 from swarm.classes import frozen
-from swarm.model.backups.operations import OperationKind
+from swarm.model.backups.operations import KIND_GATES, OperationKind
 from swarm.model.backups.targets import build_repository_id
 from swarm.model.backups.verification import VerificationHistory
 from swarm.model.features import Feature, class_since, since
@@ -21,7 +21,7 @@ class OperationFailure:
     error: Redacted[str]
     at: Shown[Instant]
     count: Shown[int] = 1
-    kind: Shown[OperationKind | None] = None
+    kind: Shown[OperationKind | None] = field(default=None, metadata=KIND_GATES)
     """The kind of the operation that failed last."""
 
 
@@ -83,6 +83,8 @@ class BackupRepository:
     needs_reread: bool = field(default=False, metadata=since(Feature.BACKUP_ORIGINS))
     """Whether the next backup must read every file, in order to upload the data that the repository has lost."""
     verifications: VerificationHistory = field(default=VerificationHistory(), metadata=since(Feature.VERIFICATION))
+    password_revision: int = field(default=0, metadata=since(Feature.BACKUP_PASSWORDS))
+    """The `BackupTarget.password_revision` that the repository's keys match."""
 
     @property
     def id(self) -> str:

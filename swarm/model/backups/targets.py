@@ -8,6 +8,7 @@ A target is a bucket, an SFTP directory or a local directory. It holds these rep
 
 Every repository but `cluster` has its own password, which is derived from the target's. A node receives only the
 password of the repository that it works on, while anyone with the target's password can derive all the others.
+`plan/backups/passwords.py` describes how the password is changed.
 """
 
 from __future__ import annotations
@@ -44,7 +45,12 @@ class TargetConnection:
     """The location in restic's notation, without a trailing slash: `s3:URL`, `sftp:...` or an absolute path. It never
     contains a credential, so it may be shown.
     """
-    environment: Labels = field(factory=dict, hash=False, repr=False)
+    environment: Labels = field(
+        factory=dict,
+        hash=False,
+        repr=False,
+        metadata=since(Feature.BUCKET_LOOKUP, when=lambda variables: BUCKET_LOOKUP_VARIABLE in variables),
+    )
     """Environment variables for restic, such as `AWS_SECRET_ACCESS_KEY`."""
     ssh_key: str = field(default="", repr=False)
     """The private key for SFTP, in OpenSSH's format."""
@@ -109,6 +115,12 @@ class BackupTarget:
     """Set once another cluster is found to write to the target. Nothing is deleted there until an operator clears it."""
     taken_over_at: Instant = field(default=NEVER, metadata=since(Feature.BACKUP_ORIGINS))
     """The time at which an operator last declared that no other cluster writes to the target."""
+    former_passwords: tuple[str, ...] = field(default=(), repr=False, metadata=since(Feature.BACKUP_PASSWORDS))
+    """The passwords that the target has had, newest first. They are kept after a change has finished, because a
+    repository that the catalog did not list may turn up later.
+    """
+    password_revision: int = field(default=0, metadata=since(Feature.BACKUP_PASSWORDS))
+    """A number that increases whenever the keys of all repositories must be brought up to date."""
 
     @property
     def id(self) -> str:
@@ -116,7 +128,8 @@ class BackupTarget:
 
     def grant_access(self, path: str) -> RepositoryAccess:
         """Return the address, credentials and password of one of this target's repositories."""
-        return RepositoryAccess(self.connection, path, derive_repository_password(self.password, path))
+        former = tuple([derive_repository_password(password, path) for password in self.former_passwords])
+        return RepositoryAccess(self.connection, path, derive_repository_password(self.password, path), former)
 
 
 def derive_repository_password(target_password: str, path: str) -> str:

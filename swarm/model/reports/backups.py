@@ -41,6 +41,10 @@ class BackupTargetView:
     """The evidence that another cluster writes to the target, or an empty string."""
     is_rehearsal: Withheld[bool] = False
     """Whether the target has been read-only since a recovery, so that the original cluster may still write to it."""
+    old_password_paths: Withheld[tuple[str, ...]] = ()
+    """The repositories that a former password may still open."""
+    warnings: Withheld[tuple[str, ...]] = ()
+    """In the reply to a change, the problems that the test of the target has found."""
 
 
 @frozen

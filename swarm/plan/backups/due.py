@@ -16,6 +16,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.backups.damage import list_damaged_backups
 from swarm.plan.backups.groups import BackupGroup
 from swarm.plan.backups.images import find_expired_image_backups
+from swarm.plan.backups.passwords import is_password_change_due
 from swarm.plan.backups.recovery_state import is_repository_recovering, is_volume_recovering
 from swarm.plan.backups.retention import list_expired_backups, list_snapshots_being_restored, may_expire
 from swarm.plan.backups.schedule import (
@@ -94,6 +95,8 @@ def find_maintenance_times(
     if unlock_at != NEVER:
         return {OperationKind.SYNC: max(NEVER if is_misdated(unlock_at, now) else unlock_at, sync_retry_at)}
     times: dict[OperationKind, Instant] = {}
+    if is_password_change_due(view, target, repository):
+        times[OperationKind.CHANGE_PASSWORD] = retry_at
     if select_snapshots_to_forget(view, target, repository, group, now):
         times[OperationKind.FORGET] = retry_at
     if view.backups.find_latest_backup(repository.id) is None:

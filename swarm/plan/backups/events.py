@@ -51,6 +51,7 @@ _ACTIONS_BY_KIND: Final[Mapping[OperationKind, tuple[BackupAction | None, Backup
     OperationKind.SYNC: (None, BackupAction.MAINTENANCE_FAIL),
     OperationKind.FORGET: (None, BackupAction.MAINTENANCE_FAIL),
     OperationKind.PRUNE: (None, BackupAction.MAINTENANCE_FAIL),
+    OperationKind.CHANGE_PASSWORD: (None, BackupAction.MAINTENANCE_FAIL),
 }
 """The action for the success and for the failure of each kind of operation."""
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from attrs import evolve
+from attrs import evolve, field
 
 from swarm.classes import frozen
 from swarm.model.backups.recovery import VolumeRecovery
@@ -30,6 +30,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.replicas import ReplicationState
 from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.backups.operations import mark_interrupted
+from swarm.plan.backups.passwords import set_password
 from swarm.plan.backups.retention import protect_volume_backups
 from swarm.plan.volumes.colocation import find_consumer_services
 from swarm.plan.volumes.directories import is_unmanaged_volume
@@ -52,17 +53,21 @@ class RecoveryOptions:
     """Whether only the managers were lost, so that the workers return with their volumes."""
     is_rehearsal: bool = False
     """Whether the recovered cluster must have no effect outside its machine. This implies `is_read_only`."""
+    password: str = field(default="", repr=False)
+    """The password with which the backup was read. The backup has an older one if it was changed since."""
 
 
 def reconnect_targets(view: StoreView, options: RecoveryOptions) -> Transaction:
-    """Return the changes that apply the recovery's connection and `--read-only` to the targets. Raises INVALID if the
-    backup does not contain the target that it was read from.
+    """Return the changes that apply the recovery's connection, password and `--read-only` to the targets. Raises
+    INVALID if the backup does not contain the target that it was read from.
     """
     if view.backups.get_target(options.target) is None:
         raise SwarmError(ErrorCode.INVALID, f"the backup has no target named {options.target!r}")
 
     def update(target: BackupTarget) -> Update:
         connection = options.connection if target.name == options.target else target.connection
+        if target.name == options.target and options.password:
+            target = set_password(target, options.password)
         if options.is_read_only:
             target = evolve(target, is_read_only=True, may_have_other_writer=True)
         return Update(evolve(target, connection=connection))

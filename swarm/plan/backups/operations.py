@@ -22,7 +22,9 @@ from swarm.plan.backups.writers import UPLOADS_MAX, list_writers, records_origin
 
 BACKUP_KINDS = frozenset([OperationKind.BACK_UP_VOLUMES, OperationKind.BACK_UP_IMAGE, OperationKind.BACK_UP_CLUSTER])
 RESTORE_KINDS = frozenset([OperationKind.RESTORE_VOLUMES, OperationKind.RESTORE_IMAGE])
-MAINTENANCE_KINDS = frozenset([OperationKind.SYNC, OperationKind.FORGET, OperationKind.PRUNE, OperationKind.CHECK])
+MAINTENANCE_KINDS = frozenset(
+    [OperationKind.SYNC, OperationKind.FORGET, OperationKind.PRUNE, OperationKind.CHECK, OperationKind.CHANGE_PASSWORD]
+)
 LEADER_KINDS = MAINTENANCE_KINDS | {OperationKind.BACK_UP_CLUSTER}
 """The kinds of operations that the leader runs itself."""
 ERROR_LENGTH_MAX = 500

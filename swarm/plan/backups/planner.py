@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from attrs import evolve, field
 
 from swarm.classes import frozen
-from swarm.model.backups.operations import BackupOperation
+from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, IMAGES_REPOSITORY, BackupTarget, build_repository_id
 from swarm.model.changes import Kind, Transaction
@@ -83,6 +83,8 @@ class BackupsPlanner:
             return (ALL_KEY,) if event.alters(BackupTarget, lambda it: evolve(it, version=Version(0))) else ()
         if isinstance(changed := event.object, BackupOperation):
             target, _, path = changed.repository.partition("/")
+            if changed.kind is OperationKind.CHANGE_PASSWORD and changed.is_finished and path == CLUSTER_REPOSITORY:
+                return (ALL_KEY,)  # the other repositories have waited for this one
             # Images expire with the backups of the cluster that need them.
             images = (build_repository_id(target, IMAGES_REPOSITORY),) if path == CLUSTER_REPOSITORY else ()
             return (changed.repository, *images, *_list_unblocked_repositories(event, memory))

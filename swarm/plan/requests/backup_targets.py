@@ -18,6 +18,7 @@ from swarm.model.backups.connections import (
     is_overlapping,
     is_target_name,
     normalize_url,
+    refuse_bucket_in_host,
 )
 from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.policy import Retention
@@ -39,6 +40,7 @@ from swarm.plan.backups.choice import TaggedSnapshot, format_utc
 from swarm.plan.backups.due import find_prune_obstacle
 from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.backups.operations import RESTORE_KINDS, list_unfinished_operations
+from swarm.plan.backups.passwords import add_standard_repositories, distrust_keys, is_password_change_due, set_password
 from swarm.plan.backups.retention import protect_volume_backups
 from swarm.plan.backups.storage_problems import format_takeover_command
 from swarm.plan.backups.writers import CLUSTER_TAG as CLUSTER_TAG
@@ -100,6 +102,10 @@ class UpdateTargetParameters(TargetSettingsParameters, Protocol):
     def ca_certificate(self) -> str | None: ...
     @property
     def force(self) -> bool: ...
+    @property
+    def password(self) -> str | None: ...
+    @property
+    def new_password(self) -> str | None: ...
 
 
 def add_target(view: StoreView, request: AddTargetParameters, now: Instant) -> tuple[BackupTarget, Transaction]:
@@ -118,6 +124,7 @@ def add_target(view: StoreView, request: AddTargetParameters, now: Instant) -> t
         raise SwarmError(ErrorCode.PRECONDITION, f"a cluster can have at most {TARGETS_MAX} backup targets")
     try:
         check_connection(request.connection)
+        refuse_bucket_in_host(request.connection.url)
         if request.password or not request.plan_only:
             check_password(request.password)
     except ValueError as error:
@@ -130,14 +137,20 @@ def add_target(view: StoreView, request: AddTargetParameters, now: Instant) -> t
 
 
 def update_target(view: StoreView, request: UpdateTargetParameters, now: Instant) -> tuple[BackupTarget, Transaction]:
-    """Return the changed target and the transaction that stores it. The password cannot be changed."""
+    """Return the changed target and the transaction that stores it."""
     old = find_target(view, request.name)
     try:
         connection = _merge_connection(old.connection, request)
         check_connection(connection)
+        if connection.url != old.connection.url:
+            refuse_bucket_in_host(connection.url)
     except ValueError as error:
         raise SwarmError(ErrorCode.INVALID, str(error)) from None
-    target = _apply_settings(evolve(old, connection=connection), request)
+    target = _apply_passwords(_apply_settings(evolve(old, connection=connection), request), request)
+    if is_new_location(old, target):
+        target = distrust_keys(target)
+    is_rekeyed = target.password_revision != old.password_revision
+    listed = add_standard_repositories(view, target, now) if is_rekeyed else ()
     # The other cluster may have had longer rules, and its volumes share repositories with those of the same name here.
     is_takeover = (request.force or old.may_have_other_writer) and is_new_location(old, target)
     if not target.is_read_only:
@@ -151,13 +164,13 @@ def update_target(view: StoreView, request: UpdateTargetParameters, now: Instant
     if target == old:
         return old, ()
     if not is_new_location(old, target):
-        return target, (Update(target),)
+        return target, (Update(target), *listed)
     _refuse_overlap(view, target)
     # The catalog may be outdated: a new address may hold other snapshots, and another cluster may have written to a
     # target that was read-only.
     stale = [evolve(it, needs_sync=True, compared_at=NEVER) for it in list_target_repositories(view, target.name)]
     cutoffs = protect_volume_backups(view, target.name, now) if is_takeover else ()
-    return target, (Update(target), *map(Update, stale), *cutoffs)
+    return target, (Update(target), *map(Update, stale), *cutoffs, *listed)
 
 
 def is_new_location(old: BackupTarget, new: BackupTarget) -> bool:
@@ -189,6 +202,21 @@ def _apply_settings(target: BackupTarget, request: TargetSettingsParameters) -> 
     check_schedule(changed.check_schedule)
     check_retention(changed.cluster_keep)
     return changed
+
+
+def _apply_passwords(target: BackupTarget, request: UpdateTargetParameters) -> BackupTarget:
+    if request.new_password is not None and target.is_read_only:
+        text = f"backup target {target.name} is read-only, so its password cannot be changed from this cluster"
+        hint = "if another cluster has changed the password, store the new one with --password @FILE"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
+    for password in (request.password, request.new_password):
+        if password is not None:
+            try:
+                check_password(password)
+            except ValueError as error:
+                raise SwarmError(ErrorCode.INVALID, str(error)) from None
+            target = set_password(target, password)
+    return target
 
 
 def _choose(requested: T | None, current: T) -> T:
@@ -276,6 +304,8 @@ def start_target_operations(
             raise SwarmError(ErrorCode.PRECONDITION, f"backup target {name} has no backups to check yet")
     elif kind is OperationKind.PRUNE:
         paths = {it.path: it.volumes for it in _list_prunable_repositories(view, target)}
+    elif kind is OperationKind.CHANGE_PASSWORD:
+        return _continue_password_change(view, target, author, now, ids)
     elif kind is not OperationKind.SYNC:
         raise SwarmError(ErrorCode.INVALID, f"a {kind} operation cannot be requested for a target")
     elif volumes:
@@ -286,6 +316,19 @@ def start_target_operations(
     else:
         paths |= {it.path: it.volumes for it in known}
     return request_operations(view, [(name, *entry) for entry in paths.items()], kind, author, now, ids)
+
+
+def _continue_password_change(
+    view: StoreView, target: BackupTarget, author: str, now: Instant, ids: IdGenerator
+) -> tuple[tuple[BackupOperation, ...], Transaction]:
+    """Return an operation for each repository whose keys must be replaced now, and the changes that queue new ones."""
+    require_writable(target)
+    kind = OperationKind.CHANGE_PASSWORD
+    due = [it for it in list_target_repositories(view, target.name) if is_password_change_due(view, target, it)]
+    begun = {it.repository: it for each in due for it in list_unfinished_operations(view, each.id) if it.kind is kind}
+    others = [(target.name, it.path, it.volumes) for it in due if it.id not in begun]
+    queued, changes = request_operations(view, others, kind, author, now, ids)
+    return (*begun.values(), *queued), changes
 
 
 def _list_prunable_repositories(view: StoreView, target: BackupTarget) -> list[BackupRepository]:

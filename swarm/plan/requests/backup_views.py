@@ -8,6 +8,7 @@ from swarm.model.ids import Instant
 from swarm.model.reports.backups import BackupTargetView, RepositoryView, VolumeBackupView
 from swarm.model.store.view import StoreView
 from swarm.model.users import User, UserRole, owns_name
+from swarm.plan.backups.passwords import may_have_former_key
 from swarm.plan.backups.schedule import find_latest_valid_backup, find_newest_backup
 from swarm.plan.backups.series import describe_backup, is_other_data
 from swarm.plan.backups.storage_problems import describe_other_writer
@@ -15,6 +16,7 @@ from swarm.plan.backups.storage_problems import describe_other_writer
 
 def build_target_view(view: StoreView, target: BackupTarget, now: Instant | None = None) -> BackupTargetView:
     """Describe a target and its repositories. If `now` is given, a misdated backup does not hide the latest one."""
+    outdated = [it.path for it in list_target_repositories(view, target.name) if may_have_former_key(target, it)]
     return BackupTargetView(
         target.name,
         target.is_read_only,
@@ -28,6 +30,7 @@ def build_target_view(view: StoreView, target: BackupTarget, now: Instant | None
         target.created_at,
         describe_other_writer(target),
         target.may_have_other_writer,
+        old_password_paths=() if target.is_read_only else tuple(outdated),
     )
 
 

@@ -186,7 +186,8 @@ class ErrorOutput:
             location = f"{self._access.connection.url}/{self._access.path}"
             return self.build_error(ResticErrorKind.NO_REPOSITORY, f"there is no repository at {location}")
         if fatal.startswith("wrong password"):
-            return self.build_error(ResticErrorKind.WRONG_PASSWORD, fatal)
+            hint = "if it was changed, store the new one with `swarm backup-target update NAME --password @FILE`"
+            return self.build_error(ResticErrorKind.WRONG_PASSWORD, f"{fatal}; {hint}")
         if locked := next((line for line in lines if "repository is already locked" in line), ""):
             hint = "the lock of a lost machine expires after 30 minutes"
             return self.build_error(ResticErrorKind.LOCKED, f"{locked.partition(' (UID')[0]}; {hint}")

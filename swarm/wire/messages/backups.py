@@ -6,7 +6,7 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.backups.connections import is_target_name
-from swarm.model.backups.operations import BackupOperation, OperationKind
+from swarm.model.backups.operations import KIND_GATES, BackupOperation, OperationKind
 from swarm.model.backups.policy import Retention
 from swarm.model.backups.targets import TargetConnection
 from swarm.model.features import Feature, since
@@ -59,11 +59,13 @@ def _describe_target_update(request: UpdateBackupTarget) -> AuditOperation:
     parts = {
         "address changed": request.url is not None,
         "credentials changed": any(value is not None for value in credentials),
+        "password changed": request.new_password is not None,
+        "stored password replaced": request.password is not None,
         "schedule or retention changed": any(value is not None for value in settings),
         "read-only" if request.is_read_only else "read-write": request.is_read_only is not None,
         "forced": request.force,
     }
-    return _describe_target_change("update", request.name, join_details(parts))
+    return _describe_target_change("update", request.name, join_details(parts), is_dry_run=request.plan_only)
 
 
 @wire_message("backups.update_target", to=BACKUP_API_ACTOR_NAME, at=At.LEADER, roles=OPERATORS)
@@ -86,6 +88,12 @@ class UpdateBackupTarget(Request[BackupTargetView]):
     is_read_only: bool | None = None
     force: bool = False
     """Whether to take the location over from any other cluster that has written to it."""
+    password: str | None = field(default=None, repr=False, metadata=since(Feature.BACKUP_PASSWORDS))
+    """The password that opens the storage now, if it differs from the stored one."""
+    new_password: str | None = field(default=None, repr=False, metadata=since(Feature.BACKUP_PASSWORDS))
+    """The password that the repositories get. They are changed after the reply, by CHANGE_PASSWORD operations."""
+    plan_only: bool = field(default=False, metadata=since(Feature.BACKUP_PASSWORDS))
+    """Whether to only test the change, and write nothing."""
 
 
 @wire_message("backups.remove_target", to=BACKUP_API_ACTOR_NAME, at=At.LEADER, roles=OPERATORS)
@@ -115,10 +123,13 @@ class ListBackupTargets(Request[tuple[BackupTargetView, ...]]):
 )
 @frozen
 class StartTargetOperations(Request[tuple[BackupOperation, ...]]):
-    """Queue a backup of the cluster's state, a check, prune or sync of a target, or the deletion of backups."""
+    """Queue a backup of the cluster's state, a check, prune or sync of a target, or the deletion of backups.
+
+    For CHANGE_PASSWORD, the reply has the next operations of an unfinished change, and is empty once it has finished.
+    """
 
     name: str
-    kind: OperationKind
+    kind: OperationKind = field(metadata=KIND_GATES)
     volumes: tuple[str, ...] = ()
     """For a check, the volumes whose repositories are selected. For a sync, all volumes of one repository."""
     snapshots: tuple[str, ...] = ()

@@ -110,6 +110,24 @@ def test_target_is_not_added_if_nobody_reads_the_password(leader: Leader, monkey
     assert [request.plan_only for request in leader.requests] == [True]
 
 
+def test_generated_new_password_is_shown_after_a_dry_run_and_before_the_change(leader: Leader) -> None:
+    line = "backup-target update offsite --generate-password"
+    assert leader.run(line, SwarmError(ErrorCode.PRECONDITION, "read-only")) == ExitCode.FAILED and leader.out == ""
+    assert leader.run(line, TARGET, KeyboardInterrupt()) != 0
+    assert [request.plan_only for request in leader.requests] == [True, True, False]
+    assert leader.out == f"{leader.requests[-1].new_password}\n" and "Keep the old password" in leader.err
+
+
+@pytest.mark.parametrize("last", [DONE, FAILED])
+def test_password_change_succeeds_only_when_no_repository_is_left(leader: Leader, last: OperationStatus) -> None:
+    leader.streams = [[DONE], [last]]
+    replies = evolve(TARGET, warnings=("restic is old",)), (OPERATION,), (OPERATION,), (), (TARGET,)
+    code = leader.run("backup-target update offsite --new-password @password", *replies)
+    assert leader.requests[0].new_password == "canary-password" and "warning: restic is old" in leader.err
+    assert (code == 0) == ("now need the new password" in leader.err) == (last is DONE)
+    assert ("the cluster continues the change" in leader.err) == (last is FAILED)
+
+
 @pytest.mark.parametrize("flag", ["--password @password", "--password -", ""])
 def test_given_password_is_sent_and_not_shown(leader: Leader, monkeypatch: pytest.MonkeyPatch, flag: str) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"canary-password\n")))
@@ -130,6 +148,8 @@ def test_given_password_is_sent_and_not_shown(leader: Leader, monkeypatch: pytes
         (f"backup-target add x {URL} --env-file password", "line 1 is not NAME=VALUE"),
         ("backup-target add x s3:https://id:canary@host/b", "may not contain credentials"),
         ("backup-target update x --url sftp:u:canary@host:/b", "may not contain a password"),
+        ("backup-target update x --new-password canary-password", "does not accept the password itself"),
+        ("backup-target update x --new-password @password --generate-password", "use either"),
         ("backup-target update x", "nothing to change"),
         ("backup-target update x --read-only --force", "--force applies only"),
         ("volume update db --backup ''", "--backup is empty"),
@@ -139,7 +159,7 @@ def test_given_password_is_sent_and_not_shown(leader: Leader, monkeypatch: pytes
         ("volume update db --no-backup --keep all", "cannot be used with"),
         ("volume create db --driver disk --backup offsite", "cannot be used with --driver"),
     ],
-    ids=range(15),
+    ids=range(17),
 )
 def test_usage_error_sends_no_request(leader: Leader, line: str, error: str) -> None:
     assert leader.run(line) == ExitCode.USAGE

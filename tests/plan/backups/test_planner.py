@@ -29,7 +29,7 @@ from tests.plan.backups.world import TARGET
 from tests.plan.volumes.world import database
 from tests.plan.world import CountingIds
 
-VOLUMES, RESTORE, IMAGE, RESTORE_IMAGE, CLUSTER, SYNC, FORGET, PRUNE, CHECK = OperationKind
+VOLUMES, RESTORE, IMAGE, RESTORE_IMAGE, CLUSTER, SYNC, FORGET, PRUNE, CHECK, *_ = OperationKind
 QUEUED, RUNNING, DOWNLOADED, _, DONE, FAILED = OperationPhase
 NIGHTLY = "0 3 * * *"
 

@@ -21,6 +21,7 @@ from swarm.model.specs import Global, Mount, Placement, Replicated
 from swarm.model.states import Role, TaskState
 from swarm.plan.backups.lost_cluster import RecoveryOptions
 from swarm.plan.backups.operations import fail_operation, list_unfinished_operations
+from swarm.plan.backups.passwords import may_have_former_key, set_password
 from swarm.plan.backups.recovery_planner import RETRY_DELAY_S, RecoveryPlanner
 from swarm.plan.backups.recovery_state import is_repository_recovering
 from swarm.plan.backups.recovery_status import build_recovery_status
@@ -139,6 +140,18 @@ def test_time_limit_selects_an_earlier_backup_and_read_only_covers_all_targets()
     assert [it.snapshot for it in world.restores()] == ["old"]
     assert all(target.is_read_only for target in world.store.backups.list_targets())
     assert world.store.backups.get_target("second").connection != MOVED
+
+
+@pytest.mark.parametrize("was_reverted", [False, True])
+def test_password_that_opened_the_backup_replaces_the_stored_one(was_reverted):
+    world = RecoveryWorld()
+    first = world.store.backups.get_target(TARGET).password
+    given, stored = (first, "a second password") if was_reverted else ("a second password", first)
+    world.commit(Update(set_password(world.store.backups.get_target(TARGET), stored)))
+    world.recover(password=given)
+    target = world.store.backups.get_target(TARGET)
+    assert (target.password, target.former_passwords) == (given, (stored,))
+    assert all(may_have_former_key(target, it) for it in world.store.backups.list_repositories())
 
 
 def test_volume_without_a_backup_is_blocked_until_the_operator_starts_it_empty():
