@@ -102,7 +102,7 @@ class NodeActorDependencies:
             return None
         from swarm.actors.volumes.node_directories import NodeDirectories  # only nodes with an engine need it
 
-        return NodeDirectories(access, self.managers, self.node.clock)
+        return NodeDirectories(access, self.managers, self.node.clock, self.refresh_description)
 
     def find_engine_executor(self) -> SharesImages | None:
         """Return the executor that has a Docker Engine on a local socket, or None if there is no such executor."""
@@ -239,7 +239,7 @@ async def _prepare_agent_actor(dependencies: NodeActorDependencies) -> ActorFact
         node.node_id,
         node.file.hostname,
         dependencies.executors.usable,
-        lambda: _build_base_description(node, dependencies.underlay, plane, dependencies.low_disks, dependencies.proxy),
+        lambda: _build_base_description(dependencies, plane),
         node.ports.make_name_server(),
         node.ports.resolve_address,
         node.entropy.bytes(INCARNATION_ID_BYTES).hex(),
@@ -314,10 +314,9 @@ async def start_actors(scope: Scope, dependencies: NodeActorDependencies) -> Non
             dependencies.node.router.register(entry.name, ref)
 
 
-def _build_base_description(
-    node: NodeContext, underlay: Underlay, data_plane: DataPlane | None, low_disks: LowDiskReport, proxy: ProxyReport
-) -> NodeDescription:
+def _build_base_description(dependencies: NodeActorDependencies, data_plane: DataPlane | None) -> NodeDescription:
     """Build the part of the node description that does not depend on the executors."""
+    node, underlay, proxy = dependencies.node, dependencies.underlay, dependencies.proxy
     generic = parse_resources(",".join(node.file.generic)) if node.file.generic else ()
     issuer = hash_issuer_key(node.credentials.certificate_pem, node.credentials.root_pem)
     described = NodeDescription(
@@ -329,7 +328,8 @@ def _build_base_description(
         plugins=tuple(sorted(underlay.plugins)),
         tunnel_keys=underlay.published,
         refuses=node.file.refuses,
-        low_disks=low_disks.disks,
+        low_disks=dependencies.low_disks.disks,
+        restore_room=None if dependencies.directories is None else dependencies.directories.space.restore_room,
         proxy_error=proxy.error,
         refused_certificates=proxy.refused_certificates,
         has_outdated_proxy=proxy.is_outdated(),

@@ -20,7 +20,7 @@ from typing import NoReturn
 import trio
 from attrs import define, evolve, field
 
-from swarm.model.volumes.disk_usage import NO_USAGE, DiskUsage, describe_shortage
+from swarm.model.disk_usage import NO_USAGE, DiskUsage, describe_shortage
 from swarm.plan.backups.restore_room import select_reported_room
 from swarm.plan.conditions.disks import is_nearly_full
 from swarm.plan.volumes.disk_room import DiskState, compute_last_reserve, compute_reserve, compute_room

@@ -12,6 +12,7 @@ from swarm.model.specs.runtimes import Labels
 from swarm.model.specs.services import NO_RESOURCES, Platform, Resources
 from swarm.model.states import Availability, Membership, Role
 from swarm.model.visibility import Shown
+from swarm.model.disk_usage import DiskUsage
 
 FIRST_PROTOCOL_VERSION = 1
 """The protocol version assumed for a node that does not report one; see `model/versions.py`."""
@@ -206,6 +207,10 @@ class NodeDescription:
     """The reasons in `lacks`, `refused_ports` and `refused_certificates` that are a `Limitation`, sorted."""
     pulled_images: Shown[tuple[PulledImage, ...]] = field(default=(), metadata=ungated("nodes keep their own records"))
     """The images that the node has pulled for tasks, sorted by digest. A very long list is cut short."""
+    restore_room: Shown[DiskUsage | None] = field(default=None, metadata=ungated("without it, no shortage is reported"))
+    """A little less than the largest restore that would fit beside the node's volumes (`plan/backups/restore_room.py`).
+    None if the node has no volumes, or if their file system compresses data.
+    """
 
 
 # --- the cluster ---------------------------------------------------------------------------------------------------

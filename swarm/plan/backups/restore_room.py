@@ -7,7 +7,7 @@ and the prediction does not flap while the free space wavers.
 
 from __future__ import annotations
 
-from swarm.model.volumes.disk_usage import DiskUsage
+from swarm.model.disk_usage import DiskUsage
 
 REPORT_MARGIN = 0.03
 """The fraction by which a new report understates the room."""

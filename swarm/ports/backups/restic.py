@@ -18,7 +18,7 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.backups.targets import RepositoryAccess
 from swarm.model.ids import Instant
-from swarm.model.volumes.disk_usage import NO_USAGE, DiskUsage
+from swarm.model.disk_usage import NO_USAGE, DiskUsage
 
 OnBytes: TypeAlias = Callable[[int, int], None]
 """A progress callback, which receives the number of bytes processed so far and the total, or 0 if that is unknown."""

@@ -22,7 +22,7 @@ from attrs import evolve
 
 from swarm.model.backups.targets import RepositoryAccess
 from swarm.model.ids import Instant
-from swarm.model.volumes.disk_usage import DiskUsage
+from swarm.model.disk_usage import DiskUsage
 from swarm.ports.backups import restic_keys, restic_repair
 from swarm.ports.backups.restic import (
     ENTRIES_TAG,

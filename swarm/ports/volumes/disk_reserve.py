@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from swarm.model.volumes.disk_usage import NO_USAGE, DiskUsage
+from swarm.model.disk_usage import NO_USAGE, DiskUsage
 from swarm.plan.volumes import disk_room
 from swarm.plan.volumes.disk_room import UNLIMITED, DiskState, compute_reserve, compute_room
 from swarm.ports.volumes.directory_claims import list_claims

@@ -26,7 +26,7 @@ from xxhash import xxh3_128
 from xxhash import xxh3_128_digest as digest_of
 
 from swarm.classes import frozen
-from swarm.model.volumes.disk_usage import DiskUsage
+from swarm.model.disk_usage import DiskUsage
 from swarm.ports.storage import disk
 from swarm.ports.volumes import tree_clones, tree_files, tree_manifest
 from swarm.ports.volumes.disk_reserve import DiskReserve

@@ -23,10 +23,13 @@ from swarm.model.volumes.markers import Generation
 from swarm.ports.storage import disk
 from swarm.ports.volumes import procedures
 from swarm.ports.volumes.disk import open_folder_storage, write_note
+from swarm.ports.volumes.disk_reserve import DiskReserve
 from swarm.ports.volumes.storage import DATA, PARTIAL_REPLICA, REPLICA_PREFIX, VolumeStorage
 from swarm.ports.volumes.tree_copy import CHUNK_BYTES, TreeCopyError, TreeSender
 from swarm.ports.volumes.tree_files import link_tree, remove
 
+SPOOL_UNCHECKED_BYTES = 1 << 20
+"""The size of a spool that may use the disk's reserve, so that a quiet volume on a nearly full disk is still copied."""
 MANY_FILES_MIN = 1000
 """The number of files below which a long pause is never blamed on their number."""
 _ORIGIN_NOTE = "_origin"
@@ -166,7 +169,7 @@ def capture_snapshots(senders: Iterable[TreeSender], folder: Path, limit_s: floa
     Data that the file system cannot preserve with reflinks is spooled to `folder`. Raises `PauseTooLong` or its subclass
     `TooManyFiles` after `limit_s` seconds.
     """
-    senders, snapshots = list(senders), list[HeldSnapshot]()
+    senders, snapshots, reserve = list(senders), list[HeldSnapshot](), DiskReserve(folder)
     started_at, file_count = time.monotonic(), sum(sender.file_count for sender in senders)
     try:
         for sender in senders:
@@ -176,6 +179,8 @@ def capture_snapshots(senders: Iterable[TreeSender], folder: Path, limit_s: floa
             # An empty chunk marks the point from which the rest of the pass no longer depends on the live files.
             while part := next(rest):
                 spool.write(part)
+                if spool.tell() > SPOOL_UNCHECKED_BYTES:
+                    reserve.check()
                 if (elapsed_s := time.monotonic() - started_at) > limit_s:
                     rest.close()  # this adds the file that is being read to `reading_s`
                     reading_s = sum(started.reading_s for started in senders[: len(snapshots)])

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from attrs import define, field
 
-from swarm.model.volumes.disk_usage import DiskUsage
+from swarm.model.disk_usage import DiskUsage
 from swarm.ports.storage import disk
 from swarm.ports.volumes.tree_files import scan
 

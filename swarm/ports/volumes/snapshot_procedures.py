@@ -14,7 +14,7 @@ from hashlib import sha256
 from pathlib import Path
 
 from swarm.classes import frozen
-from swarm.model.volumes.disk_usage import NO_USAGE, DiskUsage
+from swarm.model.disk_usage import NO_USAGE, DiskUsage
 from swarm.model.volumes.markers import Generation, VolumeMarker
 from swarm.plan.volumes.disk_room import DiskState
 from swarm.plan.volumes.node_rules import decode_marker

@@ -16,6 +16,7 @@ from typing import IO
 from swarm.classes import frozen
 from swarm.ports.storage import disk
 from swarm.ports.storage.directory_stack import DirectoryStack, remove_entry
+from swarm.ports.volumes.disk_reserve import DiskReserve
 
 _FICLONE = 0x40049409
 """The request code of ioctl_ficlone(2), for which Python has no constant."""
@@ -151,14 +152,16 @@ def try_reflink(source: IO[bytes], target: IO[bytes]) -> bool:
 
 
 def break_hard_link(path: Path) -> None:
-    """Replace a hard-linked file with an independent copy at this path. Holes are preserved."""
+    """Replace a hard-linked file with an independent copy at this path. Holes are preserved. Raises ENOSPC at the reserve."""
     copy_path, zeros = find_unused_path(path), bytes(_SPARSE_CHUNK_BYTES)
     with path.open("rb") as source, copy_path.open("xb") as target:
         if not try_reflink(source, target):
+            reserve = DiskReserve(path.parent)
             while data := source.read(_SPARSE_CHUNK_BYTES):
                 if data == zeros:
                     target.seek(len(data), os.SEEK_CUR)
                 else:
+                    reserve.check(len(data))
                     target.write(data)
             target.truncate()
     copy_path.replace(path)

@@ -23,7 +23,7 @@ from attrs import define, field
 from swarm.classes import frozen
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, RepositoryAccess
 from swarm.model.ids import Instant
-from swarm.model.volumes.disk_usage import DiskUsage
+from swarm.model.disk_usage import DiskUsage
 from swarm.ports.backups.restic import (
     ENTRIES_TAG,
     NOT_INSTALLED_MESSAGE,

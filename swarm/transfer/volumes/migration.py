@@ -32,8 +32,9 @@ from swarm.plan.volumes.node_rules import format_day
 from swarm.ports import threads
 from swarm.ports.clock import SystemClock
 from swarm.ports.storage import disk
-from swarm.ports.volumes import arrivals, procedures
+from swarm.ports.volumes import arrivals, procedures, tree_files
 from swarm.ports.volumes.free_space import ReceiverSpace, measure_receiver_space
+from swarm.ports.volumes.snapshot_procedures import evict_idle_snapshots
 from swarm.ports.volumes.storage import VolumeInUse
 from swarm.ports.volumes.tree_copy import NotEnoughSpace, TreeCopyError, TreeSender
 from swarm.ports.volumes.tree_receiver import TreeReceiver
@@ -162,8 +163,19 @@ class VolumeMigration:
         While the service runs, passes are repeated until they stop getting shorter, so that little is left for the final one.
         """
         for _ in passes.iter_catch_up_passes(1 if request.is_final else COPY_PASSES_MAX):
-            await self._receive_pass_with_space_check(request)
+            await self._receive_pass_freeing_space(request)
         return Done()
+
+    async def _receive_pass_freeing_space(self, request: ReceiveVolume) -> None:
+        try:
+            await self._receive_pass_with_space_check(request)
+        except passes.TargetDiskFull:
+            # The data of an interrupted pass is never used again, and the target's services need the space.
+            if (receiver := self._find_receiver(request)) is not None and not receiver.number:
+                await threads.run_sync(tree_files.clear_directory, receiver.root)
+            if not await self._volumes.run(evict_idle_snapshots):
+                raise
+            await self._receive_pass_freeing_space(request)
 
     async def _receive_pass_with_space_check(self, request: ReceiveVolume) -> None:
         name = request.volume

@@ -27,6 +27,7 @@ from swarm.model.volumes.markers import Generation
 from swarm.ports import threads
 from swarm.ports.storage import disk
 from swarm.ports.volumes import procedures
+from swarm.ports.volumes.disk_reserve import DiskReserve
 from swarm.ports.volumes.free_space import ReceiverSpace, generate_chunks_with_space_check
 from swarm.ports.volumes.tree_copy import NotEnoughSpace, TreeCopyError, TreeSender
 from swarm.ports.volumes.tree_receiver import TreeReceiver
@@ -185,15 +186,24 @@ async def iter_with_read_timeout(parts: AsyncIterator[bytes], timeout: trio.Canc
 async def write_copy_pass(
     response: Response, receiver: TreeReceiver, timeout: trio.CancelScope, limiter: trio.CapacityLimiter
 ) -> None:
-    """Write the copy pass from a response body to disk. Raises `TreeCopyError` if the pass is incomplete."""
+    """Write the copy pass from a response body to disk. Raises `TreeCopyError` if the pass is incomplete, and its subclass
+    `TargetDiskFull` once it has reached the disk's reserve.
+    """
     assert not isinstance(response.body, bytes), "expected a streamed response body"
+    reserve = await threads.run_sync(DiskReserve, receiver.root, limiter=limiter)
+
+    def write(batch: bytes) -> None:
+        receiver.write(batch)
+        if not receiver.is_whole:
+            reserve.check()
+
     receiver.start_pass()
     try:
         async with aclosing(response.body) as parts, aclosing(_batch_chunks(parts, timeout)) as batches:
             async for batch in batches:
                 timeout.deadline = math.inf  # a slow local disk must not look like a silent peer
                 try:
-                    await threads.run_sync(receiver.write, batch, limiter=limiter)
+                    await threads.run_sync(write, batch, limiter=limiter)
                 except OSError as error:
                     kind = TargetDiskFull if error.errno in (errno.ENOSPC, errno.EDQUOT) else TreeCopyError
                     raise kind(f"cannot write to {receiver.root}: {error.strerror}") from None

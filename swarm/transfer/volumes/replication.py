@@ -36,9 +36,10 @@ from swarm.ports import threads
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage import disk
-from swarm.ports.volumes import procedures, replica_records
+from swarm.ports.volumes import procedures, replica_records, tree_files
 from swarm.ports.volumes.free_space import measure_receiver_space
 from swarm.ports.volumes.replica_records import HeldSnapshot, PauseTooLong, ReplicationRoundParameters
+from swarm.ports.volumes.snapshot_procedures import evict_idle_snapshots
 from swarm.ports.volumes.storage import VolumeStorage
 from swarm.ports.volumes.tree_copy import NotEnoughSpace, TreeCopyError, TreeSender
 from swarm.ports.volumes.tree_manifest import punch_holes
@@ -342,8 +343,8 @@ class VolumeReplication:
         receiver: TreeReceiver,
         parameters_by_volume: Mapping[str, ReplicationRoundParameters],
     ) -> None:
-        """Receive a copy pass. If the disk is too full, free space and try again. Space is freed by deleting the
-        replicas that would be deleted at the end of the round anyway.
+        """Receive a copy pass. If the disk is too full, free space and try again. Space is freed by deleting idle
+        snapshots, and then the replicas that would be deleted at the end of the round anyway.
         """
 
         def free_space(storage: VolumeStorage) -> list[bool]:
@@ -361,9 +362,11 @@ class VolumeReplication:
         try:
             await self._receive_pass_with_space_check(request, name, receiver)
         except passes.TargetDiskFull:
-            if not any(await self._volumes.run(free_space)):
-                raise
-            await self._receive_pass_with_space_check(request, name, receiver)
+            if await self._volumes.run(evict_idle_snapshots) or any(await self._volumes.run(free_space)):
+                return await self._receive_pass_freeing_space(request, name, receiver, parameters_by_volume)
+            if not receiver.number:  # the next attempt starts from the base replica again
+                await threads.run_sync(tree_files.remove, receiver.root)
+            raise
 
     async def _receive_pass_with_space_check(self, request: ReceiveSnapshot, name: str, receiver: TreeReceiver) -> None:
         space = await threads.run_sync(measure_receiver_space, receiver)

@@ -26,7 +26,7 @@ from typing import Protocol, assert_never
 import trio
 
 from swarm.classes import frozen
-from swarm.model.volumes.disk_usage import describe_shortage
+from swarm.model.disk_usage import describe_shortage
 from swarm.model.volumes.markers import Generation
 from swarm.ports.clock import Clock
 from swarm.ports.volumes import procedures, snapshot_procedures

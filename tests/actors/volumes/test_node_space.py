@@ -23,7 +23,7 @@ from swarm.actors.volumes.node_directories import NodeDirectories
 from swarm.actors.volumes.node_space import NoRoom
 from swarm.model.backups.operations import OperationKind
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, RepositoryAccess, TargetConnection
-from swarm.model.volumes.disk_usage import DiskUsage
+from swarm.model.disk_usage import DiskUsage
 from swarm.ports.backups.restic import RESTORE_SIZE_TAG
 from swarm.ports.backups.system_restic import SystemRestic
 from swarm.ports.clock import SystemClock

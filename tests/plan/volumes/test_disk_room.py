@@ -6,7 +6,7 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.model.volumes.disk_usage import DiskUsage
+from swarm.model.disk_usage import DiskUsage
 from swarm.plan.backups.restore_room import select_reported_room
 from swarm.plan.conditions.disks import is_nearly_full
 from swarm.plan.volumes.disk_room import DiskState, compute_last_reserve, compute_reserve, compute_room

@@ -11,7 +11,7 @@ import pytest
 
 from swarm.http.values import HttpRequest
 from swarm.plan.volumes.disk_room import LAST_RESERVE
-from swarm.ports.volumes import free_space
+from swarm.ports.volumes import free_space, tree_copy, tree_files
 from swarm.transfer.messages import Done
 from tests.transfer.outcomes import expect_failure, is_failure
 from tests.transfer.volumes import test_migration as moves
@@ -136,7 +136,10 @@ async def test_replication_is_rejected_before_writing_or_pausing(tmp_path: Path,
         assert not is_failure(await them.copy("m1"))
 
 
-async def test_next_replica_needs_space_only_for_new_data_even_after_restart(tmp_path: Path, disk: Disk) -> None:
+async def test_next_replica_needs_space_only_for_new_data_even_after_restart(
+    tmp_path: Path, disk: Disk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tree_copy, "TIMESTAMP_GRANULARITY_NS", 0)  # a file that was just written is copied again
     async with copies.pair(tmp_path) as them:
         data = write_table(tmp_path, 3 * MIB // 2).read_bytes()
         assert not is_failure(await them.copy("m1"))
@@ -144,3 +147,32 @@ async def test_next_replica_needs_space_only_for_new_data_even_after_restart(tmp
         them.taker._incoming.clear()
         assert not is_failure(await them.copy("m3", "m2"))
         assert them.kept()["_copy-m3"] == {"table": data}
+
+
+@pytest.mark.parametrize("is_move", [False, True])
+async def test_pass_stops_at_the_reserve_and_deletes_its_data(is_move: bool, tmp_path: Path, disk: Disk) -> None:
+    disk.be("btrfs")
+    async with (moves if is_move else copies).pair(tmp_path) as them:
+        write_table(tmp_path, 12 * MIB)
+        assert "No space left" in expect_failure(await (them.take() if is_move else them.copy("m1"))).text
+        assert used_bytes(disk.folder) == 0
+
+
+@pytest.mark.parametrize("is_move", [False, True])
+async def test_snapshot_of_another_volume_gives_way(is_move: bool, tmp_path: Path, disk: Disk) -> None:
+    async with (moves if is_move else copies).pair(tmp_path) as them:
+        for name in "_data", "_snapshot":
+            (disk.folder / "other" / name).mkdir(parents=True)
+        (disk.folder / "other/_snapshot/file").write_bytes(os.urandom(2 * MIB))
+        write_table(tmp_path, MIB)
+        assert not is_failure(await (them.take() if is_move else them.copy("m1")))
+        assert not (disk.folder / "other/_snapshot").exists()
+
+
+def test_copy_of_a_shared_file_stops_at_the_reserve(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tree_files, "try_reflink", lambda source, target: False)
+    disk.folder.mkdir()
+    (disk.folder / "table").write_bytes(os.urandom(3 * MIB))
+    disk.size_bytes = 4 * MIB
+    with pytest.raises(OSError, match="No space left"):
+        tree_files.break_hard_link(disk.folder / "table")
