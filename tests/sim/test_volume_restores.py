@@ -11,11 +11,12 @@ import trio
 
 from swarm.model.backups.operations import OperationPhase
 from swarm.model.states import Availability
+from swarm.plan.backups.health import assess_all_backups
 from swarm.ports.volumes.staging import list_stagings, prepare_staging
 from swarm.ports.volumes.storage import IMPORT_STAGING_PREFIX
 from swarm.testing.checks.volumes import DataLossCause
 from swarm.testing.sim.volume_directories import decode_writes
-from swarm.testing.sim.volume_disk import SimDirectory, VolumeDisk
+from swarm.testing.sim.volume_disk import DISK_BYTES, SimDirectory, VolumeDisk
 from swarm.testing.volumes import SimVolumes
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.volume_restores import RESTORE_API_ACTOR_NAME, CancelRestore, ConfirmRestore, RestoreVolume
@@ -170,5 +171,26 @@ def test_abandoned_import_is_deleted_after_its_grace_period(monkeypatch: pytest.
         assert list_stagings(it.get_disk())
         await trio.sleep(20)
         await it.assert_running()
+
+    run_scenario(story)
+
+
+def test_doctor_predicts_a_restore_that_does_not_fit() -> None:
+    async def story(it: Scenario) -> None:
+        def list_problems() -> list[str]:
+            health = assess_all_backups(it.world.checkers.store, it.world.nodes["m1"].machine.clock.now())
+            return [problem.kind for repository in health for problem in repository.problems]
+
+        other = next(disk for disk in it.volumes.rules.disks if disk.host not in (it.host, "m1"))
+        for disk in it.volumes.rules.disks:
+            disk.create_volume("unrelated", {})
+            disk.free_bytes = 0
+        await trio.sleep(30)
+        assert list_problems() == ["no-room"] and "_snapshot" not in it.get_disk().list_names("data")
+        assert "has room for only 0 B" in (await wait_for_end(it.world, await it.request(is_confirmed=True))).error
+        await it.assert_running()
+        other.free_bytes = DISK_BYTES
+        await trio.sleep(30)
+        assert list_problems() == []
 
     run_scenario(story)

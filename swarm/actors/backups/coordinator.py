@@ -167,6 +167,7 @@ class BackupCoordinator(WorkPublisherActor[api.BackupJobs]):
                 size_bytes=result.size_bytes,
                 added_bytes=result.added_bytes,
                 paused_s=result.paused_s,
+                restore_size=result.restore_size,
             )
 
         self._commit_report(turn, decide)

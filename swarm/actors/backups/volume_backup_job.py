@@ -119,4 +119,5 @@ async def _upload(job: BackupJob, tools: JobTools, snapshot: SnapshotHeld) -> Ba
         size_bytes=summary.size_bytes,
         added_bytes=summary.added_bytes,
         paused_s=snapshot.paused_s,
+        restore_size=summary.restore_size,
     )

@@ -8,7 +8,8 @@ from swarm.classes import frozen
 from swarm.model.backups.operations import KIND_GATES, OperationKind
 from swarm.model.backups.targets import build_repository_id
 from swarm.model.backups.verification import VerificationHistory
-from swarm.model.features import Feature, class_since, since
+from swarm.model.disk_usage import NO_USAGE, DiskUsage
+from swarm.model.features import Feature, class_since, since, ungated
 from swarm.model.ids import NEVER, Instant, Version
 from swarm.model.union_tags import union_tag
 from swarm.model.visibility import Redacted, Shown
@@ -121,6 +122,8 @@ class Backup:
     """Whether neither this cluster nor one that it was recovered from made the backup. Such a backup never expires."""
     is_damaged: Shown[bool] = field(default=False, metadata=since(Feature.BACKUP_ORIGINS))
     """Whether the repository has lost data that the backup needs."""
+    restore_size: Shown[DiskUsage] = field(default=NO_USAGE, metadata=ungated("without it, no shortage is reported"))
+    """The disk space that a restore needs on the node that made the backup. Zero if it is unknown."""
 
     @property
     def id(self) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from attrs import field
 
 from swarm.classes import frozen
+from swarm.model.disk_usage import DiskUsage
 from swarm.model.features import Feature, Reader, since, ungated
 from swarm.model.specs.csi_volumes import CsiPluginDescription
 from swarm.model.specs.routes import IngressSettings
@@ -12,7 +13,6 @@ from swarm.model.specs.runtimes import Labels
 from swarm.model.specs.services import NO_RESOURCES, Platform, Resources
 from swarm.model.states import Availability, Membership, Role
 from swarm.model.visibility import Shown
-from swarm.model.disk_usage import DiskUsage
 
 FIRST_PROTOCOL_VERSION = 1
 """The protocol version assumed for a node that does not report one; see `model/versions.py`."""

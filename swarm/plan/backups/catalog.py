@@ -18,6 +18,7 @@ from swarm.model.backups.operations import BackupOperation, OperationKind, Opera
 from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, BackupTarget, build_repository_id
 from swarm.model.changes import Change, Create, Kind, Transaction, Update
+from swarm.model.disk_usage import NO_USAGE, DiskUsage
 from swarm.model.ids import Instant, NodeId
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
@@ -70,6 +71,7 @@ def apply_job_success(
     size_bytes: int = 0,
     added_bytes: int = 0,
     paused_s: float = 0.0,
+    restore_size: DiskUsage = NO_USAGE,
 ) -> Transaction:
     """Return the changes that record the success of a node's job. The keyword arguments describe a new backup."""
     if operation.kind is OperationKind.RESTORE_VOLUMES:
@@ -84,6 +86,9 @@ def apply_job_success(
     images = (extract_digest(operation.image),) if operation.kind is OperationKind.BACK_UP_IMAGE else ()
     size_bytes, added_bytes = clamp_size(size_bytes), clamp_size(added_bytes)
     backup = Backup(operation.repository, snapshot, at, size_bytes, added_bytes, paused_s, images)
+    backup = evolve(
+        backup, restore_size=DiskUsage(clamp_size(restore_size.size_bytes), clamp_size(restore_size.inodes))
+    )
     if not _SNAPSHOT_PATTERN.fullmatch(snapshot) or view.backups.get(Kind.BACKUP, backup.id) is not None:
         error = f"node {format_node_name(view, operation.node_id)} did not report the ID of a new snapshot"
         return fail_operation(view, operation, error, now)

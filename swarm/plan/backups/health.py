@@ -19,7 +19,7 @@ from swarm.model.backups.verification import VerificationHistory
 from swarm.model.ids import NEVER, Instant
 from swarm.model.store.view import StoreView
 from swarm.model.text.quantities import format_span
-from swarm.plan.backups import coverage, storage_problems
+from swarm.plan.backups import coverage, restore_room, storage_problems
 from swarm.plan.backups.groups import BackupGroup, list_backup_groups
 from swarm.plan.backups.images import find_needed_images, find_target_images
 from swarm.plan.backups.operations import BACKUP_KINDS
@@ -42,6 +42,7 @@ PROBLEM_FINDERS: tuple[ProblemFinder, ...] = (
     coverage.find_uncovered_data,
     coverage.find_lost_content,
     coverage.find_stopped_backups,
+    restore_room.find_missing_room,
     storage_problems.find_damaged_backups,
     storage_problems.find_other_writer,
     storage_problems.find_vanished_backups,

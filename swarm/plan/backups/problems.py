@@ -36,6 +36,8 @@ class BackupProblemKind(StrEnum):
     """The newest backup has no data."""
     SHRUNK = "shrunk"
     """The newest backup is much smaller than the one before it."""
+    NO_ROOM = "no-room"
+    """A restore of the newest backup would fit on no node."""
     VERIFY_OVERDUE = "verify-overdue"
     """A scheduled verification has not come to a verdict."""
     READ_ONLY = "read-only"

@@ -17,6 +17,7 @@ from swarm.model.volumes.mounts import expand_volume_names
 from swarm.plan.backups.groups import find_backup_groups, list_backup_groups
 from swarm.plan.backups.health import BackupHealth
 from swarm.plan.backups.problems import BackupProblem, BackupProblemKind
+from swarm.plan.backups.restore_room import find_shortage
 from swarm.plan.conditions.phrases import quote_for_shell
 from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, condition
 from swarm.plan.conditions.subjects import BACKUPS, CLUSTER, SERVICE
@@ -85,6 +86,15 @@ def assess_risks(view: StoreView, health: BackupHealth, now: Instant) -> Evaluat
 def assess_doubts(view: StoreView, health: BackupHealth, now: Instant) -> Iterator[Problem]:
     """Report the states that leave data unprotected, but that may be intended."""
     return (_describe(health, it, Level.WARNING) for it in health.problems if not it.is_certain(now))
+
+
+@condition("restore-needs-node", BACKUPS, Check.BACKUP)
+def assess_restore_node(view: StoreView, health: BackupHealth, now: Instant) -> Iterator[Problem]:
+    """Report a backup that could be restored only on another node than that of its volumes."""
+    shortage = find_shortage(view, health.volumes, health.latest)
+    if shortage is not None and shortage.other_nodes:
+        advice = f"free up disk space, or restore with `--node {shortage.other_nodes[0]}`"
+        yield Problem(Level.SUGGESTION, "no room", f"{format_list(health.volumes)}: {shortage.text}; {advice}")
 
 
 def _describe(health: BackupHealth, problem: BackupProblem, level: Level) -> Problem:

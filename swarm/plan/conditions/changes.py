@@ -82,6 +82,9 @@ def list_affected_objects(event: Event) -> Iterator[ObjectKey]:
 
 def _list_affected_by_node(event: Event, node: Node) -> Iterator[ObjectKey]:
     yield SubjectType.NODE, node.id
+    # A restore may go to any node.
+    if event.alters(Node, lambda it: (it.description.restore_room, it.description.executors, it.spec.availability)):
+        yield SubjectType.BACKUP, SCOPE_PREFIX
     if event.before is None:
         return
     if event.alters(Node, lambda it: it.status.state is NodeState.DOWN):

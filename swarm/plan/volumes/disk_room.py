@@ -15,8 +15,8 @@ from collections.abc import Sequence
 from attrs import evolve
 
 from swarm.classes import frozen
-from swarm.model.text.quantities import format_size
 from swarm.model.disk_usage import DiskUsage
+from swarm.model.text.quantities import format_size
 from swarm.model.volumes.markers import VolumeDirectory
 
 RESERVED_BYTES_MAX = 1 << 30

@@ -17,8 +17,8 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.backups.targets import RepositoryAccess
-from swarm.model.ids import Instant
 from swarm.model.disk_usage import NO_USAGE, DiskUsage
+from swarm.model.ids import Instant
 
 OnBytes: TypeAlias = Callable[[int, int], None]
 """A progress callback, which receives the number of bytes processed so far and the total, or 0 if that is unknown."""

@@ -21,8 +21,8 @@ from urllib.parse import quote, unquote
 from attrs import evolve
 
 from swarm.model.backups.targets import RepositoryAccess
-from swarm.model.ids import Instant
 from swarm.model.disk_usage import DiskUsage
+from swarm.model.ids import Instant
 from swarm.ports.backups import restic_keys, restic_repair
 from swarm.ports.backups.restic import (
     ENTRIES_TAG,

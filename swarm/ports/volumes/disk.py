@@ -19,8 +19,8 @@ from typing import Protocol
 
 from swarm.classes import frozen
 from swarm.model.backups.verification import VolumeSurvey
-from swarm.model.ids import Instant
 from swarm.model.disk_usage import DiskUsage
+from swarm.model.ids import Instant
 from swarm.plan.volumes.disk_room import DiskState
 from swarm.ports.storage import disk
 from swarm.ports.volumes.directory_claims import DirectoryClaim, list_claims

@@ -17,8 +17,8 @@ from typing import Protocol, TypeVar
 
 from swarm.classes import frozen
 from swarm.model.backups.verification import VolumeSurvey
-from swarm.model.ids import NEVER, Instant
 from swarm.model.disk_usage import DiskUsage
+from swarm.model.ids import NEVER, Instant
 from swarm.plan.volumes.disk_room import DiskState
 from swarm.ports.volumes.tree_copy import TreeCopyError
 

@@ -22,8 +22,8 @@ from attrs import define, field
 
 from swarm.classes import frozen
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, RepositoryAccess
-from swarm.model.ids import Instant
 from swarm.model.disk_usage import DiskUsage
+from swarm.model.ids import Instant
 from swarm.ports.backups.restic import (
     ENTRIES_TAG,
     NOT_INSTALLED_MESSAGE,

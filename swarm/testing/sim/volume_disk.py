@@ -17,9 +17,9 @@ from typing import TypeAlias
 from attrs import define, field
 
 from swarm.model.backups.verification import DatabaseDirectory, VolumeSurvey
+from swarm.model.disk_usage import DiskUsage
 from swarm.model.ids import NEVER, Instant
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.model.disk_usage import DiskUsage
 from swarm.plan.volumes.disk_room import DiskState
 from swarm.ports.volumes.storage import (
     DATA,

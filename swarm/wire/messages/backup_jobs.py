@@ -8,6 +8,7 @@ from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.targets import RepositoryAccess
 from swarm.model.backups.verification import VolumeSurvey
+from swarm.model.disk_usage import NO_USAGE, DiskUsage
 from swarm.model.restrictions import Unrestricted
 from swarm.model.specs import SharedName
 from swarm.model.users import UserRole
@@ -83,6 +84,8 @@ class BackupJobResult:
     """Whether the job has failed because the repository is damaged."""
     copies: tuple[VolumeSurvey, ...] = ()
     """For a verification, the content of each destination."""
+    restore_size: DiskUsage = NO_USAGE
+    """For a backup of volumes, the disk space that a restore on this node needs."""
 
 
 @frozen
