@@ -120,6 +120,22 @@ def test_nothing_is_deleted_from_when_another_writer_appears_until_the_operator_
     assert run_world("other writer", story).violations == []
 
 
+def test_manager_that_continues_alone_accepts_the_backups_that_its_log_lacks() -> None:
+    async def story(world: World) -> None:
+        await start_cluster(world)
+        first = await back_up(world)
+        await world.crash("m1")
+        # This is what the lost managers have done after this one's last entry.
+        add_snapshot(world, DATA, "0000beef", upload="lost")
+        get_stored(world).lose_snapshot(first)
+        world.start("m1", force_new_cluster=True)
+        await trio.sleep(20)
+        newest = await back_up(world)
+        assert list_problems(world) == set() and set(get_stored(world).snapshots) == {newest}
+
+    assert run_world("forced", story).violations == []
+
+
 def test_untagged_snapshot_of_an_older_node_is_no_other_writer() -> None:
     async def story(world: World) -> None:
         await start_cluster(world)

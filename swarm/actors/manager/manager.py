@@ -26,6 +26,7 @@ from swarm.actors.control.user_permissions import PermissionGate
 from swarm.actors.control.users import UsersApi
 from swarm.actors.identity.authority import CertificateAuthorityActor
 from swarm.actors.manager.admission import PeerAdmission
+from swarm.actors.manager.forced_cluster import resync_backups
 from swarm.actors.manager.handle import ManagerHandle
 from swarm.actors.manager.leader import clean_up_leader, run_leader
 from swarm.actors.manager.listener import GetBoundAddress, ListenerActor
@@ -460,6 +461,8 @@ class _LeaderScopeRunner:
                     async with self._scope.open("leader") as leader:
                         try:
                             await _report_abandoned_members(self._manager, self._life)
+                            if self._life.has_unrecorded_force:
+                                await resync_backups(self._manager)
                             await run_leader(leader, self._manager, self.term)
                         except SwarmError as error:
                             log.warning(

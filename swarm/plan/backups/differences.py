@@ -64,6 +64,12 @@ def look_for_other_writer(view: StoreView, repository: BackupRepository, result:
     return _record_other_writer(view, target, _list_origins(view, target, repository, result))
 
 
+def distrust_comparisons(view: StoreView) -> Transaction:
+    """Return the changes after which the next differences in each repository count as the cluster's own doing."""
+    compared = [it for it in view.backups.list_repositories() if it.compared_at != NEVER]
+    return tuple([Update(evolve(it, needs_sync=True, compared_at=NEVER)) for it in compared])
+
+
 def is_recent(vanished: VanishedBackups, now: Instant) -> bool:
     """Return whether a loss of backups is still reported."""
     return now < vanished.at + VANISHED_REPORT_S

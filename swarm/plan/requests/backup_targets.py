@@ -239,7 +239,7 @@ def refuse_foreign_location(target: BackupTarget, cluster_id: str, snapshot_tags
     """
     writer = next((tags[CLUSTER_TAG] for tags in snapshot_tags if CLUSTER_TAG in tags), cluster_id)
     if writer != cluster_id and not target.is_read_only:
-        text = f"another cluster writes its backups to {target.connection.url}, and each would expire the other's"
+        text = f"another cluster writes its backups to {target.connection.url}"
         hint = (
             f"if this machine replaces that cluster, run `swarm leave --force`, then `swarm recover {target.connection.url}`, "
             "which brings back its services and data; otherwise use a separate bucket or prefix, or add the target with "

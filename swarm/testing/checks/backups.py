@@ -5,6 +5,7 @@
     3. A repository has at most one running operation, and never loses its last complete snapshot.
     4. A restore replaces data only if an operator has confirmed it, and is done only when the data has been replaced.
     5. No credential is in a log line, in an error, or in the text form of a message or a stored object.
+    6. A cluster that is alone with intact storage reports no other writer, no damage and no vanished backup.
 
 A swap is announced to `VolumeRules` as a permitted loss. That checker then verifies that tasks start on exactly the
 backup's writes, and that the replaced writes stay on some disk.
@@ -191,12 +192,19 @@ class BackupRules:
             self._secrets.add(target.grant_access(after.path).password)
         if isinstance(after, Backup | BackupOperation | BackupRepository | BackupTarget):
             self._check_text(repr(after), f"the stored {event.kind.value}")
+        self._check_for_false_alarm(after)
         if isinstance(after, Backup):
             self._check_catalog_entry(after)
         elif isinstance(after, BackupOperation) and (
             not isinstance(before, BackupOperation) or before.phase is not after.phase
         ):
             self._handle_phase(after)
+
+    def _check_for_false_alarm(self, stored: object) -> None:
+        if isinstance(stored, BackupTarget) and stored.other_writer is not None:
+            self._checkers.fail(f"the cluster takes its own backup {stored.other_writer.backup} for another writer's")
+        elif isinstance(stored, BackupRepository) and (stored.vanished is not None or stored.needs_repair):
+            self._checkers.fail(f"the cluster reports a loss in {stored.id}, which nothing else has changed")
 
     def _handle_phase(self, operation: BackupOperation) -> None:
         """Check an operation that has entered a new phase."""
