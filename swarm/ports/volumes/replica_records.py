@@ -51,8 +51,8 @@ class TooManyFiles(PauseTooLong):
 
     def __init__(self, count: int, limit_s: float) -> None:
         super().__init__(
-            f"{count:,} files are too many to check for changes within {limit_s:g} s; pack files that no longer change "
-            "into archives, or move some to a volume that another service uses"
+            f"{count:,} files are too many to check for changes within {limit_s:g} s; reduce the node's load, pack files "
+            "that no longer change into archives, or move some to a volume that another service uses"
         )
 
 
