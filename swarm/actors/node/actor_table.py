@@ -249,6 +249,7 @@ async def _prepare_agent_actor(dependencies: NodeActorDependencies) -> ActorFact
         None if drivers is None else lambda changed: CsiMounter(drivers, dependencies.managers, changed),
         start_gate=dependencies.directories,
         hidden_ports=dependencies.hidden_ports,
+        is_rehearsal=node.file.is_rehearsal,
     )
     record = node.ports.open_task_store(node.state)  # shared by every instance of the agent
     files = node.ports.open_task_files(node.file, node.state)

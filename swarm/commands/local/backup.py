@@ -108,7 +108,7 @@ def restore(options: StartOptions, file: str, passphrase: str | None, keeps_webh
     if restored.writable_targets:
         output.note(
             f"once started, the restored cluster adds and deletes backups in these targets: "
-            f"{', '.join(restored.writable_targets)}. If this is only a rehearsal, use `swarm recover --read-only`"
+            f"{', '.join(restored.writable_targets)}. If this is only a rehearsal, use `swarm recover --rehearse`"
         )
     output.print_lines([restored.node.node_id])
     output.note(f"start the node: swarm up --state-dir {shlex.quote(str(config.state_dir))}")
@@ -136,7 +136,7 @@ def warn_about_restored_access(header: backup.BackupHeader, restored: RestoreRes
             f"once started, the restored cluster posts alerts to these webhooks: {', '.join(restored.webhooks)}. If "
             "this is only a rehearsal, "
             + (
-                "run `swarm leave --force` and recover again with --no-webhooks"
+                "run `swarm leave --force` and recover again with --rehearse"
                 if is_recovery
                 else "delete the state directory and restore again with --no-webhooks"
             )

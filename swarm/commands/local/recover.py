@@ -7,6 +7,7 @@ command loses nothing. Nothing is written to the state directory until the backu
 from __future__ import annotations
 
 import os
+import shlex
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
@@ -17,7 +18,14 @@ from swarm.commands.backups.connection import PASSWORD_VARIABLE, ConnectionOptio
 from swarm.commands.backups.waiting import follow_operation
 from swarm.commands.common import output
 from swarm.commands.common.confirmation import confirm
-from swarm.commands.common.context import Context, ExitCode, exit_on_error, exit_with_error, report_usage_errors
+from swarm.commands.common.context import (
+    Context,
+    ExitCode,
+    exit_on_error,
+    exit_with_error,
+    exit_with_usage_error,
+    report_usage_errors,
+)
 from swarm.commands.common.progress import (
     Done,
     Goal,
@@ -36,7 +44,8 @@ from swarm.model.backups.operations import OperationPhase
 from swarm.model.backups.recovery import RecoveryItem, RecoveryState, RecoveryStatus
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, RepositoryAccess
 from swarm.model.ids import NEVER, Instant
-from swarm.model.text.quantities import pluralize
+from swarm.model.text.quantities import format_span, pluralize
+from swarm.model.text.rehearsals import DISCARD_COMMAND, HELD_BACK_TEXT
 from swarm.plan.backups.lost_cluster import RecoveryOptions
 from swarm.plan.backups.schedule import is_misdated
 from swarm.ports.backups.restic import ResticError, ResticErrorKind
@@ -50,12 +59,16 @@ from swarm.wire.messages.recovery import GetRecoveryStatus
 
 if TYPE_CHECKING:
     from swarm.actors.backups.cluster_backup import StoredClusterBackup
+    from swarm.actors.manager.restore import RestoreResult
+    from swarm.model.store.view import StoreView
 
 STALL_TIMEOUT_S = 30.0
 """Seconds for which the command keeps waiting while all remaining images and volumes are blocked. A new node needs a
 few seconds to send its first reports.
 """
 REQUEST_TIMEOUT_S = 30.0
+RECENT_BACKUP_S = 3600.0
+"""The age below which a backup suggests that its cluster still runs. By default, a cluster saves its state every hour."""
 RESUME_HINT = "run the same command again to follow it"
 _STATE_TEXTS = {
     RecoveryState.SEARCHING: "looking for its backup",
@@ -81,11 +94,13 @@ class RecoverFlags:
     is_cluster_only: bool = False
     detach: bool = False
     is_confirmed: bool = False
+    is_rehearsal: bool = False
 
     def describe(self) -> str:
         """Return the arguments that determine the outcome. A recovery is resumed only with the same arguments."""
         flags = {
             f"--at {self.at}": self.at is not None,
+            "--rehearse": self.is_rehearsal,
             "--read-only": self.is_read_only,
             "--no-webhooks": not self.keeps_webhooks,
             "--cluster-only": self.is_cluster_only,
@@ -96,6 +111,10 @@ class RecoverFlags:
 def recover(context: Context, options: StartOptions, flags: RecoverFlags, now: float) -> None:
     """Recover a cluster on this machine, or resume the recovery that was begun in the state directory."""
     validate_options(options)
+    if flags.is_rehearsal and flags.is_cluster_only:
+        exit_with_usage_error(
+            "--rehearse cannot be used with --cluster-only: a rehearsal never accepts the real workers"
+        )
     with report_usage_errors():
         until, description = parse_instant("--at", flags.at, now) or NEVER, flags.describe()
     directory = options.directory
@@ -110,11 +129,13 @@ def recover(context: Context, options: StartOptions, flags: RecoverFlags, now: f
         (directory / RECOVERY_FILE).unlink(missing_ok=True)
         return
     if flags.detach:
+        _note_rehearsal(options, flags, ())
         output.note(f"the images and volumes are being restored; {RESUME_HINT}, without --detach")
         return
     status = _wait_for_recovery(context)
     _print_items(context, status.items)
     _print_next_steps(status.items, flags)
+    _note_rehearsal(options, flags, status.items)
     if unfinished := _list_unfinished(status):
         text = f"the recovery has not finished: {_describe_item(unfinished[0])}"
         exit_with_error(text, ExitCode.NOT_CONVERGED, f"the cluster keeps trying; {RESUME_HINT}")
@@ -142,8 +163,9 @@ def _is_resumable(directory: Path, description: str) -> bool:
 def _create_manager(options: StartOptions, flags: RecoverFlags, until: Instant, now: Instant) -> None:
     import trio
 
-    from swarm.actors.manager.restore import restore_state
+    from swarm.actors.manager.restore import load_backup_state, restore_state
     from swarm.actors.node.system_ports import SystemPorts
+    from swarm.commands.local.recovery_site import check_rehearsal_site, find_listening_managers
 
     config, connection = build_node_config(options, None), read_connection(flags.url, flags.connection)
     access = RepositoryAccess(connection, CLUSTER_REPOSITORY, require_password(flags.password))
@@ -156,14 +178,23 @@ def _create_manager(options: StartOptions, flags: RecoverFlags, until: Instant, 
             f"the newest backup of the cluster is dated in the future: {output.format_time(header.created_at)}",
             hint="set this machine's clock; if it is correct, add `--at 0s` to ignore the backups with a future date",
         )
-    if not flags.is_read_only:
-        effect = (
-            f"the recovered cluster writes to {connection.url} and deletes old backups there; if the original cluster "
-            "still runs, each deletes the other's backups, so use --read-only for a rehearsal"
+    with exit_on_error():
+        state = trio.run(load_backup_state, stored.body, header.index)
+        if flags.is_rehearsal:
+            trio.run(check_rehearsal_site, state, options.directory)
+    if not flags.is_rehearsal:
+        effects = _describe_twin(
+            flags, connection.url, now - header.created_at, trio.run(find_listening_managers, state)
         )
-        confirm([effect], "Is the original cluster gone for good?", is_confirmed=flags.is_confirmed)
+        confirm(effects, "Is the original cluster gone for good?", is_confirmed=flags.is_confirmed)
     recovery = RecoveryOptions(
-        stored.target, connection, until, flags.is_read_only, flags.is_cluster_only, password=access.password
+        stored.target,
+        connection,
+        until,
+        flags.is_read_only,
+        flags.is_cluster_only,
+        password=access.password,
+        is_rehearsal=flags.is_rehearsal,
     )
     marker = flags.describe()
     with exit_on_error():
@@ -172,10 +203,52 @@ def _create_manager(options: StartOptions, flags: RecoverFlags, until: Instant, 
         )
     output.note(f"the backup is from {output.format_time(header.created_at)}")
     output.note(f"cluster {header.cluster_id}: {pluralize(restored.services, 'service')}")
+    if flags.is_rehearsal:
+        _warn_about_held_services(state, restored)
+        return
     output.note(f"these nodes are treated as lost, and are refused if they return: {', '.join(restored.forgotten)}")
     backup.warn_about_restored_access(header, restored, is_recovery=True)
     if flags.is_cluster_only:
         output.note(backup.WORKERS_HINT)
+
+
+def _describe_twin(flags: RecoverFlags, url: str, age_s: float, listening: Sequence[str]) -> list[str]:
+    """Describe what a recovery does if the original cluster still runs, and the signs that it does."""
+    effects = []
+    if listening:
+        effects.append(
+            f"the original cluster seems to be running: its manager's port is open at {', '.join(listening)}"
+        )
+    elif flags.at is None and age_s < RECENT_BACKUP_S:
+        effects.append(
+            f"the original cluster may still be running: its last backup is {format_span(max(0, age_s))} old"
+        )
+    writes = "" if flags.is_read_only else f", and writes to {url} and deletes old backups there"
+    return [
+        *effects,
+        f"the recovered cluster runs your services and scheduled jobs with their real secrets{writes}; if the original "
+        "cluster still runs, everything happens twice, so use --rehearse to try a recovery",
+    ]
+
+
+def _warn_about_held_services(state: StoreView, restored: RestoreResult) -> None:
+    from swarm.model.rehearsals import describe_held_task, list_ways_out
+
+    for service in sorted(state.services(), key=lambda service: service.spec.name):
+        if ways := list_ways_out(service.spec):
+            output.note(f"service {service.spec.name} is held back: {describe_held_task(ways)}")
+    if restored.is_locked:
+        output.note("after a restart, this manager needs the unlock key that `swarm unlock-key` shows")
+
+
+def _note_rehearsal(options: StartOptions, flags: RecoverFlags, items: Sequence[RecoveryItem]) -> None:
+    if not flags.is_rehearsal:
+        return
+    discard = f"`{DISCARD_COMMAND}{format_state_dir_flag(options.directory)}`"
+    if volumes := [item.name for item in items if item.kind == "volume" and item.state is RecoveryState.RESTORED]:
+        discard += f", then `{shlex.join(['docker', 'volume', 'rm', *volumes])}`"
+    output.note(f"this is a rehearsal: {HELD_BACK_TEXT}")
+    output.note(f"`swarm svc ls` and `swarm doctor` show the result; to discard it, run {discard}")
 
 
 def _read_backup(access: RepositoryAccess, until: Instant) -> StoredClusterBackup:
@@ -275,9 +348,12 @@ def _print_next_steps(items: Sequence[RecoveryItem], flags: RecoverFlags) -> Non
         )
     if "image" in lacking:
         output.note("warning: an image without a backup must be built and deployed again")
+    if flags.is_rehearsal:
+        return
     if flags.is_read_only:
         output.note(
-            "all targets are read-only; to make backups again, run `swarm backup-target update NAME --read-write`"
+            "warning: all targets are read-only, so nothing is backed up. Only if the original cluster is gone for good, "
+            "run `swarm backup-target update NAME --read-write`; otherwise two clusters write to one target"
         )
     output.note(
         "`swarm svc ls` shows the services; `swarm token worker` and `swarm token manager` show how to add machines"

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 app = typer.Typer(help="", **GROUP_SETTINGS)
 
 NoWebhooks = Annotated[
-    bool, typer.Option("--no-webhooks", help="Do not restore the webhooks, so that a rehearsal posts no alerts")
+    bool, typer.Option("--no-webhooks", help="Do not restore the webhooks, so that no alerts are posted")
 ]
 
 
@@ -329,8 +329,12 @@ def recover(
         str | None,
         typer.Option("--at", metavar="TIME", help="Use the last backups before this time, such as '2026-12-24 18:00'"),
     ] = None,
+    rehearse: Annotated[
+        bool, typer.Option("--rehearse", help="Try the recovery, with no effect outside this machine")
+    ] = False,
     read_only: Annotated[
-        bool, typer.Option("--read-only", help="Never write to the backup targets, as in a rehearsal")
+        bool,
+        typer.Option("--read-only", help="Never write to the backup targets; services and jobs still run for real"),
     ] = False,
     no_webhooks: NoWebhooks = False,
     cluster_only: Annotated[
@@ -359,7 +363,9 @@ def recover(
 
     options = evolve(options, log_level=log_level)
     connection = ConnectionOptions(env_file, ssh_key, known_hosts, cacert)
-    flags = recover.RecoverFlags(url, connection, password, at, read_only, not no_webhooks, cluster_only, detach, yes)
+    flags = recover.RecoverFlags(
+        url, connection, password, at, read_only, not no_webhooks, cluster_only, detach, yes, rehearse
+    )
     recover.recover(build_context(str(options.directory / SOCKET_NAME), format, quiet), options, flags, now())
 
 

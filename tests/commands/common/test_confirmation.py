@@ -6,6 +6,7 @@ import io
 import os
 import sys
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import typer
@@ -21,6 +22,7 @@ from swarm.model.reports.losses import DataLoss
 from swarm.model.reports.views import FileView
 from swarm.model.specs import ContainerSpec, CsiVolumeSpec, Mount, NodeDescription, Route, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind, NodeState
+from swarm.model.store.store import Store
 from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.local import Volume
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -65,7 +67,8 @@ COMMANDS = [
     ("node rm x --force", control.RemoveNode, "abandons the data of volume x", 0),
     ("node rm x -f", control.RemoveNode, LOSS, 0),
     ("leave", node.LeaveCluster, "warning: x", 0),
-    ("recover /backups --password @file --state-dir state --advertise 127.0.0.1:1", None, "--read-only", 0),
+    ("recover /backups --password @file --state-dir state --advertise 127.0.0.1:1", None, "--rehearse", 0),
+    ("recover /backups --password @file --state-dir state --read-only", None, "--rehearse", 0),
     ("backup file", control.TakeBackup, "existing file", 1),
     ("node fence x", control.FenceNode, "volume data on this node", 2),
     ("volume promote x x -d", volumes.PromoteDirectory, "will continue from", 2),
@@ -110,6 +113,7 @@ def run(tmp_path, monkeypatch):
     (tmp_path / "compose.yaml").write_text("services: {x: {image: x}}")
     stored = SimpleNamespace(header=SimpleNamespace(created_at=1, index=1), target="x", body=b"")
     monkeypatch.setattr(recover, "_read_backup", lambda *_: stored)
+    monkeypatch.setattr(restore, "load_backup_state", AsyncMock(return_value=Store()))
     monkeypatch.setattr(stopping, "_get_daemon_pid", lambda _: 0)
 
     def run_command(line, daemon, answer):

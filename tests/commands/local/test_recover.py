@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import itertools
+import socket
+import time
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -13,13 +16,15 @@ from trio.testing import MockClock
 from typer.testing import CliRunner
 
 from swarm.actors.backups.cluster_backup import CLUSTER_FILE_NAME, StoredClusterBackup, read_cluster_backup
+from swarm.actors.manager import restore
 from swarm.ca import backup
 from swarm.cli import app
 from swarm.commands.common import progress
 from swarm.commands.common.context import Context
-from swarm.commands.local import recover
+from swarm.commands.local import recover, recovery_site
 from swarm.model.backups.recovery import RecoveryItem, RecoveryState, RecoveryStatus
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, RepositoryAccess, TargetConnection
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import Instant
 from swarm.ports.backups import system_restic
 from swarm.ports.storage.paths import NODE_FILE, RECOVERY_FILE
@@ -127,3 +132,33 @@ def test_state_from_the_future_needs_an_explicit_time(tmp_path: Path, monkeypatc
     result = run_recover(tmp_path / "state", URL)
     assert result.exit_code == 1 and "in the future" in result.output and "--at" in result.output
     assert not (tmp_path / "state").exists()
+
+
+def recover_until_the_restore(state: Path, monkeypatch, *flags: str, age_s: float = 0, manager: str = ""):
+    """Run the command on a backup of this age, whose cluster has a manager at this address, and create nothing."""
+    header = SimpleNamespace(created_at=time.time() - age_s, index=1)
+    view = SimpleNamespace(nodes=lambda: [SimpleNamespace(manager=SimpleNamespace(address=manager))])
+    monkeypatch.setattr(recover, "_read_backup", lambda *_: StoredClusterBackup(header, b"", "offsite"))
+    monkeypatch.setattr(restore, "load_backup_state", AsyncMock(return_value=view))
+    monkeypatch.setattr(restore, "restore_state", AsyncMock(side_effect=SwarmError(ErrorCode.INVALID, "restoring")))
+    return run_recover(state, URL, *flags)
+
+
+@pytest.mark.parametrize("flags", [(), ("--read-only",), ("--cluster-only",)])
+def test_signs_of_a_running_original_are_shown_first(flags: tuple[str, ...], tmp_path: Path, monkeypatch) -> None:
+    run = partial(recover_until_the_restore, tmp_path / "state", monkeypatch, *flags)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        address = f"127.0.0.1:{server.getsockname()[1]}"
+        assert f"port is open at {address}" in run(age_s=1e6, manager=address).stderr.partition("restoring")[0]
+    assert "may still be running" in run(age_s=60, manager=address).stderr
+    assert "be running" not in run(age_s=1e6, manager=address).stderr
+
+
+def test_rehearsal_is_refused_on_a_node_of_a_cluster(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(recovery_site, "default_state_dir", lambda: tmp_path)
+    monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/no-engine")
+    run = partial(recover_until_the_restore, tmp_path / "state", monkeypatch, "--rehearse")
+    assert "error: restoring" in run().stderr
+    assert run("--cluster-only").exit_code == 2
+    (tmp_path / NODE_FILE).touch()
+    assert "this machine is a node of a cluster" in run().stderr
