@@ -74,7 +74,7 @@ class Shop:
         return self.query("select pg_relation_filepath('orders')")
 
     def back_up(self) -> str:
-        return self.run("volume", "backup", "shop_data", "-q").strip()
+        return self.run("volume", "backup", "shop_data", "-q").split()[0]
 
     def inspect(self) -> dict[str, Any]:
         return json.loads(self.node.run("swarm", "volume", "inspect", "shop_data", "--format", "json"))[0]["backups"][0]
