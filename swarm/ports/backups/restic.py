@@ -53,6 +53,12 @@ class ResticError(Exception):
         """Whether restic was stopped before it had finished, because its requests kept failing."""
 
 
+def build_lost_config_error(path: str) -> ResticError:
+    """Return the error for a repository that has files, but no `config` with which to open them."""
+    text = f"{path}/config is lost or damaged: put it back, or move {path} aside to start a new repository"
+    return ResticError(ResticErrorKind.DAMAGED, text)
+
+
 def build_unmounted_target_error(url: str) -> ResticError:
     """Return the error for a directory target that lacks its `cluster` repository on this node."""
     text = f"{url} does not contain the target's repositories on this node: mount the same share there on every node"

@@ -17,7 +17,7 @@ from urllib.parse import quote, unquote, urlsplit
 from attrs import define
 
 from swarm.model.backups.targets import BUCKET_LOOKUP_VARIABLE, RepositoryAccess
-from swarm.ports.backups.restic import ResticError, ResticErrorKind
+from swarm.ports.backups.restic import ResticError, ResticErrorKind, build_lost_config_error
 
 ERROR_LENGTH_MAX = 400
 LINES_KEPT_MAX = 50
@@ -192,8 +192,7 @@ class ErrorOutput:
             hint = "the lock of a lost machine expires after 30 minutes"
             return self.build_error(ResticErrorKind.LOCKED, f"{locked.partition(' (UID')[0]}; {hint}")
         if _LOST_CONFIG.search(fatal):
-            text = f"{self._access.path}/config is lost or damaged: put it back, or move {self._access.path} aside"
-            return self.build_error(ResticErrorKind.DAMAGED, f"{text} to start a new repository")
+            return build_lost_config_error(self._access.path)
         if self._damage:
             return self._build_damage_error(self._damage)
         if self._file_error:

@@ -10,6 +10,7 @@ restore, and the count is stored in the snapshot's `entries` tag.
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -20,9 +21,11 @@ from urllib.parse import quote, unquote
 
 from attrs import evolve
 
+from swarm.model.backups.connections import TargetKind, get_target_kind
 from swarm.model.backups.targets import RepositoryAccess
 from swarm.model.disk_usage import DiskUsage
 from swarm.model.ids import Instant
+from swarm.ports import threads
 from swarm.ports.backups import restic_keys, restic_repair
 from swarm.ports.backups.restic import (
     ENTRIES_TAG,
@@ -33,6 +36,7 @@ from swarm.ports.backups.restic import (
     ResticErrorKind,
     ResticSnapshot,
     UploadSummary,
+    build_lost_config_error,
 )
 from swarm.ports.backups.restic_errors import DAMAGED_SNAPSHOT
 from swarm.ports.backups.restic_process import (
@@ -290,6 +294,7 @@ class SystemRestic:
             if error.kind is not ResticErrorKind.NO_REPOSITORY:
                 raise
             await self._runner.require_mounted_target(access)
+            await _refuse_remains(access)
             await self._runner.run(access, ResticCommand(["init"]))
             await self._runner.run_with_lock(access, command)
 
@@ -303,6 +308,19 @@ class SystemRestic:
             ]
         except (ValueError, LookupError, TypeError):
             raise ResticError(ResticErrorKind.OTHER, "cannot parse the output of `restic snapshots`") from None
+
+
+async def _refuse_remains(access: RepositoryAccess) -> None:
+    """Refuse to create a repository among the snapshots of one that has lost its `config`.
+
+    restic 0.14 would do so, and could then read neither. Only a directory can be listed without restic.
+    """
+    if get_target_kind(access.connection.url) is TargetKind.DIRECTORY:
+        with suppress(OSError):
+            if await threads.run_sync(
+                os.listdir, f"{access.connection.url}/{access.path}/snapshots", abandon_on_cancel=True
+            ):
+                raise build_lost_config_error(access.path)
 
 
 def _decode_snapshot(snapshot: Mapping[str, Any]) -> ResticSnapshot:

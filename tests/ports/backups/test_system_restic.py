@@ -226,7 +226,8 @@ async def test_lost_config_is_reported_as_damage(bench: Bench) -> None:
     (bench.root / "target" / "images" / "config").unlink()
     with pytest.raises(ResticError) as failure:
         await bench.restic.back_up_bytes(access, "image", b"x", AT, {})
-    assert failure.value.kind is ResticErrorKind.DAMAGED
+    assert failure.value.kind is ResticErrorKind.DAMAGED and "put it back" in str(failure.value)
+    assert not (bench.root / "target" / "images" / "config").exists()
 
 
 async def test_lock_of_running_backup_is_kept_and_canceling_removes_it(bench: Bench) -> None:
