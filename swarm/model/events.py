@@ -7,6 +7,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+from attrs import evolve
+
 from swarm.classes import frozen
 from swarm.model.changes import Kind
 from swarm.model.objects import StoreObject
@@ -28,6 +30,12 @@ class Event:
         obj = self.after if self.after is not None else self.before
         assert obj is not None, "an event must have an old or a new object"
         return obj
+
+    @property
+    def is_noop(self) -> bool:
+        """Whether the object was written unchanged, as a transaction does in order to conflict with concurrent ones."""
+        before, after = self.before, self.after
+        return before is not None and after is not None and evolve(before, version=after.version) == after
 
     def alters(self, cls: type[T], get_value: Callable[[T], Any]) -> bool:
         """Return True if the object, an instance of `cls`, was created or deleted, or if `get_value(object)` changed."""

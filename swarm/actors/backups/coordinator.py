@@ -22,7 +22,9 @@ from swarm.actors.volumes.followed import HEARTBEAT_INTERVAL_S, STORE_WATCH_WIND
 from swarm.backoff import Backoff
 from swarm.model.backups.operations import BackupOperation, OperationPhase
 from swarm.model.changes import Kind, Transaction, Update
+from swarm.model.events import Event
 from swarm.model.ids import NodeId
+from swarm.model.objects import Volume
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.backups.catalog import apply_job_success, clamp_size, find_node_operation
@@ -58,6 +60,13 @@ class _LeaderRun:
     ended: trio.Event = field(factory=trio.Event)
 
 
+def _may_change_work(event: Event) -> bool:
+    """Return False for the events of declaring a new volume's policy, of which a deploy can have thousands."""
+    if event.kind is Kind.VOLUME:
+        return any(isinstance(it, Volume) and it.homes for it in (event.before, event.after))
+    return event.kind in _WATCHED_KINDS and not event.is_noop
+
+
 class BackupCoordinator(WorkPublisherActor[api.BackupJobs]):
     """The leader's actor for backups. It serves the messages in `swarm/wire/messages/backup_jobs.py`."""
 
@@ -85,7 +94,7 @@ class BackupCoordinator(WorkPublisherActor[api.BackupJobs]):
     @handles(Committed)
     def handle_committed(self, message: Committed, turn: Turn[None]) -> None:
         """Bring the nodes' jobs, the leader's runs and the waiting commands up to date."""
-        if not message.is_initial and not any(event.kind in _WATCHED_KINDS for event in message.events):
+        if not message.is_initial and not any(map(_may_change_work, message.events)):
             return
         view = message.view
         running = {it.id: it for it in view.backups.list_operations() if it.phase is OperationPhase.RUNNING}

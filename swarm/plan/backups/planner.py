@@ -13,10 +13,10 @@ from attrs import evolve, field
 from swarm.classes import frozen
 from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.repositories import Backup, BackupRepository
-from swarm.model.backups.targets import CLUSTER_REPOSITORY, IMAGES_REPOSITORY, BackupTarget, build_repository_id
+from swarm.model.backups.targets import CLUSTER_REPOSITORY, IMAGES_REPOSITORY, build_repository_id
 from swarm.model.changes import Kind, Transaction
 from swarm.model.events import Event
-from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId, Version
+from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId
 from swarm.model.objects import Node, Task, Volume
 from swarm.model.stacks import BACKUP_STEP_KIND, Release
 from swarm.model.store.view import StoreView
@@ -80,7 +80,7 @@ class BackupsPlanner:
             return (GROUPS_KEY,) if isinstance(task, Task) and task.service_id in memory.templated_services else ()
         if kind is Kind.BACKUP_TARGET:
             # Setting a policy writes its target unchanged.
-            return (ALL_KEY,) if event.alters(BackupTarget, lambda it: evolve(it, version=Version(0))) else ()
+            return () if event.is_noop else (ALL_KEY,)
         if isinstance(changed := event.object, BackupOperation):
             target, _, path = changed.repository.partition("/")
             if changed.kind is OperationKind.CHANGE_PASSWORD and changed.is_finished and path == CLUSTER_REPOSITORY:

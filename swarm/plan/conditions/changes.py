@@ -8,15 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from attrs import evolve
-
 from swarm.model.backups.operations import BackupOperation
 from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.backups.targets import BackupTarget
 from swarm.model.certificates import HostCertificate, to_wildcard
 from swarm.model.cluster import Cluster
 from swarm.model.events import Event
-from swarm.model.ids import NodeId, ServiceId, Version
+from swarm.model.ids import NodeId, ServiceId
 from swarm.model.objects import Node, Service, Task
 from swarm.model.reports.conditions import SubjectType
 from swarm.model.stacks import Release, Stack
@@ -67,7 +65,7 @@ def list_affected_objects(event: Event) -> Iterator[ObjectKey]:
         case BackupRepository(id=id) | Backup(repository=id) | BackupOperation(repository=id):
             yield SubjectType.BACKUP, SCOPE_PREFIX + id
         # Setting a policy writes its target unchanged.
-        case BackupTarget() if event.alters(BackupTarget, lambda it: evolve(it, version=Version(0))):
+        case BackupTarget() if not event.is_noop:
             yield SubjectType.BACKUP, SCOPE_PREFIX
         case HostCertificate(host=host):
             yield SubjectType.HOST, host
