@@ -21,7 +21,7 @@ from typing import Any
 from tests.careless.build import build_database_tree
 from tests.careless.databases import POSTGRES
 from tests.careless.lab import RESET, LabCluster, _create_images
-from tests.machines.lab import Lab, Node
+from tests.machines.lab import Lab, Node, wait_until
 from tests.ports.backups.s3 import S3Server, run_s3_server
 
 DATA = POSTGRES.directory
@@ -84,7 +84,8 @@ class Shop:
         before = self._list_engine_objects()
         text = self.run("volume", "verify", "shop_data", *options, code=1 if error else 0)
         assert ("failed verification" if error else "is good") in text and error in text, "the verdict is wrong"
-        assert self._list_engine_objects() <= before, "the verification has left something behind"
+        assert "has yet to delete" in text or not any(".verify-" in name for name in self._list_engine_objects())
+        wait_until(lambda: self._list_engine_objects() <= before, "the task's container and volumes are gone", 60)
         return text
 
     def _list_engine_objects(self) -> set[str]:

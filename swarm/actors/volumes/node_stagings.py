@@ -17,7 +17,7 @@ from typing import NoReturn
 import trio
 
 from swarm.ports.volumes import staging, verification_copies
-from swarm.ports.volumes.storage import IMPORT_STAGING_PREFIX, VolumeAccess, VolumeError, VolumeStorage
+from swarm.ports.volumes.storage import IMPORT_STAGING_PREFIX, VolumeAccess, VolumeError, VolumeInUse, VolumeStorage
 
 log = logging.getLogger(__name__)
 
@@ -26,6 +26,8 @@ IMPORT_GRACE_S = 600.0
 the command asks for the swap, and that request may still be in flight.
 """
 RETRY_DELAY_S = 30.0
+IN_USE_RETRY_DELAY_S = 1.0
+"""Seconds between attempts to delete a verification's copy whose container is still being removed."""
 
 
 class NodeStagings:
@@ -88,6 +90,8 @@ class NodeStagings:
                 continue
             try:
                 await self.access.run(partial(_discard_data, staging_id=staging_id))
+            except VolumeInUse:
+                deadline = min(deadline, trio.current_time() + IN_USE_RETRY_DELAY_S)
             except (VolumeError, OSError) as error:
                 log.warning("cannot delete the data of a canceled restore or import: %s", error)
                 deadline = min(deadline, trio.current_time() + RETRY_DELAY_S)

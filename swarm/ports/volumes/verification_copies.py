@@ -8,10 +8,13 @@ interrupt after any step, and raise `VolumeError` or `OSError`.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 
 from swarm.model.backups.verification import build_copy_name
 from swarm.ports.volumes.procedures import get_marker_name
 from swarm.ports.volumes.storage import COPY_NOTE, DATA, STAGED_PREFIX, VolumeError, VolumeInUse, VolumeStorage
+
+_DISCARDED = "_discarded"
 
 
 def expose_copies(storage: VolumeStorage, staging_id: str, volumes: Iterable[str]) -> None:
@@ -37,10 +40,19 @@ def discard_copies(storage: VolumeStorage, staging_id: str) -> None:
     for volume in [volume for volume, found in _find_copies(storage) if found == staging_id]:
         if not storage.list_consumers(volume):
             # The engine would delete the files too, but may block its other volumes meanwhile.
-            storage.delete(volume, DATA)
+            _empty_copy(storage, volume)
             storage.remove_volume(volume)
         if storage.find_volume(volume) is not None:
             raise VolumeInUse(f"a container still uses volume {volume}")
+
+
+def _empty_copy(storage: VolumeStorage, volume: str) -> None:
+    """Delete a copy's files. An empty directory takes their place, so that a scan finds the volume until it is gone."""
+    storage.delete(volume, _DISCARDED)
+    with storage.lock(volume), suppress(OSError):  # the disk may be full
+        storage.rename(volume, DATA, volume, _DISCARDED)
+        storage.create_directory(volume, DATA)
+    storage.delete(volume, _DISCARDED)
 
 
 def _find_copies(storage: VolumeStorage) -> Iterator[tuple[str, str]]:
