@@ -27,7 +27,7 @@ from swarm.plan.backups.repository_step import RepositoryStep, count_jobs_by_nod
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
 from swarm.plan.volumes.colocation import find_candidate_services, find_colocated_names
-from swarm.plan.volumes.usage import has_data
+from swarm.plan.volumes.usage import is_used
 
 GROUPS_KEY = "groups"
 """The planner key that recomputes the groups of volumes, and replans the repositories of the groups that have changed."""
@@ -67,9 +67,9 @@ class BackupsPlanner:
     def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[BackupsMemory, Iterable[str]]:
         """Return the initial state, and `ALL_KEY` if the store has any backup object."""
         backups = view.backups
-        is_used = bool(backups.list_targets() or backups.list_repositories() or backups.list_operations())
+        has_objects = bool(backups.list_targets() or backups.list_repositories() or backups.list_operations())
         memory = BackupsMemory(bool(backups.list_targets()), quarantined=frozenset(quarantined_ids))
-        return memory, (ALL_KEY,) if is_used else ()
+        return memory, (ALL_KEY,) if has_objects else ()
 
     def dirty(self, event: Event, memory: BackupsMemory) -> Iterable[str]:
         kind = event.kind
@@ -195,7 +195,7 @@ def _list_unblocked_repositories(event: Event, memory: BackupsMemory) -> list[st
 
 
 def _get_grouping_fields(volume: Volume) -> object:
-    return volume.backup, volume.is_unlisted, has_data(volume)
+    return volume.backup, volume.is_unlisted, is_used(volume)
 
 
 def _get_node_fields(node: Node) -> object:

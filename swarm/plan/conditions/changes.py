@@ -27,7 +27,7 @@ from swarm.plan.backups.groups import list_covered_volumes, list_regrouped_volum
 from swarm.plan.conditions.catalog import ObjectKey, list_objects
 from swarm.plan.conditions.subjects import CLUSTER_ID
 from swarm.plan.volumes.colocation import find_colocated_names
-from swarm.plan.volumes.usage import has_data
+from swarm.plan.volumes.usage import is_used
 
 SCOPE_PREFIX = "@"
 """The prefix that distinguishes a scope from an object's ID.
@@ -58,7 +58,7 @@ def list_affected_objects(event: Event) -> Iterator[ObjectKey]:
         case Volume(id=name):
             yield SubjectType.VOLUME, name
             # Replication rounds change none of these.
-            if event.alters(Volume, lambda it: (it.backup, it.is_unlisted, has_data(it), it.lineage)):
+            if event.alters(Volume, lambda it: (it.backup, it.is_unlisted, is_used(it), it.lineage)):
                 yield SubjectType.BACKUP, _GROUP_SCOPE + name
         case DataMount(service_id=service_id) if event.alters(DataMount, lambda it: (it.content, it.is_in_use)):
             yield SubjectType.BACKUP, _SERVICE_SCOPE + service_id

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 
 from swarm.model.backups.operations import OperationKind
-from swarm.model.changes import Create
-from swarm.model.objects import Volume
+from swarm.model.backups.recovery import RecoveryState, VolumeRecovery
+from swarm.model.changes import Create, Update
+from swarm.model.objects import Volume, VolumePrimary
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ServiceSpec, TaskSpec
 from swarm.plan.requests.backup_policies import back_up_volume
 from swarm.plan.volumes.replication import find_replication_error
@@ -45,6 +47,16 @@ def test_scheduled_backups_continue_and_include_the_new_volume_once_it_has_data(
     world.scale(1, "dump")
     world.work_for(60)
     assert list_uploads(world) == [("data",), ("archives", "data")]
+
+
+def test_volume_that_a_recovery_has_no_backup_of_does_not_stop_the_others():
+    world = make_planner_world()
+    add_idle_job(world)
+    recovery = VolumeRecovery("offsite", state=RecoveryState.NO_BACKUP)
+    world.commit(Update(evolve(world.volume("archives"), homes=(VolumePrimary("", "lost"),), recovery=recovery)))
+    world.commit(*back_up_volume(world.store, "data", "alice", world.now, world.ids)[1])
+    world.drain()
+    assert list_uploads(world) == [("data",)]
 
 
 def test_copies_continue_and_the_database_fails_over():
