@@ -9,7 +9,7 @@ from attrs import evolve
 from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.policy import Retention
 from swarm.model.backups.repositories import Backup
-from swarm.model.backups.targets import CLUSTER_REPOSITORY, build_volume_repository_path
+from swarm.model.backups.targets import CLUSTER_REPOSITORY, TargetConnection, build_volume_repository_path
 from swarm.model.ids import Instant
 from swarm.plan.backups.health import assess_all_backups
 from swarm.plan.backups.operations import list_unfinished_operations
@@ -18,6 +18,7 @@ from swarm.testing.doubles.restic import MemoryRepository
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.backups import (
     BACKUP_API_ACTOR_NAME,
+    AddBackupTarget,
     SetBackupPolicy,
     StartTargetOperations,
     UpdateBackupTarget,
@@ -225,3 +226,23 @@ def test_vanished_backups_are_reported_until_the_operator_dismisses_them(is_wipe
         assert list_problems(world) == set()
 
     assert run_world("vanished", story).violations == []
+
+
+def test_wiped_directory_is_written_again_only_after_the_operator_has_confirmed_it() -> None:
+    async def story(world: World) -> None:
+        await world.boot(1, 0)
+        await ask(world, AddBackupTarget("local", TargetConnection("/mnt/backups"), "p" * 32))
+        await settle(world)
+        repositories = world.backup_storage.get_target("/mnt/backups").repositories
+        repositories.clear()
+        await ask(world, UpdateBackupTarget("local", is_read_only=False, force=True))
+        (failed,) = await ask(world, StartTargetOperations("local", OperationKind.BACK_UP_CLUSTER))
+        assert "--url /mnt/backups --force" in (await wait_for_end(world, failed.id)).error and not repositories
+
+        await ask(world, UpdateBackupTarget("local", "/mnt/backups", force=True))
+        (queued,) = await ask(world, StartTargetOperations("local", OperationKind.BACK_UP_CLUSTER))
+        assert not (await wait_for_end(world, queued.id)).error
+        await settle(world)
+        assert list_problems(world) == {"vanished"}
+
+    assert run_world("wiped directory", story).violations == []

@@ -91,18 +91,24 @@ class BackupApi(OperatorApiActor):
     ) -> tuple[str, ...]:
         """Test a changed address, credential or password, and return warnings."""
         is_new_location = backup_targets.is_new_location(old, new)
+        # A wiped directory looks like a share that is not mounted, so only the admin can say that it is to start over.
+        may_create = request.force and request.url is not None and not is_new_location and not new.is_read_only
         # Other changes need no test, so that an admin can change a schedule or stop writing while the target is down.
-        if not is_new_location and new.connection == old.connection and new.password_revision == old.password_revision:
+        is_same = (
+            not is_new_location and new.connection == old.connection and new.password_revision == old.password_revision
+        )
+        if is_same and not may_create:
             return ()
         if request.password is not None:
             # The stored passwords must not vouch for a mistyped one, which would then replace their keys.
             new = evolve(new, former_passwords=(request.password,))
         test = self._prepare_test(new, is_password_stored=request.password is None)
-        if not await self._test_reading(test, may_be_foreign=request.force or not is_new_location):
+        exists = await self._test_reading(test, may_be_foreign=request.force or not is_new_location)
+        if not exists and not may_create:
             raise _make_missing_repository_error(new)
         if new.is_read_only or request.plan_only:
             return ()
-        return await test.test_writing(needs_deletion=request.new_password is not None)
+        return await test.test_writing(should_create=not exists, needs_deletion=request.new_password is not None)
 
     def _prepare_test(self, target: BackupTarget, *, is_password_stored: bool = False) -> TargetTest:
         node = self._manager.node

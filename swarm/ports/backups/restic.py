@@ -61,7 +61,10 @@ def build_lost_config_error(path: str) -> ResticError:
 
 def build_unmounted_target_error(url: str) -> ResticError:
     """Return the error for a directory target that lacks its `cluster` repository on this node."""
-    text = f"{url} does not contain the target's repositories on this node: mount the same share there on every node"
+    text = (
+        f"{url} does not contain the target's repositories on this node: mount the same share there on every node; if its "
+        f"files were deleted, start over with `swarm backup-target update NAME --url {url} --force`"
+    )
     return ResticError(ResticErrorKind.OTHER, text)
 
 
