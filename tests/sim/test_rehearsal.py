@@ -11,6 +11,7 @@ from swarm.model.specs import ContainerSpec, CronSchedule, ReplicatedJob, Route,
 from swarm.model.states import Role
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.backups.lost_cluster import RecoveryOptions
+from swarm.plan.certificates import steps
 from swarm.plan.conditions.catalog import assess_object, list_objects
 from swarm.runtime.errors import SwarmError
 from swarm.testing.checks.volumes import WriteBranch
@@ -99,6 +100,7 @@ def test_only_a_real_recovery_has_effects_outside_its_machine(is_rehearsal: bool
         kinds = {it.kind for key in list_objects(store) for it in assess_object(store, key, now)[0].conditions}
         assert ("rehearsal" in kinds) == is_rehearsal
         if is_rehearsal:
+            assert "rehearsal" in steps.get_record(store, "shop.example.com").problem
             for request, actor in (
                 (UpdateBackupTarget("offsite", is_read_only=False, force=True), BACKUP_API_ACTOR_NAME),
                 (AddBackupTarget("new", TargetConnection("/new"), PASSWORD), BACKUP_API_ACTOR_NAME),

@@ -36,6 +36,7 @@ from swarm.plan.certificates.problems import AcmeError, Problem, explain_acme_er
 from swarm.plan.certificates.rate_limits import TokenQueues, list_obsolete_buckets
 from swarm.plan.certificates.renewal import WINDOW_POLL_S, WINDOW_POLL_S_MIN, choose_renewal
 from swarm.plan.certificates.steps import StepKind
+from swarm.plan.rehearsals import is_rehearsal
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.internet import Internet
@@ -261,6 +262,8 @@ class CertificateWorker:
         """Resolve the host, and test whether its addresses answer an HTTP-01 challenge. Return the tested addresses and
         the problem that would probably make the CA's validation fail, or None in its place if no problem was found.
         """
+        if is_rehearsal(self._view()):  # otherwise the failed lookup would advise pointing the host at the rehearsal
+            return (), Problem(CertificateProblem.CA_ERROR, f"a rehearsal orders no certificate for {host}")
         internet, http_port = self._ports.internet, get_ingress_settings(self._view()).http_port
         proxy_problem = await self._ports.wait_for_proxies(host)
         resolved = await probes.resolve_host(internet, host)

@@ -223,7 +223,7 @@ def _describe_twin(flags: RecoverFlags, url: str, age_s: float, listening: Seque
         effects.append(
             f"the original cluster may still be running: its last backup is {format_span(max(0, age_s))} old"
         )
-    writes = "" if flags.is_read_only else f", and writes to {url} and deletes old backups there"
+    writes = "" if flags.is_read_only else f", and writes to {url}"
     return [
         *effects,
         f"the recovered cluster runs your services and scheduled jobs with their real secrets{writes}; if the original "

@@ -22,7 +22,7 @@ from swarm.testing.executor import SimulatedExecutor, SimulatedMachine
 from swarm.wire.messages.usage import ReportUsage, UsageSamplingTarget
 
 
-async def collect_url_metrics(*urls: str) -> ReportUsage:
+async def collect_url_metrics(*urls: str, is_rehearsal: bool = False) -> ReportUsage:
     """Return the report that a node sends for these URLs of one task."""
     workload = Workload(
         TaskId("t"), ServiceId("s"), RevisionNumber(1), Slot(1), NodeId("n"), "h",
@@ -31,7 +31,9 @@ async def collect_url_metrics(*urls: str) -> ReportUsage:
     dispatcher, told = ProbeRef("dispatcher"), trio.Event()
     dispatcher.answers[ReportUsage] = lambda request: told.set()
     executors = {"process": GuardedExecutor(cast("Any", SimulatedExecutor(SimulatedMachine())))}
-    keeper = UsageCollector(executors, lambda: [MeasuredTask(workload, TaskStatus(TaskState.RUNNING))])
+    keeper = UsageCollector(
+        executors, lambda: [MeasuredTask(workload, TaskStatus(TaskState.RUNNING))], is_rehearsal=is_rehearsal
+    )
     keeper.session = SessionUp(1, "session", dispatcher, NodeId("manager"))
     keeper.set_metrics(
         (UsageSamplingTarget(ServiceId("s"), tuple(ScaleMetric(MetricKind.URL, 1.0, url) for url in urls)),)
@@ -42,6 +44,11 @@ async def collect_url_metrics(*urls: str) -> ReportUsage:
             await told.wait()
         nursery.cancel_scope.cancel()
     return cast(ReportUsage, dispatcher.sent[0])
+
+
+async def test_rehearsal_requests_no_url_outside_the_task() -> None:
+    (failure,) = (await collect_url_metrics("http://127.0.0.2:1/queue", is_rehearsal=True)).failures
+    assert "rehearsal" in failure.error
 
 
 async def serve_metric_page(request: HttpRequest) -> HandlerResult:
