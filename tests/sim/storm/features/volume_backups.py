@@ -39,6 +39,7 @@ from swarm.wire.messages.volume_restores import (
     RestoreVolume,
     VerifyBackup,
 )
+from tests.sim.storm.features.backup_passwords import PasswordChanges
 from tests.sim.storm.features.base import Action, Feature
 from tests.sim.storm.features.volumes import APPLICATIONS, Volumes
 
@@ -70,6 +71,7 @@ class VolumeBackups(Feature):
         self._volumes = volumes
         self._storage = self.world.backup_storage
         self._copy_numbers = count(1)
+        self._passwords = PasswordChanges(self.story, TARGET, self._storage.get_target(URLS[TARGET]), PASSWORD)
         self.rules = BackupRules(self.world.checkers, self._storage, volumes.rules, [PASSWORD, *ENVIRONMENT.values()])
         volumes.volumes.transfer.has_snapshot_faults = True
         self.world.start_soon(self._check_logs)
@@ -105,6 +107,7 @@ class VolumeBackups(Feature):
         return (
             *[self.back_up_volume] * 4, *[self.restore_volume] * 3, self.restore_as_copy, self.cancel_restore,
             self.set_backup_policy, self.maintain_target, self.update_target, self.use_spare_target,
+            *[self._passwords.change_password] * 2,
             *[self.verify_backup] * 2,
         )  # fmt: skip
 
@@ -237,6 +240,7 @@ class VolumeBackups(Feature):
     async def heal(self) -> None:
         """Answer the question of every restore whose operator was interrupted."""
         self._volumes.volumes.transfer.has_snapshot_faults = False
+        await self._passwords.heal()
         await self._answer_restores()
 
     async def _answer_restores(self) -> None:
@@ -259,6 +263,7 @@ class VolumeBackups(Feature):
             self.world.checkers.fail(f"{END_S:g} s after converging, {problem}")
         elif names := sorted({it.volume for it in self._volumes.rules.list_writers() if self._has_policy(it.volume)}):
             await self._check_backup_succeeds(self.draw.pick(names))
+        await self._passwords.check()
 
     def _has_policy(self, name: str) -> bool:
         volume = self.store.volumes.get_by_name(name)
