@@ -39,6 +39,7 @@ volumes:
   data:
     x-backup: {to: offsite, schedule: none, keep: all%(settings)s}
 """
+IDLE_COMMAND = "command: [sleep, infinity]\n    stop_grace_period: 1s"
 IS_ISOLATED = 'test "$(ls /sys/class/net | grep -c ^eth)" = 0 && test ! -e /canary/file && getent hosts db'
 
 
@@ -59,8 +60,10 @@ class Shop:
         assert output.code == code, f"the exit code is {output.code}, not {code}"
         return output.text
 
-    def deploy(self, target: str = DATA, settings: str = "") -> None:
+    def deploy(self, target: str = DATA, settings: str = "", *, is_idle: bool = False) -> None:
         text = STACK % {"target": target, "settings": settings}
+        if is_idle:
+            text = text.replace("pg_isready, -h, /tmp", "'true'").replace("stop_signal: SIGINT", IDLE_COMMAND)
         self.run("stack", "deploy", "shop", "-f", "-", "--resolve-image", "never", stdin=text)
 
     def query(self, sql: str) -> str:
@@ -160,9 +163,10 @@ def check_damaged_files(shop: Shop) -> None:
 
 
 def check_wrong_directory(shop: Shop) -> None:
-    shop.deploy("/srv/data")
+    shop.deploy("/srv/data", is_idle=True)  # the cluster refuses a backup once it knows of the database
     shop.run("exec", "shop_db", "--", "sh", "-c", "echo x >/srv/data/notes")
     shop.back_up()
+    shop.deploy("/srv/data")
     shop.verify(error=f"at {DATA}")
     shop.run("svc", "scale", "shop_db=0")
     shop.verify(error="initialized a PostgreSQL database")

@@ -5,6 +5,9 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.actors.backups.job_tools import JobFunction, JobTools
+from swarm.actors.volumes.node_space import NoRoom
+from swarm.model.backups.verification import VolumeSurvey
+from swarm.model.directory_content import DirectoryContent
 from swarm.ports.volumes import verification_copies
 from swarm.ports.volumes.storage import DATA
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -19,7 +22,11 @@ async def restore_copies(job: BackupJob, tools: JobTools, stage: JobFunction) ->
     with tools.directories.stagings.hold(staging_id):
         # The daemon may have restarted before its report. No task has used the copies then.
         await run(lambda storage: verification_copies.discard_copies(storage, staging_id))
-        result = await stage(job, tools)
+        try:
+            result = await stage(job, tools)
+        except NoRoom as error:
+            skipped = [VolumeSurvey(name, DirectoryContent.UNKNOWN, shortage=error.text) for name in job.destinations]
+            return BackupJobResult(copies=tuple(skipped))
         await run(lambda storage: verification_copies.expose_copies(storage, staging_id, job.destinations))
         tools.start_step("inspecting the files")
         copies = await run(lambda storage: tuple([storage.survey(name, DATA) for name in job.destinations]))

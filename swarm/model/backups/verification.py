@@ -39,6 +39,8 @@ class VolumeSurvey:
     databases: tuple[DatabaseDirectory, ...] = ()
     target: str = ""
     """The mount point, if the volume was read through a container."""
+    shortage: str = ""
+    """The reason why the node had no room for the copy, if it had none. That says nothing about the backup."""
 
 
 @frozen(weakref_slot=False)

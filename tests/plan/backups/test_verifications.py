@@ -113,6 +113,7 @@ def add_bind(spec):
         (DATABASE, [[OPENED]], STARTED),
         (FILES, [[FILES]], STARTED),
         (EMPTY, [], FAILED),
+        (evolve(EMPTY, shortage="the disk is full"), [], INCONCLUSIVE),
         (make_database(damage="base/5/100 is empty"), [], FAILED),
         (FILES, [[OPENED]], FAILED),
         (DATABASE, [[make_database("new/")]], FAILED),
@@ -120,7 +121,18 @@ def add_bind(spec):
         (DATABASE, [[DATABASE]], FAILED),
         (DATABASE, [[]], FAILED),
     ],
-    ids=["good", "files", "empty", "damaged", "initialized", "subdirectory", "image volume", "not opened", "exits"],
+    ids=[
+        "good",
+        "files",
+        "empty",
+        "no room",
+        "damaged",
+        "initialized",
+        "subdirectory",
+        "image volume",
+        "not opened",
+        "exits",
+    ],
 )
 def test_verdict_decides_the_health_of_the_backups(before, tasks, outcome):
     world = VerifyWorld()
