@@ -24,7 +24,9 @@ from swarm.actors.volumes.node_space import NoRoom
 from swarm.model.backups.operations import OperationKind
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, RepositoryAccess, TargetConnection
 from swarm.model.disk_usage import DiskUsage
+from swarm.ports.backups import restic_runner
 from swarm.ports.backups.restic import RESTORE_SIZE_TAG
+from swarm.ports.backups.restic_process import StallLimits
 from swarm.ports.backups.system_restic import SystemRestic
 from swarm.ports.clock import SystemClock
 from swarm.ports.volumes.directory_claims import DirectoryClaim, list_claims
@@ -272,3 +274,18 @@ async def test_import_takes_the_space_of_the_snapshot(node: Node) -> None:
         for data in archive.getvalue(), b"":
             await handle(api.WriteArchive("i", data))
     assert not node.list_snapshots() and DiskReserve(staging).measure_usable_bytes() > 0
+
+
+async def test_restic_keeps_its_cache_and_temporary_files_off_a_nearly_full_disk(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program = tmp_path / "restic"
+    program.write_text('#!/bin/sh\necho "$TMPDIR $1"\n')
+    program.chmod(0o755)
+    monkeypatch.setenv("TMPDIR", str(node.root))
+    monkeypatch.setattr(restic_runner, "MEMORY_DIRECTORY", tmp_path)
+    monkeypatch.setattr(restic_runner, "TEMPORARY_BYTES_MAX", 50 * MIB)
+    runner = restic_runner.ResticRunner(node.root / "cache", str(program), StallLimits())
+    assert await runner.read(node.target) == f"{node.root} --cache-dir={node.root}/cache\n".encode()
+    node.leave_free(20)
+    assert await runner.read(node.target) == f"{tmp_path} --no-cache\n".encode()

@@ -5,12 +5,14 @@ from __future__ import annotations
 import errno
 import os
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import pytest
 import trio
 import trio.testing
 from attrs import define, field
 
+from swarm.actors.agent.tasks.volume_gate import NotAdmitted
 from swarm.actors.volumes.messages import ServeVolumeArchive
 from swarm.actors.volumes.node_archives import BATCH_BYTES, NodeArchives
 from swarm.actors.volumes.node_directories import NodeDirectories
@@ -20,10 +22,12 @@ from swarm.ports.volumes import procedures, tar_import
 from swarm.ports.volumes.disk import DiskVolumeStorage, FolderEngine
 from swarm.ports.volumes.storage import VolumeError
 from swarm.runtime.errors import SwarmError
+from swarm.transfer import messages as api
 from swarm.transfer.volumes.access import EngineVolumes
 from swarm.transfer.volumes.archives import VolumeArchives
 from swarm.transfer.volumes.execution import catch_volume_errors
 from swarm.wire.messages.exec import ExecInput, ExecOutput
+from tests.plan.backups.test_health import make_service
 from tests.ports.volumes.test_tar_archives import archive, member
 from tests.transfer.volumes import folder_engine
 
@@ -172,3 +176,26 @@ async def test_move_cannot_complete_without_files_that_were_copied_after_its_fin
     assert client.error is None
     with pytest.raises(VolumeError, match="written to after the final copy pass"):
         procedures.supersede(node.storage, "data", GENERATION.token, "two")
+
+
+@pytest.mark.parametrize("event", ["none", "write", "task"])
+async def test_unused_volume_is_exported_in_place_if_no_snapshot_fits(node, event):
+    ask, directories = node.ask_transfer, node.archives._directories
+
+    async def ask_with_full_disk(request):
+        if isinstance(request, api.SnapshotRequest):
+            return api.Failure(api.FailureKind.NO_SPACE, "no room")
+        if isinstance(request, api.ReadArchive) and event == "write":
+            (node.data / "old").write_text("changed")
+        if isinstance(request, api.ReadArchive) and event == "task":
+            spec = make_service("data")
+            with pytest.raises(NotAdmitted, match="export of volume data to stop"):
+                await directories.admit(SimpleNamespace(spec=spec, service_id="s", slot=1), is_starting=True)
+            await trio.sleep_forever()
+        return await ask(request)
+
+    node.ask_transfer = ask_with_full_disk
+    client = await node.run(ArchiveAction.EXPORT)
+    data = b"".join(item.data for item in client.items)
+    assert (client.error is None) == (b"./old" in data) == (event == "none")
+    assert not directories.unused_volumes.interrupt(["data"])
