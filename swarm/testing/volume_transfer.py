@@ -148,7 +148,9 @@ class SimTransfer:
 
     async def _handle_snapshot_request(self, machine: SimMachine, request: transfer.SnapshotRequest) -> object:
         if (process := self._find_process(machine.name)) is None:
-            await trio.sleep_forever()
+            # Waiting would delay the crash, because a job sends its last request in a shielded scope.
+            await trio.lowlevel.checkpoint()
+            return transfer.Failure(transfer.FailureKind.TEMPORARY, "the daemon was killed")
         return await catch_volume_errors(process.snapshots.handle, request)
 
     async def _record_send_request(
