@@ -55,7 +55,6 @@ class Story:
         "Within a few seconds, all three nodes are ready",
         "Ask why the database is not running",
         "After a few seconds, the shop has its database again",
-        "As soon as the database has restarted",
         "check the whole cluster",
     )
     def wait_for_output(self) -> None:
