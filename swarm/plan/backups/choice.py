@@ -93,6 +93,15 @@ def describe_passed_over_backups(view: StoreView, name: str, chosen: Backup, bac
     return "; ".join(notes)
 
 
+def describe_flawed_successor(name: str, chosen: Backup, backups: Sequence[Backup]) -> str:
+    """Return a warning if a restore to a time may have passed over the backup after `chosen`, or an empty string."""
+    successor = min((it for it in backups if it.at > chosen.at), key=lambda it: it.at, default=None)
+    if successor is None or (successor.is_damaged, successor.is_foreign) <= (chosen.is_damaged, chosen.is_foreign):
+        return ""
+    flaw = "damaged" if successor.is_damaged else "from another cluster"
+    return f"the next backup of {name}, {summarize_backup(successor)}, is {flaw}"
+
+
 def summarize_backup(backup: Backup) -> str:
     """Return a backup's ID, time and size."""
     return f"{backup.snapshot} ({format_utc(backup.at)}, {format_size(backup.size_bytes)})"

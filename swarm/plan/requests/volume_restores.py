@@ -30,6 +30,7 @@ from swarm.plan.access.backups import require_own_group
 from swarm.plan.backups.bystanders import find_bystanders
 from swarm.plan.backups.choice import (
     choose_volume_backup,
+    describe_flawed_successor,
     describe_passed_over_backups,
     find_rival_backup,
     may_be_empty_successor,
@@ -89,7 +90,8 @@ def start_restore(
     chosen = select_backup(view, request.name, request.at, request.snapshot, now)
     destinations = name_destinations(chosen.volumes, request.name, request.new_name)
     authorize_restore(view, user, chosen.volumes, destinations)
-    if request.at is None and not request.snapshot:
+    # A restore into a new volume replaces nothing, so its warning is enough.
+    if request.at is None and not request.snapshot and not request.new_name:
         _refuse_doubtful_choice(view, request.name, chosen.backup)
     if not request.new_name:
         bystanders = find_bystanders(view, request.name, destinations)
@@ -231,18 +233,23 @@ def build_restore_view(view: StoreView, operation: BackupOperation) -> RestoreVi
         next((backup.at for backup in backups if backup.snapshot == operation.snapshot), NEVER),
         preview_swap(view, list_destinations(operation), operation.node_id),
         tuple(_find_set_aside_volumes(view, operation)),
-        _build_notice(view, operation, backups),
+        _build_notice(view, operation),
     )
 
 
-def _build_notice(view: StoreView, operation: BackupOperation, backups: Sequence[Backup]) -> str:
-    name = next(
-        (source for source, to in zip(list_sources(view, operation), operation.destinations, strict=False) if to), ""
+def _build_notice(view: StoreView, operation: BackupOperation) -> str:
+    sources = list_sources(view, operation)
+    name = next((source for source, to in zip(sources, operation.destinations, strict=False) if to), "")
+    # Whoever may see this restore may see the backups that hold no further volumes, in any target.
+    backups = [it.backup for it in list_volume_backups(view, name, None) if set(it.volumes) <= set(sources)]
+    chosen = next(
+        (it for it in backups if (it.repository, it.snapshot) == (operation.repository, operation.snapshot)), None
     )
-    newest = choose_volume_backup(view, name, backups, operation.created_at)
-    if newest is None or newest.snapshot != operation.snapshot:
-        return ""  # the user has chosen the backup
-    return describe_passed_over_backups(view, name, newest, backups)
+    if chosen is None:
+        return ""
+    if chosen is choose_volume_backup(view, name, backups, operation.created_at):
+        return describe_passed_over_backups(view, name, chosen, backups)
+    return describe_flawed_successor(name, chosen, backups)
 
 
 def _find_set_aside_volumes(view: StoreView, operation: BackupOperation) -> Iterator[str]:

@@ -226,6 +226,47 @@ def test_restore_passes_over_the_newer_backup_of_a_twin():
     assert select_backup(world.store, "data", world.now, "", world.now).backup.snapshot == "own"
 
 
+def test_restore_into_a_new_volume_only_warns_about_data_that_has_started_over():
+    world = make_world()
+    back_up(world, "old", size_bytes=40)
+    import_data(world)
+    back_up(world, "small", size_bytes=39)
+    view = request_restore(world, new_name="copy")
+    assert view.operation.snapshot == "small" and "--backup old" in view.notice
+
+
+@pytest.mark.parametrize("flaw", ["is_damaged", "is_foreign"])
+def test_restore_to_a_time_names_the_backup_that_it_passes_over(flaw):
+    world = make_world()
+    first, _, flawed = back_up(world, "first"), back_up(world, "good"), back_up(world, "flawed", **{flaw: True})
+    back_up(world, "newest")
+    view = request_restore(world, at=flawed.at, new_name="copy-a")
+    assert view.operation.snapshot == "good" and "flawed" in view.notice
+    assert request_restore(world, at=first.at, new_name="copy-b").notice == ""
+
+
+@pytest.mark.parametrize("flaw", ["is_damaged", "is_foreign"])
+def test_restore_names_the_newer_backup_that_it_passes_over_in_another_target(flaw):
+    world = make_world()
+    world.add_target("production")
+    back_up(world, "own")
+    back_up(world, "flawed", target="production", **{flaw: True})
+    view = request_restore(world)
+    assert view.operation.snapshot == "own" and "flawed" in view.notice
+
+
+def test_restore_after_removal_of_a_volume_from_before_the_upgrade_is_in_no_doubt():
+    world = make_world()
+    back_up(world, "untagged", size_bytes=40, writer="", lineages=())
+    back_up(world, "tagged", size_bytes=39)
+    world.remove("db")
+    world.pass_time(30)
+    world.apply(remove_volumes(world.store, ["data"], now=world.now)[1])
+    world.pass_time(30)
+    view = request_restore(world)
+    assert (view.operation.snapshot, view.notice) == ("tagged", "")
+
+
 def test_other_data_is_forgotten_only_beside_a_backup_of_the_current_data():
     def select(**fields):
         request = StartTargetOperations("offsite", OperationKind.FORGET, **fields)
