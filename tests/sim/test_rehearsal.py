@@ -6,9 +6,11 @@ import pytest
 import trio
 
 from swarm.actors.backups.cluster_backup import read_cluster_backup
+from swarm.model.backups.operations import OperationKind
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, RepositoryAccess, TargetConnection
 from swarm.model.specs import ContainerSpec, CronSchedule, ReplicatedJob, Route, ServiceSpec, TaskSpec
 from swarm.model.states import Role
+from swarm.model.text.rehearsals import END_REHEARSAL_HINT
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.backups.lost_cluster import RecoveryOptions
 from swarm.plan.certificates import steps
@@ -18,7 +20,13 @@ from swarm.testing.checks.volumes import WriteBranch
 from swarm.testing.doubles.restic import MemoryRestic, ResticHost
 from swarm.testing.world import ClusterBackup, World, run_world
 from swarm.wire.messages.alerts import AddWebhook
-from swarm.wire.messages.backups import BACKUP_API_ACTOR_NAME, AddBackupTarget, UpdateBackupTarget
+from swarm.wire.messages.backups import (
+    BACKUP_API_ACTOR_NAME,
+    AddBackupTarget,
+    BackUpVolume,
+    StartTargetOperations,
+    UpdateBackupTarget,
+)
 from swarm.wire.messages.control import CreateService
 from tests.sim.test_recovery import OLD, PASSWORD, back_up_volume, run_application
 
@@ -104,10 +112,13 @@ def test_only_a_real_recovery_has_effects_outside_its_machine(is_rehearsal: bool
             for request, actor in (
                 (UpdateBackupTarget("offsite", is_read_only=False, force=True), BACKUP_API_ACTOR_NAME),
                 (AddBackupTarget("new", TargetConnection("/new"), PASSWORD), BACKUP_API_ACTOR_NAME),
+                (BackUpVolume("data"), BACKUP_API_ACTOR_NAME),
+                (StartTargetOperations("offsite", OperationKind.CHECK), BACKUP_API_ACTOR_NAME),
                 (AddWebhook("https://chat.example.com/hook"), "alerts"),
             ):
-                with pytest.raises(SwarmError, match="is a rehearsal"):
+                with pytest.raises(SwarmError, match="is a rehearsal") as refusal:
                     await world.ask("n1", request, to=actor)
+                assert refusal.value.details["hint"] == END_REHEARSAL_HINT
             assert {call.method for call in world.backup_storage.calls[calls_before:]} <= READS
 
     assert run_world(f"rehearsal {is_rehearsal}", story).violations == []

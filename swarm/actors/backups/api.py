@@ -16,6 +16,7 @@ from swarm.model.ids import NodeId
 from swarm.model.reports.views import VolumeView
 from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
+from swarm.plan.rehearsals import check_rehearsal_changes
 from swarm.plan.requests import backup_policies, backup_removals, backup_targets, backup_views
 from swarm.plan.requests.authorization import find_author
 from swarm.plan.requests.backup_policies import find_target
@@ -53,6 +54,7 @@ class BackupApi(OperatorApiActor):
         view = await self._read_latest_view()
         transaction, target = await decide(view)
         check_manager_versions(view, transaction)
+        check_rehearsal_changes(view, transaction)
         test = self._prepare_test(target)
         exists = await self._test_reading(test, may_be_foreign=False)
         if not exists and target.is_read_only:
@@ -72,6 +74,7 @@ class BackupApi(OperatorApiActor):
         old = find_target(view, request.name)
         tested, transaction = backup_targets.update_target(view, request, self._clock.now())
         check_manager_versions(view, transaction)
+        check_rehearsal_changes(view, transaction)
         warnings = await self._test_update(request, old, tested)
         if request.plan_only:
             return backup_views.build_target_view(view, tested)

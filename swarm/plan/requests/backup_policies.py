@@ -22,6 +22,7 @@ from swarm.model.volumes.mounts import is_local_volume
 from swarm.plan.backups.groups import find_backup_groups
 from swarm.plan.backups.operations import queue_operation
 from swarm.plan.backups.retention import protect_shared_backups
+from swarm.plan.rehearsals import is_rehearsal, make_rehearsal_error
 from swarm.plan.requests.volumes import find_volume
 from swarm.plan.volumes.consumers import list_untracked_mounts
 from swarm.plan.volumes.directories import build_volume_transaction
@@ -94,7 +95,7 @@ def apply_backup_policy(view: StoreView, volume: Volume, policy: BackupPolicy | 
     target = find_target(view, policy.target)
     # A recovered cluster keeps its policies while the target is read-only, so that its stacks can still be deployed.
     if old is None or old.target != policy.target:
-        require_writable(target)
+        require_writable(view, target)
         # The repository may hold backups of a removed volume of this name, or of a policy that kept more.
         policy = evolve(policy, keeps_before=now)
     is_same_verification = old is not None and (old.target, old.verify) == (policy.target, policy.verify)
@@ -150,8 +151,10 @@ def find_target(view: StoreView, name: str) -> BackupTarget:
     return target
 
 
-def require_writable(target: BackupTarget) -> None:
+def require_writable(view: StoreView, target: BackupTarget) -> None:
     """Raise PRECONDITION if the target is read-only."""
+    if is_rehearsal(view):
+        raise make_rehearsal_error("write to a backup target, or lock one")
     if target.is_read_only:
         hint = f"if no other cluster writes to it, run `swarm backup-target update {target.name} --read-write`"
         raise SwarmError(ErrorCode.PRECONDITION, f"backup target {target.name} is read-only", {"hint": hint})
@@ -171,7 +174,7 @@ def back_up_volume(
         raise SwarmError(ErrorCode.PRECONDITION, f"volume {name} has no data yet: no task has used it")
     writable = [group for group in groups if not find_target(view, group.target).is_read_only]
     if not writable:
-        require_writable(find_target(view, groups[0].target))
+        require_writable(view, find_target(view, groups[0].target))
     repositories = [(group.target, group.path, group.names) for group in writable]
     return request_operations(view, repositories, OperationKind.BACK_UP_VOLUMES, author, now, ids)
 

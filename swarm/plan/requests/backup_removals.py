@@ -46,7 +46,7 @@ def forget_backups(
 ) -> tuple[tuple[BackupOperation, ...], Transaction]:
     """Return an operation for each repository that has selected backups, and the changes that queue them."""
     target = find_target(view, request.name)
-    require_writable(target)
+    require_writable(view, target)
     if not records_origins(view):
         raise SwarmError(ErrorCode.PRECONDITION, "a manager runs an older version of swarm; upgrade all managers first")
     require_sole_writer(target)

@@ -293,9 +293,9 @@ def start_target_operations(
     known = list_target_repositories(view, name)
     paths: dict[str, tuple[str, ...]] = {CLUSTER_REPOSITORY: ()}
     if kind is OperationKind.BACK_UP_CLUSTER:
-        require_writable(target)
+        require_writable(view, target)
     elif kind is OperationKind.CHECK:
-        require_writable(target)  # restic locks a repository while it checks it
+        require_writable(view, target)  # restic locks a repository while it checks it
         selected = [it for it in known if not volumes or set(volumes) & set(it.volumes)]
         paths = {it.path: it.volumes for it in selected if view.backups.find_latest_backup(it.id) is not None}
         if missing := [volume for volume in volumes if not any(volume in group for group in paths.values())]:
@@ -322,7 +322,7 @@ def _continue_password_change(
     view: StoreView, target: BackupTarget, author: str, now: Instant, ids: IdGenerator
 ) -> tuple[tuple[BackupOperation, ...], Transaction]:
     """Return an operation for each repository whose keys must be replaced now, and the changes that queue new ones."""
-    require_writable(target)
+    require_writable(view, target)
     kind = OperationKind.CHANGE_PASSWORD
     due = [it for it in list_target_repositories(view, target.name) if is_password_change_due(view, target, it)]
     begun = {it.repository: it for each in due for it in list_unfinished_operations(view, each.id) if it.kind is kind}
@@ -333,7 +333,7 @@ def _continue_password_change(
 
 def _list_prunable_repositories(view: StoreView, target: BackupTarget) -> list[BackupRepository]:
     """Return the repositories that may hold unused data and allow its deletion. Raise PRECONDITION if there are none."""
-    require_writable(target)
+    require_writable(view, target)
     require_sole_writer(target)
     groups = {group.repository_id: group for group in list_backup_groups(view)}
     prunable = [
