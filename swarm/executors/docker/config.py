@@ -7,8 +7,9 @@ Mistakes that the engine would ignore or report poorly are rejected here with a 
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from posixpath import normpath
-from typing import TypeAlias
+from typing import Any, TypeAlias
 from urllib.parse import urlencode
 
 from swarm.executors.base import ExecutorError, Workload
@@ -271,6 +272,16 @@ def _list_device_mappings(spec: ContainerSpec, gpu_files: tuple[str, ...]) -> li
     targets = {mapping.split(":")[1] for mapping in mappings}
     mappings += [f"{path}:{path}:rwm" for path in gpu_files if path not in targets]
     return [*map(_build_device_mapping, mappings)]
+
+
+def list_mount_points(host_config: Mapping[str, Any]) -> set[str]:
+    """Return the normalized paths at which a container's `HostConfig` mounts something. The engine refuses a duplicate."""
+    paths = [
+        *(it["Target"] for it in host_config.get("Mounts") or ()),
+        *(host_config.get("Tmpfs") or ()),
+        *(it.split(":")[1] for it in host_config.get("Binds") or ()),
+    ]
+    return set(map(normpath, paths))
 
 
 def _build_resolv_conf_binds(spec: ContainerSpec, network: str, resolver_file: str) -> list[Json]:

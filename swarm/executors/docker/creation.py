@@ -239,7 +239,7 @@ class TaskContainer:
             config = add_inherited_volumes(config, inherited_volumes, image_volumes)
         await self._check_confinement(config, inherited_volumes.values())
         if self._sidecar_target is not None:
-            config = await self._sidecar_target.protect_shared_files(config, self._spec)
+            config = await self._sidecar_target.protect_shared_files(config)
         try:
             async with self._services.stack_bridges.hold(get_stack_network_name(self._workload)):
                 response = await self._services.log_limiter.create_container(config, self._create_with_prune_guards)

@@ -7,7 +7,7 @@ from posixpath import isabs, normpath
 from typing import Any, TypeVar
 
 from swarm.executors.base import Workload
-from swarm.executors.docker.config import JsonObject
+from swarm.executors.docker.config import JsonObject, list_mount_points
 from swarm.executors.docker.connection.engine import EngineRefused
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, GlobalJob, Mount, ReplicatedJob
 from swarm.model.states import MountType
@@ -32,13 +32,8 @@ def add_prune_guards(
     """Return the container configuration with the guard on its volumes. The engine ignores it for those that exist."""
     host: Any = config["HostConfig"]
     mounts = list(host.get("Mounts") or ())
-    covered = [
-        *(it["Target"] for it in mounts),
-        *(host.get("Tmpfs") or ()),
-        *(it.split(":")[1] for it in host.get("Binds") or ()),
-    ]
     # The image's volumes can only get options through mounts of their own, which are still anonymous.
-    uncovered = {normpath(path) for path in image_volumes if isabs(path)} - set(map(normpath, covered))
+    uncovered = {normpath(path) for path in image_volumes if isabs(path)} - list_mount_points(host)
     implied = [path for path in sorted(uncovered) if should_guard(Mount(path), workload)]
     mounts += [{"Type": "volume", "Source": "", "Target": path} for path in implied]
     targets = {*implied, *(mount.target for mount in spec.mounts if should_guard(mount, workload))}

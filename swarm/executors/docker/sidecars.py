@@ -18,6 +18,7 @@ from swarm.executors.docker.config import (
     LABEL_TASK_NAME,
     RESOLVER_FILE,
     JsonObject,
+    list_mount_points,
 )
 from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.engine_events import ContainerChangeNotifier
@@ -60,12 +61,12 @@ class SidecarTarget:
             raise TemporaryError(f"waiting for {target}, whose network this task shares, to start on this node")
         return f"{CONTAINER_MODE_PREFIX}{container['Id']}"
 
-    async def protect_shared_files(self, config: JsonObject, spec: ContainerSpec) -> JsonObject:
+    async def protect_shared_files(self, config: JsonObject) -> JsonObject:
         """Return the sidecar's configuration with the mounts of `list_read_only_binds`. Its network mode must be resolved."""
         host = config["HostConfig"]
         assert isinstance(host, dict), "the container configuration must have a HostConfig object"
         target = await self.engine.find("container", str(host["NetworkMode"]).removeprefix(CONTAINER_MODE_PREFIX))
-        if target is None or not (binds := list_read_only_binds(target, spec)):
+        if target is None or not (binds := list_read_only_binds(target, host)):
             return config
         others = host.get("Binds", [])
         assert isinstance(others, list), "Binds must be a list"
@@ -88,13 +89,14 @@ class SidecarTarget:
         return str(labels.get(LABEL_TASK_NAME, self.network_of))
 
 
-def list_read_only_binds(target: Mapping[str, Any], spec: ContainerSpec) -> list[str]:
-    """Return a read-only mount for each network file that the target container mounts read-only.
+def list_read_only_binds(target: Mapping[str, Any], host_config: Mapping[str, Any]) -> list[str]:
+    """Return a read-only mount for each network file that the target container mounts read-only, unless the sidecar's
+    `host_config` has its own.
 
     The engine gives a sidecar the target's files, but always writable. All containers of a node that have the same
     networks share one resolv.conf, so a sidecar that rewrote it would break or redirect their name lookups.
     """
-    paths = {RESOLVER_FILE, HOSTS_FILE} - {mount.target for mount in spec.mounts}
+    paths = {RESOLVER_FILE, HOSTS_FILE} - list_mount_points(host_config)
     mounts = [it for it in target.get("Mounts") or () if it["Type"] == "bind" and it["Destination"] in paths]
     return [f"{it['Source']}:{it['Destination']}:ro" for it in mounts if not it["RW"]]
 

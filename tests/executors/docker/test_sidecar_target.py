@@ -9,7 +9,6 @@ import pytest
 
 from swarm.executors.base import TemporaryError
 from swarm.executors.docker.sidecars import SidecarTarget
-from swarm.model.specs import ContainerSpec, Mount
 
 
 @pytest.mark.parametrize(("slot", "expected"), [(2, "vpn.2"), (0, "vpn")], ids=["replicated", "global"])
@@ -23,7 +22,12 @@ async def test_missing_target_is_named_in_the_error(slot: int, expected: str) ->
 
 @pytest.mark.parametrize(
     ("is_writable", "own", "binds"),
-    [(False, (), ["/state/resolv:/etc/resolv.conf:ro"]), (True, (), []), (False, (Mount("/etc/resolv.conf"),), [])],
+    [
+        (False, "/etc/other", ["/state/resolv:/etc/resolv.conf:ro"]),
+        (True, "/etc/other", []),
+        (False, "/etc/resolv.conf", []),
+        (False, "/etc//resolv.conf", []),
+    ],
 )
 async def test_sidecar_cannot_write_a_network_file_that_its_target_cannot(is_writable, own, binds) -> None:
     mounts = [
@@ -31,6 +35,8 @@ async def test_sidecar_cannot_write_a_network_file_that_its_target_cannot(is_wri
         {"Type": "bind", "Source": "/srv/keys", "Destination": "/keys", "RW": False},
     ]
     target = SidecarTarget(Mock(find=AsyncMock(return_value={"Mounts": mounts})), Mock(), Mock(), "service:vpn")
-    config = {"HostConfig": {"NetworkMode": "container:1", "Binds": ["/a:/b"]}}
-    protected = await target.protect_shared_files(config, ContainerSpec("1", mounts=own))
+    config = {
+        "HostConfig": {"NetworkMode": "container:1", "Binds": ["/a:/b"], "Mounts": [{"Target": own}]}
+    }  # as for a config
+    protected = await target.protect_shared_files(config)
     assert protected["HostConfig"]["Binds"] == ["/a:/b", *binds]
