@@ -26,6 +26,7 @@ from swarm.model.volumes.replicas import (
     ReplicationRound,
     VolumeReplica,
 )
+from swarm.plan.volumes.colocation import find_volume_group
 from swarm.plan.volumes.readiness import find_volume_problem, is_awaiting_first_use
 from swarm.plan.volumes.targets import can_transfer_volumes_now, choose_replica_target
 from swarm.plan.volumes.uncovered import find_relocation_obstacle
@@ -52,7 +53,7 @@ def plan_replication(view: StoreView, group: Sequence[Volume], transfer_token: s
     new round.
     """
     rule, source, obstacle = (
-        merge_replication_rules(group),
+        _find_group_rule(view, group),
         _find_source_node(group),
         _find_replication_obstacle(view, group),
     )
@@ -106,10 +107,15 @@ def find_replication_error(view: StoreView, volume: Volume) -> str:
     if volume.copies.round is not None:
         return volume.copies.round.error
     group = find_used_group(view, volume)
-    if not merge_replication_rules(group).count:
+    if not _find_group_rule(view, group).count:
         return ""
     # Incomplete copies are still made, so that they are current if the user gives up the data that they lack.
     return plan_replication(view, group, "", NEVER).trouble or find_relocation_obstacle(view, group)
+
+
+def _find_group_rule(view: StoreView, group: Sequence[Volume]) -> ReplicationPolicy:
+    """Return the rule by which these volumes are copied. The rules of the group's unused members count too."""
+    return merge_replication_rules([*group, *find_volume_group(view, group[0])])
 
 
 def merge_replication_rules(group: Iterable[Volume]) -> ReplicationPolicy:
@@ -133,7 +139,7 @@ def apply_round_report(
     if round is None or error:
         return () if round is None else _set_replication_round(group, evolve(round, error=error))
     copy = VolumeReplica(target, format_node_name(view, target), transfer_token, Instant(now - age_s), paused_s)
-    count, changes = max(1, merge_replication_rules(group).count), list[Update]()
+    count, changes = max(1, _find_group_rule(view, group).count), list[Update]()
     for volume in group:
         replicas = (copy, *(other for other in volume.copies.kept if other.node_id != target))
         changes.append(

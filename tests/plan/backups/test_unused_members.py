@@ -10,9 +10,11 @@ from swarm.model.backups.recovery import RecoveryState, VolumeRecovery
 from swarm.model.changes import Create, Update
 from swarm.model.objects import Volume, VolumePrimary
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ServiceSpec, TaskSpec
+from swarm.model.volumes.replicas import ReplicationPolicy, ReplicationState
 from swarm.plan.requests.backup_policies import back_up_volume
 from swarm.plan.volumes.replication import find_replication_error
 from tests.plan.backups.planner_world import make_planner_world
+from tests.plan.volumes.replication_world import ReplicationWorld, database
 from tests.plan.volumes.test_failover import make_world_with_stale_replica
 
 DAY = 86400.0
@@ -69,3 +71,16 @@ def test_copies_continue_and_the_database_fails_over():
     world.fence(home)
     world.go_on()
     assert world.where() == [other] == world.homes()
+
+
+def test_rule_of_an_unused_volume_covers_the_others():
+    world = ReplicationWorld("w1 w2 w3")
+    world.create(database())
+    add_idle_job(world)
+    world.commit(Update(evolve(world.volume("archives"), copies=ReplicationState(ReplicationPolicy(count=2)))))
+    for _ in range(2):
+        world.pass_time(1)
+        assert world.keep()
+        world.tell_copies()
+    world.pass_time(1)
+    assert len(world.volume().copies.kept) == 2 and not world.keep()
