@@ -18,7 +18,7 @@ from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, Ta
 from swarm.model.objects import Cluster, Node, NodeStatus, Revision, Service, Task, TaskStatus
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import NodeSpec, Placement, ProcessSpec, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
-from swarm.model.states import Availability, NodeState, TaskState
+from swarm.model.states import Availability, NodeState, TaskOrigin, TaskState
 from swarm.ports.entropy import SeededEntropy
 from swarm.raft.codec import encode
 from swarm.raft.messages import AppendReply, Entry, EntryKind, HardState, VoteReply
@@ -118,9 +118,9 @@ class SingleSlot:
         self.machine = SimulatedMachine(on_start=self.checkers.check_task_start)
         self.spec = spec
 
-    def commit(self, *changes: Change) -> None:
+    def commit(self, *changes: Change, term: int = 1) -> None:
         index = self.checkers.store.version + 1
-        self.checkers._apply_entry(index, 1, bytes(ENTRY_ID_BYTES) + encode_transactions([changes]))
+        self.checkers._apply_entry(index, term, bytes(ENTRY_ID_BYTES) + encode_transactions([changes]))
 
     def see(self, state: NodeState) -> None:
         stored = self.checkers.store.node(NodeId("n1"))
@@ -239,3 +239,19 @@ async def test_change_reported_as_not_committed_must_never_be_applied(error: Swa
     checkers.check_store_turn("m1", _EntryFailed(number, error), checkers.store)
     checkers._apply_entry(1, 1, number + encode_transactions([]))
     assert ["reported a proposal as definitely failed" in it for it in checkers.violations] == [True] * is_certain
+
+
+@pytest.mark.parametrize(("decided_after_s", "term", "is_blamed"), [(1.0, 1, True), (-1.0, 1, False), (-1.0, 2, True)])
+async def test_early_stop_is_excused_only_if_the_same_leader_decided_it_before_the_start(
+    monkeypatch: pytest.MonkeyPatch, decided_after_s: float, term: int, is_blamed: bool
+) -> None:
+    monkeypatch.setattr("swarm.testing.checks.updates.find_early_stop", lambda *_: "stopped too early")
+    slot, leader = SingleSlot(), make_machine("m1")
+    slot.checkers.latest_clock = lambda: leader.clock.now() + 60  # another host's clock is ahead
+    slot.checkers.check_raft_turn(leader, "m1", make_member(1, 1, leads=True, last=0, commit=0))
+    slot.commit(Advance(slot.new.id, desired=TaskState.RUNNING))
+    slot.commit(Advance(slot.new.id, status=TaskStatus(TaskState.RUNNING)))
+    decided_at = Instant(leader.clock.now() + decided_after_s)
+    step = evolve(slot.new, id=TaskId("step"), origin=TaskOrigin.UPDATE, created_at=decided_at)
+    slot.commit(Advance(slot.new.id, desired=TaskState.SHUTDOWN), Create(step), term=term)
+    assert any("stopped too early" in it for it in slot.checkers.violations) == is_blamed

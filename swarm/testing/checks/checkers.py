@@ -256,7 +256,7 @@ class Checkers:
                 self.slots.record_node_change(event.before)
                 self._check_down_grace_period(event.before, event.after, term)
             self.senders.record_event(event)
-            if objection := self._early_stops.check_event(self.store, event, self.latest_clock()):
+            if objection := self._early_stops.check_event(self.store, event, term, self.raft.read_leader_clock(term)):
                 self.fail(objection)
             for rules in (self.files, self.jobs, self.releases):
                 for objection in rules.check_event(self.store, event):

@@ -12,6 +12,7 @@ from typing import Any
 import trio
 from attrs import define, field
 
+from swarm.model.ids import NEVER
 from swarm.raft.codec import decode, encode
 from swarm.raft.messages import AppendReply, VoteReply
 from swarm.testing.checks.commits import CommitRules
@@ -40,6 +41,7 @@ class RaftRules:
     majorities: CommitRules = field(factory=CommitRules)
     _leaders: dict[int, int] = field(factory=dict)
     """The leader of each term."""
+    _leader_hosts: dict[int, SimMachine] = field(factory=dict, init=False)
     _commits: dict[str, int] = field(factory=dict)
     """The commit index of each incarnation of a member."""
     _committed: dict[int, int] = field(factory=dict)
@@ -52,6 +54,10 @@ class RaftRules:
     """For each member, the host that stores its log."""
     _acknowledged: dict[int, tuple[object, int, int]] = field(factory=dict)
     """For each member, its disk and the latest term and index that it acknowledged."""
+
+    def read_leader_clock(self, term: int) -> float:
+        """Return the wall clock's time on the host that leads or led this term, or NEVER if there is none."""
+        return self._leader_hosts[term].clock.now() if term in self._leader_hosts else NEVER
 
     def check_turn(self, machine: SimMachine, run: str, core: Any) -> Iterator[str]:
         """Yield the violations found in a member after its turn. `run` identifies this incarnation of the member."""
@@ -66,6 +72,7 @@ class RaftRules:
                 first = self._leaders[core.term]
                 yield f"two leaders in term {core.term}: {first:x} and {state.id:x} ({host})"
             self._leaders[core.term] = state.id
+            self._leader_hosts[core.term] = machine
             self.led_since[core.term] = trio.current_time()
             self.terms_led += 1
             # Delayed votes can elect a leader for a past term. It may lack entries of later terms.

@@ -143,23 +143,27 @@ class EarlyStopChecker:
 
     _stopped: Task | None = None
     """The healthy task that the latest event asked to stop, as it was before."""
-    _started_at: dict[TaskId, float] = field(factory=dict)
-    """The time at which the store first showed each task as running."""
+    _started_at: dict[tuple[TaskId, int], float] = field(factory=dict)
+    """For each task and the term in which the store first showed it as running, the time of that on the leader's clock."""
 
-    def check_event(self, store: Store, event: Event, now: float = -inf) -> str:
-        """Return the violation that this event completes, or "" if there is none. `now` is the wall clock's time."""
+    def check_event(self, store: Store, event: Event, term: int = 0, now: float = -inf) -> str:
+        """Return the violation that this event completes, or "" if there is none.
+
+        `now` is the time on the clock of the leader of `term`, which also dates its steps. A later leader has seen every
+        start of an earlier term.
+        """
         before, after, stopped = event.before, event.after, self._stopped
         self._stopped = None
         if not isinstance(after, Task):
             return ""
         if isinstance(before, Task):
             if after.is_up and not before.is_up:
-                self._started_at[after.id] = now
+                self._started_at[after.id, term] = now
             self._stopped = before if before.is_up and not after.is_live else None
             return ""
         if stopped is None or after.origin is not TaskOrigin.UPDATE or stopped.service_id != after.service_id:
             return ""
-        if self._started_at.pop(stopped.id, -inf) > after.created_at:
+        if self._started_at.pop((stopped.id, term), -inf) > after.created_at:
             return ""  # the task was still starting when the update decided to replace it
         # All tasks of a global service have slot 0, so the node tells them apart.
         is_successor = stopped.slot == after.slot and (after.slot != 0 or stopped.node_id == after.node_id)
