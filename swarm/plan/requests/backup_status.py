@@ -6,7 +6,8 @@ from attrs import evolve
 
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, BackupTarget
-from swarm.model.ids import Instant
+from swarm.model.backups.verification import VerificationHistory
+from swarm.model.ids import NEVER, Instant
 from swarm.model.reports.views import BackupStatus, VolumeView
 from swarm.model.store.view import StoreView
 from swarm.plan.backups.groups import BackupGroup, find_backup_groups, list_backup_groups
@@ -20,14 +21,21 @@ def add_backup_statuses(view: StoreView, volumes: tuple[VolumeView, ...], now: I
     for group in list_backup_groups(view):
         if members := names.intersection(group.covered_names):
             status = _build_status(view, group, now)
-            statuses |= {name: (*statuses.get(name, ()), status) for name in sorted(members)}
+            statuses |= {name: (*statuses.get(name, ()), _adapt_to_member(status, name)) for name in sorted(members)}
     return tuple([evolve(it, backups=statuses[it.volume.name]) if it.volume.name in statuses else it for it in volumes])
 
 
 def add_volume_backup_statuses(view: StoreView, entry: VolumeView, now: Instant) -> VolumeView:
     """Return one local volume's view, including its backup status. Only the volumes used together with it are read."""
-    groups = find_backup_groups(view, entry.volume)
-    return evolve(entry, backups=tuple([_build_status(view, group, now) for group in groups]))
+    statuses = [_build_status(view, group, now) for group in find_backup_groups(view, entry.volume)]
+    return evolve(entry, backups=tuple([_adapt_to_member(status, entry.volume.name) for status in statuses]))
+
+
+def _adapt_to_member(status: BackupStatus, name: str) -> BackupStatus:
+    """Return a group's status as it applies to one member. An unused member has the policies, but is in no backup."""
+    if name in status.volumes:
+        return status
+    return evolve(status, latest=None, checked_at=NEVER, verifications=VerificationHistory())
 
 
 def build_repository_status(view: StoreView, target: BackupTarget, path: str, now: Instant) -> BackupStatus:

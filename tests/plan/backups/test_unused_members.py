@@ -9,9 +9,11 @@ from swarm.model.backups.operations import OperationKind
 from swarm.model.backups.recovery import RecoveryState, VolumeRecovery
 from swarm.model.changes import Create, Update
 from swarm.model.objects import Volume, VolumePrimary
+from swarm.model.reports.views import VolumeView
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ServiceSpec, TaskSpec
 from swarm.model.volumes.replicas import ReplicationPolicy, ReplicationState
 from swarm.plan.requests.backup_policies import back_up_volume
+from swarm.plan.requests.backup_status import add_backup_statuses, add_volume_backup_statuses
 from swarm.plan.volumes.replication import find_replication_error
 from tests.plan.backups.planner_world import make_planner_world
 from tests.plan.volumes.replication_world import ReplicationWorld, database
@@ -39,6 +41,17 @@ def test_requested_backup_holds_the_volumes_that_have_data(name):
     world.commit(*back_up_volume(world.store, name, "alice", world.now, world.ids)[1])
     world.drain()
     assert list_uploads(world) == [("data",)]
+
+
+def test_unused_volume_is_not_shown_as_backed_up():
+    world = make_planner_world()
+    add_idle_job(world)
+    world.commit(*back_up_volume(world.store, "data", "alice", world.now, world.ids)[1])
+    world.drain()
+    plain = tuple([VolumeView(world.volume(name)) for name in ("data", "archives")])
+    listed = add_backup_statuses(world.store, plain, world.now)
+    assert [it.backups[0].latest is not None for it in listed] == [True, False]
+    assert listed == tuple([add_volume_backup_statuses(world.store, it, world.now) for it in plain])
 
 
 def test_scheduled_backups_continue_and_include_the_new_volume_once_it_has_data():
