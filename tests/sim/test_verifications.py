@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -13,7 +14,10 @@ from swarm.model.backups.verification import VerificationOutcome, VerificationRe
 from swarm.model.specs import HealthCheck, ServiceSpec
 from swarm.model.states import Availability, TaskState
 from swarm.plan.backups.health import assess_all_backups
+from swarm.ports.backups.restic import ResticError, ResticErrorKind
 from swarm.ports.volumes.staging import list_stagings
+from swarm.testing.doubles.restic import MemoryRestic
+from swarm.testing.sim.volume_disk import DISK_BYTES
 from swarm.testing.tasks import TaskScript
 from swarm.testing.world import World
 from swarm.wire.messages.backups import BACKUP_API_ACTOR_NAME, SetBackupPolicy
@@ -155,6 +159,48 @@ def test_node_that_is_lost_during_the_download_does_not_fail_the_backup() -> Non
         assert (await read_result(it, id)).outcome is INCONCLUSIVE
         await assert_clean(it)
 
+    run_scenario(story)
+
+
+@pytest.mark.parametrize("is_running", [False, True], ids=["download", "task"])
+def test_full_disk_ends_a_verification_without_a_verdict(is_running: bool) -> None:
+    async def story(it: Scenario) -> None:
+        await update_service(it.world, add_health_check)
+        set_script(it, TaskScript(healthy_s=60))
+        it.get_disk().free_bytes = DISK_BYTES // 2 if is_running else 0
+        id = await start_task(it) if is_running else (await ask(it, VerifyBackup("data"))).id
+        it.get_disk().free_bytes = 0
+        result = await read_result(it, id)
+        assert result.outcome is INCONCLUSIVE and "disk" in result.reason
+        it.get_disk().free_bytes = None
+        await trio.sleep(30)
+        await assert_clean(it)
+
+    run_scenario(story)
+
+
+@pytest.mark.parametrize(
+    ("error", "outcome"),
+    [
+        (
+            ResticError(ResticErrorKind.INCOMPLETE, "some files are incomplete: x: no space left on device"),
+            INCONCLUSIVE,
+        ),
+        (ResticError(ResticErrorKind.KILLED, "restic was killed"), INCONCLUSIVE),
+        (OSError(errno.EDQUOT, "Disk quota exceeded"), INCONCLUSIVE),
+        (ResticError(ResticErrorKind.INCOMPLETE, "the backup is incomplete"), VerificationOutcome.FAILED),
+    ],
+)
+def test_download_error_fails_the_backup_unless_the_node_is_at_fault(
+    error: Exception, outcome: VerificationOutcome, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fail(*arguments: object) -> None:
+        raise error
+
+    async def story(it: Scenario) -> None:
+        assert (await read_result(it, (await ask(it, VerifyBackup("data"))).id)).outcome is outcome
+
+    monkeypatch.setattr(MemoryRestic, "restore", fail)
     run_scenario(story)
 
 

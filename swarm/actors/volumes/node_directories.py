@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager
 from functools import partial
 from typing import NoReturn, TypeVar
 
@@ -17,10 +17,10 @@ import trio
 
 from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.agent.tasks.volume_gate import NotAdmitted
-from swarm.actors.volumes.node_space import NodeSpace
+from swarm.actors.volumes.node_space import NodeSpace, run_beside
 from swarm.actors.volumes.node_stagings import NodeStagings
 from swarm.actors.volumes.unused_volumes import UnusedVolumes
-from swarm.executors.base import Workload
+from swarm.executors.base import ExecutorError, Workload
 from swarm.model.volumes.markers import VolumeDirectory
 from swarm.model.volumes.mounts import expand_volume_names
 from swarm.plan.volumes.node_rules import check_start_without_leader, format_day
@@ -217,6 +217,15 @@ class NodeDirectories:
         except SwarmError as error:
             raise NotAdmitted(f"waiting to verify volume {', '.join(volumes)}: {error.text}") from None
         raise NotAdmitted(f"waiting for this node to become the primary node of volume {', '.join(volumes)}")
+
+    def guard_disk_reserve(self) -> AbstractAsyncContextManager[None]:
+        """Return a context that raises `ExecutorError` once the disk's reserve is in use. See `StartGate`."""
+
+        async def watch() -> NoReturn:
+            await self.space.wait_for_reserve_use()
+            raise ExecutorError("it was stopped, because the disk was about to fill up")
+
+        return run_beside(watch)
 
     async def _request_admission(
         self, workload: Workload, volumes: tuple[str, ...], *, is_starting: bool

@@ -3,6 +3,7 @@
     idle snapshot       is deleted when the disk is nearly full, or when another write needs the room
     snapshot in use     its backup or export fails when the reserve is in use, or when a restore needs the room
     restore             claims its size in advance, waits for other restores, and fails when the reserve is in use
+    verification        its task is killed when the reserve is in use
 
 Nothing here depends on a leader, which cannot commit anything if its own disk is the full one. The rules for the reserve
 are in `plan/volumes/disk_room.py`.
@@ -170,6 +171,15 @@ class NodeSpace:
 
         async with run_beside(watch):
             yield
+
+    async def wait_for_reserve_use(self) -> None:
+        """Return once the writes from now on have reached the reserve. Never return if the disk cannot be measured."""
+        with suppress(VolumeError, OSError):
+            survey = await self._access.run(survey_snapshots)
+            if survey.disk is not None:
+                await self._wait_for_shortage(survey.directory, compute_reserve(survey.disk))
+                return
+        await trio.sleep_forever()
 
     # --- restores --------------------------------------------------------------------------------------------------
     @asynccontextmanager

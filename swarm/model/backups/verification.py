@@ -40,7 +40,7 @@ class VolumeSurvey:
     target: str = ""
     """The mount point, if the volume was read through a container."""
     shortage: str = ""
-    """The reason why the node had no room for the copy, if it had none. That says nothing about the backup."""
+    """What the node lacked to make the copy, such as disk space, if anything. That says nothing about the backup."""
 
 
 @frozen(weakref_slot=False)

@@ -192,7 +192,7 @@ class VerificationStep:
             return self._decide(_give_up("the node did not report the restored files"))
         if shortage := self._verification.copies[0].shortage:
             node = format_node_name(self._view, operation.node_id)
-            return self._decide(_give_up(f"node {node} has no room for the copy: {shortage}"))
+            return self._decide(_give_up(f"node {node} cannot make the copy: {shortage}"))
         return self._follow_task(self._repository) if self._verification.task_id else self._begin()
 
     def _has_passed(self, time: float) -> bool:

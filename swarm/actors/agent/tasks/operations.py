@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TypeAlias
 
 import trio
@@ -212,6 +213,12 @@ class TaskOperations:
         if self._ports.start_gate is not None:
             await self._ports.start_gate.admit(self._workload, is_starting=is_starting)
 
+    def _guard_disk(self) -> AbstractAsyncContextManager[None]:
+        """Return a context that fails a verification's task before it fills the disk that production writes to."""
+        gate = self._ports.start_gate
+        is_guarded = self._workload.verification is not None
+        return gate.guard_disk_reserve() if gate is not None and is_guarded else nullcontext()
+
     async def _perform_operation(
         self, controller: Controller, operation: TaskOperation, last_error: str
     ) -> OperationOutcome:
@@ -228,10 +235,12 @@ class TaskOperations:
                 if self._session is not None and not self._session.is_detached:
                     await self._attach_client(controller, self._session)
                 if self._workload.verification is not None:
-                    return await start_and_observe(controller, self._workload.verification.command)
+                    async with self._guard_disk():
+                        return await start_and_observe(controller, self._workload.verification.command)
                 return await controller.start()
             case TaskOperation.WAIT:
-                exit = await controller.wait()
+                async with self._guard_disk():
+                    exit = await controller.wait()
                 if self._session is not None:
                     self._session.exit_detail = exit.detail
                 return exit

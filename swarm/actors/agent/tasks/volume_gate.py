@@ -4,6 +4,7 @@ implements it.
 
 from __future__ import annotations
 
+from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 from swarm.executors.base import TemporaryError, Workload
@@ -24,4 +25,8 @@ class StartGate(Protocol):
         """Check that the task may start with the data currently in its local volumes, and raise `NotAdmitted` if not.
         The check always passes for a task that has no local volumes or is already running.
         """
+        ...
+
+    def guard_disk_reserve(self) -> AbstractAsyncContextManager[None]:
+        """Return a context that cancels its block, and raises `ExecutorError`, once the volumes' disk is about to fill up."""
         ...
