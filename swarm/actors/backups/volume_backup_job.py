@@ -11,12 +11,14 @@ from functools import partial
 from pathlib import Path
 
 import trio
+from attrs import evolve
 
 from swarm.actors.backups.job_tools import JobTools, TransferFailed
 from swarm.actors.volumes.node_directories import NodeDirectories
 from swarm.actors.volumes.node_space import NoRoom
 from swarm.actors.volumes.unused_volumes import VolumeNotIdle
 from swarm.model.ids import Instant
+from swarm.plan.backups.writers import IN_PLACE_TAG
 from swarm.ports.backups.restic import OnBytes, ResticError
 from swarm.ports.volumes.storage import VolumeError
 from swarm.runtime.scope import run_shielded
@@ -65,18 +67,20 @@ async def _take_snapshot(job: BackupJob, tools: JobTools) -> SnapshotHeld | Fail
 async def _back_up_in_place(job: BackupJob, tools: JobTools, directories: NodeDirectories) -> BackupJobResult:
     """Upload the volumes' own files. restic needs a common parent for them, so it reads them through hard links."""
     generations = dict.fromkeys(job.volumes) | dict(zip(job.volumes, job.generations, strict=False))
-    result = BackupJobResult()
+    job, result = evolve(job, tags={**job.tags, IN_PLACE_TAG: "1"}), BackupJobResult()
     try:
         async with directories.unused_volumes.read(generations) as reader:
-            result = await _upload(job, tools, await tools.call_transfer(transfer.LinkUnusedVolumes(job.volumes)))
+            try:
+                result = await _upload(job, tools, await tools.call_transfer(transfer.LinkUnusedVolumes(job.volumes)))
+            finally:
+                # Tasks wait until then, because some programs, such as Postfix, reject files with a second link.
+                await run_shielded(partial(tools.ask_transfer, transfer.UnlinkReplicas(job.volumes, "")))
             await reader.check_unchanged()
     except (VolumeNotIdle, VolumeError):
-        if result.snapshot:  # it has all of its entries, so the next sync would take it for a good backup
+        if result.snapshot:  # it has all of its entries, so plain restic would take it for a good backup
             with suppress(ResticError):
                 await tools.restic.forget(job.access, [result.snapshot])
         raise
-    finally:
-        await run_shielded(partial(tools.ask_transfer, transfer.UnlinkReplicas(job.volumes, "")))
     return result
 
 

@@ -86,6 +86,8 @@ class BackupRepository:
     verifications: VerificationHistory = field(default=VerificationHistory(), metadata=since(Feature.VERIFICATION))
     password_revision: int = field(default=0, metadata=since(Feature.BACKUP_PASSWORDS))
     """The `BackupTarget.password_revision` that the repository's keys match."""
+    unconfirmed: tuple[str, ...] = field(default=(), metadata=since(Feature.BACKUP_ORIGINS))
+    """The snapshots that failed in-place backups have left. They look complete but may be torn, so they are not listed."""
 
     @property
     def id(self) -> str:

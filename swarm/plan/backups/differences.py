@@ -17,7 +17,7 @@ from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Updat
 from swarm.model.ids import NEVER, Instant
 from swarm.model.store.view import StoreView
 from swarm.model.text.quantities import pluralize
-from swarm.plan.backups.writers import record_origin, records_origins, shows_other_writer
+from swarm.plan.backups.writers import IN_PLACE_TAG, UPLOAD_TAG, record_origin, records_origins, shows_other_writer
 
 VANISHED_REPORT_S = 7 * 86400.0
 """Seconds for which vanished backups are reported, unless an operator dismisses the report earlier."""
@@ -47,6 +47,9 @@ def apply_differences(
     changes: list[Change] = [Delete(Kind.BACKUP, f"{repository.id}@{it}") for it in sorted(result.missing)]
     if target is None or not records_origins(view):
         return repository, (*changes, *[Create(it) for it in _list_unknown(view, result) if not it.is_damaged])
+    unconfirmed = {it.snapshot for it in result.added if _is_unconfirmed(view, repository, it, result)}
+    unconfirmed.update(repository.unconfirmed if result.is_partial else ())
+    repository = evolve(repository, unconfirmed=tuple(sorted(unconfirmed)))
     added = _list_origins(view, target, repository, result)
     changes += [*map(Create, added), *_record_other_writer(view, target, added)]
     if not target.is_read_only:
@@ -89,10 +92,19 @@ def _list_unknown(view: StoreView, result: SyncResult) -> list[Backup]:
     return [*{it.id: it for it in result.added if view.backups.get(Kind.BACKUP, it.id) is None}.values()]
 
 
+def _is_unconfirmed(view: StoreView, repository: BackupRepository, backup: Backup, result: SyncResult) -> bool:
+    """Return whether the snapshot is of an in-place backup that has not reported it as its result."""
+    tags = result.tags.get(backup.snapshot, {})
+    operation = view.backups.get_operation(tags.get(UPLOAD_TAG, "")) if IN_PLACE_TAG in tags else None
+    return backup.snapshot in repository.unconfirmed or (
+        operation is not None and operation.snapshot != backup.snapshot
+    )
+
+
 def _list_origins(
     view: StoreView, target: BackupTarget, repository: BackupRepository, result: SyncResult
 ) -> list[Backup]:
-    unknown = _list_unknown(view, result)
+    unknown = [it for it in _list_unknown(view, result) if it.is_damaged or it.snapshot not in repository.unconfirmed]
     return [record_origin(view, target, repository, it, result.tags.get(it.snapshot, {})) for it in unknown]
 
 

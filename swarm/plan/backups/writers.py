@@ -33,6 +33,8 @@ WRITER_TAG = "writer"
 UPLOAD_TAG = "upload"
 LINEAGE_TAG = "lineage"
 """The snapshot tag that holds `Backup.lineages`, separated by spaces."""
+IN_PLACE_TAG = "in-place"
+"""The tag of a snapshot that was read from the volumes' own files. Only its node can tell that they stayed unchanged."""
 WRITERS_MAX = 16
 """The number of writer IDs that a cluster remembers, besides its first."""
 UPLOADS_MAX = 32

@@ -291,14 +291,15 @@ class DiskVolumeStorage:
         return self._get_path(volume, name).stat().st_ctime_ns
 
     def measure(self, volume: str, name: str) -> DirectoryMeasurement:
-        size_bytes, written_at, linked = 0, 0.0, set[int]()
+        size_bytes, written_at, stamp, linked = 0, 0.0, 0, set[int]()
         for _, info in scan(self._get_path(volume, name)):
             written_at = max(written_at, info.st_mtime)
+            stamp += hash((info.st_ino, info.st_size, info.st_mtime_ns))
             if stat.S_ISREG(info.st_mode) and info.st_ino not in linked:
                 size_bytes += info.st_size
                 if info.st_nlink > 1:
                     linked.add(info.st_ino)
-        return DirectoryMeasurement(size_bytes, Instant(written_at))
+        return DirectoryMeasurement(size_bytes, Instant(written_at), stamp)
 
 
 def _find_existing(directory: Path) -> Path:

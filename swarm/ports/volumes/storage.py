@@ -85,6 +85,8 @@ class DirectoryMeasurement:
 
     size_bytes: int = 0
     written_at: Instant = NEVER
+    stamp: int = 0
+    """A checksum of all inode numbers, sizes and modification times. A file from the future masks writes in `written_at`."""
 
 
 class Claim(Protocol):

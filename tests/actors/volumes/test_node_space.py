@@ -161,6 +161,7 @@ async def test_unused_volume_is_backed_up_in_place_unless_something_writes(node:
     node.leave_free(10)
     assert "swarm svc scale SERVICE=0" in (await node.back_up()).error
     node.consumers, back_up = [], node.restic.back_up
+    os.utime(node.log, (4e9, 4e9))  # a time in the future must not hide the newer writes
 
     async def interfere(*arguments: Any, **options: Any) -> Any:
         if writer == "task":
@@ -178,6 +179,23 @@ async def test_unused_volume_is_backed_up_in_place_unless_something_writes(node:
     assert not node.list_snapshots() and not node.directories.unused_volumes.interrupt(VOLUMES)
     if not writer:
         assert await node.restic.read_file(node.target, result.snapshot, "log/wal") == b"1"
+
+
+@pytest.mark.needs("restic")
+async def test_in_place_backup_is_tagged_and_unlinks_the_files_before_a_task_may_start(node: Node) -> None:
+    node.leave_free(10)
+    node.consumers, ask, was_held_back = [], node.ask, []
+
+    async def observe(request: Any) -> Any:
+        if isinstance(request, api.UnlinkReplicas):
+            was_held_back.append(bool(cast("Any", node.directories.unused_volumes)._readers))
+        return await ask(request)
+
+    transfers = cast("Any", SimpleNamespace(ask_transfer=observe))
+    node.tools = JobTools("w1", SystemClock(), cast("Any", None), transfers, node.directories, lambda: node.restic)
+    assert not (await node.back_up()).error
+    (snapshot,) = await node.restic.list_snapshots(node.target)
+    assert was_held_back == [True] and (node.data / "table").stat().st_nlink == 1 and "in-place" in snapshot.tags
 
 
 async def test_idle_snapshot_counts_as_room_and_gives_way_without_a_leader(node: Node) -> None:
