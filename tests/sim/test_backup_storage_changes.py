@@ -172,6 +172,8 @@ def test_backup_after_damage_can_be_restored_and_the_damaged_ones_wait_for_the_o
         later = [await back_up(world), await back_up(world)]
         assert all(map(stored.has_data, later)) and set(stored.snapshots) == {good, bad, *later}
         assert list_problems(world) == {"damaged", "check-failed"}
+        healths = assess_all_backups(world.checkers.store, read_clock(world))
+        assert "swarm backup-target check offsite" in {it.remedy for health in healths for it in health.problems}
 
         await ask(world, StartTargetOperations("offsite", OperationKind.FORGET, selects_damaged=True))
         await settle(world)

@@ -8,6 +8,7 @@ disagree.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from shlex import quote
 
 from attrs import evolve
 
@@ -171,7 +172,8 @@ def _find_failures(
         yield BackupProblem(BackupProblemKind.OVERDUE, text, health.overdue_at)
     if failure := repository.check_failure:
         text = f"{subject}: the check of the backups failed; {failure.error}"
-        yield BackupProblem(BackupProblemKind.CHECK_FAILED, text, failure.at)
+        remedy = f"swarm backup-target check {quote(health.target)}"
+        yield BackupProblem(BackupProblemKind.CHECK_FAILED, text, failure.at, remedy)
     if failure := repository.maintenance_failure:
         text = f"{subject}: old backups cannot be listed or deleted; {failure.error}"
         yield BackupProblem(BackupProblemKind.MAINTENANCE_FAILED, text, failure.at)
