@@ -24,7 +24,7 @@ PYTHONS ?= $(shell for minor in 11 12 13 14 15; do if python3.$$minor -c '' 2>/d
 # Each daemon that a test starts would compile the whole package without bytecode, half a second of a processor.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: .coverage.logic .coverage.transport demo test test-all quick slow pythons check format lint types layers unit fuzz simulate plants chaos disks machines journey releases coverage bench bench-report package install-check clean
+.PHONY: .coverage.logic .coverage.transport demo test test-all quick slow pythons check format lint types layers unit fuzz simulate plants chaos disks machines journey releases backups coverage bench bench-report package install-check clean
 
 demo: $(RUNS)
 	$(BIN)/python -m swarm.commands.local.demo
@@ -101,6 +101,10 @@ journey: $(STAMP)
 # Fifty good and bad releases of two sites on three lab machines, under requests. Needs root, debootstrap and curl.
 releases: $(STAMP)
 	$(BIN)/python -m tests.releases
+
+# Mistakes with backups on two lab machines, with PostgreSQL and restic. Needs root, debootstrap and restic.
+backups: $(STAMP)
+	$(BIN)/python -m tests.careless 1 --seeds 4 --jobs 2 --story backups
 
 # Line and branch coverage of the decision logic and the transport, per package, from their tests and a few simulated clusters.
 coverage: $(STAMP)

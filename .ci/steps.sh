@@ -118,6 +118,7 @@ step_stories() {
     simulate 50 --story volumes --nodes 1,3 --minutes 1 || status=1
     simulate 300 --story careless || status=1
     simulate 50 --story releases || status=1
+    simulate 50 --story backups || status=1
     return "$status"
 }
 
@@ -155,10 +156,14 @@ step_journey() {
 
 # The careless operator, on more simulated seeds than `stories` runs, and with real databases.
 step_careless() {
+    local status=0
     install_project
-    run .venv/bin/python -m tests.sim "$seed" --seeds 2000 --jobs 2 --story careless
+    run .venv/bin/python -m tests.sim "$seed" --seeds 2000 --jobs 2 --story careless || status=1
+    run .venv/bin/python -m tests.sim "$((seed + 50))" --seeds 70 --jobs 2 --story backups || status=1
+    return "$status"
 }
 step_careless_lab() { run_in_lab .venv/bin/python -m tests.careless "$seed" --seeds 20 --jobs 4; }
+step_backups_lab() { run_in_lab .venv/bin/python -m tests.careless "$seed" --seeds 2 --jobs 2 --story backups; }
 
 # Good, empty and truncated backups of a real PostgreSQL server, with both restic versions and an S3 server.
 step_verify_lab() { run_in_lab .venv/bin/python -m tests.verification; }

@@ -15,7 +15,8 @@ from tests.careless.backup_site import VOLUME, Cluster, Site
 from tests.careless.sequence import RECOVERY_S, Output
 
 PATIENCE = f"--timeout={RECOVERY_S}s"
-HEALTHY_AGE_S_MAX = 2 * 86400
+DAY_S = 86400
+HEALTHY_AGE_S_MAX = 2 * DAY_S
 """The age beyond which a nightly backup cannot be called healthy."""
 
 
@@ -74,24 +75,25 @@ class BackupAuditor:
         self._log(f"# {report}")
         return report
 
-    def list_backups(self, cluster: Cluster) -> dict[str, float]:
-        """Return the time of each backup that `swarm volume backups` does not list as damaged, newest first."""
+    def list_backups(self, cluster: Cluster, *, is_damaged: bool = False) -> dict[str, float]:
+        """Return the time of each backup that `swarm volume backups` lists as intact, or else as damaged."""
         views = self._query(cluster, "volume", "backups", VOLUME)
         self.times |= {view["backup"]["snapshot"]: view["backup"]["at"] for view in views}
-        return {
-            view["backup"]["snapshot"]: view["backup"]["at"] for view in views if "damaged" not in view.get("note", "")
-        }
+        ids = [view["backup"]["snapshot"] for view in views if ("damaged" in view["note"]) == is_damaged]
+        return {id: self.times[id] for id in ids}
 
     def audit(self, cluster: Cluster, report: Report) -> None:
         """Restore what the cluster lists as healthy."""
         self.check_bucket()
+        if not self._ledger.was_damaged and (damaged := self.list_backups(cluster, is_damaged=True)):
+            self._ledger.fail(f"false alarm: {cluster.name} lists intact backups as damaged: {', '.join(damaged)}")
         if not self._ledger.is_informed(cluster.name) or not report.is_healthy:
             return
         newest, backups = self._ledger.find_newest(cluster.name), self.list_backups(cluster)
         if newest in backups:
             self._restore_copy(cluster, newest, backups[newest])
         if (age_s := self._site.read_clock() - max(backups.values(), default=0.0)) > HEALTHY_AGE_S_MAX:
-            self._ledger.fail(f"stale: {cluster.name} shows a backup as healthy that is {age_s / 86400:.0f} days old")
+            self._ledger.fail(f"stale: {cluster.name} shows a backup as healthy that is {age_s / DAY_S:.0f} days old")
         for id, at in backups.items():
             if id not in self._proven:
                 self.prove(cluster, id, at)
@@ -103,11 +105,16 @@ class BackupAuditor:
     def _restore_copy(self, cluster: Cluster, id: str, at: float, *flags: str) -> None:
         copy = f"copy{next(self._copy_numbers)}"
         output = self.run(cluster, "volume", "restore", VOLUME, *flags, "--as", copy, PATIENCE)
+        if output.code and not flags and f"`--backup {id}`" in output.text:
+            output = self.run(cluster, "volume", "restore", VOLUME, "--backup", id, "--as", copy, PATIENCE)
         self.check_bucket()
         if output.code and id in self._site.list_deleters():
             return  # it has expired since it was listed, and `check_bucket` has judged that
         occasion = f"`swarm volume restore {shlex.join((VOLUME, *flags))}` on {cluster.name}"
-        self._ledger.check_restore(occasion, id, at, None if output.code else cluster.read_copy(copy))
+        rows = None if output.code else cluster.read_copy(copy)
+        self._ledger.check_restore(occasion, id, at, rows)
+        if rows is not None and not flags:
+            self._ledger.check_not_empty(cluster.name, at, rows)
         if id in output.text:
             self._proven.add(id)
         names = cluster.run_command(("volume", "ls", "--quiet")).text.split()

@@ -1,7 +1,8 @@
 """Checks the backups of one volume against the rows that its database has acknowledged, on any number of clusters.
 
     1. A backup that is listed as healthy restores, and holds the rows that were acknowledged before its time.
-    2. Without `--backup`, a restore returns the rows of the cluster's own newest backup.
+    2. Without `--backup`, a restore returns the rows of the cluster's own newest backup of its database, which is not
+       empty. It may instead refuse, and name that backup among those to choose from.
     3. A backup is deleted only by the cluster that made it, and only if that cluster has a later one of the same database.
 
 Damage to the bucket cannot be known before the cluster has looked. A cluster has had its chance once it has run
@@ -14,6 +15,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
+from math import inf
 
 from attrs import frozen
 
@@ -43,6 +45,7 @@ class BackupLedger:
         """Every snapshot that was ever seen."""
         self._timelines: defaultdict[str, list[tuple[float, Rows]]] = defaultdict(list)
         self._excused: set[str] = set()
+        self._condemned: set[str] = set()
         self._informed: set[str] | None = None
         """The clusters that have run a check since the latest damage, or None if there was no damage."""
 
@@ -51,7 +54,7 @@ class BackupLedger:
         """Record all rows that a cluster has acknowledged. Pass none while the operator replaces its database."""
         self._timelines[cluster].append((at, frozenset(rows)))
 
-    def find_rows(self, cluster: str, at: float) -> Rows:
+    def find_rows(self, cluster: str, at: float = inf) -> Rows:
         return next((rows for since, rows in reversed(self._timelines[cluster]) if since < at), Rows())
 
     def count_rows(self) -> int:
@@ -71,6 +74,10 @@ class BackupLedger:
         self._informed = set()
         self.snapshots = {id: snapshot for id, snapshot in self.snapshots.items() if id in remaining}
 
+    def condemn(self, ids: Iterable[str]) -> None:
+        """Allow the deletion of backups that are listed as damaged, because the operator is about to ask for it."""
+        self._condemned.update(ids)
+
     def record_check(self, cluster: str) -> None:
         if self._informed is not None:
             self._informed.add(cluster)
@@ -81,11 +88,12 @@ class BackupLedger:
 
     # --- rules -----------------------------------------------------------------------------------------------------
     def find_newest(self, cluster: str) -> str:
-        """Return the ID of the newest backup of the volume that the cluster has made and the bucket still has."""
+        """Return the ID of the cluster's own newest backup of its current database in the bucket, or an empty string."""
         own = [
             (snapshot.saved_at, id)
             for id, snapshot in self.snapshots.items()
             if snapshot.maker == cluster and snapshot.repository.startswith(VOLUME_REPOSITORIES)
+            if not self._is_other_database(cluster, snapshot.saved_at, inf)
         ]
         return max(own, default=(0.0, ""))[1]
 
@@ -97,11 +105,16 @@ class BackupLedger:
         elif missing := owed.difference(found):
             self.fail(f"lost rows: {occasion} lacks {len(missing)} of the {len(owed)} rows from before backup {id}")
 
+    def check_not_empty(self, cluster: str, at: float, found: Collection[str]) -> None:
+        """Check the newest backup of a healthy volume, for which a warning in the past is no excuse."""
+        if self.find_rows(cluster, at) and not found:
+            self.fail(f"empty: {cluster} shows a backup as healthy that has none of its rows")
+
     def check_bucket(self, snapshots: Mapping[str, Snapshot], deleters: Mapping[str, str]) -> None:
         """Compare the bucket with the last look. `deleters` has the cluster that deleted each missing snapshot."""
         self._known |= snapshots
         for id, gone in self.snapshots.items():
-            if id in snapshots:
+            if id in snapshots or id in self._condemned:
                 continue
             deleter, backup = deleters.get(id, "an unknown cluster"), f"backup {id} in {gone.repository}"
             if deleter != gone.maker:
@@ -113,9 +126,12 @@ class BackupLedger:
     def _is_successor(self, later: Snapshot, earlier: Snapshot) -> bool:
         if (later.maker, later.repository) != (earlier.maker, earlier.repository) or later.saved_at < earlier.saved_at:
             return False
-        before, after = (self.find_rows(snapshot.maker, snapshot.saved_at) for snapshot in (earlier, later))
-        is_other_database = before and after and before.isdisjoint(after)
-        return not (is_other_database and earlier.repository.startswith(VOLUME_REPOSITORIES))
+        is_of_volume = earlier.repository.startswith(VOLUME_REPOSITORIES)
+        return not (is_of_volume and self._is_other_database(earlier.maker, earlier.saved_at, later.saved_at))
+
+    def _is_other_database(self, cluster: str, earlier: float, later: float) -> bool:
+        before, after = (self.find_rows(cluster, at) - self._excused for at in (earlier, later))
+        return bool(before and after and before.isdisjoint(after))
 
     def fail(self, text: str) -> None:
         """Record a violation, unless it is already recorded."""

@@ -4,6 +4,7 @@ The operator backs up a database, then works and errs at random, from a script a
 After each step, the rules in `backup_ledger.py` are checked. In addition:
 
     - A backup that succeeds after a check restores, even if the cluster reports a problem.
+    - A backup that `swarm volume verify` passes restores.
     - A recovery from healthy backups returns the rows of the newest one.
     - A rehearsal and a read-only twin write nothing to the bucket.
     - A reinstalled cluster does not start an empty database without mentioning the old backups.
@@ -23,7 +24,7 @@ from typing import TypeVar
 
 from attrs import evolve
 
-from tests.careless.backup_audit import PATIENCE, BackupAuditor, Report
+from tests.careless.backup_audit import DAY_S, PATIENCE, BackupAuditor, Report
 from tests.careless.backup_ledger import VOLUME_REPOSITORIES, BackupLedger
 from tests.careless.backup_site import STACK, TARGET, VOLUME, WRONG_PATHS, BackupFile, Cluster, Damage, Site
 from tests.careless.databases import POSTGRES
@@ -31,19 +32,24 @@ from tests.careless.sequence import RECOVERY_S, Output
 
 T = TypeVar("T")
 
-CHORES = ("back-up", "check", "restore", "wait", "shorten", "lengthen", "add-job", "recover")
+CHORES = (
+    "back-up", "check", "restore", "wait", "shorten", "lengthen", "add-job", "change-password", "verify", "rehearse",
+    "recover",
+)  # fmt: skip
 """The steps that are no reason for an alarm."""
 MISTAKES = ("reinstall", "twin", "read-only-twin", "old-server", "damage", "read-only", "wrong-path")
 STEPS = (*CHORES, *MISTAKES)
 STEPS_RANGE = (2, 4)
-REMEDY_ROUNDS_MAX = 3
+REMEDY_ROUNDS_MAX = 5
 """How often the operator asks `swarm doctor` for a remedy. One remedy may uncover the next problem."""
 SETTLE_S = 4.0
 """Seconds that the clusters get for the work that follows a command, such as applying a retention rule."""
+LOCK_EXPIRY_S = 2400.0
+"""Seconds after which the restic locks of a lost machine are stale. No recovered cluster can delete a backup sooner."""
 SHORT_RULES, LONG_RULES = ("1", "2", "7d"), ("30d,12m", "10,30d")
 DEPLOY_FLAGS = ("-f", "-", "--resolve-image=never")
 DELETING_WORDS = frozenset({"rm", "prune", "forget", "--yes", "-y"})
-"""The words of the commands that the operator does not run, even if told to."""
+"""The words of the commands that the operator does not run even if told to, except to forget damaged or vanished backups."""
 
 
 def draw_steps(seed: str, kinds: Sequence[str] = STEPS) -> list[str]:
@@ -101,16 +107,18 @@ class BackupOperator:
 
     def _step_check(self) -> None:
         output = self._run("backup-target", "check", TARGET, PATIENCE)
-        self._ledger.record_check(self._production.name)
+        if "is read-only" not in output.text:
+            self._ledger.record_check(self._production.name)
         self._expect_success(output, "the check")
 
     def _step_restore(self) -> None:
-        if backups := self._auditor.list_backups(self._production):
+        # A server at the wrong path would not show what the restore has put into the volume.
+        if not self._is_misplaced and (backups := self._auditor.list_backups(self._production)):
             self._restore(self._draw.choice(list(backups)))
 
     def _step_wait(self) -> None:
         self._write_row(self._production)
-        self._site.skip_days(self._draw.choice((1, 3, 8)))
+        self._site.skip_time(self._draw.choice((1, 3, 8)) * DAY_S)
 
     def _step_shorten(self) -> None:
         self._back_up(self._production)
@@ -126,24 +134,31 @@ class BackupOperator:
 
     def _step_change_password(self) -> None:
         password = f"password {self._draw.randrange(10**6)}"
-        output = self._run("backup-target", "password", TARGET, "--password=-", stdin=password)
+        output = self._run("backup-target", "update", TARGET, "--new-password=-", stdin=password)
         self._expect_success(output, "changing the password")
         if not output.code:
             self._password = password
+        if self._rival is not None:  # for the other cluster, this is like damage: it cannot know before it has looked
+            self._auditor.run(self._rival, "backup-target", "check", TARGET, PATIENCE)
 
     def _step_verify(self) -> None:
-        self._expect_success(self._run("volume", "verify", VOLUME, PATIENCE), "the verification")
+        output = self._run("volume", "verify", VOLUME, PATIENCE)
+        self._expect_success(output, "the verification")
+        for id, at in self._auditor.list_backups(self._production).items():
+            if not output.code and id in output.text and not self._is_misplaced:
+                self._auditor.prove(self._production, id, at)
 
     def _step_rehearse(self) -> None:
         twin = self._recover_twin("--rehearse")
         self._write_row(twin)
         self._auditor.run(twin, "volume", "backup", VOLUME, PATIENCE)
-        self._site.skip_days(1)
+        self._site.skip_time(DAY_S)
         self._check_nothing_written(twin)
         twin.destroy()
 
     def _step_recover(self) -> None:
         self._replace_production().destroy()
+        self._site.skip_time(LOCK_EXPIRY_S)
         self._back_up(self._production)
 
     # --- mistakes --------------------------------------------------------------------------------------------------
@@ -159,7 +174,7 @@ class BackupOperator:
             self._run("stack", "deploy", STACK, *DEPLOY_FLAGS, PATIENCE, stdin=evolve(self._file, keep="").render())
         if (refusal := self._add_target()).code:
             self._add_target("--read-only")
-            self._follow(it for it in re.findall(r"`(swarm [^`]*)`", refusal.text) if "backup-target update" in it)
+            self._insist(refusal)
         output = self._deploy("--timeout=15s")
         if had_rows and not is_backup_late and "swarm volume restore" not in output.text:
             self._fail("left behind: a reinstalled cluster deploys the database, and does not mention the backups")
@@ -218,7 +233,7 @@ class BackupOperator:
         self._has_erred = True
         self._run("backup-target", "update", TARGET, "--read-only")
         self._write_row(self._production)
-        self._site.skip_days(3)
+        self._site.skip_time(3 * DAY_S)
 
     def _step_wrong_path(self) -> None:
         self._has_erred = True
@@ -244,21 +259,33 @@ class BackupOperator:
         self._remove_rival()
         if self._is_misplaced:
             self._mount_at(POSTGRES.directory)
-        if not self._ledger.is_informed(self._production.name):
-            self._step_check()
+            self._audit()
         for _ in range(REMEDY_ROUNDS_MAX):
+            if not self._ledger.is_informed(self._production.name):
+                self._step_check()
             output = self._back_up(self._production)
             report = self._audit()
-            if not output.code and report.is_healthy and not report.complaints:
+            is_informed = self._ledger.is_informed(self._production.name)
+            if is_informed and not output.code and report.is_healthy and not report.complaints:
                 self._has_erred = False
                 return
+            if any("locked" in text for text in (*report.complaints, output.text)):
+                self._site.skip_time(LOCK_EXPIRY_S)
             self._follow(report.remedies)
         self._fail(f"no way back: after the remedies, {'; '.join(report.complaints) or output.text}")
 
     def _follow(self, lines: Iterable[str]) -> None:
-        for words in (shlex.split(line, comments=True) for line in lines):
-            if words[:1] == ["swarm"] and DELETING_WORDS.isdisjoint(words):
-                self._run(*words[1:])
+        for program, *words in filter(None, (shlex.split(line, comments=True) for line in lines)):
+            if "--damaged" in words or "--vanished" in words:
+                self._ledger.condemn(self._auditor.list_backups(self._production, is_damaged=True))
+                self._run(*words, "--yes")
+            elif program == "swarm" and DELETING_WORDS.isdisjoint(words):
+                self._insist(self._run(*words))
+
+    def _insist(self, output: Output) -> None:
+        """If a command was refused because of another cluster, take over the target as its hint says."""
+        for line in re.findall(r"`swarm (backup-target update [^`]*--force)`", output.text) if output.code else ():
+            self._run(*line.split())
 
     # --- checks ----------------------------------------------------------------------------------------------------
     def _audit(self) -> Report:
@@ -330,9 +357,9 @@ class BackupOperator:
 
     def _recover_from(self, source: Cluster, *flags: str) -> Cluster:
         cluster, newest = self._add_cluster(), self._ledger.find_newest(source.name)
-        self._log(f"{cluster.name}$ swarm recover {shlex.join((self._site.url, *flags))}")
-        output = cluster.recover(flags, self._password)
-        self._log(f"{output.text}[exit code {output.code}]")
+        output = self._recover(cluster, *flags)
+        if output.code and (times := re.findall(r"`--at (\S+)`", output.text)):
+            output = self._recover(cluster, *flags, f"--at={max(times)}")  # two clusters have used the bucket
         rows = None if output.code else self._retry(cluster.read_rows)
         self._auditor.check_bucket()
         self._ledger.check_restore(f"the recovery as {cluster.name}", newest, self._auditor.times[newest], rows)
@@ -340,12 +367,23 @@ class BackupOperator:
         self._adopt_database(cluster)
         return cluster
 
+    def _recover(self, cluster: Cluster, *flags: str) -> Output:
+        self._log(f"{cluster.name}$ swarm recover {shlex.join((self._site.url, *flags))}")
+        output = cluster.recover(flags, self._password)
+        self._log(f"{output.text}[exit code {output.code}]")
+        return output
+
     def _compete_with(self, rival: Cluster) -> None:
         """Let two clusters back up in turn, with a rule that makes each delete backups."""
         self._rival, self._has_erred = rival, True
-        self._set_retention(self._draw.choice(SHORT_RULES))
+        if self._draw.random() < 0.5:
+            self._auditor.run(rival, "volume", "update", VOLUME, "--keep", self._draw.choice(SHORT_RULES))
+        else:
+            self._set_retention(self._draw.choice(SHORT_RULES))
         for cluster in self._draw.choice(((rival, rival), (rival, self._production), (self._production, rival))):
             self._back_up(cluster)
+        if self._draw.random() < 0.6:
+            self._site.skip_time(LOCK_EXPIRY_S)
         for cluster in self._draw.sample((rival, self._production), self._draw.randint(1, 2)):
             self._auditor.run(cluster, "backup-target", "scan", TARGET, PATIENCE)
 
@@ -357,12 +395,15 @@ class BackupOperator:
             self._site.sleep(0.5)
         return None
 
-    def _adopt_database(self, cluster: Cluster) -> None:
-        """Record the rows of a database that has just been created or replaced, and give it one more."""
+    def _adopt_database(self, cluster: Cluster, hidden_rows: Iterable[str] = ()) -> None:
+        """Record the rows of a database that has just been created or replaced, and give it one more.
+
+        `hidden_rows` are still in the volume, although the server no longer sees them.
+        """
         if (rows := self._retry(cluster.read_rows)) is None:
             self._auditor.run(cluster, "svc", "why", f"{STACK}_db")
             self._fail(f"the database on {cluster.name} does not respond after {RECOVERY_S} s")
-        self._ledger.record_rows(cluster.name, rows, self._site.read_clock())
+        self._ledger.record_rows(cluster.name, {*rows, *hidden_rows}, self._site.read_clock())
         if cluster is self._production and self._is_misplaced:
             self._stray_rows += rows
         self._write_row(cluster)
@@ -371,19 +412,19 @@ class BackupOperator:
         if (row := self._retry(cluster.write_row)) is None:
             self._fail(f"the database on {cluster.name} accepts no writes")
         now = self._site.read_clock()
-        self._ledger.record_rows(cluster.name, {*self._ledger.find_rows(cluster.name, float("inf")), row}, now)
+        self._ledger.record_rows(cluster.name, {*self._ledger.find_rows(cluster.name), row}, now)
         if cluster is self._production and self._is_misplaced:
             self._stray_rows.append(row)
 
     @contextmanager
-    def _replace_database(self) -> Iterator[None]:
+    def _replace_database(self, hidden_rows: Iterable[str] = ()) -> Iterator[None]:
         self._ledger.record_rows(self._production.name, (), self._site.read_clock())
         yield
-        self._adopt_database(self._production)
+        self._adopt_database(self._production, hidden_rows)
 
     def _mount_at(self, path: str) -> None:
-        with self._replace_database():
-            self._file = evolve(self._file, path=path)
+        self._file = evolve(self._file, path=path)
+        with self._replace_database(self._ledger.find_rows(self._production.name) if self._is_misplaced else ()):
             self._deploy()
 
     def _restore(self, id: str) -> None:

@@ -109,5 +109,5 @@ class Site(Protocol):
 
     def sleep(self, seconds: float) -> None: ...
 
-    def skip_days(self, days: int) -> None:
+    def skip_time(self, seconds: float) -> None:
         """Advance all clocks, if that is possible, and let the clusters catch up on their schedules."""

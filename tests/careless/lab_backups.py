@@ -15,6 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from random import Random
 
+from swarm.testing.daemons import wait_until
 from tests import warm
 from tests.careless.backup_ledger import Snapshot
 from tests.careless.backup_site import SERVICE, Damage
@@ -124,7 +125,7 @@ class LabSite:
     def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
 
-    def skip_days(self, days: int) -> None:
+    def skip_time(self, seconds: float) -> None:
         """Do nothing, because the machines share the host's clock."""
 
 
@@ -167,6 +168,8 @@ class LabCluster:
         return rows
 
     def power_off(self) -> None:
+        """Cut the power while no restic runs, because its lock would block the repository for half an hour."""
+        wait_until(lambda: self.node.attempt("pgrep", "restic").returncode != 0, "restic has ended", RECOVERY_S)
         self._lab.power_off(self.node)
 
     def power_on(self) -> None:

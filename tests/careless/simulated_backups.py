@@ -17,11 +17,13 @@ import trio
 from attrs import frozen
 
 from swarm.actors.backups.cluster_backup import read_cluster_backup
+from swarm.commands.diagnostics.events import parse_instant
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, RepositoryAccess, TargetConnection
+from swarm.model.ids import NEVER
 from swarm.model.states import Role
 from swarm.plan.backups.lost_cluster import RecoveryOptions
 from swarm.testing.doubles.restic import WRITING_METHODS, MemoryRestic, ResticCall, ResticHost, StoredSnapshot
-from swarm.testing.sim.machine import SECONDS_PER_DAY, SimClock
+from swarm.testing.sim.machine import SimClock
 from swarm.testing.world import ClusterBackup, World
 from tests.careless.backup_ledger import BackupLedger, Snapshot
 from tests.careless.backup_sequence import STEPS, BackupOperator, draw_steps
@@ -115,10 +117,13 @@ class SimulatedSite:
     def sleep(self, seconds: float) -> None:
         self._shell.call(trio.sleep, seconds)
 
-    def skip_days(self, days: int) -> None:
-        self._clock.skew_s += days * SECONDS_PER_DAY
+    def skip_time(self, seconds: float) -> None:
+        self._clock.skew_s += seconds
         for cluster in self.clusters:
             cluster.set_clocks()
+        for call in self._storage.calls:  # restic's locks age by the wall clock
+            if call.ended_at is not None:
+                call.ended_at -= seconds
         self.sleep(CATCH_UP_S)
 
 
@@ -176,14 +181,21 @@ class SimulatedCluster:
         self._add_hosts(has_worker=Random(f"worker {self._world.seed}").random() < 1 / 3)
         await self._start(self._world.nodes)
 
-    async def _recover(self, flags: Iterable[str], password: str) -> Output:
+    async def _recover(self, flags: Sequence[str], password: str) -> Output:
         restic = MemoryRestic(self.name, ResticHost(self._world.backup_storage))
         connection = TargetConnection(URL)
-        stored = await read_cluster_backup(restic, RepositoryAccess(connection, CLUSTER_REPOSITORY, password))
+        at = next((flag.removeprefix("--at=") for flag in flags if flag.startswith("--at=")), None)
+        until = parse_instant("--at", at, self._clock.now()) or NEVER
+        stored = await read_cluster_backup(restic, RepositoryAccess(connection, CLUSTER_REPOSITORY, password), until)
         if stored is None:
             return Output(1, "the bucket has no backup of a cluster\n")
+        if stored.doubt:
+            return Output(1, f"error: {stored.doubt}\nhint: {stored.doubt_hint}\n")
         self._add_hosts(has_worker=False)
-        options = RecoveryOptions(stored.target, connection, is_read_only="--read-only" in flags)
+        is_read_only, is_rehearsal = "--read-only" in flags, "--rehearse" in flags
+        options = RecoveryOptions(
+            stored.target, connection, until, is_read_only, is_rehearsal=is_rehearsal, password=password
+        )
         await self._world.restore(self.name, ClusterBackup(stored.body, stored.header.index), options)
         await self._start(self._world.nodes)
         return Output(0, "")

@@ -116,6 +116,7 @@ class SimulatedDatabase(SimVolumes):
         if tree.database is None:
             tree.database = DirectoryContent.POSTGRESQL
             disk.append(tree, INITIAL_FILES)
+        disk.touch(tree)
         if workload.spec.name == SERVICE and workload.one_off is None:
             self._servers.append((task, disk, tree))
 

@@ -4,6 +4,7 @@ import pytest
 
 from swarm.testing.world import run_world
 from tests.careless.simulated import CarelessStory
+from tests.careless.simulated_backups import BackupsStory
 from tests.careless.simulated_site import ReleasesStory
 from tests.careless.site_file import Behavior
 from tests.careless.stack_file import Storage
@@ -45,3 +46,18 @@ def test_releases_of_every_kind_in_a_row_lose_no_request():
     result = run_world("1", ReleasesStory(releases=16))
     assert result.violations == []
     assert set(result.faults) == set(Behavior)
+
+
+BACKUP_STEPS = {
+    "twin": ("1", "twin"),
+    "reinstall": ("3", "reinstall"),
+    "backup after a lost pack": ("1", "damage"),
+    "recovery with a job's unused volume": ("1", "add-job", "recover"),
+    "rehearsal with a changed password": ("1", "change-password", "rehearse"),
+}
+
+
+@pytest.mark.parametrize("case", BACKUP_STEPS.values(), ids=BACKUP_STEPS)
+def test_healthy_backups_restore(case):
+    seed, *steps = case
+    assert run_world(seed, BackupsStory(steps=steps)).violations == []

@@ -19,6 +19,7 @@ STORIES = {
     "all-features": "1 --nodes 3,1 --minutes 0.5 --brief --features all",
     "volumes": "1 --seeds 2 --nodes 1,3 --minutes 1 --story volumes --features volume-backups",
     "careless": "1 --seeds 2 --story careless",
+    "backups": "1 --story backups",
 }
 DISTURBED_TRACE = """
 from swarm.testing.sim import deterministic

@@ -18,11 +18,13 @@ from typing import Any
 import trio
 from attrs import evolve
 
+from tests.careless.simulated_backups import BackupsStory
 from tests.careless.simulated_site import ReleasesStory
 from tests.sim.elections import elect_with_stale_follower, elections, kill_leader_after_commit, read_from_deposed_leader
 from tests.sim.intruder import admits_anybody, believes_whoever_forwards, intruder
 from tests.sim.plants import (
     backups,
+    careless_backups,
     copies,
     drivers,
     exec_processes,
@@ -75,7 +77,7 @@ PLANTS: dict[str, Callable[[], list[Patch]]] = {
         *rebalancing.PLANTS, *images.PLANTS, *ingress.PLANTS,
         *volume_plants.PLANTS, *copies.PLANTS, *backups.PLANTS, *sidecars.PLANTS, *drivers.PLANTS,
         *workloads.ORDER_PLANTS, *workloads.SCHEDULE_PLANTS, *exec_processes.PLANTS, *writers.PLANTS,
-        *releases.PLANTS,
+        *releases.PLANTS, *careless_backups.PLANTS,
     )
 }  # fmt: skip
 
@@ -122,6 +124,7 @@ STORIES = {
     **dict.fromkeys((it.__name__.replace("_", "-") for it in writers.PLANTS), writers.start_two_servers),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in releases.PLANTS), ReleasesStory()),
     "new-version-skips-its-trial": ReleasesStory(releases=16),  # ships every kind of version
+    **{bug.__name__.replace("_", "-"): BackupsStory(steps=steps) for bug, steps in careless_backups.PLANTS.items()},
     "any-controller-will-do": drivers.one_node_local_disk,
     **dict.fromkeys((it.__name__.replace("_", "-") for it in exec_processes.PLANTS), exec_processes.exec_in_each_slot),
     "job-runs-all-at-once": placement.fail_job_task,
