@@ -61,6 +61,8 @@ class TreeScan:
         self._stack = DirectoryStack(root)
         self._name = "."
         self._opened: TreeEntry | None = None
+        self._has_vanished = False
+        """Whether `open_entry` has not found the current entry. If a directory returned, its contents would lack a parent."""
 
     def __iter__(self) -> Iterator[tuple[str, os.stat_result]]:
         stack = self._stack
@@ -77,7 +79,7 @@ class TreeScan:
                     info = os.lstat(name, dir_fd=directory)
                 except FileNotFoundError:
                     continue
-                self._name, self._opened = prefix + name, None
+                self._name, self._opened, self._has_vanished = prefix + name, None, False
                 yield self._name, info
                 opened = self.open_entry() if stat.S_ISDIR(info.st_mode) else self._opened
                 if opened is None:
@@ -93,10 +95,11 @@ class TreeScan:
 
     def open_entry(self) -> TreeEntry | None:
         """Open what now has the name that was listed last, which may be of another type. Return None if it has vanished."""
-        if self._opened is None:
+        if self._opened is None and not self._has_vanished:
             try:
                 self._stack.enter(self._name.rpartition("/")[2], os.O_PATH | os.O_NOFOLLOW)
             except FileNotFoundError:
+                self._has_vanished = True
                 return None
             descriptor = self._stack.descriptor
             self._opened = TreeEntry(self._name, os.fstat(descriptor), descriptor)

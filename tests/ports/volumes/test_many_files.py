@@ -312,3 +312,26 @@ def test_long_pause_is_blamed_on_what_took_the_time(
         capture_snapshots([sender], sender.root.parent, 10.0)
     assert isinstance(raised.value, TooManyFiles) != is_changed
     assert ("XFS" in str(raised.value), "12 files" in str(raised.value)) == (is_changed, not is_changed)
+
+
+def test_directory_that_vanishes_and_returns_is_left_to_the_next_pass(
+    pair: Pair, flushes: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sender, receiver = pair
+    create_files(sender.root, 1)
+    folder, aside, open_entry = sender.root / "0", sender.root.parent / "aside", tree_files.TreeScan.open_entry
+    calls = count()
+
+    def open_while_renamed(tree: tree_files.TreeScan) -> tree_files.TreeEntry | None:
+        if next(calls) != 1:  # the root comes first
+            return open_entry(tree)
+        folder.rename(aside)
+        entry = open_entry(tree)
+        aside.rename(folder)
+        return entry
+
+    monkeypatch.setattr(tree_files.TreeScan, "open_entry", open_while_renamed)
+    copy(*pair)
+    assert not list(receiver.root.iterdir())
+    copy(*pair)
+    assert (receiver.root / "0/file-0").read_text() == "0"
