@@ -56,7 +56,7 @@ def describe_finished_change(view: BackupTargetView) -> list[str]:
     """Return the notes that say what a change of password has covered."""
     count = pluralize(sum(entry.backup_count for entry in view.repositories), "backup")
     return [
-        f"the {count} that `swarm backup-target inspect {view.name}` lists now need the new password",
+        f"the new password now opens the {count} that `swarm backup-target inspect {view.name}` lists",
         f"note: any other repository in {view.url} keeps the old password until the cluster scans or uses it",
         "note: the data is not encrypted anew; if someone has had both the old password and the storage, use a new target",
     ]

@@ -124,7 +124,7 @@ def test_password_change_succeeds_only_when_no_repository_is_left(leader: Leader
     replies = evolve(TARGET, warnings=("restic is old",)), (OPERATION,), (OPERATION,), (), (TARGET,)
     code = leader.run("backup-target update offsite --new-password @password", *replies)
     assert leader.requests[0].new_password == "canary-password" and "warning: restic is old" in leader.err
-    assert (code == 0) == ("now need the new password" in leader.err) == (last is DONE)
+    assert (code == 0) == ("the new password now opens" in leader.err) == (last is DONE)
     assert ("the cluster continues the change" in leader.err) == (last is FAILED)
 
 
