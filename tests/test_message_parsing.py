@@ -22,6 +22,7 @@ from swarm.plan.requests.lookup import find_service
 from tests.conftest import Golden
 
 FOREIGN_TEXTS: dict[str, str] = {
+    "actors/backups/verification_job.py": "the operating system, as restic quotes it",
     "ca/key_files.py": "PEM files",
     "commands/cluster/ingress.py": "PEM files",
     "commands/compose/source/dialect.py": "the YAML parser",

@@ -36,6 +36,7 @@ from swarm.plan.published_ports.rules import (
 )
 from swarm.ports import wireguard
 from swarm.ports.network.links import build_inet_table
+from swarm.ports.network.rehearsal_firewall import build_rehearsal_rules
 from swarm.ports.published_ports import machine_settings
 from tests.ports.spaces import Space, new_space
 
@@ -46,6 +47,7 @@ COVERED = {
     "plan/published_ports/addresses.py",
     "plan/published_ports/marks.py",
     "plan/published_ports/rules.py",
+    "ports/network/rehearsal_firewall.py",
     "ports/published_ports/machine_settings.py",
     "ports/wireguard.py",
 }
@@ -114,6 +116,9 @@ def generate_rulesets() -> Iterator[str]:
             yield build_inet_table(BRIDGE, build_guard_rules(place, hosts))
     for ports in ((4789,), range(4000, 4100)):
         yield build_inet_table(wireguard.TUNNEL_NFT_TABLE, wireguard.build_tunnel_filter_rules(ports))
+    for ports in ((), (4789,), range(4000, 4100)):
+        yield build_inet_table("swarm-rehearsal", build_rehearsal_rules(ports))
+    yield "delete table inet swarm-rehearsal\n"
     for off in ((), ("forwarding",), ("localnet",), ("forwarding", "localnet")):
         yield machine_settings.build_settings_table(off)
 

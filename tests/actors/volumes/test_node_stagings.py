@@ -19,7 +19,7 @@ async def test_undeletable_data_is_retried_and_does_not_block_other_data(autojum
         present.remove(staging_id)
 
     async def run(procedure):
-        return procedure(None)
+        return procedure(SimpleNamespace(list_volumes=list))
 
     monkeypatch.setattr(staging, "list_stagings", lambda storage: set(present))
     monkeypatch.setattr(staging, "discard_staging", discard_staging)

@@ -7,6 +7,7 @@ from swarm.actors.web.exposition import render_metrics
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.backups.repositories import Backup, BackupRepository, OperationFailure
 from swarm.model.backups.targets import BackupTarget, TargetConnection, build_volume_repository_path
+from swarm.model.cluster import Cluster, ClusterSettings
 from swarm.model.ids import Instant
 from swarm.model.objects import Volume
 from swarm.model.store.store import Store
@@ -19,7 +20,7 @@ def test_metrics_report_problems_and_the_last_backup_but_no_credential() -> None
     repository = BackupRepository("off", path, ("db",), backup_failure=failure, checked_at=Instant(70.0))
     target = BackupTarget("off", TargetConnection("s3:https://canary.test", {"KEY": "canary"}), "canary")
     backup = Backup(repository.id, "1a2b3c4d", Instant(50.0), size_bytes=1024)
-    store.load([target, repository, backup, Volume("db", backup=BackupPolicy("off"))])
+    store.load([Cluster("c", ClusterSettings()), target, repository, backup, Volume("db", backup=BackupPolicy("off"))])
     text = render_metrics(collect_backup_metrics(store, now), openmetrics=False)
     assert [line for line in text.splitlines() if not line.startswith("#") and not line.endswith(" 0")] == [
         'swarm_backup_problem{name="off/cluster",target="off",kind="overdue"} 1',
