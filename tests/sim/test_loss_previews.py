@@ -26,7 +26,8 @@ def test_shorter_retention_deletes_the_listed_backups() -> None:
         for _ in range(3):
             (cluster,) = await ask(world, StartTargetOperations("offsite", OperationKind.BACK_UP_CLUSTER))
             made += [await wait_for_end(world, id) for id in (cluster.id, await request_backup(world))]
-            await trio.sleep(2)
+            await trio.sleep(30)  # the cluster backs up its state again after each backup of a volume
+        newest = world.checkers.store.backups.find_latest_backup(cluster.repository)
         assert await world.ask("m1", PreviewVolumeRetention("data", None, Retention(last=3))) == ()
         keep = Retention(last=1)
         previews = PreviewVolumeRetention("data", None, keep), PreviewClusterRetention("offsite", keep)
@@ -35,7 +36,7 @@ def test_shorter_retention_deletes_the_listed_backups() -> None:
         await ask(world, UpdateBackupTarget("offsite", cluster_keep=keep))
         await trio.sleep(60)
         left = {backup.snapshot for it in made for backup in world.checkers.store.backups.list_backups(it.repository)}
-        assert [it for it in made if it.snapshot in text] == made[:4]
+        assert [it for it in made if it.snapshot in text] == made[:5] and newest.snapshot not in text
         # The change itself is backed up, and that backup of the cluster displaces the one that was kept.
         assert [it for it in made if it.snapshot in left] == made[5:] and len(left) == 2
 
