@@ -128,7 +128,7 @@ async def test_unreadable_directory_is_probed_through_the_engine(
     def deny(root: str, path: str) -> set[str]:
         raise PermissionError
 
-    monkeypatch.setattr(content_scan, "_list_names", deny)
+    monkeypatch.setattr(content_scan, "list_names", deny)
     async with open_node(harness, tmp_path) as node:
         first = await node.start_database(mount := Mount("/data", node.volume))
         await node.expect_wait(node.make_task("renamed", mount), first)

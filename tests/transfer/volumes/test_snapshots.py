@@ -25,7 +25,7 @@ from swarm.ports.volumes.tree_copy import TreeSender
 from swarm.ports.volumes.tree_receiver import TreeReceiver
 from swarm.transfer import messages as api
 from swarm.transfer.engine import LocalEngine
-from swarm.transfer.messages import FailureKind
+from swarm.transfer.messages import FailureKind, GetSnapshotProgress
 from swarm.transfer.volumes import capture
 from swarm.transfer.volumes.access import EngineVolumes
 from swarm.transfer.volumes.execution import catch_volume_errors
@@ -84,7 +84,7 @@ class Node(Engine):
 
     async def ask(self, request: Any) -> Any:
         result = await catch_volume_errors(self.snapshots.handle, request)
-        assert not self.paused
+        assert not self.paused or isinstance(request, GetSnapshotProgress)  # progress is polled during a snapshot
         return result
 
     def list_snapshots(self) -> list[str]:
