@@ -10,8 +10,12 @@ import os
 import ssl
 from contextlib import suppress
 
-BUNDLE_PATHS = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem")
-"""The bundles of Debian and Arch Linux, of Red Hat's distributions, and of SUSE."""
+BUNDLE_PATHS = (
+    "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu, Arch Linux
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",  # Fedora, Red Hat Enterprise Linux
+    "/etc/pki/tls/certs/ca-bundle.crt",  # other distributions that derive from Red Hat's
+    "/etc/ssl/ca-bundle.pem",  # SUSE
+)
 
 
 def create_verifying_context() -> ssl.SSLContext:
