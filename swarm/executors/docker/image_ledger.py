@@ -101,7 +101,7 @@ class PulledImageLedger:
         self._records = records
         with suppress(OSError):  # on a full disk, the next change saves the records
             disk.make_directory(os.path.dirname(self._path))
-            disk.replace_bytes(self._path, json.dumps([*map(asdict, records.values())]).encode())
+            disk.replace_bytes(self._path, json.dumps([*map(asdict, records.values())]).encode(), is_durable=False)
         self.on_change()
 
 

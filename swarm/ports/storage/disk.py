@@ -128,10 +128,21 @@ def write_new_file(path: str, data: bytes, mode: int) -> None:
         os.fsync(file.fileno())
 
 
-def replace_bytes(path: str, data: bytes) -> None:
-    """Replace a file's content atomically, so that readers never see a partial write. The file is not synced."""
-    write_bytes(path + ".new", data)
+def replace_bytes(path: str, data: bytes, *, mode: int = 0o600, is_durable: bool = True) -> None:
+    """Replace a file atomically, so that readers never see a partial write, and by default durably.
+
+    A file that is not durable can be old, empty or filled with zeros after a power loss. Pass `is_durable=False` only if
+    the file's reader treats such content as a missing file, and nothing is lost by that.
+    """
+    with open(os.open(path + ".new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+        os.fchmod(file.fileno(), mode)
+        file.write(data)
+        file.flush()
+        if is_durable:
+            os.fsync(file.fileno())
     os.replace(path + ".new", path)
+    if is_durable:
+        sync_parent_directory(path)
 
 
 def append_bytes(path: str, data: bytes) -> None:

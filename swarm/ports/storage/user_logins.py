@@ -102,6 +102,7 @@ def save_login(login: UserLogin) -> None:
         return
     directory = os.path.join(get_contexts_path(), login.name)
     disk.make_directory(directory)
+    disk.sync_parent_directory(directory)
     about = {
         "user": login.user, "cluster": login.cluster_id, "managers": login.managers, "renew_at": login.renew_at
     }  # fmt: skip

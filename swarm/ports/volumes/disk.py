@@ -309,11 +309,7 @@ def _find_existing(directory: Path) -> Path:
 
 def write_note(path: Path, text: str) -> None:
     """Replace a small file atomically and durably."""
-    new = path.with_suffix(".new")
-    new.write_text(text)
-    fsync_path(new)
-    new.replace(path)
-    fsync_path(path.parent)
+    disk.replace_bytes(str(path), text.encode(), mode=0o644)
 
 
 def _create_space_reserve_file(path: Path) -> None:

@@ -307,7 +307,7 @@ def _write_index(path: Path, index: Mapping[str, _IndexEntry]) -> None:
     }
     # `default=str` handles file times that do not fit in msgpack's 64-bit integers.
     body = msgpack.packb((_INDEX_FORMAT, (disk.read_boot_id(), rows)), default=str)
-    disk.replace_bytes(str(path), digest_of(body) + body)
+    disk.replace_bytes(str(path), digest_of(body) + body, is_durable=False)
 
 
 def _read_index(path: Path) -> dict[str, _IndexEntry]:

@@ -211,7 +211,7 @@ def discard_snapshots(snapshots: Iterable[HeldSnapshot]) -> None:
 def record_paused_containers(record: Path, containers: Sequence[str]) -> None:
     """Persist the list of paused containers, so that the next process can unpause them if this one is killed."""
     if containers:
-        disk.replace_bytes(str(record), json.dumps(containers).encode())
+        disk.replace_bytes(str(record), json.dumps(containers).encode(), is_durable=False)
     else:
         record.unlink(missing_ok=True)
 

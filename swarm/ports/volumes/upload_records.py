@@ -64,4 +64,4 @@ def find_verified_parent(record: Path, generations: InodeGenerations) -> str:
 
 def record_upload(record: Path, snapshot: str, generations: InodeGenerations) -> None:
     """Record that restic has saved the files with these generations as `snapshot`."""
-    disk.replace_bytes(str(record), msgpack.packb((snapshot, generations)))
+    disk.replace_bytes(str(record), msgpack.packb((snapshot, generations)), is_durable=False)

@@ -13,6 +13,7 @@ import hmac
 import json
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -45,10 +46,7 @@ async def open_registry_listener(path: Path, entropy: Entropy) -> tuple[trio.Soc
     another program has taken the saved port, the engine may have sent the password to that program. A new password is
     therefore generated whenever the port changes.
     """
-    login = LoopbackRegistryLogin(0, "")
-    if disk.is_file(str(path)):
-        saved = json.loads(disk.read_bytes(str(path)))
-        login = LoopbackRegistryLogin(saved["port"], saved["password"])
+    login = _read_login(path)
     try:
         (listener,) = await trio.open_tcp_listeners(login.port, host="127.0.0.1")
     except OSError:
@@ -58,6 +56,15 @@ async def open_registry_listener(path: Path, entropy: Entropy) -> tuple[trio.Soc
         login = LoopbackRegistryLogin(port, entropy.bytes(PASSWORD_BYTES).hex())
         disk.replace_bytes(str(path), json.dumps({"port": login.port, "password": login.password}).encode())
     return listener, login
+
+
+def _read_login(path: Path) -> LoopbackRegistryLogin:
+    """Return the saved login, or one with port 0 if the file is missing or damaged."""
+    with suppress(OSError, ValueError, TypeError, LookupError):
+        saved = json.loads(disk.read_bytes(str(path)))
+        if 0 < saved["port"] < 2**16:
+            return LoopbackRegistryLogin(saved["port"], saved["password"])
+    return LoopbackRegistryLogin(0, "")
 
 
 class LoopbackRegistry:

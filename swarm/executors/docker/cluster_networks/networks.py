@@ -206,8 +206,7 @@ class DockerNetworks:
         path, text = self.get_resolv_conf_path(places, options), build_resolv_conf(places, options).encode()
         if not disk.is_file(path) or disk.read_bytes(path) != text:
             disk.make_directory(self._directory)
-            disk.replace_bytes(path, text)
-            disk.set_mode(path, RESOLVER_FILE_MODE)
+            disk.replace_bytes(path, text, mode=RESOLVER_FILE_MODE)
 
     def get_resolv_conf_path(self, places: Sequence[NodeNetwork], options: Sequence[str] = ()) -> str:
         """Return the path of the resolv.conf for containers with these networks and resolver options.

@@ -45,8 +45,7 @@ class StaticAddressStarter:
     def write_hosts_file(self, task_id: TaskId, text: str) -> None:
         """Create or replace the task's hosts file."""
         disk.make_directory(self._directory)
-        disk.replace_bytes(self.get_hosts_path(task_id), text.encode())
-        disk.set_mode(self.get_hosts_path(task_id), HOSTS_FILE_MODE)
+        disk.replace_bytes(self.get_hosts_path(task_id), text.encode(), mode=HOSTS_FILE_MODE)
 
     def remove_hosts_file(self, task_id: TaskId) -> None:
         """Remove the task's hosts file, if it has one."""

@@ -18,7 +18,6 @@ from swarm.model.codec import plain
 from swarm.model.volumes.inventory import DataMount
 from swarm.plan.volumes.ledger import LedgerEntry
 from swarm.ports.storage import disk
-from swarm.ports.volumes.tree_files import fsync_path
 
 log = logging.getLogger("swarm.docker")
 
@@ -92,12 +91,8 @@ def _read(path: Path, cls: type[T]) -> T | None:
 
 def _write(path: Path, data: bytes) -> bool:
     """Replace a file atomically and durably, and return whether that succeeded."""
-    new = path.with_suffix(".new")
     try:
-        new.write_bytes(data)
-        fsync_path(new)
-        new.replace(path)
-        fsync_path(path.parent)
+        disk.replace_bytes(str(path), data, mode=0o644)
     except OSError as error:
         log.warning("cannot write %s: %s", path, error)
         return False
