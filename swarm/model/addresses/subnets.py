@@ -17,10 +17,14 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from ipaddress import IPv4Network, ip_network
 
+from attrs import field
+
 from swarm.classes import frozen
 from swarm.model.addresses.networks_ipv6 import compute_ipv6_node_range
 from swarm.model.addresses.published_ports import MESH_NODE_NUMBER_MAX, MESH_SUBNET
+from swarm.model.features import ungated
 from swarm.model.ids import NodeNumber
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network
 from swarm.model.specs.networks import EVEN_SPLIT_PREFIX_MIN
 from swarm.model.specs.networks import NetworkSpec as NetworkSpec
@@ -106,6 +110,10 @@ class NodeNetwork:
     """
     range_ipv6: str = ""
     gateway_ipv6: str = ""
+    shared_mtu: int = field(default=0, eq=False, metadata=ungated("the node sets it itself"))
+    """The MTU that all nodes on the network use, or 0 if one of them has not reported its own (see `mtu.py`)."""
+    stack: str = field(default="", eq=False, metadata=ungated("it only selects the advice in errors"))
+    """The name of the stack that created the network, if any."""
 
     @property
     def virtual_range(self) -> str:
@@ -141,6 +149,7 @@ def compute_node_network(network: Network, node: NodeNumber) -> NodeNetwork | No
         subnet_ipv6=network.subnet_ipv6,
         range_ipv6="" if ipv6 is None else ipv6.range,
         gateway_ipv6="" if ipv6 is None else ipv6.gateway,
+        stack=network.labels.get(STACK_LABEL, ""),
     )
 
 

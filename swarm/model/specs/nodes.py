@@ -12,7 +12,7 @@ from swarm.model.specs.routes import IngressSettings
 from swarm.model.specs.runtimes import Labels
 from swarm.model.specs.services import NO_RESOURCES, Platform, Resources
 from swarm.model.states import Availability, Membership, Role
-from swarm.model.visibility import Shown
+from swarm.model.visibility import Redacted, Shown
 
 FIRST_PROTOCOL_VERSION = 1
 """The protocol version assumed for a node that does not report one; see `model/versions.py`."""
@@ -211,6 +211,10 @@ class NodeDescription:
     """A little less than the largest restore that would fit beside the node's volumes (`plan/backups/restore_room.py`).
     None if the node has no volumes, or if their file system compresses data.
     """
+    network_mtu: Shown[int] = field(default=0, metadata=ungated("without it, networks keep their MTU"))
+    """The largest container packet that fits through the devices that lead to the other nodes, or 0 if it is unknown."""
+    routes: Redacted[tuple[str, ...]] = field(default=(), metadata=ungated("each node also checks its own routes"))
+    """The IPv4 subnets to which the host has routes of its own, sorted. New networks avoid them."""
 
 
 # --- the cluster ---------------------------------------------------------------------------------------------------

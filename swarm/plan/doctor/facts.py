@@ -7,6 +7,7 @@ from enum import StrEnum
 from attrs import field
 
 from swarm.classes import frozen
+from swarm.model.addresses.advertised import MissingAddress
 from swarm.model.features import ungated
 from swarm.model.ids import Instant, NodeId, NodeNumber
 from swarm.model.objects import NEVER
@@ -156,6 +157,8 @@ class MachineFacts:
     """The version of swarm that the daemon would run after a restart, or empty if it is unknown."""
     restic_version: tuple[int, ...] = ()
     """The major and minor version of restic, or empty if it is missing or they are unknown."""
+    port_mtus: tuple[tuple[int, int], ...] = field(default=(), metadata=ungated("an older leader does not check them"))
+    """The distinct (network number, MTU) pairs of the ports of the networks' bridges."""
 
     @property
     def disk(self) -> DiskSpace:
@@ -187,6 +190,8 @@ class NodeFacts:
     """The volumes that Docker's prune commands could delete now."""
     runtime_notes: tuple[tuple[str, str], ...] = field(default=(), metadata=ungated("`notes` says the same"))
     """The `notes` that report an unresponsive runtime, as (runtime kind, note) pairs."""
+    missing_address: MissingAddress | None = field(default=None, metadata=ungated("`notes` reports a lost address"))
+    """Set if this is a manager whose host does not have the address that it advertises."""
 
 
 @frozen

@@ -12,9 +12,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
+from attrs import field
+
 from swarm.classes import frozen
 from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.subnets import NodeNetwork, get_virtual_address
+from swarm.model.features import ungated
 from swarm.model.ids import NO_NODE, NodeId, NodeNumber, Slot
 from swarm.model.specs import TunnelKey
 from swarm.plan.networks.precedence import NameClaim, NameClaims, resolve_dns_name
@@ -140,6 +143,8 @@ class NetworkPeer:
     """True if the node cannot join the routing mesh and forwards connections with a userspace relay instead. The relay
     reaches the hidden ports of routes at the other nodes' host addresses. Set only for the routing mesh.
     """
+    mtu: int = field(default=0, metadata=ungated("without it, networks keep their MTU"))
+    """The node's `NodeDescription.network_mtu`. Not set for the routing mesh."""
 
 
 @frozen

@@ -9,7 +9,7 @@ import cattrs
 from attrs import field
 
 from swarm.classes import frozen
-from swarm.model.features import Feature, since
+from swarm.model.features import Feature, since, ungated
 from swarm.model.ids import ClusterId, Instant, NodeId, RaftId
 from swarm.model.states import Role
 from swarm.ports.storage.files import parse_json
@@ -86,6 +86,15 @@ class NodeFile:
     """The kinds of host privileges that this node denies to all tasks."""
     is_rehearsal: bool = field(default=False, metadata=since(Feature.REHEARSALS))
     """A copy of `Cluster.is_rehearsal`, which the daemon needs before it has read the cluster's state."""
+    own_host: str = field(default="", metadata=ungated("it is recorded again at each start"))
+    """The last advertised IP address that this host had on one of its devices. It tells an address that the host has
+    lost from that of a NAT router, which the host never had.
+    """
+    address_pools: tuple[str, ...] = field(default=(), metadata=ungated("older versions lack the flag"))
+    """The `--default-addr-pool` values given at bootstrap. They and `subnet_prefix` are stored so that the operator can
+    restart the node with the original command line.
+    """
+    subnet_prefix: int = field(default=0, metadata=ungated("older versions lack the flag"))
 
     @property
     def serves_docker_api_to_containers(self) -> bool:
