@@ -1,4 +1,4 @@
-"""Defines the unit in which the cluster compares what a write needs with what a disk has."""
+"""Defines an amount of disk space, in bytes and inodes."""
 
 from __future__ import annotations
 

@@ -75,7 +75,7 @@ def assess_maintenance(view: StoreView, health: BackupHealth, now: Instant) -> E
 
 @condition("backup-at-risk", BACKUPS, Check.BACKUP, alert=Feature.CONDITIONS)
 def assess_risks(view: StoreView, health: BackupHealth, now: Instant) -> Evaluation | Iterator[Problem]:
-    """Report each other reason why the backups may not restore the data. A more important one replaces the alert."""
+    """Report the backup problems that have no alert of their own. A more severe problem raises a new alert."""
     problems = [it for it in health.problems if it.kind not in _KINDS_WITH_OWN_ALERT and it.is_certain(now)]
     if not problems:
         return Healthy("the backups are no longer at risk", expires_at=health.changes_at)
