@@ -14,6 +14,7 @@ import logging
 import trio
 from attrs import evolve
 
+from swarm.actors.alerts.no_leader import NoLeaderNotifier
 from swarm.actors.context import ManagerContext, NodeContext
 from swarm.actors.control.api import ControlApi
 from swarm.actors.control.audit import AuditApi
@@ -50,6 +51,7 @@ from swarm.ca.identity import PeerRole
 from swarm.model.error_causes import ErrorCause
 from swarm.model.features import Feature
 from swarm.model.ids import NodeId, RaftId
+from swarm.model.quorum_advice import NO_LEADER_ADVICE
 from swarm.model.store.node_names import format_node_name
 from swarm.plan.audit.records import describe_full_audit_log
 from swarm.plan.nodes.roles import may_join_raft
@@ -77,11 +79,7 @@ LEADERSHIP_TRANSFER_TIMEOUT_S = 3.0
 PENDING_REPLY_CHECK_INTERVAL_S = 0.1
 PENDING_REPLY_CHECKS_MAX = 10
 """The maximum number of times to check for outstanding replies after a leadership transfer."""
-NO_LEADER_HINT = (
-    "run `swarm status` to see which managers are missing, and bring them back. If they are permanently lost, "
-    "run `swarm stop` and then `swarm up --force-new-cluster` on a surviving manager. If autolock is enabled, "
-    "first save the key that `swarm unlock-key` prints on that manager"
-)
+NO_LEADER_HINT = NO_LEADER_ADVICE
 LEADER_START_RETRY_DELAY_S = 1.0
 """Seconds between a new leader's attempts to start the leader scope."""
 ADDRESS_RETRY_DELAY_S = 0.5
@@ -161,9 +159,14 @@ async def _serve_as_manager(scope: Scope, node: NodeContext, handle: ManagerHand
     ):
         nursery.start_soon(_announce_address, manager, handle)
         nursery.start_soon(_diagnose_missing_leader, manager, handle)
+        nursery.start_soon(NoLeaderNotifier(manager, lambda: _knows_leader(handle)).run)
         nursery.start_soon(recover_member, manager, handle, lambda: _rejoin_as_new_member(manager, handle))
         await _follow_leadership(scope, manager, handle, leadership_changes)
         nursery.cancel_scope.cancel()
+
+
+def _knows_leader(handle: ManagerHandle) -> bool:
+    return handle.leadership is not None and handle.leadership.leader is not None
 
 
 async def _announce_address(manager: ManagerContext, handle: ManagerHandle) -> None:

@@ -35,6 +35,7 @@ from swarm.ca.certificates import hash_issuer_key, parse_peer
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import ANONYMOUS, PeerRole
 from swarm.model.ids import Instant, NodeId
+from swarm.model.quorum_advice import NO_LEADER_ADVICE
 from swarm.model.states import Role
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -288,6 +289,8 @@ class NodeActor(Actor):
         handle = self.manager
         notes = [handle.note if handle is not None else self.kept_log, raft.problem if raft is not None else ""]
         notes += agent.notes if agent is not None else ()
+        if raft.leader is None if raft is not None else self._is_awaiting_leader(agent):
+            notes.append(f"if no leader is elected within seconds, {NO_LEADER_ADVICE}")
         return tuple(text for text in notes if text)
 
     def _describe_state(self, agent: AgentStatus | None, raft: RaftStatusView | None = None) -> str:

@@ -15,6 +15,7 @@ from attrs import define, field
 
 from swarm.actors.raft.messages import NO_QUORUM_TEXT
 from swarm.model.error_causes import ErrorCause
+from swarm.model.quorum_advice import NO_LEADER_ADVICE
 from swarm.raft.errors import (
     ChangePending,
     ChangeRefused,
@@ -154,8 +155,8 @@ def make_no_leader_error() -> SwarmError:
     """Return the error for a request that timed out waiting for a leader."""
     return SwarmError(
         ErrorCode.UNAVAILABLE,
-        f"no leader is known: {NO_QUORUM_TEXT}; `swarm status` on each manager shows which ones are missing",
-        ErrorCause.NO_QUORUM.details,
+        f"no leader is known: {NO_QUORUM_TEXT}",
+        {"hint": NO_LEADER_ADVICE, **ErrorCause.NO_QUORUM.details},
     )
 
 

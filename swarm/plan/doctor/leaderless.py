@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from swarm.classes import frozen
+from swarm.model.quorum_advice import NO_LEADER_ADVICE
 from swarm.plan.conditions.phrases import LOCKED_MESSAGE, START_COMMAND, UNLOCK_COMMAND
 from swarm.plan.doctor.facts import Check, Finding
 from swarm.plan.doctor.node_findings import ExaminedNode, NodeBaseline, check_node
@@ -46,6 +47,9 @@ def diagnose_without_leader(
             manager.name,
             on=manager.name,
         )
+    if not all(manager.waits_for_key for manager in unreachable_managers):
+        # The command stays out of the remedy, which people paste without reading.
+        yield Finding(Check.MANAGERS, f"to get a leader again, {NO_LEADER_ADVICE}", "swarm status")
     if not unreachable_managers:
         yield Finding(
             Check.MANAGERS,

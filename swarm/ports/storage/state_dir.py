@@ -34,7 +34,7 @@ from attrs import evolve
 from swarm.ca.certificates import CertificateError, load_certificates, parse_peer
 from swarm.ca.credentials import Credentials
 from swarm.ca.key_files import DATA_KEY_BYTES, decode_data_keys, decode_identity, encode_data_keys, encode_identity
-from swarm.model.ids import NodeId, RaftId
+from swarm.model.ids import Instant, NodeId, RaftId
 from swarm.plan.networks.tunnels import TunnelKeyPair
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.files import Files, StateDirError, lock_directory, parse_json
@@ -67,6 +67,7 @@ ROOTS_FILE, IDENTITY_FILE, JOIN_FILE = "pki/roots.pem", "pki/node.pem", "pki/joi
 BOOTSTRAP_FILE = "pki/founding.json"
 TUNNEL_FILE, TUNNEL_NODES_FILE = "pki/tunnel.json", "pki/tunnel-nodes.json"
 DATA_KEY_FILE, MEMBER_FILE = "raft/data.key", "raft/member"
+NO_LEADER_ALERT_FILE = "raft/no-leader-alert.json"
 SOCKET_PATH_BYTES_MAX = 107
 """The maximum path length of a Unix socket on Linux, in bytes."""
 _DIRS_CREATED_AFTER_NODE_FILE = ("raft", "agent", "tasks")
@@ -186,6 +187,24 @@ class StateDir:
         with suppress(StateDirError):
             if self._files.read(MEMBER_FILE) != (content := str(raft_id).encode()):
                 self._files.write(MEMBER_FILE, content)
+
+    def load_no_leader_alert(self) -> tuple[str, Instant] | None:
+        """Return the ID and the firing time of this manager's unresolved alert, or None. A corrupt file counts as none."""
+        try:
+            alert_id, fired_at = parse_json(self._files.read(NO_LEADER_ALERT_FILE) or b"null")
+            return str(alert_id), Instant(float(fired_at))
+        except (ValueError, TypeError, StateDirError):
+            return None
+
+    def save_no_leader_alert(self, alert_id: str, fired_at: Instant) -> None:
+        """Record that this manager has alerted that it has no leader. Do nothing if the disk is full."""
+        with suppress(StateDirError):
+            self._files.write(NO_LEADER_ALERT_FILE, json.dumps([alert_id, fired_at]).encode())
+
+    def remove_no_leader_alert(self) -> None:
+        """Record that the alert has been resolved."""
+        with suppress(StateDirError):
+            self._files.remove(NO_LEADER_ALERT_FILE)
 
     # --- credentials ----------------------------------------------------------------------------------------------
     def credentials(self) -> Credentials | None:

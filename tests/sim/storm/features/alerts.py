@@ -16,6 +16,7 @@ from swarm.model.alerts import Alert, Webhook
 from swarm.model.events import Event
 from swarm.model.specs import DiskSpace
 from swarm.plan.alerts.delivery import RETRY_DELAY_MAX_S, WebhookResponse, list_undelivered
+from swarm.plan.alerts.no_leader import NO_LEADER_KIND
 from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.alerts.transitions import list_transitions
 from swarm.testing.sim.machine import SimMachine
@@ -30,6 +31,7 @@ class Alerts(Feature):
 
     def before_boot(self) -> None:
         self._added = 0
+        self._has_converged = False
         self._numbers: dict[tuple[str, str], int] = {}
         """The sequence number of each committed transition, by alert ID and status."""
         self._forgotten: set[tuple[str, str]] = set()
@@ -74,6 +76,7 @@ class Alerts(Feature):
             numbers -= {number for number in numbers if number > last_number}
 
     async def check(self) -> None:
+        self._has_converged = True
         last_number = self.store.alerts.last_number
         with trio.move_on_after(RETRY_DELAY_MAX_S + 120):
             while self._list_lagging_webhooks(last_number):
@@ -88,12 +91,21 @@ class Alerts(Feature):
         if not self.story.is_calm and self.draw.one_in(4):
             return WebhookResponse(503)
         for entry in json.loads(request.body)["alerts"]:
-            self._record_delivery(url, (entry["id"], entry["status"]))
+            if entry["kind"] == NO_LEADER_KIND:
+                self._record_no_leader_alert(entry["id"], entry["status"])
+            else:
+                self._record_delivery(url, (entry["id"], entry["status"]))
         if not self.story.is_calm and self.draw.one_in(3):
             await trio.sleep(self.draw.uniform(0.0, 10.0))
             if self.draw.one_in(2):
                 return WebhookResponse(error="the response was lost")
         return WebhookResponse(200)
+
+    def _record_no_leader_alert(self, alert_id: str, status: str) -> None:
+        """Check the one alert that is never committed: no manager may raise it once the cluster has converged."""
+        if status == "firing" and self._has_converged:
+            self.world.checkers.fail(f"a manager raised alert {alert_id} although the cluster has a leader")
+        self.world.checkers.probe(f"no-leader alert delivered as {status}")
 
     def _record_delivery(self, url: str, transition: tuple[str, str]) -> None:
         number, received = self._numbers.get(transition), self._received[url]
