@@ -374,6 +374,8 @@ def _build_node_file(
         joined_at=Instant(now),
         data_path_port=settings.new_cluster.data_path_port,
         autolock=settings.new_cluster.autolock,
+        address_pools=settings.new_cluster.address_pools,
+        subnet_prefix=settings.new_cluster.subnet_prefix,
         signers=settings.signers,
         docker_socket=settings.docker_socket,
         docker_group=settings.docker_group,

@@ -178,6 +178,7 @@ def _check_first_start_options(config: NodeConfig, node_file: NodeFile) -> None:
             {"hint": "swarm node update NODE --label-add NAME=VALUE"},
         )
     port = config.new_cluster.data_path_port
+    pools, prefix = config.new_cluster.address_pools, config.new_cluster.subnet_prefix
     for flag, is_changed, hint in (
         ("--autolock", config.new_cluster.autolock and not node_file.autolock, "swarm cluster update --autolock"),
         (
@@ -189,6 +190,12 @@ def _check_first_start_options(config: NodeConfig, node_file: NodeFile) -> None:
             "--data-path-port",
             port not in (0, node_file.data_path_port),
             f"swarm cluster update --data-path-port {port}",
+        ),
+        (
+            "--default-addr-pool",
+            pools and (pools, prefix) != (node_file.address_pools, node_file.subnet_prefix),
+            f"swarm cluster update --default-addr-pool {','.join(pools)}"
+            + (f" --default-addr-pool-mask-length {prefix}" if prefix else ""),
         ),
     ):
         if is_changed:

@@ -7,6 +7,7 @@ from typing import Any
 
 from attrs import evolve
 
+from swarm.commands.cluster.address_pools import apply_pool_flags
 from swarm.commands.cluster.ingress import (
     build_ingress_fields,
     list_ingress_warnings,
@@ -55,7 +56,10 @@ def _build_setting_fields(settings: ClusterSettings) -> Iterable[tuple[str, str]
     yield "Network port", f"{settings.data_path_port or VXLAN_PORT}/udp, for networks created from now on"
     if settings.address_pools:
         prefix = settings.subnet_prefix or CUSTOM_POOL_PREFIX
-        yield "Network addresses", f"subnets of /{prefix} from {', '.join(settings.address_pools)}"
+        yield (
+            "Network addresses",
+            f"subnets of /{prefix} from {', '.join(settings.address_pools)}, for new networks",
+        )
     yield "Managers", "locked: each manager needs the unlock key after a restart" if settings.autolock else "not locked"
     yield "Rebalance", "auto: tasks move to newly available nodes" if settings.rebalances else "off"
     yield from build_ingress_fields(settings.ingress)
@@ -76,9 +80,11 @@ def update(context: Context, flag_values: dict[str, Any]) -> None:
         nonlocal previous
         stored = context.ask(GetCluster())
         previous = stored.settings
-        settings = apply_changes(stored.settings, values)
+        with report_usage_errors():
+            settings = apply_changes(stored.settings, values)
         old, new = stored.settings.ingress, settings.ingress
         warnings[:] = [
+            *describe_removed_items("--default-addr-pool", previous.address_pools, settings.address_pools),
             *describe_removed_items("--trusted-proxies", old.trusted_proxies, new.trusted_proxies),
             *describe_removed_items("--ingress-constraint", old.constraints, new.constraints),
             *list_proxy_protocol_warnings(old, new),
@@ -129,5 +135,6 @@ def apply_changes(settings: ClusterSettings, values: dict[str, Any]) -> ClusterS
     durations = {f"{name}_s": values[name] for name in _DURATION_SETTINGS if name in values}
     if durations.get("replace_after_s") == DEFAULT_REPLACE_AFTER:
         durations["replace_after_s"] = None
+    settings = apply_pool_flags(settings, values.get("default_addr_pool"), values.get("default_addr_pool_mask_length"))
     ingress = evolve(settings.ingress, **values.get("ingress", {}))
     return evolve(settings, raft=evolve(settings.raft, **raft), ingress=ingress, **limits, **durations)

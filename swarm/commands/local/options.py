@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve
 
 from swarm.classes import frozen
+from swarm.commands.cluster.address_pools import apply_pool_flags
 from swarm.commands.cluster.external_ca import read_external_ca
 from swarm.commands.cluster.nodes import warn_about_labels
 from swarm.commands.common import parse
@@ -48,6 +49,8 @@ class StartOptions:
     cert: str | None = None
     external_ca: list[str] | None = None
     refuse: str | None = None
+    address_pools: list[str] | None = None
+    subnet_prefix: int | None = None
 
     @property
     def directory(self) -> Path:
@@ -76,6 +79,12 @@ def validate_options(options: StartOptions) -> None:
 
     for problem in find_settings_problems(ClusterSettings(data_path_port=options.data_path_port or 0)):
         exit_with_usage_error(f"--data-path-port: {problem}")
+    with report_usage_errors():
+        pool_settings = apply_pool_flags(ClusterSettings(), options.address_pools, options.subnet_prefix)
+    for problem in find_settings_problems(pool_settings):
+        exit_with_usage_error(f"--default-addr-pool: {problem}")
+    if options.standby and options.address_pools:
+        exit_with_usage_error("--standby creates no cluster: pass --default-addr-pool to `docker swarm init` instead")
     if options.standby and options.docker_socket == DOCKER_SOCKET_DISABLED:
         exit_with_usage_error(
             "--standby needs the Docker socket, which --docker-socket none turns off: remove one of the two"
@@ -134,6 +143,7 @@ def build_node_config(options: StartOptions, join: JoinTarget | None) -> NodeCon
     root, signers = read_external_ca(options.cert, options.external_ca or ())
     with report_usage_errors("--refuse"):
         refuses = None if options.refuse is None else parse_refused_privileges(options.refuse)
+    settings = apply_pool_flags(NEW_CLUSTER_SETTINGS, options.address_pools, options.subnet_prefix)
     return NodeConfig(
         state_dir=options.directory,
         listen=options.listen,
@@ -151,7 +161,7 @@ def build_node_config(options: StartOptions, join: JoinTarget | None) -> NodeCon
         docker_mounts=options.docker_mounts,
         standby=options.standby,
         http=_parse_http_address(options.http),
-        new_cluster=evolve(NEW_CLUSTER_SETTINGS, data_path_port=options.data_path_port or 0, autolock=options.autolock),
+        new_cluster=evolve(settings, data_path_port=options.data_path_port or 0, autolock=options.autolock),
         root_certificate=root,
         signers=signers,
     )

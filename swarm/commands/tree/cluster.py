@@ -7,7 +7,15 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from swarm.commands.tree.decorators import pass_context, pass_list_context
-from swarm.commands.tree.options import GROUP_SETTINGS, Socket, StateDir, build_context, now
+from swarm.commands.tree.options import (
+    GROUP_SETTINGS,
+    DefaultAddrPool,
+    DefaultAddrPoolMaskLength,
+    Socket,
+    StateDir,
+    build_context,
+    now,
+)
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
@@ -124,6 +132,8 @@ def cluster_update(
         bool | None,
         typer.Option("--access-log/--no-access-log", help="Log every request to a route, not only the failed ones"),
     ] = None,
+    default_addr_pool: DefaultAddrPool = None,
+    default_addr_pool_mask_length: DefaultAddrPoolMaskLength = None,
 ) -> None:
     """Update the cluster's settings; changes take effect immediately."""
     from swarm.commands.cluster import settings
@@ -137,6 +147,8 @@ def cluster_update(
         "snapshot_interval": snapshot_interval,
         "kept_entries": kept_entries,
         "data_path_port": data_path_port,
+        "default_addr_pool": default_addr_pool,
+        "default_addr_pool_mask_length": default_addr_pool_mask_length,
         "tunnel_key_expiry": tunnel_key_expiry,
         "autolock": autolock,
         "rebalance": rebalance,

@@ -11,6 +11,8 @@ from swarm.commands.tree.decorators import add_option_group
 from swarm.commands.tree.options import (
     GROUP_SETTINGS,
     Advertise,
+    DefaultAddrPool,
+    DefaultAddrPoolMaskLength,
     DetachDaemon,
     DockerGroup,
     DockerMounts,
@@ -112,6 +114,8 @@ def up(
     ] = None,
     detach: DetachDaemon = False,
     log_level: LogLevel = "info",
+    default_addr_pool: DefaultAddrPool = None,
+    default_addr_pool_mask_length: DefaultAddrPoolMaskLength = None,
 ) -> None:
     """Start this machine's node, creating a new cluster on first use."""
     from swarm.commands.local import daemon
@@ -120,7 +124,7 @@ def up(
     options = StartOptions(
         state_dir, listen, advertise, hostname, label, executor, generic_resource, log_level, force_new_cluster, manager,
         data_path_port, docker_socket, docker_group, docker_mounts, standby, http, autolock,
-        cert, external_ca, refuse,
+        cert, external_ca, refuse, default_addr_pool, default_addr_pool_mask_length,
     )  # fmt: skip
     daemon.start_node(options, detach)
 

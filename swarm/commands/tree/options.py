@@ -70,7 +70,25 @@ StateDir = Annotated[
     ),
 ]
 Listen = Annotated[
-    str | None, typer.Option("--listen", help="Listen address for other nodes, HOST:PORT (default 0.0.0.0:4242)")
+    str | None,
+    typer.Option(
+        "--listen",
+        help="Listen address for other nodes, HOST:PORT (default 0.0.0.0:4242; also IPv6 if advertised)",
+    ),
+]
+DefaultAddrPool = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--default-addr-pool",
+        help="Address range from which new networks get their subnets, such as 10.20.0.0/16, or default (repeatable)",
+    ),
+]
+DefaultAddrPoolMaskLength = Annotated[
+    int | None,
+    typer.Option(
+        "--default-addr-pool-mask-length",
+        help="Prefix length of the subnets from --default-addr-pool (default 24: 15 nodes with 13 containers each)",
+    ),
 ]
 Advertise = Annotated[str | None, typer.Option("--advertise", help="Address advertised to other nodes, HOST:PORT")]
 Hostname = Annotated[str | None, typer.Option("--hostname", help="Name of this node (default: the machine's hostname)")]

@@ -36,6 +36,7 @@ from swarm.model.changes import Delete, Kind, Transaction
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import ClusterId, Instant
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network, Service, Task, TaskAddress, make_network_key
 from swarm.model.reports.views import NetworkDetails, NetworkNode, NetworkService, NetworkView
 from swarm.model.rules.metadata import find_metadata_problem, measure_metadata
@@ -87,9 +88,9 @@ def build_network(view: StoreView, request: CreateNetworkParameters, now: Instan
     if problem:
         raise SwarmError(ErrorCode.INVALID, problem)
     subnet, part_prefix = (
-        (_validate_chosen_subnet(view, request.subnet, find_subnet_problem(request.subnet)), 0)
+        (_validate_chosen_subnet(view, request, request.subnet, find_subnet_problem(request.subnet)), 0)
         if request.subnet
-        else _allocate_subnet(view)
+        else _allocate_subnet(view, request)
     )
     number = _allocate_network_number(view)
     subnet_ipv6 = _choose_ipv6_subnet(view, request, number)
@@ -132,7 +133,7 @@ def _allocate_network_number(view: StoreView) -> int:
     return next(number for number in range(1, len(used) + 2) if number not in used)
 
 
-def _allocate_subnet(view: StoreView) -> tuple[str, int]:
+def _allocate_subnet(view: StoreView, request: CreateNetworkParameters) -> tuple[str, int]:
     """Pick a free subnet. Return the subnet and the prefix length of its per-node address ranges.
 
     The prefix length is 0 if it should be derived from the size of the subnet.
@@ -148,12 +149,34 @@ def _allocate_subnet(view: StoreView) -> tuple[str, int]:
         if address.version == 4
     ]
     used = [*(network.subnet for network in view.networks.all()), *map(str, nodes)]
-    for prefix, part_prefix in sizes:
-        subnet = find_free_subnet(used, prefix, pools)
-        if subnet is not None:
-            return subnet, part_prefix
-    hint = "choose a subnet outside the address pools with --subnet, for example --subnet 172.20.0.0/16"
+    routes = sorted({route for node in view.nodes() for route in node.description.routes if _is_ipv4_subnet(route)})
+    # A route that covers all pools, such as a VPN's 10.0.0.0/8, cannot be avoided, but usually does no harm. If the
+    # other routes leave no room either, the network may still work on the nodes that do not have them.
+    narrow = [it for it in routes if not any(IPv4Network(pool).subnet_of(IPv4Network(it)) for pool in pools)]
+    for avoided in (routes, narrow, []):
+        for prefix, part_prefix in sizes:
+            subnet = find_free_subnet([*used, *avoided], prefix, pools)
+            if subnet is not None:
+                return subnet, part_prefix
+    hint = (
+        "add a pool with `swarm cluster update --default-addr-pool`, or choose a subnet outside the address pools with "
+        f"{_name_subnet_option(request)}, for example 172.20.0.0/16"
+    )
     raise SwarmError(ErrorCode.PRECONDITION, f"all subnets in {', '.join(pools)} are in use", {"hint": hint})
+
+
+def _is_ipv4_subnet(text: str) -> bool:
+    """Return True if a node's report is well-formed. One node must not be able to stop the creation of networks."""
+    try:
+        IPv4Network(text)
+    except ValueError:
+        return False
+    return True
+
+
+def _name_subnet_option(request: CreateNetworkParameters) -> str:
+    """Return the name under which the author of the request sets a subnet."""
+    return "`ipam.config.subnet` in the Compose file" if STACK_LABEL in request.labels else "--subnet"
 
 
 def _list_subnet_sizes(view: StoreView) -> list[tuple[int, int]]:
@@ -170,22 +193,27 @@ def _list_subnet_sizes(view: StoreView) -> list[tuple[int, int]]:
     return [small] if is_small else [(LARGE_SUBNET_PREFIX_LENGTH, 0), small]
 
 
-def _validate_chosen_subnet(view: StoreView, subnet_text: str, validation_error: str | None) -> str:
+def _validate_chosen_subnet(
+    view: StoreView, request: CreateNetworkParameters, subnet_text: str, validation_error: str | None
+) -> str:
     """Return the operator's subnet in canonical form.
 
     Raises INVALID if `validation_error` is set, or if the subnet overlaps another network or contains a node's address.
     """
     if validation_error:
-        raise _make_subnet_error(validation_error)
+        raise _make_subnet_error(request, validation_error)
     subnet = ip_network(subnet_text)
     for network in view.networks.all():
         for other in filter(None, (network.subnet, network.subnet_ipv6)):
             if subnets_overlap(str(subnet), other):
-                raise _make_subnet_error(f"subnet {subnet} overlaps network {network.name}, which uses {other}")
+                raise _make_subnet_error(
+                    request, f"subnet {subnet} overlaps network {network.name}, which uses {other}"
+                )
     for address, node in _collect_node_addresses(view).items():
         if address in subnet:
             raise _make_subnet_error(
-                f"subnet {subnet} contains the address of node {node}, {address}, which would become unreachable"
+                request,
+                f"subnet {subnet} contains the address of node {node}, {address}, which would become unreachable",
             )
     return str(subnet)
 
@@ -203,14 +231,18 @@ def _choose_ipv6_subnet(view: StoreView, request: CreateNetworkParameters, numbe
         used = [network.subnet_ipv6 for network in view.networks.all() if network.subnet_ipv6]
         free_subnet = networks_ipv6.find_free_subnet(cluster_id, number, used)
         if free_subnet is None:
-            hint = "choose a subnet outside the address pools with --subnet, for example --subnet fd00:1:2:3::/64"
+            hint = f"choose a subnet with {_name_subnet_option(request)}, for example fd00:1:2:3::/64"
             raise SwarmError(ErrorCode.PRECONDITION, "all of the cluster's IPv6 subnets are in use", {"hint": hint})
         return free_subnet
-    return _validate_chosen_subnet(view, request.subnet_ipv6, networks_ipv6.find_subnet_problem(request.subnet_ipv6))
+    return _validate_chosen_subnet(
+        view, request, request.subnet_ipv6, networks_ipv6.find_subnet_problem(request.subnet_ipv6)
+    )
 
 
-def _make_subnet_error(text: str) -> SwarmError:
-    return SwarmError(ErrorCode.INVALID, text, {"hint": "omit --subnet to have the cluster pick a free subnet"})
+def _make_subnet_error(request: CreateNetworkParameters, text: str) -> SwarmError:
+    return SwarmError(
+        ErrorCode.INVALID, text, {"hint": f"omit {_name_subnet_option(request)} to have the cluster pick a free subnet"}
+    )
 
 
 def _collect_node_addresses(view: StoreView) -> dict[IPv4Address | IPv6Address, str]:
