@@ -190,6 +190,14 @@ class NodePorts(Protocol):
         """Open the storage for the secrets and configs of this node's tasks."""
         ...
 
+    async def is_machine_stopping(self) -> bool:
+        """Return True if the machine is being rebooted or powered off."""
+        ...
+
+    def extend_stop_timeout(self, seconds: float) -> None:
+        """Ask the service manager not to kill the daemon within the next `seconds`."""
+        ...
+
     def check_executor(self, name: str) -> None:
         """Check that the executor's runtime responds on this host. If it does not, raise `SwarmError` with the cause
         and a remedy.

@@ -136,6 +136,10 @@ class Exit:
     detail: str = ""
     is_out_of_memory: bool = field(default=False, eq=False, kw_only=True)
     """Whether the executor knows that the kernel killed the workload for lack of memory. `detail` says so too."""
+    is_interrupted: bool = field(default=False, eq=False, kw_only=True)
+    """Whether the workload was stopped from outside, so that `code` is not its own result. `detail` says what happened."""
+    had_exited: bool = field(default=False, eq=False, kw_only=True)
+    """Whether `Controller.shutdown` found that the workload had already exited, and so sent no signal."""
 
 
 class ExecutorError(Exception):

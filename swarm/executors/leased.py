@@ -93,7 +93,7 @@ class LeasedController:
     async def _release_lease_after_exit(self, exit: Exit) -> Exit:
         was_cut_off = exit.code != 0 and self._leases.is_expired(self._workload)
         await self._leases.release_lease(self._workload)
-        return evolve(exit, detail=LEASE_EXPIRED_DETAIL) if was_cut_off else exit
+        return evolve(exit, detail=LEASE_EXPIRED_DETAIL, is_interrupted=False) if was_cut_off else exit
 
     async def terminate(self) -> None:
         await self.inner.terminate()

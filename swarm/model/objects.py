@@ -143,6 +143,8 @@ class TaskStatus:
     """The state of the task's routed ports. None if it has none, or if its node has not checked them."""
     start_report: Withheld[StartReport | None] = field(default=None, metadata=since(Feature.VERIFICATION))
     """For the task of a verification, what its node has observed once the task had started or failed to."""
+    is_withdrawn: Shown[bool] = field(default=False, metadata=ungated("the task then gets traffic until it exits"))
+    """Whether the task must get no more traffic, because its node is shutting down and is about to stop it."""
 
     @property
     def is_unready(self) -> bool:

@@ -129,7 +129,7 @@ class SimulatedMachine:
         self.bridges.power_off()
         for task in self.tasks.values():
             if task.is_running:
-                task.schedule_exit(trio.current_time(), Exit(None, "the machine was restarted"))
+                task.schedule_exit(trio.current_time(), Exit(None, "the machine was restarted", is_interrupted=True))
 
     def record_event(self, what: str, task_id: TaskId) -> None:
         """Add an event to the history."""
@@ -204,7 +204,8 @@ class SimulatedController:
             if stop_s is not None:
                 task.schedule_exit(now + stop_s, Exit(143))
             task.schedule_exit(now + grace_s, Exit(137, "killed (SIGKILL)"))
-        return await self.wait()
+            return await self.wait()
+        return evolve(await self.wait(), had_exited=True)
 
     async def terminate(self) -> None:
         await trio.lowlevel.checkpoint()

@@ -81,6 +81,7 @@ T = TypeVar("T")
 
 DAEMON_RESTART_DELAY_S = 5.0
 """Seconds before a daemon that failed during startup is restarted, as a service manager would do."""
+SYSTEMD_STOP_TIMEOUT_S = 90.0
 STREAM_WINDOW = 16
 
 
@@ -248,6 +249,28 @@ class World:
         node.wanted_up = False
         node.stop.set()
         await node.ended.wait()
+
+    async def shut_down(self, name: str) -> bool:
+        """Shut a host down as systemd does: signal the daemon, wait for it as long as it asks, and cut the power.
+
+        Return True if the daemon ended by itself and left no task running.
+        """
+        node = self.nodes[name]
+        ports, ended = node.ports, node.ended
+        assert ports is not None, f"cannot shut down {name}: its daemon is not running"
+        ports.is_shutting_down, ports.killed_at = True, trio.current_time() + SYSTEMD_STOP_TIMEOUT_S
+        node.wanted_up = False
+        node.stop.set()
+        while not ended.is_set() and trio.current_time() < ports.killed_at:
+            with trio.move_on_at(ports.killed_at):
+                await ended.wait()
+        is_clean = ended.is_set() and not node.machine.tasks.list_running()
+        if not ended.is_set():
+            await self.crash(name, power=True)
+        elif not node.is_up:
+            self.network.power_off_host(name)
+            node.machine.power_off()
+        return is_clean
 
     async def leave(self, name: str) -> None:
         """Make a node leave the cluster with `swarm leave`. Its daemon exits and its disk is erased.

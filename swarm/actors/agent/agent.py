@@ -29,6 +29,7 @@ from swarm.actors.agent.messages import (
     RefreshDescription,
     RemoveAllTasks,
     SessionUpdate,
+    ShutDownTasks,
     StayInCluster,
 )
 from swarm.actors.agent.reporter import GetStatuses, Reporter, SessionBegan, SessionEnded
@@ -39,6 +40,7 @@ from swarm.actors.agent.tasks.leftovers import StrayReaper, discard_leftovers, l
 from swarm.actors.agent.tasks.logs import LogReaders
 from swarm.actors.agent.tasks.network_keepers import MeshKeeper, NetworkKeeper
 from swarm.actors.agent.tasks.operations import SupervisorDependencies
+from swarm.actors.agent.tasks.shutdown import NodeShutdown
 from swarm.actors.agent.tasks.supervisor import RuntimeFailed, TaskRemoved
 from swarm.actors.agent.tasks.tasks import AgentTasks
 from swarm.actors.agent.usage import MeasuredTask, UsageCollector
@@ -136,6 +138,8 @@ class Agent(TaskAccessHandlers):
         self._waiting_cause: ErrorCause | None = None
         self._refused = ""
         self._leaving: list[Later[None]] = []
+        self._tasks_adopted = trio.Event()
+        self._shutdown_begun = trio.Event()
 
     async def on_start(self) -> None:
         """Load the task store, then open the scope for the task supervisors. Startup continues in
@@ -187,6 +191,7 @@ class Agent(TaskAccessHandlers):
             self._entropy,
             self._volumes,
             self._config.start_gate,
+            shutdown_begun=self._shutdown_begun,
         )
         if self._volumes is not None:
             self._volumes.in_use = partial(self._tasks.list_volumes_in_use, self._volumes.given)
@@ -203,6 +208,7 @@ class Agent(TaskAccessHandlers):
         self.job(self._sessions.run, name="sessions")
         self.job(self._usage.run, name="usage")
         self.job(self._leases.run, name="leases")
+        self._tasks_adopted.set()
 
     # --- the session -----------------------------------------------------------------------------------------------
     @handles(SessionUp)
@@ -328,7 +334,7 @@ class Agent(TaskAccessHandlers):
         await self._tasks.catch_up()
         if self._tasks.refusal_reason:
             self.call_later(PERSIST_RETRY_DELAY_S, self._retry_persist)
-        else:
+        elif not self._shutdown_begun.is_set():
             log.info("this node is accepting new tasks again")
             self._describer.set_accepts_tasks(True)
 
@@ -402,6 +408,19 @@ class Agent(TaskAccessHandlers):
         for id in tuple(self._tasks.known):
             await self._tasks.remove(id)
         self._finish_leave_if_empty()
+
+    @handles(ShutDownTasks)
+    def handle_shut_down_tasks(self, request: ShutDownTasks, turn: Turn[None]) -> None:
+        """Stop all tasks in order, and reply once they have stopped. Their replacements are placed elsewhere, or wait
+        for the boot.
+        """
+        self._shutdown_begun.set()
+        self._describer.set_accepts_tasks(False)
+        self.answer_in_job(turn, self._shut_down_tasks)
+
+    async def _shut_down_tasks(self) -> None:
+        await self._tasks_adopted.wait()
+        await NodeShutdown(self._tasks, self._leases).run()
 
     @handles(LeftRaft)
     def handle_left_raft(self, message: LeftRaft, turn: Turn[None]) -> None:

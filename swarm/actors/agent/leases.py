@@ -29,6 +29,12 @@ LEASE_REMAINING_AT_START_MIN_S = 8.0
 LEASE_WAIT_TIMEOUT_S = 5.0
 """Seconds that a starting task waits for a lease from the managers before its status reports the delay."""
 RETRY_DELAY_S = 1.0
+SHUTDOWN_RENEWAL_INTERVAL_S = 0.5
+"""Seconds between renewals while the machine shuts down. The managers may be shutting down too, so a task should have
+nearly a whole lease left when they stop responding.
+"""
+SHUTDOWN_RENEWAL_TIMEOUT_S = 2.0
+"""Seconds without a renewal after which a task of a machine that is shutting down gets its stop signal out of turn."""
 EXPIRY_CHECK_INTERVAL_MAX_S = 1.0
 """The maximum sleep between lease expiry checks. Trio's clock stops while the host is suspended, but the lease clock
 does not.
@@ -58,6 +64,8 @@ class LeaseKeeper:
         """Tasks with a kill in progress. They must not start, even with a new lease, or the kill could hit the new process."""
         self._refused: dict[TaskId, ExecutorError] = {}
         """The error for each task whose executor cannot enforce its lease."""
+        self._renewal_interval_s = LEASE_RENEWAL_INTERVAL_S
+        self._renewing_often_since = math.inf
         self._renewal_requested = trio.Event()
         self._changed = trio.Event()
         """An event that is set when a task is granted or refused a lease, and when a kill finishes."""
@@ -88,6 +96,20 @@ class LeaseKeeper:
     def is_expired(self, workload: Workload) -> bool:
         return workload.task_id in self._held and self._compute_remaining_s(workload) <= 0
 
+    def renew_often(self) -> None:
+        """Renew the leases now, and frequently from now on, because the machine is shutting down."""
+        self._renewal_interval_s, self._renewing_often_since = SHUTDOWN_RENEWAL_INTERVAL_S, trio.current_time()
+        self._renewal_requested.set()
+
+    def has_missed_renewal(self, id: TaskId) -> bool:
+        """Return True if the task has a lease that the managers have stopped renewing. Call `renew_often` first."""
+        if (workload := self._held.get(id)) is None:
+            return False
+        age_s = LEASE_DURATION_S - self._compute_remaining_s(workload)
+        # The lease from before the shutdown may be up to one ordinary interval old without anything being wrong.
+        overdue_s = max(age_s - LEASE_RENEWAL_INTERVAL_S, min(age_s, trio.current_time() - self._renewing_often_since))
+        return self.session is None or overdue_s >= SHUTDOWN_RENEWAL_TIMEOUT_S
+
     async def release_lease(self, workload: Workload) -> None:
         for table in (self._held, self._held_at, self._expires_at, self._refused):
             table.pop(workload.task_id, None)
@@ -101,7 +123,7 @@ class LeaseKeeper:
                 for id in [id for id in self._held if id not in self._watched]:
                     self._watched.add(id)
                     nursery.start_soon(self._enforce_lease, id)
-                again_at = trio.current_time() + LEASE_RENEWAL_INTERVAL_S if self._held else math.inf
+                again_at = trio.current_time() + self._renewal_interval_s if self._held else math.inf
                 if self._held and not await self._renew_leases():
                     again_at = trio.current_time() + RETRY_DELAY_S
                 with trio.move_on_at(again_at):

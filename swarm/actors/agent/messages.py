@@ -77,6 +77,11 @@ class RemoveAllTasks(Request[None]):
 
 
 @frozen
+class ShutDownTasks(Request[None]):
+    """A request to stop every task, and to start none, because the machine is shutting down."""
+
+
+@frozen
 class StayInCluster(Message):
     """A notification that the node failed to leave the cluster. The agent must accept assignments again, starting with
     a complete list of them.

@@ -21,7 +21,7 @@ from swarm.model.objects import TaskStatus
 from swarm.model.states import TaskState
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.task_store import TaskStore
-from swarm.runtime import Actor, ErrorCode, Message, Ref, Request, SwarmError, Turn, handles
+from swarm.runtime import Actor, ErrorCode, Later, Message, Ref, Request, SwarmError, Turn, handles
 from swarm.wire.messages.dispatcher import ReportStatus, TaskReport
 
 log = logging.getLogger("swarm.reporter")
@@ -87,6 +87,11 @@ class GetStatuses(Request[dict[TaskId, TaskStatus]]):
 
 
 @frozen
+class AwaitReports(Request[None]):
+    """A request that is answered once the managers have accepted every status, or when there is no session."""
+
+
+@frozen
 class _Session:
     dispatcher: Ref
     id: str
@@ -140,6 +145,7 @@ class Reporter(Actor):
         report.
         """
         self._delay_timer: trio.CancelScope | None = None
+        self._waiters: list[Later[None]] = []
         self._failures = 0
         self._one_by_one = 0
         """The number of upcoming reports that must contain only one task status each, because the managers rejected a
@@ -205,6 +211,20 @@ class Reporter(Actor):
         """Keep unsent statuses for the next session."""
         if self._session is not None and self._session.id == message.session_id:
             self._session = None
+        self._answer_waiters()
+
+    @handles(AwaitReports)
+    def await_reports(self, request: AwaitReports, turn: Turn[None]) -> None:
+        """Send any delayed statuses, and reply once none is left."""
+        self._waiters.append(turn.defer())
+        self._flush()
+        self._answer_waiters()
+
+    def _answer_waiters(self) -> None:
+        if self._session is None or not self._unsent:
+            for later in self._waiters:
+                later.answer(None)
+            self._waiters.clear()
 
     @handles(GetStatuses)
     def get_statuses(self, request: GetStatuses, turn: Turn[dict[TaskId, TaskStatus]]) -> dict[TaskId, TaskStatus]:
@@ -217,6 +237,7 @@ class Reporter(Actor):
             self._clear_pending_if_latest(self._unrecorded, report)
         for report in result.accepted:
             self._clear_pending_if_latest(self._unsent, report)
+        self._answer_waiters()
         if result.recorded or result.accepted:
             self._failures = 0
         # The managers rejected a batch. Send its statuses individually to isolate the one that they reject.

@@ -230,7 +230,9 @@ class Dispatcher(Actor):
         if not self._directory.is_loaded:
             raise SwarmError(ErrorCode.UNAVAILABLE, "the leader is still loading the cluster's networks; try again")
         task = self._view.task(request.task_id)
-        spec = None if task is None or task.is_live or task.node_id != session.node_id else self._view.spec_of(task)
+        if task is None or task.node_id != session.node_id or (task.is_live and not task.status.is_withdrawn):
+            return
+        spec = self._view.spec_of(task)
         if spec is not None:
             self._departures.add([use.name.casefold() for use in spec.task.networks], turn.defer())
 

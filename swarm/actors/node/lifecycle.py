@@ -10,11 +10,13 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable
+from functools import partial
 
 import trio
 from attrs import evolve
 
 from swarm.actors.agent.finder import ManagerPool
+from swarm.actors.agent.messages import ShutDownTasks
 from swarm.actors.context import NodeConfig, NodeContext, NodePorts
 from swarm.actors.identity.join import AnonymousDialer
 from swarm.actors.identity.startup import establish_identity
@@ -25,8 +27,10 @@ from swarm.actors.node.node import NodeActor, apply_node_credentials
 from swarm.actors.node.rehearsal_ports import confine_ports
 from swarm.actors.node.role_states import RoleStateMachine
 from swarm.classes import frozen
+from swarm.executors.race import race
 from swarm.executors.registry import AUTO_EXECUTOR_NAME
 from swarm.ports.network.net import DialError
+from swarm.runtime import Ref, SwarmError
 from swarm.runtime.scope import open_scope
 from swarm.runtime.trace import Trace
 from swarm.wire.messages.node import NodeStatusView
@@ -47,6 +51,13 @@ SLOW_START_WARNING_AFTER_S = 30.0
 """Seconds after which the caller is warned that startup may take a long time, because other managers are down or the
 node was removed.
 """
+TASK_SHUTDOWN_TIMEOUT_S = 24 * 3600.0
+"""The limit for stopping all tasks. It is only a formality, because the agent bounds each of its waits."""
+STOP_TIMEOUT_EXTENSION_S = 90.0
+"""Seconds that the service manager is asked to wait while tasks stop. The request is repeated, so that a daemon that
+hangs is still killed.
+"""
+STOP_TIMEOUT_EXTENSION_INTERVAL_S = 10.0
 
 
 @frozen
@@ -155,7 +166,7 @@ async def _run_actors(
     parts = NodeActorDependencies(node, resources, facts, front, managers, node.ports.executors(node.file, node.state))
     async with open_scope("node", log=log, trace=trace) as scope, trio.open_nursery() as nursery:
         await start_actors(scope, parts)
-        nursery.start_soon(_exit_on_stop, stop, facts)
+        nursery.start_soon(_exit_on_stop, stop, facts, node.ports, front.actors["agent"])
         nursery.start_soon(_report_startup_progress, front, callbacks, is_new_cluster)
         await RoleStateMachine(scope, node, facts, front).run()
         nursery.cancel_scope.cancel()
@@ -163,10 +174,26 @@ async def _run_actors(
     return facts.end
 
 
-async def _exit_on_stop(stop: trio.Event, lifecycle: LifecycleState) -> None:
+async def _exit_on_stop(stop: trio.Event, lifecycle: LifecycleState, ports: NodePorts, agent: Ref) -> None:
+    """End the node when `stop` is set. Its tasks keep running, unless the whole machine is shutting down."""
     await stop.wait()
+    if await ports.is_machine_stopping():
+        await race(partial(_shut_down_tasks, agent), partial(_keep_extending_stop_timeout, ports))
     if lifecycle.end is None:
         lifecycle.set(end=ExitReason.STOPPED)
+
+
+async def _shut_down_tasks(agent: Ref) -> None:
+    try:
+        await agent.ask(ShutDownTasks(), timeout_s=TASK_SHUTDOWN_TIMEOUT_S)
+    except SwarmError as error:
+        log.error("could not stop the tasks before the machine shuts down: %s", error.text)
+
+
+async def _keep_extending_stop_timeout(ports: NodePorts) -> None:
+    while True:
+        ports.extend_stop_timeout(STOP_TIMEOUT_EXTENSION_S)
+        await trio.sleep(STOP_TIMEOUT_EXTENSION_INTERVAL_S)
 
 
 async def _report_startup_progress(node_actor: NodeActor, callbacks: StartCallbacks, is_new_cluster: bool) -> None:

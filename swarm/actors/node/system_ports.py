@@ -44,6 +44,7 @@ from swarm.ports.network.pings import probe_packet_sizes, probe_tcp_port
 from swarm.ports.network.tcp_listener import listen_tcp
 from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.published_ports.machine_plane import HostDataPlane
+from swarm.ports.service_manager import extend_timeout
 from swarm.ports.storage.disk import change_owner, make_directory, set_mode
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.paths import CONTAINERS_SOCKET, RESTIC_CACHE
@@ -55,6 +56,7 @@ from swarm.ports.system.disk_space import measure_disk_space
 from swarm.ports.system.freeze import freeze_processes, walk_process_tree
 from swarm.ports.system.netns_probe import probe_service
 from swarm.ports.system.own_usage import DaemonUsage, measure_own_usage
+from swarm.ports.system.shutdown import is_machine_stopping
 from swarm.ports.volumes.csi_plugins import CsiPlugins, HostCsiPlugins
 from swarm.ports.wireguard import TunnelDevices, WireGuard
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -164,6 +166,12 @@ class SystemPorts:
         return DiskTaskFiles(
             list_task_file_roots(state.path("agent"), os.environ.get("XDG_RUNTIME_DIR", "")), file.node_id
         )
+
+    async def is_machine_stopping(self) -> bool:
+        return await is_machine_stopping()
+
+    def extend_stop_timeout(self, seconds: float) -> None:
+        extend_timeout(seconds)
 
     def check_executor(self, name: str) -> None:
         """Open the executor briefly, without a node, to check that its factory succeeds."""

@@ -52,6 +52,7 @@ from swarm.executors.docker.inspection import (
     describe_start_failure,
     get_custom_hostname,
     get_health_state,
+    get_stop_signal,
     has_health_check,
     is_marked_unhealthy,
     is_running,
@@ -232,9 +233,12 @@ class DockerController:
     async def shutdown(self) -> Exit:
         """Send the stop signal, wait for the grace period, then kill the container."""
         container_info = (await self._observe_container_cached()).found
-        if container_info is None or not is_running(container_info):
-            return await self._wait_for_exit()
-        await self._signal_container(container_info["Id"], container_info["Config"].get("StopSignal") or "SIGTERM")
+        if (
+            container_info is None
+            or not is_running(container_info)
+            or not await self._signal_container(container_info["Id"], get_stop_signal(container_info))
+        ):
+            return evolve(await self._wait_for_exit(), had_exited=True)
         with trio.move_on_after(get_stop_grace_s(self._spec)):
             return await self._wait_for_exit()
         await self.terminate()
@@ -418,8 +422,8 @@ class DockerController:
             volumes,
         )
 
-    async def _signal_container(self, container: str, signal: str) -> None:
-        """Send a signal to the container's main process. Succeeds if the container has already exited."""
+    async def _signal_container(self, container: str, signal: str) -> bool:
+        """Send a signal to the container's main process. Return False if the container has already exited."""
         with treat_refusals_as_temporary():
             try:
                 await self._engine.call(lambda api: api.kill(container, signal))
@@ -427,6 +431,8 @@ class DockerController:
                 if not (error.is_missing or error.is_conflict):
                     raise
                 self._last_observation = None  # the exit event has not arrived yet
+                return False
+        return True
 
     async def _start_log_reader(self, options: LogOptions, log_buffer: LogBuffer) -> bool:
         while True:

@@ -59,6 +59,11 @@ def is_running(found: dict[str, Any]) -> bool:
     return found["State"]["Status"] not in NOT_RUNNING_STATES
 
 
+def get_stop_signal(found: Mapping[str, Any]) -> str:
+    """Return the name or number of an inspected container's stop signal."""
+    return found["Config"].get("StopSignal") or "SIGTERM"
+
+
 def parse_exit_status(state: dict[str, Any]) -> Exit:
     code = int(state["ExitCode"])
     if state.get("OOMKilled") and code == SIGKILL_EXIT_CODE:  # OOMKilled is set if any of its processes was ever killed

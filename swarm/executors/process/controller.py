@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 
 import trio
+from attrs import evolve
 
 from swarm.backoff import Backoff
 from swarm.executors.base import (
@@ -134,10 +135,10 @@ class ProcessController:
     async def shutdown(self) -> Exit:
         """Send the stop signal to the task's process group, wait for the grace period, then kill all of its
         processes."""
-        await self._disk_state.stop(self._stop_signal, self._grace_s)
+        was_running = await self._disk_state.stop(self._stop_signal, self._grace_s)
         exit = await self._disk_state.wait_for_exit()
         self._on_exited()
-        return exit
+        return evolve(exit, had_exited=not was_running)
 
     async def terminate(self) -> None:
         """Kill all of the task's processes."""

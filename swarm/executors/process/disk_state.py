@@ -105,18 +105,20 @@ class TaskDiskState:
             return evolve(exit, detail=OUT_OF_MEMORY)
         return exit
 
-    async def stop(self, number: int, grace_s: float) -> None:
+    async def stop(self, number: int, grace_s: float) -> bool:
         """Send the stop signal to the task's process group, wait for the grace period, then kill all of its
-        processes."""
+        processes. Return False if the task was not running.
+        """
         await self.adopt()
         shell = self.find_live_shell()
         if shell is None:
-            return
+            return False
         if number not in UNCATCHABLE_SIGNALS:  # the shell would receive it too, and could not record the exit code
             processes.signal_group(shell, number)
             with trio.move_on_after(grace_s):
                 await processes.wait_for_exit(shell)
         await self.kill()
+        return True
 
     async def halt(self) -> None:
         """Stop the task with its configured signal and grace period because the node is shutting down. The record notes

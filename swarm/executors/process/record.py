@@ -69,7 +69,7 @@ class TaskRecord:
     def compute_exit_status(self, boot: str) -> Exit:
         """Return the exit status of a task whose shell is no longer running. `boot` is the current boot ID."""
         if self.was_halted:
-            return Exit(None, "the task was stopped because its node went down")
+            return Exit(None, "the task was stopped because its node went down", is_interrupted=True)
         if self.has_exceeded:
             return Exit(self.exit_code, OUT_OF_MEMORY)
         if self.exit_code is not None:
@@ -77,7 +77,7 @@ class TaskRecord:
         if not self.was_started:
             return Exit(None, "the task was never started, or its record on this node was lost")
         if self.boot != boot:
-            return Exit(None, "the host was restarted")
+            return Exit(None, "the host was restarted", is_interrupted=True)
         return Exit(None, "the task's supervising shell was killed, so the exit code is not known")
 
 

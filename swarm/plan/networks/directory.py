@@ -339,7 +339,7 @@ def get_node_address(node: Node) -> str:
 
 def is_discoverable(task: Task, node: Node | None) -> bool:
     """Return True if DNS names should resolve to this task, which is assigned to `node`."""
-    return node is not None and node.status.state is not NodeState.DOWN and task.is_up
+    return node is not None and node.status.state is not NodeState.DOWN and task.is_up and not task.status.is_withdrawn
 
 
 def is_node_attached(network: Network, node: Node) -> bool:

@@ -29,6 +29,8 @@ class TaskOperation(StrEnum):
     START = "start"
     WAIT = "wait"
     SHUTDOWN = "shutdown"
+    INTERRUPT = "interrupt"
+    """Stop a task that is still meant to run, because the machine is shutting down."""
     END = "end"
     """Kill any remaining processes of a task that this agent cannot manage, so that the task does not run alongside its
     replacement.
@@ -44,6 +46,8 @@ class TaskStep:
 
 
 NO_STEP = TaskStep(TaskOperation.NOTHING)
+INTERRUPT_STEP = TaskStep(TaskOperation.INTERRUPT, TaskState.SHUTDOWN)
+NODE_SHUTDOWN_DETAIL = "its node was shut down"
 _STEP_BY_STATE = {
     TaskState.PREPARING: TaskStep(TaskOperation.PREPARE, TaskState.READY),
     TaskState.STARTING: TaskStep(TaskOperation.START, TaskState.RUNNING),
@@ -143,6 +147,23 @@ def mark_exited(status: TaskStatus, code: int | None, detail: str, now: Instant)
 def mark_stopped(status: TaskStatus, code: int | None, now: Instant) -> TaskStatus:
     """Return the SHUTDOWN status of a workload that was stopped on request."""
     return evolve(advance_status(status, TaskState.SHUTDOWN, now), exit_code=code, pid=0)
+
+
+def mark_interrupted(status: TaskStatus, code: int | None, detail: str, now: Instant) -> TaskStatus:
+    """Return the status of a workload that was stopped from outside. It has neither completed nor failed, whatever its
+    exit code, so the managers replace it as they replace a task of a lost node.
+    """
+    return evolve(mark_stopped(status, code, now), message="interrupted", error=detail)
+
+
+def excuse_failure(status: TaskStatus) -> TaskStatus:
+    """Return the status of a task that ended while its node was shutting down. A failure counts as an interruption,
+    because what the task needs is disappearing around it.
+    """
+    if status.state is not TaskState.FAILED:
+        return status
+    error = f"{NODE_SHUTDOWN_DETAIL}: {status.error}"
+    return evolve(status, state=TaskState.SHUTDOWN, message="interrupted", error=error)
 
 
 def mark_failed(status: TaskStatus, error: str, now: Instant, code: int | None = None) -> TaskStatus:

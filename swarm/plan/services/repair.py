@@ -196,7 +196,7 @@ def restart_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
         ctx,
         slot,
         make_task_reason(ReasonCode.NODE_DOWN if lost else ReasonCode.RESTARTED, text, task),
-        origin=TaskOrigin.LOSS if lost else TaskOrigin.RESTART,
+        origin=_choose_lost_task_origin(ctx, task) if lost else TaskOrigin.RESTART,
         restarts=get_inherited_restarts(ctx, task) if lost else compute_restart_count(task, revision, policy),
         revision=revision,
         start_after=Instant(ctx.now + delay_s) if delay_s else NEVER,
@@ -204,6 +204,14 @@ def restart_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
     repair.stop(task, ReasonCode.RESTARTED, f"{termination}; {shorten_id(new.object.id)} replaces it")
     repair.changes.append(new)
     return True
+
+
+def _choose_lost_task_origin(ctx: ServiceContext, task: Task) -> TaskOrigin:
+    """Return the origin for the replacement of a task that ended through no fault of its own. An interrupted step of an
+    update is repeated, so that a bad version is still noticed after a reboot.
+    """
+    is_step = task.origin is TaskOrigin.UPDATE and ctx.is_updating and ctx.is_clean(task)
+    return TaskOrigin.UPDATE if is_step and task.status.state is TaskState.SHUTDOWN else TaskOrigin.LOSS
 
 
 # --- slots with several live tasks ---------------------------------------------------------------------------------

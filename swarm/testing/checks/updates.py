@@ -19,6 +19,7 @@ from swarm.model.features import Feature
 from swarm.model.ids import ServiceId, TaskId
 from swarm.model.objects import Task
 from swarm.model.placement.constraints import compile_constraints
+from swarm.model.placement_reasons import ReasonCode
 from swarm.model.prefetch import PrefetchState
 from swarm.model.specs import ContainerSpec, ServiceSpec, StartCondition, UpdateConfig
 from swarm.model.states import Availability, NodeState, TaskOrigin, TaskState, UpdateState
@@ -54,6 +55,7 @@ def find_parallelism_violation(store: Store, task_id: TaskId, once_paused: Colle
         and task.revision == new_task.revision
         and task.is_live
         and task.status.state < TaskState.RUNNING
+        and not _repeats_interrupted_step(store, task)
     ]
     newest = max((task.created_at for task in steps), default=new_task.created_at)
     ready = {
@@ -69,6 +71,17 @@ def find_parallelism_violation(store: Store, task_id: TaskId, once_paused: Colle
     return (
         f"an update of service {service.spec.name} is replacing {in_progress} tasks at a time, but its parallelism "
         f"is {config.parallelism}"
+    )
+
+
+def _repeats_interrupted_step(store: Store, step: Task) -> bool:
+    """Return True if the step only restores a task of the same update that was stopped from outside, as by a reboot."""
+    return any(
+        (task.origin, task.revision, task.slot) == (TaskOrigin.UPDATE, step.revision, step.slot)
+        and (step.slot or task.node_id == step.node_id)
+        and task.status.state is TaskState.SHUTDOWN
+        and task.has_reason(ReasonCode.RESTARTED)
+        for task in store.tasks_of_service(step.service_id)
     )
 
 

@@ -112,6 +112,9 @@ class SimPorts:
         machine.runs += 1
         self.entropy: Entropy = SeededEntropy(f"{machine.entropy.bytes(8).hex()} {machine.name} {machine.runs}")
         self._network = network
+        self.is_shutting_down = False
+        self.killed_at = 0.0
+        """The trio time at which the service manager kills a daemon that it has asked to stop."""
 
     def open_state(self, path: Path) -> StateDir:
         return StateDir(SimFiles(self.machine, self.life))
@@ -158,6 +161,12 @@ class SimPorts:
 
     def open_task_files(self, file: NodeFile, state: StateDir) -> TaskFiles:
         return SimTaskFiles(self.machine, self.life)
+
+    async def is_machine_stopping(self) -> bool:
+        return self.is_shutting_down
+
+    def extend_stop_timeout(self, seconds: float) -> None:
+        self.killed_at = max(self.killed_at, trio.current_time() + seconds)
 
     def check_executor(self, name: str) -> None:
         """Do nothing; the executors of a simulated host always respond."""

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from functools import partial
 from typing import TypeAlias
 
 import trio
-from attrs import evolve
+from attrs import evolve, field
 
+from swarm.actors.agent.reporter import AwaitReports
 from swarm.actors.agent.tasks.csi_mounts import CsiMounter
 from swarm.actors.agent.tasks.fetched_secrets import TaskFileManager
 from swarm.actors.agent.tasks.leftovers import StrayReaper
@@ -36,27 +38,32 @@ from swarm.executors.base import (
 )
 from swarm.executors.guarded import force_stop_task
 from swarm.executors.leased import LeasedController
+from swarm.executors.race import race
 from swarm.model.ids import Instant
 from swarm.model.objects import TaskStatus
 from swarm.model.published_ports import list_mesh_ports
 from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.nodes.task_step import (
+    NODE_SHUTDOWN_DETAIL,
     TaskOperation,
     TaskStep,
     advance_status,
     mark_exited,
     mark_failed,
+    mark_interrupted,
     mark_started,
     mark_stopped,
 )
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
-from swarm.runtime import Ref, Scope
+from swarm.runtime import Ref, Scope, SwarmError
 
 log = logging.getLogger("swarm.task")
 
 MAY_STILL_RUN_MESSAGE = "the task may still be running on this node"
 CLIENT_GONE_MESSAGE = "the client of this one-off task has disconnected"
+WITHDRAWAL_REPORT_TIMEOUT_S = 10.0
+SESSION_POLL_INTERVAL_S = 0.25
 
 OperationOutcome: TypeAlias = Running | Exit | ExecutorError | None
 """The result of a task operation. None means that the operation succeeded with nothing to report."""
@@ -82,6 +89,8 @@ class SupervisorDependencies:
     volumes: CsiMounter | None = None
     """The CSI volume mounter, or None if this node cannot have CSI plugins."""
     start_gate: StartGate | None = None
+    shutdown_begun: trio.Event = field(factory=trio.Event, kw_only=True)
+    """An event that is set when the machine begins to shut down. No task starts after that."""
 
 
 class TaskOperations:
@@ -246,6 +255,13 @@ class TaskOperations:
                 return exit
             case TaskOperation.SHUTDOWN:
                 return await controller.shutdown()
+            case TaskOperation.INTERRUPT:
+                exit = await controller.shutdown()
+                if exit.had_exited:  # a job that has just finished must not run again
+                    return await controller.wait()
+                return Exit(
+                    exit.code, ": ".join(filter(None, (NODE_SHUTDOWN_DETAIL, exit.detail))), is_interrupted=True
+                )
             case _:
                 raise AssertionError(f"unexpected controller operation: {operation.value}")
 
@@ -257,6 +273,18 @@ class TaskOperations:
                 nursery.start_soon(self._ports.mesh.catch_up)
             if self._workload.spec.task.networks and status.addresses:
                 nursery.start_soon(self._ports.networks.wait_for_deregistration, self._workload.task_id)
+
+    async def wait_until_withdrawn(self, status: TaskStatus) -> None:
+        """Wait until the managers know that the task is withdrawn, and no node routes traffic to it. Give up when there
+        is no session, because the other managers may be shutting down too.
+        """
+        with suppress(SwarmError):
+            await self._ports.reporter.ask(AwaitReports(), timeout_s=WITHDRAWAL_REPORT_TIMEOUT_S)
+            await race(partial(self.wait_until_unrouted, status), self._wait_for_session_loss)
+
+    async def _wait_for_session_loss(self) -> None:
+        while self._ports.networks.session is not None:  # noqa: ASYNC110 - polled only during a shutdown
+            await trio.sleep(SESSION_POLL_INTERVAL_S)
 
     async def delete_files(self) -> None:
         """Delete the task's secrets and configs once they are no longer in use."""
@@ -275,6 +303,8 @@ class TaskOperations:
 def compute_next_status(old_status: TaskStatus, step: TaskStep, outcome: OperationOutcome, now: Instant) -> TaskStatus:
     """Return the task's status after an operation with the given outcome."""
     match outcome:
+        case TaskExited(exit=Exit(is_interrupted=True) as exit) | (Exit(is_interrupted=True) as exit):
+            return mark_interrupted(old_status, exit.code, exit.detail, now)
         case StartFailed(exit=exit, report=report):
             return mark_failed(evolve(old_status, start_report=report), str(outcome), now, exit.code)
         case TaskExited(exit=exit):
@@ -294,7 +324,7 @@ def compute_next_status(old_status: TaskStatus, step: TaskStep, outcome: Operati
                 hostname=running.hostname,
                 image_volumes=running.image_volumes,
             )
-        case Exit(code=code, detail=detail) if step.operation is TaskOperation.WAIT:
+        case Exit(code=code, detail=detail) if step.operation in (TaskOperation.WAIT, TaskOperation.INTERRUPT):
             return mark_exited(old_status, code, detail, now)
         case Exit(code=code):
             return mark_stopped(old_status, code, now)

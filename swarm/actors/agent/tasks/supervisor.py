@@ -40,16 +40,19 @@ from swarm.model.published_ports import list_mesh_ports
 from swarm.model.readiness import Readiness
 from swarm.model.states import TaskState
 from swarm.plan.nodes.task_step import (
+    INTERRUPT_STEP,
+    NO_STEP,
     TaskOperation,
     TaskStep,
     advance_status,
     choose_next_step,
     clear_retry_error,
+    excuse_failure,
     mark_failed,
     mark_retrying,
     mark_waiting_for_writer,
 )
-from swarm.runtime import Actor, Message, Turn, handles
+from swarm.runtime import Actor, Message, Request, Turn, handles
 
 log = logging.getLogger("swarm.task")
 
@@ -100,6 +103,18 @@ class RemoveTask(Message):
     """An instruction to stop a task that is no longer assigned to this node, delete its resources, and then send
     `TaskRemoved`.
     """
+
+
+@frozen
+class WithdrawTask(Request[None]):
+    """A request to take a running task out of DNS names, published ports and routes. The reply is sent once its open
+    requests have finished.
+    """
+
+
+@frozen
+class InterruptTask(Message):
+    """An instruction to send the stop signal now, because the machine is shutting down."""
 
 
 @frozen
@@ -158,6 +173,7 @@ class TaskActor(Actor):
         self._operations = TaskOperations(workload, ports, session)
         self._crashes = crashes
         self._is_being_removed = is_being_removed
+        self._is_interrupted = False
         self._is_held = has_dependencies
         self._prefetch = prefetch
         self._prefetch_job: trio.CancelScope | None = None
@@ -183,6 +199,8 @@ class TaskActor(Actor):
 
     async def _initialize(self) -> None:
         """Create the controller and take the first step."""
+        if self.status.is_withdrawn and not self.status.state.is_terminal:  # the last daemon died during a shutdown
+            self.status = evolve(self.status, is_withdrawn=False)
         if self._session is not None and self._session.is_closed:
             self.desired = max(self.desired, TaskState.SHUTDOWN)
         elif self._session is not None:
@@ -246,6 +264,21 @@ class TaskActor(Actor):
             self._is_being_removed = True
             await self._advance_task()
 
+    @handles(WithdrawTask)
+    async def handle_withdraw_task(self, request: WithdrawTask, turn: Turn[None]) -> None:
+        """Drain the task's traffic. The task is still watched meanwhile, so it may finish by itself."""
+        if self.status.state is TaskState.RUNNING and (delay_s := self._compute_stop_delay_s()):
+            self.status = evolve(self.status, is_withdrawn=True)
+            await self._report_status_if_changed()
+            self.answer_in_job(turn, self._drain_traffic, delay_s)
+
+    @handles(InterruptTask)
+    async def handle_interrupt_task(self, message: InterruptTask, turn: Turn[None]) -> None:
+        """Stop the task, unless it is already stopping."""
+        if self.desired < TaskState.SHUTDOWN:
+            self._is_interrupted = True
+            await self._advance_task()
+
     async def _stop_abandoned_task(self) -> None:
         """Stop a one-off task whose client is gone, without waiting for the managers."""
         self.desired = max(self.desired, TaskState.SHUTDOWN)
@@ -279,6 +312,8 @@ class TaskActor(Actor):
                 self.status = mark_failed(self.status, self._fatal_error, self._ports.clock.now())
             else:
                 self.status = compute_next_status(self.status, operation.step, outcome, self._ports.clock.now())
+            if self._ports.shutdown_begun.is_set():
+                self.status = excuse_failure(self.status)
             if self._routed is not None and isinstance(outcome, Running):
                 self.status = evolve(self.status, readiness=Readiness(self.status.at, self._routed.ports))
         await self._advance_task()
@@ -339,8 +374,12 @@ class TaskActor(Actor):
         """Apply the transitions that only change the status, and return the next step that needs an operation."""
         if self._fatal_error and not self.status.state.is_terminal:
             return TaskStep(TaskOperation.END)
+        if self._is_interrupted and not self.status.state.is_terminal:
+            return INTERRUPT_STEP
         while (step := choose_next_step(self.status.state, self.desired)).operation is TaskOperation.MOVE:
             assert step.to is not None, "a step that only changes the task's status must have a target state"
+            if step.to is TaskState.STARTING and self._ports.shutdown_begun.is_set():
+                return NO_STEP  # the task starts after the boot
             self.status = advance_status(self.status, step.to, self._ports.clock.now())
         return step
 
@@ -397,6 +436,12 @@ class TaskActor(Actor):
     async def _watch_client(self, session: OneOffSession) -> None:
         await session.wait_for_client_loss()
         await self.call_in_turn(self._stop_abandoned_task)
+
+    async def _drain_traffic(self, delay_s: float) -> None:
+        await self._operations.wait_until_withdrawn(self.status)
+        await trio.sleep(delay_s)
+        if self._routed is not None:
+            await self._routed.wait_for_open_requests(self.status)
 
     async def _run_operation(self, operation: _ActiveOperation, delay_s: float) -> None:
         if operation.is_farewell:
