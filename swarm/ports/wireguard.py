@@ -27,6 +27,7 @@ from swarm.model.addresses.tunnels import (
     get_tunnel_port,
 )
 from swarm.model.ids import NodeNumber
+from swarm.model.kernel_settings import RP_FILTER_LOOSE, format_device_setting
 from swarm.plan.networks.tunnels import TunnelKeyPair, TunnelRoute, WireGuardDevice, WireGuardDevices, WireGuardPeer
 from swarm.plan.published_ports.elements import NftFamily
 from swarm.plan.published_ports.firewall import FirewallOpening
@@ -59,8 +60,6 @@ traffic the tunnels carry.
 _ECHO_PAYLOAD = b"swarm"
 ECHO_TIMEOUT_S = 0.5
 """Seconds to wait for another node's echo reply. A slower node is probed again later."""
-_RP_FILTER_LOOSE = 2
-"""The loose mode of `rp_filter`. During a key rotation, packets may arrive and leave through different devices."""
 
 
 class TunnelDevices(Protocol):
@@ -238,7 +237,7 @@ class WireGuard:
         )
         await self._run_tool("ip", "-batch", "-", stdin=_build_address_command(address_6, device), may_fail=True)
         # A minimal system has no `sysctl` program, and `write_sysctl` cannot reach another network namespace.
-        await self._run_tool("tee", f"/proc/sys/net/ipv4/conf/{device}/rp_filter", stdin=str(_RP_FILTER_LOOSE))
+        await self._run_tool("tee", f"/proc/sys/{format_device_setting(device, 'rp_filter')}", stdin=RP_FILTER_LOOSE)
 
     async def _start_userspace_device(self, device: str) -> None:
         """Start `wireguard-go`, which daemonizes. Its output is not piped, because the daemon would keep the pipe open."""
@@ -265,10 +264,7 @@ class WireGuard:
         """
         for is_6, parts in ((False, _TUNNEL_SUBNETS), (True, (TUNNEL_SUBNET_IPV6,))):
             some = [route for route in routes if (":" in route.to) is is_6]
-            lines = [
-                f"route replace unreachable {part} metric {_LOWEST_PRIORITY_METRIC} proto {_ROUTE_PROTOCOL}\n"
-                for part in parts
-            ]
+            lines = [f"route replace {_format_unreachable_route(part)}\n" for part in parts]
             lines += dict.fromkeys(
                 _build_address_command(route.source, route.device) + f"link set {route.device} up\n" for route in some
             )
@@ -360,11 +356,20 @@ class WireGuard:
         await self._links.remove_rules(TUNNEL_NFT_TABLE)
         with suppress(LinkError):
             await self._firewalls.admit({}, re.escape(_TUNNEL_FIREWALL_OPENING.packets))
+        removals = [f"route del {_format_unreachable_route(part)}\n" for part in (*_TUNNEL_SUBNETS, TUNNEL_SUBNET_IPV6)]
+        await self._run_tool("ip", "-force", "-batch", "-", stdin="".join(removals), may_fail=True)
         for family in ("-4", "-6"):
             await self._run_tool("ip", family, "route", "flush", "proto", str(_ROUTE_PROTOCOL), may_fail=True)
 
     async def _run_tool(self, tool: str, *arguments: str, stdin: str = "", may_fail: bool = False) -> bytes:
         return await run_tool(tool, *arguments, stdin=stdin, may_fail=may_fail, netns_prefix=self._netns_prefix)
+
+
+def _format_unreachable_route(subnet: object) -> str:
+    """Return the route that rejects packets to tunnel addresses without a tunnel. It claims to come from the kernel,
+    because systemd-networkd deletes all other routes that have no device.
+    """
+    return f"unreachable {subnet} metric {_LOWEST_PRIORITY_METRIC} proto kernel"
 
 
 def _build_address_command(address: str, device: str) -> str:

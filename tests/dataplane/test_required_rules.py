@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 
 import pytest
 
 from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, MESH_TABLE_NAME
+from swarm.plan.published_ports.rules import build_mesh_rules
 from tests.dataplane.lab import NODES, Lab
 from tests.executors.docker.machines import Machine
 
@@ -28,20 +29,30 @@ with socket.create_connection((sys.argv[1], 8080), 10) as stream:
 """
 
 
-@contextmanager
-def temporarily_delete_rule(nodes: Lab, names: str, chain: str, part: str) -> Iterator[None]:
-    """Temporarily delete a routing mesh rule on these nodes. On exit, make their daemons recreate the table."""
-    for name in names:
-        listed = nodes.on[name].run("nft", "-a", "list", "chain", "ip", MESH_TABLE_NAME, chain)
-        (handle,) = re.findall(rf"{re.escape(part)}.*# handle (\d+)", listed)
-        nodes.on[name].run("nft", "delete", "rule", "ip", MESH_TABLE_NAME, chain, "handle", handle)
+@pytest.fixture(scope="module", autouse=True)
+def without_daemons(nodes: Lab) -> Iterator[None]:
+    """Kill the daemons, which would otherwise restore a rule before a test has missed it. Rules and tasks remain."""
+    nodes.wait_for_tasks(8080, 2)
+    for name in NODES:
+        nodes.cluster.kill(name)
     try:
         yield
     finally:
+        nodes.restart_all()
+        nodes.wait_for_tasks(8080, 2)
+
+
+@contextmanager
+def temporarily_delete_rule(nodes: Lab, names: str, chain: str, part: str) -> Iterator[None]:
+    """Temporarily replace a routing mesh rule on these nodes with one that does nothing."""
+    with ExitStack() as stack:
         for name in names:
-            nodes.on[name].run("nft", "delete", "table", "ip", MESH_TABLE_NAME)
-        for name in names:
-            nodes.wait_for(name, 8080)
+            listed = nodes.on[name].run("nft", "-a", "list", "chain", "ip", MESH_TABLE_NAME, chain)
+            (handle,) = re.findall(rf"{re.escape(part)}.*# handle (\d+)", listed)
+            (rule,) = [line for line in build_mesh_rules().splitlines() if part in line]
+            replace = f"nft replace rule ip {MESH_TABLE_NAME} {chain} handle {handle}"
+            stack.enter_context(temporary_change(nodes.on[name], f"{replace} continue", f"{replace} {rule}"))
+        yield
 
 
 @contextmanager

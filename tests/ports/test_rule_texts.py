@@ -18,6 +18,7 @@ from swarm.executors.docker.cluster_networks.config import build_guard_rules, ge
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import NodeNumber, ServiceId
 from swarm.model.states import PortProtocol
+from swarm.plan.networks.engine_rules import STAND_IN_TABLE, TaskBridge, build_stand_in_rules
 from swarm.plan.published_ports.addresses import build_vip_elements, build_vip_rules, build_vip_teardown
 from swarm.plan.published_ports.elements import (
     PREBUILT_CHAIN_TASKS_MAX,
@@ -44,6 +45,7 @@ LAB = Path(os.environ.get("SWARM_LAB", ".lab")).absolute()
 TREES = sorted(tree.parents[2] for tree in LAB.glob("trees/*/usr/sbin/nft"))
 COVERED = {
     "executors/docker/cluster_networks/config.py",
+    "plan/networks/engine_rules.py",
     "plan/published_ports/addresses.py",
     "plan/published_ports/marks.py",
     "plan/published_ports/rules.py",
@@ -119,6 +121,9 @@ def generate_rulesets() -> Iterator[str]:
     for ports in ((), (4789,), range(4000, 4100)):
         yield build_inet_table("swarm-rehearsal", build_rehearsal_rules(ports))
     yield "delete table inet swarm-rehearsal\n"
+    for bridges in ((), (TaskBridge(BRIDGE, "10.64.0.0/16"), TaskBridge("swarm-8", "10.65.0.0/16", is_internal=True))):
+        yield build_inet_table(STAND_IN_TABLE, build_stand_in_rules(bridges))
+    yield f"delete table inet {STAND_IN_TABLE}\n"
     for off in ((), ("forwarding",), ("localnet",), ("forwarding", "localnet")):
         yield machine_settings.build_settings_table(off)
 

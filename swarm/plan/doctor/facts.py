@@ -159,6 +159,8 @@ class MachineFacts:
     """The major and minor version of restic, or empty if it is missing or they are unknown."""
     port_mtus: tuple[tuple[int, int], ...] = field(default=(), metadata=ungated("an older leader does not check them"))
     """The distinct (network number, MTU) pairs of the ports of the networks' bridges."""
+    has_lost_engine_rules: bool = False
+    """True if the node stands in for the Docker Engine's firewall rules, which another program has deleted."""
 
     @property
     def disk(self) -> DiskSpace:

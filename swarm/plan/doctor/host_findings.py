@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 
 from swarm.classes import frozen
+from swarm.model.kernel_settings import REPORTABLE_SETTING_PATTERN
 from swarm.model.text.quantities import format_size
 from swarm.plan.conditions.disks import lacks_inodes, lacks_space
 from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, RESTART_COMMAND, quote_for_shell
@@ -25,10 +25,6 @@ ENCRYPTION_TOOL = "wg"
 """The tool that is needed only for encryption. Networks work without it."""
 RESTIC_TOOL = "restic"
 """The tool that volume backups need."""
-_ALLOWED_SYSCTL_PATTERN = re.compile(r"net\.ipv4\.(ip_forward|conf\.swarm[a-z0-9-]*\.rp_filter)", re.ASCII)
-"""Matches the names of the sysctls that a remedy may change based on a node's report. Changing any other sysctl could
-give root privileges to programs on the node.
-"""
 
 
 @frozen
@@ -119,9 +115,16 @@ def check_host(facts: MachineFacts, node: str, *, is_manager: bool, uses_network
         remedy = f"apt-get install {NETWORK_TOOL_PACKAGES[ENCRYPTION_TOOL]} && {RESTART_COMMAND}"
         yield Finding(Check.PROGRAM, text, remedy, node, on=node, is_suggestion=True)
     for setting in facts.settings:
-        if _ALLOWED_SYSCTL_PATTERN.fullmatch(setting.name) and setting.wanted.isdecimal():
+        if REPORTABLE_SETTING_PATTERN.fullmatch(setting.name) and setting.wanted.isdecimal():
             text = f"{setting.name} is {setting.value}, so packets between containers are dropped"
             yield make_finding(Check.KERNEL_SETTING, text, f"sysctl -w {setting.name}={setting.wanted}")
+    if facts.has_lost_engine_rules:
+        text = (
+            "the Docker Engine has lost its firewall rules, as after a restart of the nftables service. Running tasks "
+            "are not affected, but the engine may fail to create networks or open mode=host ports, and containers on "
+            "networks outside the cluster cannot connect outward. Restarting the engine also restarts its containers"
+        )
+        yield make_finding(Check.RUNTIME, text, "systemctl restart docker")
 
 
 def _describe_full_table(table: KernelTable, pid: int) -> tuple[str, str]:

@@ -11,6 +11,7 @@ import re
 from collections.abc import Collection
 
 from swarm.model.addresses.published_ports import BACKEND_MARK_BASE, MARK_KIND_MASK, MESH_TABLE_NAME
+from swarm.plan.published_ports.rules import MARK_PRIORITY
 
 DOCKER_TABLE = "docker-bridges"
 """The name of the Docker Engine's nftables table in the `ip` family. Only rules in this table can let packets through
@@ -32,7 +33,7 @@ def build_ipv6_mark_rules(ports: Collection[str]) -> str:
         chain = f"ip6 {MESH_TABLE_NAME} arrived"
         lines += [
             f"add table ip6 {MESH_TABLE_NAME}",
-            f"add chain {chain} {{ type filter hook prerouting priority mangle; }}",
+            f"add chain {chain} {{ type filter hook prerouting priority {MARK_PRIORITY}; }}",
             f"add rule {chain} fib daddr type != local return",
         ]
         for protocol in sorted({port.partition(" . ")[0] for port in ports}):

@@ -59,6 +59,10 @@ connections do not fill the table.
 It must not be much shorter, nor apply to the connections of arbitrary clients: after a retransmitted FIN, conntrack
 also regards a half-closed connection as being in TIME_WAIT, and data that is sent after the entry has expired is lost.
 """
+MARK_PRIORITY = "mangle + 10"
+"""The priority of the chains that set packet marks. They run after the `mangle` table of iptables, where other programs,
+such as Tailscale, overwrite the same bits. With equal priorities, the order of loading would decide.
+"""
 _SOURCE_MASK, _SOURCE_SHIFT = "0.0.3.252", 2
 """The eight bits of a proxy's destination address that select the source address of its connection.
 
@@ -180,13 +184,13 @@ comment "a relay, but not a container on its node"
     ip daddr != {{ {EXCLUDED_ADDRESSES} }} fib daddr type local meta l4proto . th dport vmap @{NftMap.PORTS}
   }}
   chain back {{
-    type filter hook prerouting priority mangle;
+    type filter hook prerouting priority {MARK_PRIORITY};
     iifname != {{ "lo", "{MESH_DEVICE_NAME}", {_TUNNEL_DEVICE_LIST} }} ip daddr {MESH_SUBNET} ct state new drop \
 comment "the nodes' own addresses"
     ct direction reply meta mark set ct original ip daddr map @{NftMap.GATEWAYS}
   }}
   chain own-back {{
-    type route hook output priority mangle;
+    type route hook output priority {MARK_PRIORITY};
     ct direction reply meta mark set ct original ip daddr map @{NftMap.GATEWAYS}
   }}
   chain ending {{

@@ -10,15 +10,17 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from swarm.model.addresses.published_ports import MESH_DEVICE_NAME
+from swarm.model.kernel_settings import IP_FORWARD, ROUTE_LOCALNET
 from swarm.ports.network import netlink
 from swarm.ports.network.devices import BRIDGE
 from swarm.ports.network.links import NetworkDevices
 from swarm.ports.network.rule_tables import RuleTable
 from swarm.ports.network.tools import run_tool, write_sysctl
+from swarm.ports.published_ports.mesh_links import has_mesh_device
 from swarm.ports.storage import disk
 
 _SETTINGS_TABLE = "swarm-machine"
-_SYSCTLS = {"forwarding": "net/ipv4/ip_forward", "localnet": "net/ipv4/conf/all/route_localnet"}
+_SYSCTLS = {"forwarding": IP_FORWARD, "localnet": ROUTE_LOCALNET}
 _DROP_UNRELATED_FORWARDING_RULE = 'meta iifkind != "bridge" ct state new ct status & dnat == 0 drop;'
 
 
@@ -41,14 +43,17 @@ async def are_settings_enabled() -> bool:
 
 
 async def enable_settings(originally_disabled: Collection[str]) -> None:
-    """Enable the kernel settings that published ports need. `originally_disabled` is the result of
-    `read_originally_disabled_settings`.
+    """Enable the kernel settings that published ports need, or only forwarding if the host has no mesh device.
+    `originally_disabled` is the result of `read_originally_disabled_settings`.
     """
-    off = [name for name, path in _SYSCTLS.items() if name in originally_disabled or not _is_sysctl_enabled(path)]
+    has_mesh = has_mesh_device()
+    needed = _SYSCTLS if has_mesh else ("forwarding",)
+    off = [name for name in needed if name in originally_disabled or not _is_sysctl_enabled(_SYSCTLS[name])]
     if not off:
         return
     # Record the original state and install the restriction before changing anything.
-    await run_tool("ip", "link", "set", "dev", MESH_DEVICE_NAME, "alias", " ".join(off))
+    if has_mesh:
+        await run_tool("ip", "link", "set", "dev", MESH_DEVICE_NAME, "alias", " ".join(off))
     await _record_disabled_settings(off)
     for name in off:
         write_sysctl(_SYSCTLS[name], "1")

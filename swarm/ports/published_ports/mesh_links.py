@@ -7,7 +7,7 @@ floods: its neighbor and forwarding entries are static.
 from __future__ import annotations
 
 import socket
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from swarm.model.addresses.published_ports import (
@@ -25,14 +25,13 @@ from swarm.model.addresses.published_ports import (
     has_mesh_address,
 )
 from swarm.model.ids import NodeNumber
+from swarm.model.kernel_settings import RP_FILTER_LOOSE, format_device_setting
 from swarm.ports.network.links import NetworkDevices
 from swarm.ports.network.tools import query_tool, run_tool, write_sysctl
 from swarm.ports.published_ports.data_plane import MeshTopology
 
-_RP_FILTER_LOOSE = "2"
-"""The `rp_filter` value for loose mode. The mesh needs loose mode because client packets arrive from other nodes, not
-through the device that leads back to the client. Many hosts drop such packets by default.
-"""
+_RULE_PROTOCOL = "kernel"
+"""The origin that the routing rules claim. systemd-networkd deletes all other rules that it has not added itself."""
 
 
 def has_mesh_device() -> bool:
@@ -67,18 +66,16 @@ async def ensure_device(topology: MeshTopology) -> None:
         f"route replace local {get_mesh_range(me)} dev {MESH_DEVICE_NAME}",
     ]
     await _run_ip_batch(lines)
-    write_sysctl(f"net/ipv4/conf/{MESH_DEVICE_NAME}/rp_filter", _RP_FILTER_LOOSE)
+    write_sysctl(format_device_setting(MESH_DEVICE_NAME, "rp_filter"), RP_FILTER_LOOSE)
 
 
 async def set_peers(topology: MeshTopology) -> None:
     """Install the routes to each peer's current address, and the routes for return traffic through each peer. Remove
     the routes of nodes that are no longer peers.
     """
-    priorities = await _list_rule_priorities()
     peers = _list_remote_nodes(topology)
-    lines = [] if RULE_PRIORITY_LAST in priorities else [f"rule add pref {RULE_PRIORITY_LAST} nop"]
-    if RULE_PRIORITY_FIRST not in priorities:  # lets all other packets skip the per-node rules
-        lines.append(f"rule add pref {RULE_PRIORITY_FIRST} fwmark 0/{MARK_KIND_MASK:#x} goto {RULE_PRIORITY_LAST}")
+    rules, priorities = await _list_rules(), _list_rule_priorities(peers)
+    lines = []
     own_address, macs = get_mesh_address(topology.me, topology.me), _compute_macs(topology)
     own_mac = macs.get(topology.me, get_mesh_mac(topology.me))
     device = (await NetworkDevices().list_devices()).get(MESH_DEVICE_NAME)
@@ -96,16 +93,11 @@ async def set_peers(topology: MeshTopology) -> None:
             f"route replace {get_mesh_range(number)} via {gateway} dev {MESH_DEVICE_NAME} onlink src {own_address}",
             f"route replace default via {gateway} dev {MESH_DEVICE_NAME} onlink table {mark}",
         ]
-        if RULE_PRIORITY_FIRST + number not in priorities:
-            lines.append(f"rule add pref {RULE_PRIORITY_FIRST + number} fwmark {mark:#x} lookup {mark}")
-    routed_nodes = [
-        NodeNumber(pref - RULE_PRIORITY_FIRST) for pref in priorities if RULE_PRIORITY_FIRST < pref < RULE_PRIORITY_LAST
-    ]
-    for number in [number for number in routed_nodes if number not in peers]:
-        lines += [
-            f"rule del pref {RULE_PRIORITY_FIRST + number}",
-            f"route flush exact {get_mesh_range(number)} dev {MESH_DEVICE_NAME}",
-        ]
+    lines += _plan_rule_changes(rules, priorities)
+    for priority in sorted({priority for priority, _ in rules}.difference(priorities)):
+        lines.append(
+            f"route flush exact {get_mesh_range(NodeNumber(priority - RULE_PRIORITY_FIRST))} dev {MESH_DEVICE_NAME}"
+        )
     await _run_ip_batch(lines)
     entries = [
         f"fdb replace {mac} dev {MESH_DEVICE_NAME} dst {host} self permanent"
@@ -119,7 +111,7 @@ async def are_routes_intact(topology: MeshTopology) -> bool:
     """Return True if this node's mesh address exists, along with the routes, routing rules, neighbor entries and
     forwarding entries for all peers.
 
-    Some programs remove entries that others have added, as systemd-networkd does when it starts.
+    Some programs remove entries that others have added, as some network managers do when they start.
     """
     peers, macs, links = _list_remote_nodes(topology), _compute_macs(topology), NetworkDevices()
     device = (await links.list_devices()).get(MESH_DEVICE_NAME)
@@ -133,10 +125,7 @@ async def are_routes_intact(topology: MeshTopology) -> bool:
         MESH_DEVICE_NAME, socket.AF_INET
     ):
         return False
-    if (
-        not {RULE_PRIORITY_FIRST, RULE_PRIORITY_LAST, *(RULE_PRIORITY_FIRST + number for number in peers)}
-        <= await _list_rule_priorities()
-    ):
+    if not {priority for priority, _ in await _list_rules()}.issuperset(_list_rule_priorities(peers)):
         return False
     expected = {(get_mesh_range(topology.me), "local")}
     expected |= {(get_mesh_range(number), "main") for number in peers}
@@ -150,7 +139,7 @@ async def are_routes_intact(topology: MeshTopology) -> bool:
 
 async def remove_device() -> None:
     """Remove the routing rules and the device, which also removes its addresses and routes."""
-    lines = [f"rule del pref {pref}" for pref in await _list_rule_priorities()]
+    lines = _plan_rule_changes(await _list_rules(), ())
     await _run_ip_batch([*lines, *([f"link delete {MESH_DEVICE_NAME}"] if has_mesh_device() else [])])
 
 
@@ -186,21 +175,48 @@ def _uses_ipv6(topology: MeshTopology) -> bool:
     return ":" in (topology.hosts.get(topology.me) or " ".join(topology.hosts.values()))
 
 
-async def _list_rule_priorities() -> set[int]:
-    """Return the priorities of the mesh's routing rules, ignoring other programs' rules in the same range."""
+def _list_rule_priorities(peers: Iterable[NodeNumber]) -> list[int]:
+    """Return the priorities of the routing rules that these peers need. The target of the `goto` comes first."""
+    return [RULE_PRIORITY_LAST, RULE_PRIORITY_FIRST, *(RULE_PRIORITY_FIRST + number for number in peers)]
 
-    def parse_priorities(rules: Sequence[Mapping[str, Any]]) -> set[int]:
-        return {
-            priority
-            for priority, table in [(int(rule["priority"]), rule.get("table")) for rule in rules]
-            if priority in (RULE_PRIORITY_FIRST, RULE_PRIORITY_LAST)
-            or (
-                RULE_PRIORITY_FIRST < priority < RULE_PRIORITY_LAST
-                and table == str(get_reply_mark(NodeNumber(priority - RULE_PRIORITY_FIRST)))
-            )
-        }
 
-    return await query_tool(parse_priorities, "ip", "-4", "rule", "show")
+def _format_rule(priority: int) -> str:
+    if priority == RULE_PRIORITY_LAST:
+        return f"pref {priority} nop"
+    if priority == RULE_PRIORITY_FIRST:  # lets all other packets skip the per-node rules
+        return f"pref {priority} fwmark 0/{MARK_KIND_MASK:#x} goto {RULE_PRIORITY_LAST}"
+    mark = get_reply_mark(NodeNumber(priority - RULE_PRIORITY_FIRST))
+    return f"pref {priority} fwmark {mark:#x} lookup {mark}"
+
+
+def _plan_rule_changes(rules: Sequence[tuple[int, str]], priorities: Sequence[int]) -> list[str]:
+    """Return the `ip` commands that turn `rules` into exactly one rule with `_RULE_PROTOCOL` for each priority.
+
+    Earlier versions added their rules without a protocol. Such a rule is deleted after its replacement has been added,
+    so that no reply is misrouted in between. Of two matching rules, the kernel deletes the older one.
+    """
+    missing = [priority for priority in priorities if (priority, _RULE_PROTOCOL) not in rules]
+    obsolete = [priority for priority, protocol in rules if priority not in priorities or protocol != _RULE_PROTOCOL]
+    return [
+        *(f"rule add {_format_rule(priority)} protocol {_RULE_PROTOCOL}" for priority in missing),
+        *(f"rule del {_format_rule(priority)}" for priority in obsolete),
+    ]
+
+
+async def _list_rules() -> list[tuple[int, str]]:
+    """Return the priority and protocol of each of the mesh's routing rules, ignoring other programs' rules in the same range."""
+
+    def is_own(rule: Mapping[str, Any]) -> bool:
+        priority = int(rule["priority"])
+        if priority in (RULE_PRIORITY_FIRST, RULE_PRIORITY_LAST):
+            return "table" not in rule and ("goto" if priority == RULE_PRIORITY_FIRST else "nop") in rule
+        table = str(get_reply_mark(NodeNumber(priority - RULE_PRIORITY_FIRST)))
+        return RULE_PRIORITY_FIRST < priority < RULE_PRIORITY_LAST and rule.get("table") == table
+
+    def parse_rules(rules: Sequence[Mapping[str, Any]]) -> list[tuple[int, str]]:
+        return [(int(rule["priority"]), str(rule.get("protocol"))) for rule in rules if is_own(rule)]
+
+    return await query_tool(parse_rules, "ip", "-4", "-details", "rule", "show")
 
 
 async def _run_ip_batch(lines: list[str]) -> None:

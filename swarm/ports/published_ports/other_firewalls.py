@@ -73,6 +73,18 @@ class OtherFirewalls:
             await run_tool(f"{tool}-restore", "--noflush", "--wait", stdin=text, netns_prefix=self._netns_prefix)
 
 
+async def read_nat_rules() -> str | None:
+    """Return the IPv4 NAT rules of all iptables variants in this process's network namespace, or None if the host has
+    no tool that can list them all. May raise `LinkError`.
+    """
+    has_legacy_rules = _has_legacy_rules(NftFamily.IPV4, b"nat")
+    tools = _list_iptables_variants("iptables", has_legacy_rules=has_legacy_rules)
+    if not tools or (has_legacy_rules and tools == ["iptables-nft"]):
+        return None
+    saved = b"".join([await run_tool(f"{tool}-save", "-t", "nat") for tool in tools]).decode("utf-8", "replace")
+    return None if "is incompatible" in saved else saved
+
+
 def _list_iptables_variants(tool: str, *, has_legacy_rules: bool) -> list[str]:
     """Return the names of the `iptables` or `ip6tables` variants (nft and legacy) to check. Some distributions ship
     only one variant, whose name has no suffix.
@@ -83,9 +95,9 @@ def _list_iptables_variants(tool: str, *, has_legacy_rules: bool) -> list[str]:
     return [name for name in names if has_legacy_rules or name.endswith("nft")]
 
 
-def _has_legacy_rules(family: NftFamily) -> bool:
-    """Return True if legacy iptables has a `filter` table in this process's network namespace."""
+def _has_legacy_rules(family: NftFamily, table: bytes = b"filter") -> bool:
+    """Return True if legacy iptables has this table in this process's network namespace."""
     try:
-        return b"filter" in read_bytes(f"/proc/thread-self/net/{family}_tables_names")
+        return table in read_bytes(f"/proc/thread-self/net/{family}_tables_names")
     except OSError:  # the kernel has no legacy tables, or this process may not read them
         return False

@@ -39,6 +39,7 @@ from swarm.ports.published_ports.listeners import read_listeners
 from swarm.ports.published_ports.mesh_firewalls import MeshFirewalls
 from swarm.ports.published_ports.relay_process import RelayProcess
 from swarm.ports.published_ports.reservations import HostPortReservations, ProtocolPort
+from swarm.ports.published_ports.settings_keeper import keep_settings
 from swarm.ports.published_ports.table_watcher import NftTableWatcher
 
 log = logging.getLogger("swarm.mesh")
@@ -215,10 +216,11 @@ class SystemDataPlane:
             raise LinkError(f"cannot delete conntrack flows: {error.strerror}") from None
 
     async def wait_for_removal(self) -> None:
-        with suppress(OSError), NftTableWatcher(frozenset({MESH_TABLE_NAME})) as watcher:
-            await watcher.wait_for_removal()
-            return
-        await trio.sleep_forever()  # `is_intact` will detect the removal
+        """Wait for the removal of the table, and keep the kernel settings correct in the meantime."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_settings)
+            await _wait_for_table_removal()
+            nursery.cancel_scope.cancel()
 
     async def is_intact(self) -> bool:
         async with self._update_lock:
@@ -306,6 +308,13 @@ class SystemDataPlane:
         if self._lock is not None:
             self._lock.close()
             self._lock = None
+
+
+async def _wait_for_table_removal() -> None:
+    with suppress(OSError), NftTableWatcher(frozenset({MESH_TABLE_NAME})) as watcher:
+        await watcher.wait_for_removal()
+        return
+    await trio.sleep_forever()  # `is_intact` will detect the removal
 
 
 async def _load_table(content: NftMapContent) -> None:

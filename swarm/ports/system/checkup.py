@@ -11,6 +11,7 @@ from pathlib import Path
 import swarm
 from swarm.plan.doctor.facts import MachineFacts
 from swarm.plan.doctor.host_findings import NETWORK_TOOL_PACKAGES, RESTIC_TOOL
+from swarm.plan.networks.engine_rules import STAND_IN_TABLE
 from swarm.ports.network.engine_net import has_engine
 from swarm.ports.network.netlink import NFPROTO_INET, has_table
 from swarm.ports.network.tools import find_tool
@@ -60,6 +61,7 @@ def collect_machine_facts(directory: Path) -> MachineFacts:
         missing=tuple(tool for tool in (*NETWORK_TOOL_PACKAGES, RESTIC_TOOL) if find_tool(tool) is None),
         has_engine=has_engine(os.environ),
         has_firewalld=has_table("firewalld", NFPROTO_INET),
+        has_lost_engine_rules=has_table(STAND_IN_TABLE, NFPROTO_INET),
         has_watchdog=_has_watchdog(),
         load=os.getloadavg()[0] / (os.cpu_count() or 1),
         installed_version=read_installed_version(Path(swarm.__file__)),

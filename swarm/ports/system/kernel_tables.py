@@ -14,7 +14,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, TUNNEL_DEVICES
+from swarm.model.addresses.published_ports import MESH_DEVICE_NAME
+from swarm.model.kernel_settings import find_wrong_settings
 from swarm.plan.doctor.facts import KernelSetting, KernelTable, KernelTableName
 
 SPARE_INOTIFY_INSTANCES = 4
@@ -30,9 +31,6 @@ CONNECTIONS_BYTES_MAX = 16 << 20
 """The maximum number of bytes read from each connection list, enough for 100,000 connections."""
 _UNCONNECTED_SUFFIX = ":0000"
 """The remote port that /proc shows for a socket that is not connected."""
-_IP_FORWARD_SETTING = ("net/ipv4/ip_forward", "1")
-_STRICT, _LOOSE = "1", "2"
-"""The `rp_filter` modes. Strict mode drops packets that arrive on a different interface than the reply would use."""
 
 
 def read_kernel_tables(root: Path = Path("/proc")) -> tuple[KernelTable, ...]:
@@ -134,24 +132,17 @@ def list_joined_networks(root: Path = Path("/proc")) -> tuple[int, ...]:
     return tuple(sorted(int(number) for number in (name[7:] for name in names) if number.isdecimal()))
 
 
+def list_wrong_settings(root: Path = Path("/proc")) -> list[tuple[str, str, str]]:
+    """Return the result of `find_wrong_settings` for this host."""
+    devices = {path.name for path in (root / "sys/net/ipv4/conf").glob("*")}
+    return list(find_wrong_settings(devices, lambda path: _read_line(root / "sys" / path)))
+
+
 def find_misconfigured_sysctls(root: Path = Path("/proc")) -> tuple[KernelSetting, ...]:
     """Return the sysctls whose current values block traffic for overlay networks and published ports. The result is
     empty if the host has no network devices for either.
     """
-    devices = [path.name for path in (root / "sys/net/ipv4/conf").glob("swarm*")]
-    settings = []
-    name, expected = _IP_FORWARD_SETTING
-    if any(device not in TUNNEL_DEVICES for device in devices) and (value := _read_line(root / "sys" / name)) not in (
-        "",
-        expected,
-    ):
-        settings.append(KernelSetting(name.replace("/", "."), value, expected))
-    for device in devices:
-        if device in (MESH_DEVICE_NAME, *TUNNEL_DEVICES):
-            values = [_read_line(root / f"sys/net/ipv4/conf/{which}/rp_filter") for which in ("all", device)]
-            if max(values) == _STRICT:  # the kernel uses the higher value
-                settings.append(KernelSetting(f"net.ipv4.conf.{device}.rp_filter", _STRICT, _LOOSE))
-    return tuple(settings)
+    return tuple(KernelSetting(path.replace("/", "."), *values) for path, *values in list_wrong_settings(root))
 
 
 def _count_entries(directory: Path) -> int:

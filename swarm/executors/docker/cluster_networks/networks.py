@@ -51,6 +51,7 @@ from swarm.ports.network.devices import NetworkDevice
 from swarm.ports.network.links import ANY_MAC, NetworkDevices
 from swarm.ports.network.rule_tables import TableSize
 from swarm.ports.network.tools import LinkError, find_tool
+from swarm.ports.published_ports.settings_keeper import keep_settings
 from swarm.ports.published_ports.table_watcher import NftTableWatcher
 from swarm.ports.storage import disk
 
@@ -222,8 +223,12 @@ class DockerNetworks:
         """Repair the connected networks periodically, and whenever their rules are removed, until canceled."""
         logged: dict[str, str] = {}
         while True:
-            with trio.move_on_after(REPAIR_INTERVAL_S):
-                await self._wait_for_rule_removal()
+            async with trio.open_nursery() as nursery:
+                if self._desired and self._links.is_own_namespace:
+                    nursery.start_soon(keep_settings)
+                with trio.move_on_after(REPAIR_INTERVAL_S):
+                    await self._wait_for_rule_removal()
+                nursery.cancel_scope.cancel()
             troubles = await self._repair_all_networks() if self._desired or self.guests.known else {}
             for name, problem in troubles.items():
                 if logged.get(name) != problem:
