@@ -121,7 +121,7 @@ class Shop:
         # After a boot, the cluster lists the tasks of the previous boot until the node has reported.
         processes = self.server.run("ps -e -o args=").splitlines()
         for name in (service.removeprefix("shop_") for service in self.declared - {"shop_db"}):
-            require(f"sh {FOLDER}/shop.sh {name}" in processes, f"{name} has no process")
+            require(any(line.endswith(f"shop.sh {name}") for line in processes), f"{name} has no process")
         reached = self.fetch(f"http://{self.server.address}/").split()
         require(reached == ["db", "gateway"], f"of db and the gateway, web reaches {' '.join(reached) or 'neither'}")
 

@@ -5,7 +5,7 @@ name=$1
 cd /srv/shop || exit 1
 
 record() { echo "$name $*" >>events; }
-reach_database() { nc -z -w 20 db 5432; }
+reach_database() { nc -w 20 db 5432 -e true; }
 
 stop() {
     record "got $1"

@@ -41,10 +41,11 @@ def upgrade(shop: Shop) -> None:
     tasks, daemon = _list_lasting_tasks(shop), _get_daemon_pid(shop)
     shop.install(shop.artifacts.package)
     try:
-        shop.swarm("status")  # The next command works at once.
+        shop.swarm("cluster", "update", "--replace-after=default")
+    except RuntimeError as error:
+        raise AssertionError(f"the first command after the upgrade failed: {error}") from None
     finally:
         shop.wait_for_declared_state()
-    shop.swarm("cluster", "update", "--replace-after=default")
     assert _get_daemon_pid(shop) != daemon, "the old daemon still runs"
     assert _list_lasting_tasks(shop) == tasks, "the upgrade replaced tasks"
 
@@ -52,7 +53,7 @@ def upgrade(shop: Shop) -> None:
 def check_unit(shop: Shop) -> None:
     """The daemon, the proxy and plain processes belong to the unit. Only tasks are exposed to the OOM killer."""
     protected = {"the daemon": _get_daemon_pid(shop), **{f"proxy {pid}": pid for pid in _list_proxy_pids(shop)}}
-    clock, worker = (shop.server.run(f"pgrep -xof 'sh {FOLDER}/shop.sh {name}'") for name in ("clock", "worker"))
+    clock, worker = (shop.server.run(f"pgrep -of '^[^ ]*sh {FOLDER}/shop.sh {name}$'") for name in ("clock", "worker"))
     for name, pid in {**protected, "clock": clock, "worker": worker}.items():
         cgroup, score = shop.server.run(f"cat /proc/{pid}/cgroup /proc/{pid}/oom_score_adj").split()
         shop.log(f"{name}: {cgroup}, oom_score_adj {score}")
@@ -181,7 +182,7 @@ def _get_daemon_pid(shop: Shop) -> str:
 
 
 def _list_proxy_pids(shop: Shop) -> list[str]:
-    return shop.server.run("pgrep -f '^[^ ]*haproxy .*/var/lib/swarm'").split()
+    return shop.server.run("pgrep -f '^[^ ]*haproxy .*/run/swarm/'").split()
 
 
 def _count_oom_kills(shop: Shop) -> int:
