@@ -134,6 +134,17 @@ class PullsImages(Protocol):
 
 
 @runtime_checkable
+class SeesTaskProcesses(Protocol):
+    """The capability of an executor that can tell whether a task runs while its runtime does not respond. Without this
+    capability, the tasks of a runtime that fails are assumed to have ended.
+    """
+
+    def is_task_running(self, pid: int, handle: str) -> bool:
+        """Return True if the task that started with this `Running.pid` and `Running.handle` is known to be running."""
+        ...
+
+
+@runtime_checkable
 class PrefetchesImages(Protocol):
     """The capability of an executor that can pull an image before any task needs it. Without this capability, an update
     assumes that its image is available.

@@ -21,6 +21,7 @@ from swarm.executors.capabilities import (
     ManagesStrayTasks,
     Networking,
     PrefetchesImages,
+    SeesTaskProcesses,
     StrayTask,
 )
 from swarm.executors.leased import LeasedController, Leases, Leasing
@@ -143,6 +144,10 @@ class GuardedExecutor:
         return (GuardedBalancing if isinstance(executor, LoadBalancing) else GuardedNetworking)(
             executor, self.call_guarded
         )
+
+    def is_task_running(self, pid: int, handle: str) -> bool:
+        """Return False if the executor does not implement `SeesTaskProcesses`."""
+        return isinstance(self._executor, SeesTaskProcesses) and self._executor.is_task_running(pid, handle)
 
     async def call_guarded(self, call: Awaitable[T]) -> T:
         """Await `call` and return its result, converting any unexpected exception to an `ExecutorError`."""

@@ -14,7 +14,7 @@ from attrs import evolve
 from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.released_phrases import ReleasedPhrase
-from swarm.model.specs import NodeDescription
+from swarm.model.specs import NodeDescription, Platform
 
 
 class Limitation(str):
@@ -52,6 +52,38 @@ def add_plugin_status(
         lacks = tuple(sorted({*description.lacks, (plugin[1], unavailable_reason)}))
         return record_limitations(evolve(description, lacks=lacks))
     return evolve(description, plugins=tuple(sorted({*description.plugins, plugin})))
+
+
+def fill_missing_fields(current: NodeDescription, previous: NodeDescription) -> NodeDescription:
+    """Return the `current` node description with its missing fields filled in from the `previous` one. Fields are
+    missing when a runtime does not respond.
+    """
+    if "docker" in current.stalled:  # the engine still has all of these
+        current = evolve(
+            current,
+            guests=previous.guests,
+            devices=previous.devices,
+            images=previous.images,
+            images_port=previous.images_port,
+            pulled_images=previous.pulled_images,
+        )
+    resources = evolve(
+        current.resources,
+        nano_cpus=current.resources.nano_cpus or previous.resources.nano_cpus,
+        memory_bytes=current.resources.memory_bytes or previous.resources.memory_bytes,
+        generic=current.resources.generic or previous.resources.generic,
+    )
+    return evolve(
+        fill_missing_plugin_statuses(current, previous),
+        platform=previous.platform if current.platform == Platform() else current.platform,
+        resources=resources,
+        engine_version=current.engine_version or previous.engine_version,
+        gpus=current.gpus or previous.gpus,
+        gpu_vendors=current.gpu_vendors or previous.gpu_vendors,
+        cdi_devices=current.cdi_devices or previous.cdi_devices,
+        engine_labels={**previous.engine_labels, **current.engine_labels},
+        guests=current.guests if "docker" in current.executors else previous.guests,
+    )
 
 
 def fill_missing_plugin_statuses(new_description: NodeDescription, old_description: NodeDescription) -> NodeDescription:

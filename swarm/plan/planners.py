@@ -24,6 +24,7 @@ from swarm.plan.services.global_services import GlobalPlanner
 from swarm.plan.services.jobs import JobsPlanner
 from swarm.plan.services.replicated import ReplicatedPlanner
 from swarm.plan.stacks.planner import ReleasesPlanner
+from swarm.plan.stalls import StallsPlanner
 from swarm.plan.start_order.planner import StartOrderPlanner
 from swarm.plan.volumes.csi.planner import CsiVolumesPlanner
 from swarm.plan.volumes.inventory import DataMountsPlanner
@@ -41,6 +42,7 @@ PLANNERS: tuple[Callable[[], Planner[Any]], ...] = (
     NodeNumbersPlanner,
     DataMountsPlanner,
     RuntimesPlanner,
+    StallsPlanner,
     RootRotationPlanner,
     StartOrderPlanner,
     RunsPlanner,

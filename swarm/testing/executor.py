@@ -75,6 +75,8 @@ class SimulatedMachine:
     """The runtimes of the tasks that the host runs."""
     is_silent: bool = False
     """Whether the runtime is stopped, so that it does not respond and runs nothing."""
+    stalled_until: float = field(default=0.0, kw_only=True)
+    """The trio time until which the runtime does not respond, while its tasks keep running."""
     on_start: Callable[[SimulatedMachine, SimulatedTask], None] = lambda machine, task: None
     """A callback that runs for each task that starts."""
     databases: dict[str, tuple[DirectoryContent, float]] = field(factory=dict, kw_only=True)
@@ -116,9 +118,14 @@ class SimulatedMachine:
             if task.is_running:
                 task.schedule_exit(trio.current_time(), Exit(137))
 
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the runtime is running but does not respond."""
+        return bool(self.stalled_until) and not self.is_silent and trio.current_time() < self.stalled_until
+
     def ask(self) -> None:
-        """Raise `TemporaryError` if the runtime is stopped."""
-        if self.is_silent:
+        """Raise `TemporaryError` if the runtime is stopped or stalled."""
+        if self.is_silent or self.is_stalled:
             raise TemporaryError("the simulated runtime is not responding; is it running?")
 
     def power_off(self) -> None:
@@ -334,6 +341,8 @@ class SimulatedExecutor:
     async def describe(self, base: NodeDescription) -> NodeDescription:
         """Return `base` with the host's resources and platform filled in where they are missing."""
         await trio.lowlevel.checkpoint()
+        if self._machine.is_stalled:
+            await trio.sleep_until(self._machine.stalled_until)
         self._machine.ask()
         resources = base.resources
         if not resources.nano_cpus:

@@ -268,6 +268,11 @@ async def interrupt_runtime(world: World) -> None:
         machine.is_silent = False
 
 
+async def stall_runtime(world: World) -> None:
+    """Keep the runtime of a random host from responding for a while. Its tasks keep running."""
+    pick_victim(world).machine.tasks.stalled_until = trio.current_time() + world.entropy.uniform(5.0, 90.0)
+
+
 FAULTS: Mapping[str, WorldAction] = {
     "crash": crash_daemon,
     "leave": leave_and_rejoin,
@@ -306,6 +311,7 @@ async def heal(world: World, also: WorldAction | None = None) -> None:
     for node in world.nodes.values():
         node.machine.fill_disk(full=False)
         node.machine.tasks.is_silent = False
+        node.machine.tasks.stalled_until = 0.0
         world.resume(node.name)
         _ensure_daemon_started(world, node)
     for node in world.nodes.values():

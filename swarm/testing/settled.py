@@ -122,9 +122,9 @@ def _find_stale_runtime_status(nodes: Collection[SimNode], checkers: Checkers) -
     """
     for node in nodes:
         machine, record = node.machine.tasks, checkers.store.node(NodeId(node.node_id))
-        if record is None or machine.is_silent:
+        if record is None or machine.is_silent or machine.is_stalled:
             continue
-        if missed := machine.kinds.intersection(record.description.silent):
+        if missed := machine.kinds.intersection((*record.description.silent, *record.description.stalled)):
             return f"the managers do not know yet that runtime {', '.join(sorted(missed))} has recovered on {node.name}"
     return ""
 

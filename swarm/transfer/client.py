@@ -67,8 +67,11 @@ because several nodes run on one host, any free port is used instead.
 PORT_RELEASE_TIMEOUT_S = 3.0
 """Seconds to wait for the previous daemon's transfer process to release the port."""
 PORT_POLL_INTERVAL_S = 0.1
-PROCESS_START_TIMEOUT_S = 30.0
-"""Seconds that the transfer process may take to start on a busy host."""
+PROCESS_START_TIMEOUT_S = 300.0
+"""Seconds that a request waits for a transfer process that is starting. An overloaded host can need over a minute."""
+PROCESS_STARTING_FAILURE = Failure(
+    FailureKind.TEMPORARY, "the transfer process is still starting; the node may be overloaded"
+)
 PROCESS_EXITED_FAILURE = Failure(
     FailureKind.TEMPORARY, "the transfer process exited; see the daemon's log for the reason"
 )
@@ -106,6 +109,9 @@ class TransferProcess:
         until the new process accepts requests, and is None at all other times.
         """
         self._awake = trio.Event()
+        """An event that is set when the process accepts requests, or when `run` ends. It is replaced after each exit."""
+        self._is_running = False
+        """Whether `run` is running."""
         self._inventory: ImageInventory | None = None
         """The result of the latest `GetImageInventory`; None if that failed."""
 
@@ -122,14 +128,17 @@ class TransferProcess:
         """Run the transfer process, and restart it on demand after each idle exit. Return if the process dies
         unexpectedly. Canceling this call terminates the process.
         """
-        await self.set_credentials(credentials, cluster_id)
-        listeners = await open_listeners(self._port)
+        self._is_running = True
+        listeners: list[trio.SocketListener] = []
         try:
+            await self.set_credentials(credentials, cluster_id)
+            listeners = await open_listeners(self._port)
             while await self._run_process(started, listeners):
                 log.debug("the transfer process is idle and has exited")
                 await self._wait_for_request_or_connection(listeners)
         finally:
-            self._wake_requested = None
+            self._awake.set()
+            self._is_running, self._wake_requested, self._awake = False, None, trio.Event()
             for listener in listeners:
                 listener.socket.close()
 
@@ -156,7 +165,9 @@ class TransferProcess:
                 self._awake.set()
                 return await self._receive_frames(channel)
             finally:
-                self._channel, self._awake = None, trio.Event()
+                self._channel = None
+                if self._awake.is_set():
+                    self._awake = trio.Event()
                 for pending in self._pending.values():
                     pending.done.set()
                 self._pending.clear()
@@ -192,7 +203,7 @@ class TransferProcess:
                     case IdleFrame():
                         # A request may have crossed this frame. Only the daemon can tell, so it makes the decision.
                         if not self._pending:
-                            self._wake_requested = trio.Event()
+                            self._wake_requested, self._awake = trio.Event(), trio.Event()
                             return True
                     case _:
                         assert_never(frame)
@@ -232,7 +243,8 @@ class TransferProcess:
             inventory = self._inventory
             if wants_inventory and inventory is not None and await self._is_inventory_current(inventory):
                 return cast("R", inventory)
-            await self._wake_process()
+        if not await self._wait_until_started():
+            return PROCESS_STARTING_FAILURE
         outcome = await self._send_and_await_result(request, on_progress)
         result = outcome if isinstance(outcome, Failure) else decode_result(request, outcome)
         if wants_inventory:
@@ -258,11 +270,15 @@ class TransferProcess:
                     await run_shielded(partial(self._send_frame, CancelFrame(id)))
         return pending.outcome
 
-    async def _wake_process(self) -> None:
+    async def _wait_until_started(self) -> bool:
+        """Wake the process, and wait until it accepts requests or has failed. Return False if that takes too long."""
         if self._wake_requested is not None:
             self._wake_requested.set()
-            with trio.move_on_after(PROCESS_START_TIMEOUT_S):
+        with trio.move_on_after(PROCESS_START_TIMEOUT_S):
+            if self._is_running and not self._awake.is_set():
                 await self._awake.wait()
+            return True
+        return False
 
     async def _is_inventory_current(self, inventory: ImageInventory) -> bool:
         """Return whether a cached image inventory is still valid. It is valid if the engine still has every listed

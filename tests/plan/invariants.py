@@ -24,6 +24,7 @@ from swarm.plan.base import Plan, Planner
 ORCHESTRATORS = ("replicated", "global", "jobs")
 _STATUSES = {
     "runtimes": (TaskState.ORPHANED,),
+    "stalls": (TaskState.ORPHANED,),
     "scheduler": (TaskState.PENDING, TaskState.ASSIGNED, TaskState.SHUTDOWN),
     "enforce": (TaskState.REJECTED,),
     "parted": (TaskState.REJECTED,),
@@ -107,6 +108,8 @@ def _check_task(before: Task | None, after: Task, author: str) -> None:
         assert not after.is_live, "only the record of a failed prefetch is rejected by its orchestrator"
     elif author in (*ORCHESTRATORS, "moves", "volumes", "volume-restores", "drivers", "one-off"):  # these stop tasks
         assert after.status == before.status and after.node_id == before.node_id, f"{author} reported"
+    elif author == "stalls" and after.status == before.status:
+        assert after.desired is before.desired, "it only starts or cancels a move"
     elif author:
         assert after.desired is before.desired, f"{author} wished"
         assert state in _STATUSES[author]

@@ -123,3 +123,28 @@ async def test_listener_waits_for_previous_process_to_release_port(
     assert (found[0].socket.getsockname()[1] == port) is not is_kept
     for listener in (*found, *others):
         listener.socket.close()
+
+
+async def test_request_waits_for_a_process_that_starts_slowly(
+    tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Regression test: the request failed with the message that the process had exited."""
+    monkeypatch.setattr(client, "TRANSFER_PROCESS_MODULE", "tests.transfer.sleepy")
+    may_start, open_listeners = trio.Event(), client.open_listeners
+
+    async def open_late(port: int) -> list[trio.SocketListener]:
+        await may_start.wait()
+        return await open_listeners(port)
+
+    monkeypatch.setattr(client, "open_listeners", open_late)
+    made, cluster = TransferProcess(str(tmp_path / "no.sock"), tmp_path, port), TestCluster()
+    with trio.fail_after(PATIENCE_S):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(made.run, cluster.credentials("a" * 25, PeerRole.WORKER), cluster.id, trio.Event())
+            await wait_all_tasks_blocked()
+            with monkeypatch.context() as impatient:
+                impatient.setattr(client, "PROCESS_START_TIMEOUT_S", 0.0)
+                assert await made.ask(transfer.GetImageInventory()) == client.PROCESS_STARTING_FAILURE
+            may_start.set()
+            expect_success(await made.ask(transfer.GetImageInventory()))
+            nursery.cancel_scope.cancel()

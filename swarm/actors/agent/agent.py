@@ -104,7 +104,9 @@ class Agent(TaskAccessHandlers):
         self._networks = NetworkKeeper(
             config.node_id, networking, server, address_of, entropy, underlay, config.pollers
         )
-        self._describer = NodeDescriber(self._describe_host, config.executors)
+        self._describer = NodeDescriber(
+            self._describe_host, config.executors, lambda kind: self._has_running_tasks(executors[kind])
+        )
         again = self._describer.request_refresh
         self._volumes = None if config.volumes is None else config.volumes(again)
         self._mesh = MeshKeeper(
@@ -318,6 +320,11 @@ class Agent(TaskAccessHandlers):
         for task in self._tasks.known.values():
             if task.actor is not None:
                 yield MeasuredTask(self._build_workload(task.stored), task.actor.status)
+
+    def _has_running_tasks(self, executor: GuardedExecutor) -> bool:
+        """Return True if one of the executor's tasks is known to be running, without asking its runtime."""
+        tasks = (task for task in self._tasks.known.values() if task.stored.spec.task.runtime_kind == executor.kind)
+        return any(executor.is_task_running(task.status.pid, task.status.handle) for task in tasks)
 
     def _build_workload(self, stored: StoredTask) -> Workload:
         files_dir = self._files.get_directory(stored.task.id, stored.spec)

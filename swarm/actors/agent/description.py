@@ -1,8 +1,11 @@
 """Builds the node description from the executors, and refreshes it periodically because runtimes can start and stop.
 
-When a runtime does not respond, its kind is removed from the description, so that no new tasks of that kind are
-scheduled here. It is also listed in `silent`, and the managers replace its tasks if it stays unresponsive. The rest of
-the description is kept, since an engine restart does not change facts such as the host's memory size.
+A runtime that does not respond gets no new tasks. It is reported in one of two ways (see `plan/nodes/runtimes.py`):
+
+- `stalled`, if it is slow, or if it fails although its tasks still run. It stays in `executors`, so work in progress goes on.
+- `silent`, if it fails and none of its tasks is known to run. It is removed from `executors`.
+
+The rest of the description is kept, since an engine restart does not change facts such as the host's memory size.
 """
 
 from __future__ import annotations
@@ -15,15 +18,17 @@ import trio
 from attrs import evolve
 
 from swarm.executors.base import Executor, ExecutorError
-from swarm.model import node_offers
 from swarm.model.codec.plain import dumps
-from swarm.model.specs import CsiPluginDescription, NodeDescription, Platform
+from swarm.model.node_offers import fill_missing_fields as fill_missing_fields  # released here
+from swarm.model.specs import CsiPluginDescription, NodeDescription
 from swarm.plan.nodes.runtimes import format_unresponsive_runtime_note
 
 log = logging.getLogger("swarm.agent")
 
 EXECUTOR_DESCRIBE_TIMEOUT_S = 5.0
-"""Seconds to wait for an executor to describe itself before it is considered unresponsive."""
+"""Seconds to wait for an executor to describe itself while the node's registration depends on the answer."""
+STALL_TIMEOUT_S = 15.0
+"""Seconds to wait for an executor at other times, before it is reported as stalled."""
 DESCRIPTION_REFRESH_INTERVAL_S = 20.0
 """Seconds between refreshes of the node description."""
 UNRESPONSIVE_POLL_INTERVAL_S = 1.0
@@ -39,7 +44,14 @@ CSI_DESCRIPTIONS_BYTES_MAX = 32 * 1024
 class NodeDescriber:
     """The builder of this node's description. `newest` holds the latest result."""
 
-    def __init__(self, get_base_description: Callable[[], NodeDescription], executors: Mapping[str, Executor]) -> None:
+    def __init__(
+        self,
+        get_base_description: Callable[[], NodeDescription],
+        executors: Mapping[str, Executor],
+        has_running_tasks: Callable[[str], bool] = lambda kind: False,
+    ) -> None:
+        """Create a describer. `has_running_tasks` tells whether tasks of a runtime kind run, without asking the runtime."""
+        self._has_running_tasks = has_running_tasks
         self._base = get_base_description
         self._executors = executors
         self._unresponsive: dict[str, str] = {}
@@ -71,25 +83,30 @@ class NodeDescriber:
         """Request an immediate refresh because something other than a runtime has changed."""
         self._refresh_requested.set()
 
-    async def describe(self) -> NodeDescription:
-        """Query every executor and return the current node description."""
-        description = limit_csi_descriptions(self._base())
-        silent: dict[str, str] = {}
+    async def describe(self, timeout_s: float = EXECUTOR_DESCRIBE_TIMEOUT_S) -> NodeDescription:
+        """Query every executor, waiting up to `timeout_s` for each, and return the current node description."""
+        base = description = limit_csi_descriptions(self._base())
+        unresponsive: dict[str, str] = {}
+        stopped: set[str] = set()
         for kind, executor in self._executors.items():
-            # Assume a timeout. The entry is deleted on success and overwritten on an error.
-            silent[kind] = f"no response within {EXECUTOR_DESCRIBE_TIMEOUT_S:g} s"
-            with trio.move_on_after(EXECUTOR_DESCRIBE_TIMEOUT_S):
-                try:
+            try:
+                with trio.fail_after(timeout_s):
                     description = await executor.describe(description)
-                    del silent[kind]
-                    self._ever_responded.add(kind)
-                except ExecutorError as error:
-                    silent[kind] = str(error)
-        self._log_availability_changes(silent)
-        self._unresponsive = silent
-        merged = fill_missing_fields(description, self.newest) if silent else description
-        self.newest = evolve(merged, silent=tuple(sorted(silent)))
-        self._refresh_requested = trio.Event()
+                self._ever_responded.add(kind)
+            except trio.TooSlowError:
+                unresponsive[kind] = f"no response within {timeout_s:g} s"
+            except ExecutorError as error:
+                unresponsive[kind] = str(error)
+                if not self._has_running_tasks(kind):
+                    stopped.add(kind)
+        self._log_availability_changes(unresponsive)
+        self._unresponsive = unresponsive
+        stalled = tuple(sorted(unresponsive.keys() - stopped))
+        executors = tuple(sorted({*description.executors, *stalled}))
+        description = evolve(description, executors=executors, silent=tuple(sorted(stopped)), stalled=stalled)
+        self.newest = fill_missing_fields(description, self.newest) if unresponsive else description
+        if limit_csi_descriptions(self._base()) == base:  # otherwise a slow executor has made the result outdated
+            self._refresh_requested = trio.Event()
         self._described_at = trio.current_time()
         self._first_described_at = min(self._first_described_at, self._described_at)
         self._reported = self.newest if self._accepts_tasks else evolve(self.newest, executors=())
@@ -103,7 +120,7 @@ class NodeDescriber:
             self._refresh_requested.is_set()
             or trio.current_time() >= self._described_at + DESCRIPTION_REFRESH_INTERVAL_S
         )
-        return await self.describe() if is_old else self._reported
+        return await self.describe() if is_old and not self.newest.stalled else self._reported
 
     async def wait_for_refresh(self) -> None:
         """Wait until the next refresh is due."""
@@ -118,9 +135,8 @@ class NodeDescriber:
         if not self._unresponsive:
             return DESCRIPTION_REFRESH_INTERVAL_S
         # Waiting as long as the time since the first refresh doubles the interval for executors that have never responded.
-        silent_s = (
-            0.0 if self._ever_responded & self._unresponsive.keys() else self._described_at - self._first_described_at
-        )
+        is_expected = self.newest.stalled or self._ever_responded & self._unresponsive.keys()
+        silent_s = 0.0 if is_expected else self._described_at - self._first_described_at
         return min(max(UNRESPONSIVE_POLL_INTERVAL_S, silent_s), DESCRIPTION_REFRESH_INTERVAL_S)
 
     @property
@@ -158,26 +174,3 @@ def limit_csi_descriptions(description: NodeDescription) -> NodeDescription:
             )
             excess -= sizes[name] - len(dumps(drivers[name], CsiPluginDescription))
     return evolve(description, drivers=tuple(drivers.values()))
-
-
-def fill_missing_fields(current: NodeDescription, previous: NodeDescription) -> NodeDescription:
-    """Return the `current` node description with its missing fields filled in from the `previous` one. The result lists
-    only the executors that currently respond.
-    """
-    resources = evolve(
-        current.resources,
-        nano_cpus=current.resources.nano_cpus or previous.resources.nano_cpus,
-        memory_bytes=current.resources.memory_bytes or previous.resources.memory_bytes,
-        generic=current.resources.generic or previous.resources.generic,
-    )
-    return evolve(
-        node_offers.fill_missing_plugin_statuses(current, previous),
-        platform=previous.platform if current.platform == Platform() else current.platform,
-        resources=resources,
-        engine_version=current.engine_version or previous.engine_version,
-        gpus=current.gpus or previous.gpus,
-        gpu_vendors=current.gpu_vendors or previous.gpu_vendors,
-        cdi_devices=current.cdi_devices or previous.cdi_devices,
-        engine_labels={**previous.engine_labels, **current.engine_labels},
-        guests=current.guests if "docker" in current.executors else previous.guests,
-    )

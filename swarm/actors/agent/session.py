@@ -11,7 +11,7 @@ from typing import Protocol
 
 import trio
 
-from swarm.actors.agent.description import NodeDescriber
+from swarm.actors.agent.description import STALL_TIMEOUT_S, NodeDescriber
 from swarm.backoff import Backoff
 from swarm.classes import frozen
 from swarm.model.error_causes import ErrorCause, find_cause
@@ -243,7 +243,7 @@ class SessionLoop:
     async def _send_description_updates(self, dispatcher: Ref, session_id: str, last_sent: NodeDescription) -> None:
         while True:
             await self._describer.wait_for_refresh()
-            description = await self._describer.describe()
+            description = await self._describer.describe(STALL_TIMEOUT_S)
             if description == last_sent:
                 continue
             try:

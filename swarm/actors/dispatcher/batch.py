@@ -17,6 +17,7 @@ from attrs import define, evolve, field
 from swarm.model.changes import Advance, RefusalCode, Transaction, TransactionResult, Update
 from swarm.model.error_causes import ErrorCause
 from swarm.model.ids import Instant, NodeId, TaskId
+from swarm.model.node_offers import fill_missing_fields
 from swarm.model.objects import Node, NodeStatus, TaskStatus
 from swarm.model.placement_reasons import TaskReason
 from swarm.model.specs import NodeDescription
@@ -198,6 +199,8 @@ def apply_node_update(node: Node, node_update: PendingNodeUpdate, now: Instant) 
         since = status.since if status.state is node_update.state else now
         status = NodeStatus(node_update.state, node_update.message, node_update.address or status.address, since)
     description = node.description if node_update.description is None else node_update.description
+    if description.stalled:  # a daemon that started during the stall knows nothing about the runtime
+        description = fill_missing_fields(description, node.description)
     if status == node.status and description == node.description:
         return node
     return evolve(node, status=status, description=description)

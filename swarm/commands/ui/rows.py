@@ -304,7 +304,7 @@ def build_node_row(view: NodeView, conditions: Sequence[Condition] = ()) -> Node
     description, resources = node.description, node.description.resources
     tone, state = choose_state(conditions, *_describe_node_activity(view))
     notes = list_problem_texts(conditions)
-    notes += [f"{kind} is not responding" for kind in description.silent]
+    notes += [f"{kind} is not responding" for kind in (*description.silent, *description.stalled)]
     notes += [f"{view.lag} log entries behind"] if view.lag >= MANAGER_LAG_ENTRIES_MAX else []
     return NodeRow(
         id=node.id,

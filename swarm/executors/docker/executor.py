@@ -69,6 +69,7 @@ from swarm.ports.network import sockets
 from swarm.ports.network.engine_net import get_engine_address
 from swarm.ports.network.links import NetworkDevices
 from swarm.ports.storage import disk
+from swarm.ports.system import processes
 from swarm.ports.system.devices import DeviceScanner, find_devices
 from swarm.ports.system.guards import TaskProcessMarkers
 
@@ -317,6 +318,10 @@ class DockerExecutor(LeaseGuardMixin):
         """Run a shell command in the task's container and return its output. See `Measuring`."""
         with trio.fail_after(timeout_s):
             return await self._programs.capture_output(workload.name, command)
+
+    def is_task_running(self, pid: int, handle: str) -> bool:
+        """Return True if the process is in the cgroup of the container with the ID `handle`. See `SeesTaskProcesses`."""
+        return bool(pid and handle) and handle in processes.read_cgroup_paths(pid)
 
     async def marks_of(self, workload: Workload) -> TaskProcessMarkers:
         """Return the container ID by which the task's processes can be found and killed. See `LeaseGuardMixin`."""

@@ -22,6 +22,13 @@ DEFAULT_HEALTH_RETRIES = 3
 """The engine's default number of health check retries, used if neither the spec nor the image sets one."""
 DEFAULT_HEALTH_INTERVAL_NS = 30 * 10**9
 """The engine's default interval between health probes."""
+DEFAULT_HEALTH_TIMEOUT_NS = 30 * 10**9
+"""The engine's default time limit for one health probe."""
+PROBE_OVERRUN_S_MAX = 3.0
+"""Seconds that a responsive engine may need, beyond a probe's timeout, to start and to kill the probe."""
+_NO_PROBE_RESULT = -1
+"""The exit code that the engine records for a probe that timed out or could not be run."""
+_PROBE_NOT_STARTED_TEXT = "timed out starting health check"
 _PORT_USED_BY_PROGRAM_TEXT, _PORT_USED_BY_CONTAINER_TEXT = "address already in use", "port is already allocated"
 """The phrases in the engine's errors that mean that a port is in use."""
 _ENDPOINT_ERROR_PREFIX_PATTERN = re.compile(
@@ -89,13 +96,32 @@ def is_unhealthy(found: dict[str, Any], *, is_starting: bool = False) -> bool:
     ends or is paused, and after a pause it stays so until a probe succeeds. A probe that a pause interrupts is discarded, so
     the failing streak is reliable (moby: `CloseMonitorChannel`, and `handleProbeResult` in daemon/health.go).
 
+    A probe that failed because the engine was slow does not count. The engine's log keeps only five probes, so a container
+    whose probes always look like that is still stopped eventually.
+
     `is_starting` says that the container has not been healthy yet. The engine only honors the start period while the status is
     "starting", so after a pause its streak includes failures that must not count.
     """
     health = get_health_state(found)
-    if not is_marked_unhealthy(found) or health["FailingStreak"] < get_health_retries(found):
+    if not is_marked_unhealthy(found) or not health["FailingStreak"]:
+        return False
+    failed = (health.get("Log") or [])[-health["FailingStreak"] :]
+    if health["FailingStreak"] - sum(_is_delayed_by_engine(found, probe) for probe in failed) < get_health_retries(
+        found
+    ):
         return False
     return not (is_starting and _failed_in_start_period(found))
+
+
+def _is_delayed_by_engine(found: dict[str, Any], probe: Mapping[str, Any]) -> bool:
+    """Return True if a probe has no result, and the engine was too slow to start it or to enforce its timeout."""
+    if probe.get("ExitCode") != _NO_PROBE_RESULT:
+        return False
+    if str(probe.get("Output")).startswith(_PROBE_NOT_STARTED_TEXT):
+        return True
+    timeout_s = ((found["Config"].get("Healthcheck") or {}).get("Timeout") or DEFAULT_HEALTH_TIMEOUT_NS) / 1e9
+    duration = datetime.fromisoformat(probe["End"]) - datetime.fromisoformat(probe["Start"])
+    return duration.total_seconds() > timeout_s + PROBE_OVERRUN_S_MAX
 
 
 def is_marked_unhealthy(found: dict[str, Any]) -> bool:

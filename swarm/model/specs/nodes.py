@@ -153,9 +153,9 @@ class NodeDescription:
     version: Shown[int] = FIRST_PROTOCOL_VERSION
     """The node's protocol version (`versions.VERSION`). The earliest releases did not report it."""
     silent: Shown[tuple[str, ...]] = ()
-    """The sorted runtime kinds whose executors are expected on the node but are not responding.
+    """The sorted runtime kinds whose executors are expected on the node, but whose runtime has stopped.
 
-    The state of their tasks is unknown.
+    None of their tasks is known to be running. Before version 13, this field also lists the `stalled` runtimes.
     """
     tunnel_keys: Shown[tuple[TunnelKey, ...]] = ()
     """The keys with which the node accepts encrypted packets, oldest first. There are two during a key rotation."""
@@ -215,6 +215,8 @@ class NodeDescription:
     """The largest container packet that fits through the devices that lead to the other nodes, or 0 if it is unknown."""
     routes: Redacted[tuple[str, ...]] = field(default=(), metadata=ungated("each node also checks its own routes"))
     """The IPv4 subnets to which the host has routes of its own, sorted. New networks avoid them."""
+    stalled: Shown[tuple[str, ...]] = field(default=(), metadata=ungated("without it, the tasks just stay on the node"))
+    """The sorted `executors` whose runtime is not responding, but whose tasks may still be running. They get no new tasks."""
 
 
 # --- the cluster ---------------------------------------------------------------------------------------------------

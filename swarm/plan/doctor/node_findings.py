@@ -221,6 +221,11 @@ def _check_stored_state(examined_node: ExaminedNode) -> Iterator[Finding]:
         if is_unused:
             text = "docker is not responding, so no containers can run here; no service currently uses containers"
         yield examined_node.make_finding(Check.RUNTIME, text, remedy, is_suggestion=is_unused)
+    for kind in described.stalled:
+        # The remedy only looks, because restarting an engine stops its containers.
+        remedy = "uptime; free -h; systemctl status docker" if kind == "docker" else "swarm status"
+        text = f"{kind} is not responding, but its tasks keep running; the node may be overloaded"
+        yield examined_node.make_finding(Check.RUNTIME, text, remedy)
     for port, reason in described.refused_ports:
         if is_limitation(described, reason):
             continue  # `check_routes` reports it with the route's service
@@ -246,8 +251,9 @@ def _check_reported_state(
     if facts.state != READY_STATE:
         yield examined_node.make_finding(Check.STATE, facts.state, "swarm status")
     # Unresponsive executors are already reported by `_check_stored_state`.
+    described = examined_node.node.description
     for note in facts.notes:
-        if find_note_runtime(note, facts.runtime_notes) not in examined_node.node.description.silent:
+        if find_note_runtime(note, facts.runtime_notes) not in (*described.silent, *described.stalled):
             yield examined_node.make_finding(Check.NOTE, note, "swarm status")
     own, newest, protocol_version = facts.release, baseline.release, examined_node.node.description.version
     if own == newest and protocol_version < baseline.protocol_version:

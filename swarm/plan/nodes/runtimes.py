@@ -1,9 +1,9 @@
-"""Orphans tasks whose runtime is not responding, such as a stopped Docker Engine, so that they are replaced elsewhere.
+"""Orphans the tasks of a runtime that has stopped, such as a Docker Engine, so that they are replaced.
 
-An unresponsive runtime is treated like an unresponsive node: the state of its tasks is unknown, and they cannot be
-stopped. Any that are still running are stopped when it responds again. Stops that cannot be confirmed are therefore
-considered done, so that updates, drains and removals can proceed. A task that cannot run anywhere else, or must not be
-restarted, is left alone unless it was asked to stop.
+The node reports a runtime as stopped only if none of its tasks is known to run. A runtime that is slow, or whose tasks have
+outlived it, has *stalled* instead (`plan/stalls.py`). The tasks of a stopped runtime get no more traffic once they are
+orphaned, and their stops are considered done, so that updates, drains and removals can proceed. A global task, or one that
+must not be restarted, waits for the runtime unless it was asked to stop.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from attrs import define, evolve, field
 
 from swarm.model.changes import Advance, Kind, Transaction
 from swarm.model.events import Event
+from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Task
 from swarm.model.placement_reasons import ReasonCode, TaskReason
@@ -26,10 +27,7 @@ from swarm.plan.nodes.grace_period import get_replace_after_s
 from swarm.plan.quarantine import working_on
 
 RUNTIME_GRACE_S = 10.0
-"""Seconds for which a runtime may be unresponsive before its tasks are replaced, if `--replace-after` is not set.
-
-A Docker Engine restart takes less time than this, and with `live-restore` the containers keep running through it.
-"""
+"""Seconds for which a runtime may be stopped before its tasks are replaced, if `--replace-after` is not set."""
 
 
 def format_unresponsive_runtime_note(kind: str, reason: str) -> str:
@@ -48,11 +46,15 @@ class RuntimesPlannerMemory:
 
 
 class RuntimesPlanner:
-    """The `runtimes` planner, which orphans the tasks of unresponsive runtimes. Its keys are node IDs."""
+    """The `runtimes` planner, which orphans the tasks of stopped runtimes. Its keys are node IDs."""
 
     name = "runtimes"
     slice_keys = 50
     """The maximum number of nodes processed per `plan` call. With 100 tasks per node, this takes about 5 ms."""
+
+    def list_unresponsive_kinds(self, node: Node) -> tuple[str, ...]:
+        """Return the node's runtime kinds whose tasks this planner handles."""
+        return node.description.silent
 
     def start(
         self, view: StoreView, quarantined_ids: Collection[str] = ()
@@ -61,7 +63,7 @@ class RuntimesPlanner:
         start now.
         """
         return RuntimesPlannerMemory(aside=frozenset(quarantined_ids)), [
-            node.id for node in view.nodes() if node.description.silent
+            node.id for node in view.nodes() if self.list_unresponsive_kinds(node)
         ]
 
     def dirty(self, event: Event, memory: RuntimesPlannerMemory) -> Iterable[str]:
@@ -79,7 +81,7 @@ class RuntimesPlanner:
                 and _is_assignment_changed(before, after)
             ):
                 return (after.node_id,)
-        elif isinstance(after, Node) and (after.description.silent or after.id in memory.since):
+        elif isinstance(after, Node) and (self.list_unresponsive_kinds(after) or after.id in memory.since):
             return (after.id,)
         elif event.kind is Kind.NODE and after is None:
             memory.since.pop(NodeId(event.object.id), None)
@@ -101,7 +103,7 @@ class RuntimesPlanner:
                 continue
             memory.since[node.id] = since
             for task in view.tasks_of_node(node.id):
-                if task.service_id in memory.aside or not task.is_on_node:
+                if task.service_id in memory.aside or not task.is_on_node or may_outlive_runtime(task, node):
                     continue
                 with working_on(task.service_id):
                     lost_at = _compute_orphan_time(task, since, view)
@@ -110,7 +112,7 @@ class RuntimesPlanner:
                 if lost_at > now:
                     wake[key] = min(lost_at, wake.get(key, lost_at))
                 else:
-                    groups.append((_make_orphan_change(task, node, view, now),))
+                    groups.append((make_orphan_change(task, node, view, now),))
         return Plan(memory=memory, groups=tuple(groups), wake=wake)
 
 
@@ -131,18 +133,27 @@ def _compute_orphan_time(task: Task, unresponsive_since: dict[str, Instant], vie
         spec is None
         or spec.at_most_one
         or spec.task.runtime_kind not in unresponsive_since
-        or (task.is_live and _waits_indefinitely(spec))
+        or (task.is_live and waits_indefinitely(spec))
     ):
         return None
     after_s = get_replace_after_s(spec, view.cluster)
     return Instant(unresponsive_since[spec.task.runtime_kind] + (RUNTIME_GRACE_S if after_s is None else after_s))
 
 
-def _waits_indefinitely(spec: ServiceSpec) -> bool:
+def may_outlive_runtime(task: Task, node: Node) -> bool:
+    """Return True if the task may still be serving although its node reports the runtime as stopped. An older node reports
+    a stalled runtime in the same way.
+    """
+    return task.is_up and node.description.version < Feature.STALLED_RUNTIMES
+
+
+def waits_indefinitely(spec: ServiceSpec) -> bool:
+    """Return True if the live tasks of this spec are never replaced because of their runtime."""
     return isinstance(spec.mode, Global | GlobalJob) or spec.task.restart.condition is RestartCondition.NONE
 
 
-def _make_orphan_change(task: Task, node: Node, view: StoreView, now: Instant) -> Advance:
+def make_orphan_change(task: Task, node: Node, view: StoreView, now: Instant) -> Advance:
+    """Return the change that gives up a task whose runtime is not responding."""
     spec = view.spec_of(task)
     kind = spec.task.runtime_kind if spec is not None else "runtime"
     text = f"{kind} is not responding on node {node.description.hostname or node.id}"

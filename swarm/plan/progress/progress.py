@@ -238,7 +238,9 @@ def _build_dormant_progress(view: StoreView, job: Service) -> ServiceProgress:
 
 def _build_removal_progress(view: StoreView, service_id: ServiceId, tasks: Collection[Task]) -> ServiceProgress:
     stopping = [task for task in tasks if not task.status.state.is_terminal]
-    text = f"{pluralize(len(stopping), 'task')} stopping" if stopping else "all tasks have stopped"
+    is_confirmed = all(task.status.state is not TaskState.ORPHANED for task in tasks)
+    done = "all tasks have stopped" if is_confirmed else "no task is known to be running"
+    text = f"{pluralize(len(stopping), 'task')} stopping" if stopping else done
     counts = sorted(Counter(task.node_id for task in stopping).items())
     waits = tuple(f"{count} on {absence}" for id, count in counts if (absence := _describe_unreachable_node(view, id)))
     if not tasks:
@@ -254,6 +256,8 @@ def _describe_unreachable_node(view: StoreView, id: NodeId) -> str:
     if node is not None and node.status.state is NodeState.DOWN:
         return f"{name}, which is down; if it is powered off, run `swarm node fence {name}`"
     is_silent = node is not None and node.status.state in (NodeState.DISCONNECTED, NodeState.UNKNOWN)
+    if node is not None and node.description.stalled and not is_silent:
+        return f"{name}, where {' and '.join(node.description.stalled)} is not responding"
     return f"{name}, which is not responding" if is_silent else ""
 
 

@@ -13,6 +13,7 @@ from attrs import define, field
 
 from swarm.model.objects import NEVER, Task
 from swarm.model.states import TaskOrigin, TaskState
+from swarm.plan.scheduler.filters import Filter, find_node_failure
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.services.restart import STABLE_UPTIME_S, describe_termination, get_end_time
 from swarm.plan.services.slots import Slot
@@ -51,7 +52,7 @@ class StallDetector:
             self.ending.append(last)
         elif (
             newest.is_unreachable
-            or is_unschedulable(newest)
+            or (is_unschedulable(newest) and not ctx.scan_once(_awaits_stalled_runtime))
             or _waits_for_lasting_writer(ctx, newest)
             or awaits_data_choice(ctx.view, newest)
         ):
@@ -93,6 +94,12 @@ def describe_stall(slot_name: str, first_task: Task, count: int) -> str:
 def is_unschedulable(task: Task) -> bool:
     """Return True if the task is pending and no node can run it."""
     return task.status.state <= TaskState.PENDING and bool(task.status.error)
+
+
+def _awaits_stalled_runtime(ctx: ServiceContext) -> bool:
+    """Return True if a node that suits the service takes no tasks only because its runtime has stalled."""
+    nodes = (node for node in ctx.view.nodes() if node.description.stalled)
+    return any(find_node_failure(ctx.need, node) is Filter.STALLED for node in nodes)
 
 
 def is_held_at_gate(task: Task) -> bool:

@@ -255,6 +255,8 @@ def _suggest_remedy(
         case Filter.PLUGINS:
             missing = list_missing_plugins(demand.need, node.description)
             return f"install {', '.join(f'the {kind} plugin {plugin}' for kind, plugin in missing)} on node {host}", 10
+        case Filter.STALLED:
+            return f"wait for {demand.need.runtime} to respond on node {host}", 1
         case Filter.ADDRESSES:
             return "wait for the node to be assigned its addresses", 1
         case Filter.NETWORKS:

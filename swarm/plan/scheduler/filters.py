@@ -49,9 +49,10 @@ class Filter(IntEnum):
     REFUSED = 11
     DEVICES = 12
     GPUS = 13
-    RESOURCES = 14
-    HOST_PORTS = 15
-    MAX_REPLICAS = 16
+    STALLED = 14
+    RESOURCES = 15
+    HOST_PORTS = 16
+    MAX_REPLICAS = 17
 
     @property
     def label(self) -> str:
@@ -77,6 +78,7 @@ _FILTER_SUMMARY_TEMPLATES: Mapping[Filter, str] = {
     Filter.REFUSED: "host privileges refused by {nodes}",
     Filter.DEVICES: "device missing on {nodes}",
     Filter.GPUS: "{gpu} missing on {nodes}",
+    Filter.STALLED: "{runtime} not responding on {nodes}",
     Filter.RESOURCES: "not enough {resources} on {nodes}",
     Filter.HOST_PORTS: "host port taken on {nodes}",
     Filter.MAX_REPLICAS: "limit of replicas per node reached on {nodes}",
@@ -149,6 +151,15 @@ def find_static_failure(requirements: NodeRequirements, node: Node) -> Filter | 
     if requirements.gpu is not None and not has_required_gpus(requirements, description):
         return Filter.GPUS
     return None
+
+
+def find_node_failure(requirements: NodeRequirements, node: Node) -> Filter | None:
+    """Return the first static filter that the node fails, or else STALLED if its runtime has stalled.
+
+    A stall only delays placement. It is no static failure, because it must not abort or refuse anything.
+    """
+    failed = find_static_failure(requirements, node)
+    return Filter.STALLED if failed is None and requirements.runtime in node.description.stalled else failed
 
 
 def list_refused_privileges(requirements: NodeRequirements, node: Node) -> list[str]:
@@ -237,7 +248,7 @@ def find_capacity_failure(demand: PlacementDemand, capacity: NodeCapacity, repli
 
 def find_first_failure(demand: PlacementDemand, capacity: NodeCapacity, replicas: int) -> Filter | None:
     """Return the first filter that the node fails, or None."""
-    return find_static_failure(demand.need, capacity.node) or find_capacity_failure(demand, capacity, replicas)
+    return find_node_failure(demand.need, capacity.node) or find_capacity_failure(demand, capacity, replicas)
 
 
 def list_failed_filters(demand: PlacementDemand, capacity: NodeCapacity, replicas: int) -> tuple[Filter, ...]:
@@ -257,6 +268,7 @@ def list_failed_filters(demand: PlacementDemand, capacity: NodeCapacity, replica
         Filter.REFUSED: not list_refused_privileges(need, node),
         Filter.DEVICES: not list_missing_devices(need, description),
         Filter.GPUS: has_required_gpus(need, description),
+        Filter.STALLED: need.runtime not in description.stalled,
         Filter.RESOURCES: has_resources(need, capacity),
         Filter.HOST_PORTS: has_free_ports(demand.ports, capacity),
         Filter.MAX_REPLICAS: not demand.max_replicas or replicas < demand.max_replicas,
@@ -312,6 +324,7 @@ def summarize_failures(
                 nodes=pluralize(count, "node"),
                 resources=_describe_reserved_resources(requirements),
                 gpu=format_gpu_kind(requirements.gpu.vendor if requirements.gpu is not None else ""),
+                runtime=requirements.runtime,
                 tasks=_describe_task_kind(requirements),
             ),
             examples=tuple(nsmallest(EXAMPLE_NODES_MAX, nodes.get(name, ()))),
@@ -377,6 +390,8 @@ def describe_filter_failure(
             return f"has no {', '.join(list_missing_devices(need, node.description))}"
         case Filter.GPUS:
             return _describe_gpu_failure(need, node.description)
+        case Filter.STALLED:
+            return f"is waiting for {need.runtime} to respond"
         case Filter.RESOURCES:
             return "; ".join(_describe_shortages(need, capacity))
         case Filter.HOST_PORTS:

@@ -18,7 +18,7 @@ from heapq import heapify, heappush
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.store.view import StoreView
 from swarm.plan.scheduler.capacity import NodeCapacity
-from swarm.plan.scheduler.filters import Filter, find_capacity_failure, find_static_failure
+from swarm.plan.scheduler.filters import Filter, find_capacity_failure, find_node_failure
 from swarm.plan.scheduler.node_set import NodeSet
 from swarm.plan.scheduler.preferences import PreferencePath, get_preference_path
 from swarm.plan.scheduler.rank import pack_group_rank, pack_rank
@@ -146,7 +146,7 @@ class NodePool:
             self._remove_node(index)
             return
         count = 0 if group is None else group.load_count(capacity, view)
-        failed = find_static_failure(self.demand.need, capacity.node)
+        failed = find_node_failure(self.demand.need, capacity.node)
         if failed is None and self._can_fill:
             failed = find_capacity_failure(self.demand, capacity, count)
         if failed is not None:

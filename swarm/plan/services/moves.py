@@ -56,7 +56,7 @@ def replace_moving_tasks(
         code, cause = _get_move_reason(ctx, task)
         successors = fresh if ctx.is_clean(task) else usable_tasks
         if any(may_take_over(ctx, successor, task) for successor in successors) or (
-            successors and task.status.state < TaskState.RUNNING
+            successors and not _is_worth_keeping(ctx, task, successors)
         ):
             repair.stop(task, code, f"{cause}; {shorten_id(successors[-1].id)} is active in the same slot")
         elif any(is_ready_to_take_over(ctx, successor, task) for successor in successors):
@@ -82,13 +82,24 @@ def replace_moving_tasks(
             repair.mark_waiting(task, f"{cause}; the task keeps running until its data has been moved")
         elif final is None or final is task:
             stops_first = is_alone and not can_hand_over(ctx, task)
-            move_task(ctx, slot, task, repair, stop_immediately=stops_first or task.status.state < TaskState.RUNNING)
+            move_task(ctx, slot, task, repair, stop_immediately=stops_first or not _is_worth_keeping(ctx, task, []))
             has_replacement = True
         elif final.status.state is TaskState.COMPLETE:
             repair.stop(task, code, f"{cause}; {shorten_id(final.id)} completed instead")
         else:
             outcome = f"{shorten_id(final.id)} {describe_termination(final)} and is not restarted"
             repair.mark_waiting(task, f"{cause}; not moved again: {outcome}")
+
+
+def _is_worth_keeping(ctx: ServiceContext, task: Task, successors: list[Task]) -> bool:
+    """Return True if a task that must leave its node should keep going while its successors start.
+
+    Besides a running task, that is one that is starting on a lost node while no successor has a node. The lost node may
+    only be slow, and the task may be a database in the middle of its recovery.
+    """
+    if task.status.state is TaskState.STARTING and ctx.get_task_node_condition(task) is NodeCondition.LOST:
+        return not any(successor.node_id for successor in successors)
+    return task.status.state >= TaskState.RUNNING
 
 
 def _describe_stuck_replacement(task: Task) -> str:

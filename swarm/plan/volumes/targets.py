@@ -13,7 +13,7 @@ from swarm.model.states import Availability, NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.scheduler.capacity import NodeCapacity
-from swarm.plan.scheduler.filters import describe_filter_failure, find_static_failure, list_failed_filters
+from swarm.plan.scheduler.filters import Filter, describe_filter_failure, find_static_failure, list_failed_filters
 from swarm.plan.scheduler.requirements import build_placement_demand, build_requirements
 from swarm.plan.volumes.colocation import find_consumer_services
 from swarm.plan.volumes.consumers import find_desired_consumers
@@ -71,7 +71,7 @@ class MoveTargets:
 
     def choose(self, volumes: Sequence[Volume]) -> NodeId | None:
         """Return the suitable node with the fewest tasks, or None if no node is suitable. A node that was the target of
-        an aborted move is chosen only as a last resort.
+        an aborted move, or whose engine has stalled, is chosen only as a last resort.
         """
         services = _find_dependent_services(self._view, volumes)
         sources = {id for volume in volumes for id in volume.nodes}
@@ -79,6 +79,7 @@ class MoveTargets:
         suitable = [
             id for id in self._capacities if id not in sources and not self._check_target_for_services(services, id)
         ]
+        failed |= {id for id in suitable if self._capacities[id].node.description.stalled}
         return min(suitable, key=lambda id: (id in failed, self._capacities[id].active), default=None)
 
     def _check_target_for_services(self, services: Sequence[Service], target: NodeId) -> str:
@@ -92,7 +93,7 @@ class MoveTargets:
         for service in services:
             demand = build_placement_demand(service.spec, view.networks, view.images, view.files, view.gpus)
             replicas = view.get_node_usage(target).active_by_service.get(service.id, 0) + arriving[target, service.id]
-            if failed := list_failed_filters(demand, capacity, replicas):
+            if failed := [it for it in list_failed_filters(demand, capacity, replicas) if it is not Filter.STALLED]:
                 reason = "; ".join(describe_filter_failure(name, demand, capacity, replicas) for name in failed)
                 return f"service {service.spec.name} cannot run on {format_node_name(view, target)}: {reason}"
         return ""

@@ -40,6 +40,8 @@ CDI_NAMES_BYTES_MAX = 12 * 1024
 """The size limit for the CDI names in a node's description. It holds eight GPUs with seven MIG instances each."""
 NVIDIA_SMI_TIMEOUT_S = 10.0
 """Seconds to wait for `nvidia-smi`. The first query to a driver can take several seconds."""
+NVIDIA_SMI_ATTEMPTS_MAX = 3
+"""The number of scans that run `nvidia-smi` if it keeps timing out. A busy host may be slow once, and a hung driver forever."""
 _NVIDIA_TOOLKIT_PROGRAMS = ("nvidia-container-runtime-hook", "nvidia-cdi-hook")
 """The programs whose presence makes the engine offer its `nvidia` driver."""
 _PCI_VENDORS = {"0x10de": NVIDIA, "0x1002": AMD, "0x8086": INTEL}
@@ -66,6 +68,7 @@ class DeviceScanner:
         self._lock = threading.Lock()
         self._nvidia_uuids: tuple[str, ...] | None = None
         """The result of `nvidia-smi`, which runs only once because it is slow and wakes the GPUs."""
+        self._nvidia_attempts_left = NVIDIA_SMI_ATTEMPTS_MAX
 
     def scan(self, cdi_directories: Iterable[str], engine_cdi_names: Iterable[str] = ()) -> HostDevices:
         """Return the host's devices. This call blocks.
@@ -75,12 +78,13 @@ class DeviceScanner:
         """
         # The caller may time out and try again while an earlier call is still waiting for `nvidia-smi`.
         with self._lock:
-            if self._nvidia_uuids is None:
+            if self._nvidia_uuids is None and self._nvidia_attempts_left:
+                self._nvidia_attempts_left -= 1
                 self._nvidia_uuids = _query_nvidia_smi()
         cdi_names = _limit_cdi_names({*_find_cdi_names(cdi_directories), *filter(is_cdi_name, engine_cdi_names)})
         render_nodes = list(self._find_render_nodes())
         sources = (
-            [Gpu(uuid, NVIDIA) for uuid in self._nvidia_uuids],
+            [Gpu(uuid, NVIDIA) for uuid in self._nvidia_uuids or ()],
             [Gpu(name, infer_vendor(name)) for name in cdi_names if _is_numbered_gpu(name)],
             [gpu for gpu in render_nodes if gpu.vendor != NVIDIA],
         )
@@ -120,7 +124,8 @@ def find_devices() -> tuple[str, ...]:
     return tuple(sorted({path for pattern in _DEVICE_GLOBS for path in glob(pattern)}))
 
 
-def _query_nvidia_smi() -> tuple[str, ...]:
+def _query_nvidia_smi() -> tuple[str, ...] | None:
+    """Return the UUIDs of the NVIDIA GPUs, or None if `nvidia-smi` timed out."""
     program = find_tool("nvidia-smi")
     if program is None:
         return ()
@@ -128,7 +133,9 @@ def _query_nvidia_smi() -> tuple[str, ...]:
         done = subprocess.run(
             [program, "-L"], capture_output=True, text=True, timeout=NVIDIA_SMI_TIMEOUT_S, check=False
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except subprocess.TimeoutExpired:
+        return None
+    except OSError:
         return ()
     return parse_nvidia_smi(done.stdout)
 

@@ -53,6 +53,7 @@ from swarm.testing.checks.raft import RaftRules
 from swarm.testing.checks.releases import ReleaseRules
 from swarm.testing.checks.senders import SenderRules
 from swarm.testing.checks.slots import SlotRules
+from swarm.testing.checks.stalls import describe_needless_orphaning
 from swarm.testing.checks.updates import EarlyStopChecker, find_parallelism_violation
 from swarm.testing.executor import SimulatedMachine, SimulatedTask
 from swarm.testing.sim.machine import SimMachine
@@ -315,6 +316,10 @@ class Checkers:
                 after.status.state in ABANDONED_TASK_STATES or is_gone
             ) and after.status.state is not before.status.state:
                 self.slots.record_abandoned_task(self.store, after)
+                if after.status.state is TaskState.ORPHANED and (
+                    text := describe_needless_orphaning(self.store, before)
+                ):
+                    self.fail(text)
         if after.status.state == TaskState.ASSIGNED and (before is None or before.status.state < TaskState.ASSIGNED):
             self._check_capacity(after)
         if after.one_off is not None:  # it is in no slot; see `OneOffRules`

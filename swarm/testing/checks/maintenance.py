@@ -108,6 +108,7 @@ class MaintenanceRules:
             and is_marked_for_rebalance(after)
             and not is_marked_for_rebalance(before)
             and spec.name not in self._named
+            and not node.description.stalled
         ):
             self._checkers.fail(f"rebalancing moved a task of service {spec.name} away from its data")
         is_evicted = before.is_live and not after.is_live and after.has_reason(ReasonCode.NODE_DRAINED)

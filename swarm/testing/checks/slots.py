@@ -101,7 +101,7 @@ class SlotRules:
             return
         is_crammed = describe_overcommit(store, node) or exceeds_max_replicas(store, task)
         suits = meets_constraints(node, service.spec.task.placement.constraints) and not is_crammed
-        is_silent = spec.task.runtime_kind in node.description.silent
+        is_silent = spec.task.runtime_kind in (*node.description.silent, *node.description.stalled)
         if not suits or is_silent or self._may_replace_task_early(store, task, (spec, service.spec)):
             self._left.add(task.id)
 

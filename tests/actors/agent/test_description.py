@@ -16,6 +16,7 @@ from swarm.model.specs import GenericResource, NodeDescription, Platform, Resour
 BASE = NodeDescription(hostname="me", resources=Resources(generic=(GenericResource("gpu", 2),)))
 
 SILENT = evolve(BASE, silent=("docker",))
+STALLED = evolve(BASE, executors=("docker",), stalled=("docker",))
 
 
 class Engine:
@@ -61,7 +62,7 @@ async def test_unresponsive_runtime_removes_only_its_executor_from_the_descripti
         "whatever waits for it is not to wait for the next look as well"
     )
     engine.hangs = True
-    assert await describer.describe() == evolve(whole, executors=(), silent=("docker",))
+    assert await describer.describe() == evolve(whole, stalled=("docker",))
     engine.silence, engine.hangs = "", False
     assert await describer.describe() == whole == describer.newest
     assert not describer.notes
@@ -99,9 +100,9 @@ async def test_registration_does_not_wait_again_for_a_hanging_runtime(autojump_c
     engine: Any = Engine()
     engine.hangs = True
     describer = NodeDescriber(lambda: BASE, {"docker": engine})
-    assert await describer.describe() == SILENT
+    assert await describer.describe() == STALLED
     engine.hangs, began = False, trio.current_time()
-    assert await describer.get_recent_description() == SILENT and trio.current_time() == began
+    assert await describer.get_recent_description() == STALLED and trio.current_time() == began
     await trio.sleep(UNRESPONSIVE_POLL_INTERVAL_S / 2)
     await describer.wait_for_refresh()
     assert trio.current_time() == began + UNRESPONSIVE_POLL_INTERVAL_S, (
@@ -126,3 +127,28 @@ async def test_task_failure_triggers_an_early_but_rate_limited_runtime_check(aut
         await describer.wait_for_refresh()
         assert trio.current_time() == began + (failing + 1) * UNRESPONSIVE_POLL_INTERVAL_S
         await describer.describe()
+
+
+async def test_failing_engine_is_stalled_while_its_containers_run_and_stopped_after_that(autojump_clock: Any) -> None:
+    engine: Any = Engine()
+    running = {"docker"}
+    describer = NodeDescriber(lambda: BASE, {"docker": engine}, running.__contains__)
+    whole = await describer.describe()
+    engine.silence = "connection refused"
+    assert await describer.describe() == evolve(whole, stalled=("docker",))
+    running.clear()
+    assert await describer.describe() == evolve(whole, executors=(), silent=("docker",))
+
+
+async def test_change_during_a_slow_refresh_is_reported_by_the_next_one_at_once(autojump_clock: Any) -> None:
+    engine: Any = Engine()
+    engine.hangs, bases = True, [BASE]
+    describer = NodeDescriber(lambda: bases[-1], {"docker": engine})
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(describer.describe)
+        await trio.sleep(1)
+        bases.append(evolve(BASE, proxy_error="port 80 is in use"))
+        describer.request_refresh()
+    began = trio.current_time()
+    await describer.wait_for_refresh()
+    assert trio.current_time() == began

@@ -30,6 +30,7 @@ PLANNERS = (
     "numbers",
     "data-mounts",
     "runtimes",
+    "stalls",
     "root",
     "order",
     "runs",

@@ -11,6 +11,7 @@ from ipaddress import ip_interface
 from typing import Any
 
 import trio
+from attrs import evolve
 
 from swarm.classes import frozen
 from swarm.executors.base import ExecutorError
@@ -26,7 +27,9 @@ NEGATIVE_CACHE_TTL_S = 1.0
 containers on other nodes.
 """
 LOOKUP_TIMEOUT_S = 1.0
-"""Seconds to wait for the engine. After that, the query is resolved without identifying the client."""
+"""Seconds to wait for the engine. After that, the query is resolved with the client's expired entry, or without one."""
+STALE_CACHE_TTL_S = 15.0
+"""Seconds for which an expired entry is used again if the engine is too slow to renew it."""
 CACHE_ENTRIES_MAX = 4_096
 """The maximum number of cache entries, enough for a full /20 of containers. The cache is cleared when it is full."""
 
@@ -64,6 +67,8 @@ class DnsClientCache:
                     if entry is None:
                         entry = await self._query_engine(number, address)
                         self._cache[number, address] = entry
+        if entry is None and (stale := self._cache.get((number, address))) is not None and stale.asker is not None:
+            entry = self._cache[number, address] = evolve(stale, until=trio.current_time() + STALE_CACHE_TTL_S)
         return None if entry is None else entry.asker
 
     def _get_cached_client(self, network_number: int, address: str) -> _CachedDnsClient | None:

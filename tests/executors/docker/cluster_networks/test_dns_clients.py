@@ -85,3 +85,14 @@ async def test_client_lookup_times_out_when_engine_is_slow(autojump_clock: Any) 
     began = trio.current_time()
     assert await DnsClientCache(engine).find(1, "10.64.7.2") is None
     assert trio.current_time() - began == pytest.approx(LOOKUP_TIMEOUT_S)
+
+
+async def test_known_client_stays_identified_while_the_engine_stalls(autojump_clock: Any) -> None:
+    engine: Any = ScriptedEngine()
+    askers = DnsClientCache(engine)
+    await askers.find(1, "10.64.7.2")
+    engine.delay_s = 3600
+    await trio.sleep(DNS_CLIENT_CACHE_TTL_S)
+    began = trio.current_time()
+    assert [await askers.find(1, "10.64.7.2") for _ in range(10)] == [KNOWN] * 10
+    assert trio.current_time() - began == pytest.approx(LOOKUP_TIMEOUT_S), "only the first query waits"
