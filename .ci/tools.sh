@@ -54,6 +54,7 @@ install_tools() {
     need mkfs.xfs xfsprogs
     need mkfs.btrfs btrfs-progs
     need restic restic
+    need musl-gcc musl-tools
     need ssh openssh-client
     command -v sshd >/dev/null || missing="$missing libwrap0"
     install

@@ -246,7 +246,9 @@ class NodePorts(Protocol):
         """Return the interface to this node's HTTP proxy. The proxy is not started."""
         ...
 
-    def make_name_server(self, *, forwards: bool = True) -> NameServer:
+    def make_name_server(
+        self, file: NodeFile, state: StateDir, engine_socket: str, *, forwards: bool = True
+    ) -> NameServer:
         """Create the DNS server for containers. Without `forwards`, it asks no other server."""
         ...
 

@@ -27,7 +27,8 @@ ALWAYS = (
     "tests/integration/test_users.py",
 )
 """The tests of released data and of permissions."""
-IN_OTHER_STEPS = ("tests/sim/", "tests/benchmarks/", "tests/chaos/test_random.py")
+IN_OTHER_STEPS = ("tests/sim/", "tests/benchmarks/", "tests/chaos/test_random.py", "tests/dataplane/test_restarts.py")
+"""The tests that other steps run, or only `.ci/full`."""
 EXTRA_STEPS = {
     "benchmarks": ("benchmarks/", "tests/benchmarks/"),
     "missing-tools": ("tests/missing_tools.py", "tests/needs.py", ".ci/bare"),

@@ -2,7 +2,7 @@
 failed.
 
     python ask.py HOST PORT [--count N | --seconds S] [--least N] [--keep | --again] [--path /slow?3]
-                            [--timeout S] [--pause S | --rate N] [--until-one-fails]
+                            [--timeout S] [--pause S | --rate N] [--until-one-fails] [--virtual-host NAME]
 
 Each request uses a new connection, unless `--keep` makes them all share one. A `{}` in the path is replaced by the
 request's number. With `--rate`, N requests start each second, whether or not earlier ones have completed. With
@@ -40,15 +40,16 @@ def options() -> argparse.Namespace:
     parser.add_argument("--rate", type=float, default=0)
     parser.add_argument("--timeout", type=float, default=60)
     parser.add_argument("--path", default="/")
+    parser.add_argument("--virtual-host", default="x")
     parser.add_argument("--keep", action="store_true")
     parser.add_argument("--again", action="store_true")
     parser.add_argument("--until-one-fails", action="store_true")
     return parser.parse_args()
 
 
-def http_get(client: socket.socket, path: str) -> str:
+def http_get(client: socket.socket, path: str, host: str = "x") -> str:
     """Send a GET request on the socket and return the response body."""
-    client.sendall(f"GET {path} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
+    client.sendall(f"GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
     got, size = b"", -1
     while size < 0 or len(got) < size:
         more = client.recv(65536)
@@ -90,7 +91,7 @@ class Client:
         while True:
             try:
                 client = self._kept or socket.create_connection((chosen.host, chosen.port), timeout=chosen.timeout)
-                name, peer = http_get(client, chosen.path.replace("{}", str(number))).split()
+                name, peer = http_get(client, chosen.path.replace("{}", str(number)), chosen.virtual_host).split()
             except OSError as error:
                 if not chosen.again or again:
                     return Outcome(failed=f"{type(error).__name__}: {error}", again=again)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Protocol, TypeAlias
+from typing import Protocol, TypeAlias, runtime_checkable
 
 from swarm.classes import frozen
 from swarm.executors.capabilities import DnsClient
@@ -20,6 +20,30 @@ class NameServer(Protocol):
 
     async def serve(self, network: NodeNetwork, names: NameTable, find_client: FindDnsClient | None) -> None:
         """Serve DNS on the network's gateway address until canceled, retrying while the address cannot be bound."""
+        ...
+
+
+@runtime_checkable
+class OutlivesDaemon(NameServer, Protocol):
+    """A `NameServer` whose queries are answered by an interim resolver while the daemon is away."""
+
+    async def take_over(self, table: NameTable) -> bool:
+        """Adopt the interim resolver's sockets, and keep a copy of `table` for the next one from now on.
+
+        Return True if the table's contents were replaced by the interim resolver's, which are newer than those on disk.
+        """
+        ...
+
+    def claim_gateway(self, address: str) -> bool:
+        """Return True if this server has the sockets of a gateway address, or has just been able to bind them."""
+        ...
+
+    async def run(self) -> None:
+        """Stay prepared for a crash of the daemon, until canceled."""
+        ...
+
+    async def hand_over(self) -> None:
+        """Start the interim resolver, and stop answering queries once it does."""
         ...
 
 

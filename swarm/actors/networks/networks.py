@@ -19,6 +19,7 @@ from swarm.actors.networks.messages import (
     LeaveNetworks,
     NameServer,
     NetworksAssigned,
+    OutlivesDaemon,
     ServicesChanged,
     WaitForNetworkSync,
 )
@@ -56,6 +57,8 @@ class NetworksActor(Actor):
     network in the table has a unique network number.
     """
 
+    shutdown_s = 10.0
+
     def __init__(
         self,
         node_id: NodeId,
@@ -91,11 +94,19 @@ class NetworksActor(Actor):
         self._underlay.on_change.append(self._handle_address_change)
         for state in tuple(self._table.all()):
             self._request_connection(state)
+        if isinstance(self._server, OutlivesDaemon):
+            self.job(self._server.run)
+            # Running containers need all of their networks' names at once, and must not wait for the engine.
+            for state in self._table.all():
+                if self._server.claim_gateway(state.place.gateway):
+                    self._start_serving_names(self._attachments[state.place.number], state.place)
 
     async def on_stop(self) -> None:
-        """Write the last changes to disk."""
+        """Write the last changes to disk, and leave DNS to the interim resolver."""
         self._underlay.on_change.remove(self._handle_address_change)
         await self._state_writer.save()
+        if isinstance(self._server, OutlivesDaemon):
+            await self._server.hand_over()
 
     def _handle_address_change(self) -> None:
         self.call_soon(self._reconnect_all)
@@ -270,13 +281,16 @@ class NetworksActor(Actor):
         part.is_connected = error is None
         part.is_refused = error is not None and not isinstance(error, TemporaryError)
         if part.is_connected:
-            if part.serving is None and self._server is not None:
-                find_asker = self._networking.asker if isinstance(self._networking, IdentifiesDnsClients) else None
-                part.serving = self.job(self._server.serve, part.place, self._table, find_asker)
+            self._start_serving_names(part, part.place)
             part.is_served = True
             self._notify_balancer(part.place)
             part.reconciler.requeue_after(self._entropy.uniform(CHECK_INTERVAL_S / 2, CHECK_INTERVAL_S))
         self._joins.settle()
+
+    def _start_serving_names(self, attachment: NodeAttachment, network: NodeNetwork) -> None:
+        if attachment.serving is None and self._server is not None:
+            find_asker = self._networking.asker if isinstance(self._networking, IdentifiesDnsClients) else None
+            attachment.serving = self.job(self._server.serve, network, self._table, find_asker)
 
     def _notify_balancer(self, network: NodeNetwork) -> None:
         message = ServicesChanged(network.name)

@@ -235,12 +235,13 @@ async def _prepare_agent_actor(dependencies: NodeActorDependencies) -> ActorFact
     for executor in dependencies.executors.usable.values():
         if isinstance(executor, ReportsStandaloneContainers):
             executor.tell_guests(dependencies.refresh_description)
+    engine = dependencies.find_engine_executor()
     config = AgentConfig(
         node.node_id,
         node.file.hostname,
         dependencies.executors.usable,
         lambda: _build_base_description(dependencies, plane),
-        node.ports.make_name_server(),
+        node.ports.make_name_server(node.file, node.state, "" if engine is None else engine.engine_socket),
         node.ports.resolve_address,
         node.entropy.bytes(INCARNATION_ID_BYTES).hex(),
         dependencies.underlay,

@@ -70,8 +70,8 @@ class RehearsalPorts:
     def make_restic(self, state: StateDir) -> Restic:
         return cast("Restic", _ReadOnlyRestic(self._ports.make_restic(state)))
 
-    def make_name_server(self, *, forwards: bool = True) -> object:
-        return self._ports.make_name_server(forwards=False)
+    def make_name_server(self, file: NodeFile, state: StateDir, engine_socket: str, *, forwards: bool = True) -> object:
+        return self._ports.make_name_server(file, state, engine_socket, forwards=False)
 
     def make_internet(self) -> Internet:
         return _ClosedInternet()

@@ -7,13 +7,15 @@ import tempfile
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
+from socket import SocketType
 from typing import TYPE_CHECKING, cast
 
 import trio
 
 from swarm.actors.context import NodeNet
+from swarm.actors.networks.handover import HandoverNameServer
+from swarm.actors.networks.journal import ResolverSettings
 from swarm.actors.networks.messages import NameServer
-from swarm.actors.networks.resolver import Resolver
 from swarm.executors.base import ExecutorContext, ExecutorUnavailable
 from swarm.executors.capabilities import SharesImages
 from swarm.executors.registry import AUTO_EXECUTOR_NAME, ExecutorRegistry, open_executors
@@ -30,7 +32,6 @@ from swarm.ports.entropy import Entropy, SystemEntropy
 from swarm.ports.ingress.location import find_proxy_directory
 from swarm.ports.ingress.proxy import Proxy
 from swarm.ports.network.arp import probe_gateways
-from swarm.ports.network.dns_net import SystemDnsNet
 from swarm.ports.network.engine_net import dial_engine, dial_plugin, get_engine_group, strip_own_docker_host
 from swarm.ports.network.host_names import get_fqdn, resolve_host
 from swarm.ports.network.internet import Internet
@@ -53,6 +54,7 @@ from swarm.ports.storage.task_files import DiskTaskFiles, TaskFiles, list_task_f
 from swarm.ports.storage.task_store import SqliteTaskStore, TaskStore
 from swarm.ports.system.checkup import collect_machine_facts
 from swarm.ports.system.disk_space import measure_disk_space
+from swarm.ports.system.dns_handover import connect_to_interim_resolver
 from swarm.ports.system.freeze import freeze_processes, walk_process_tree
 from swarm.ports.system.netns_probe import probe_service
 from swarm.ports.system.own_usage import DaemonUsage, measure_own_usage
@@ -94,6 +96,8 @@ class SystemPorts:
         self._open_files = open_files
         self._env = dict(os.environ) if env is None else env
         self._state_root: Path | None = None
+        self._interim_resolver: SocketType | None = None
+        """An idle connection, which tells the interim DNS resolver that this daemon will take over when it is ready."""
         self._checkups = trio.CapacityLimiter(1)
         self.clock: Clock = SystemClock()
         self.entropy: Entropy = SystemEntropy()
@@ -102,6 +106,7 @@ class SystemPorts:
         """Open and lock the state directory."""
         state = open_state_dir(path)
         self._state_root = state.root
+        self._interim_resolver = self._interim_resolver or connect_to_interim_resolver(state.root)
         return state
 
     def open_net(self) -> AbstractAsyncContextManager[NodeNet]:
@@ -284,9 +289,12 @@ class SystemPorts:
 
         return HAProxy(state.root, os.environ.get("XDG_RUNTIME_DIR", ""), is_loopback_only=file.is_rehearsal)
 
-    def make_name_server(self, *, forwards: bool = True) -> NameServer:
+    def make_name_server(
+        self, file: NodeFile, state: StateDir, engine_socket: str, *, forwards: bool = True
+    ) -> NameServer:
         """Create a DNS server that listens on the networks' gateway addresses."""
-        return Resolver(SystemDnsNet(), self.entropy, forwards=forwards)
+        settings = ResolverSettings(file.node_id, os.getpid(), engine_socket, forwards)
+        return HandoverNameServer(state.root, settings, self.entropy)
 
     async def resolve_address(self, host: str) -> str:
         """Resolve `host` with the system resolver."""

@@ -39,7 +39,8 @@ SYSTEMD_MARGIN_S = 60.0
 def stop_node(context: Context, *, processes: bool) -> None:
     """Stop the daemon gracefully and wait until its process has exited.
 
-    With `processes`, also stop its proxy and its tasks' processes; it is then not an error if no daemon is running.
+    With `processes`, also stop its proxy, its tasks' processes and its interim DNS resolver; it is then not an error if no
+    daemon is running.
     """
     try:
         pid = _get_daemon_pid(context)
@@ -50,7 +51,10 @@ def stop_node(context: Context, *, processes: bool) -> None:
             fail(error)
     if processes:
         _stop_proxy(Path(context.socket).parent)
-        _stop_processes(Path(context.socket).parent)
+        try:
+            _stop_processes(Path(context.socket).parent)
+        finally:
+            _stop_interim_resolver(Path(context.socket).parent)
 
 
 def leave(context: Context, force: bool, *, is_confirmed: bool = False) -> None:
@@ -140,6 +144,14 @@ def _stop_proxy(state_dir: Path) -> None:
         trio.run(HAProxy(state_dir, os.environ.get("XDG_RUNTIME_DIR", "")).stop)
     except ProxyError as error:
         output.warn([f"the proxy may still be running: {error}"])  # the tasks must be stopped regardless
+
+
+def _stop_interim_resolver(state_dir: Path) -> None:
+    import trio
+
+    from swarm.ports.system.dns_handover import stop_interim_resolver
+
+    trio.run(stop_interim_resolver, state_dir)
 
 
 def _stop_processes(state_dir: Path) -> None:

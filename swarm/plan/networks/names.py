@@ -10,7 +10,7 @@ so a task costs one entry however many names it has. Lookups never contact anoth
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 
 from attrs import field
 
@@ -161,6 +161,16 @@ class NetworkChange:
     entries: tuple[NetworkEndpoint, ...] = ()
     gone: tuple[str, ...] = ()
     """The IDs of removed peers and entries."""
+
+
+@frozen
+class NameTableUpdate:
+    """One modification of a `NameTable`. Exactly one field is set."""
+
+    change: NetworkChange | None = None
+    removed: str = ""
+    """The name of a network that the node has left."""
+    served_vips: tuple[str, ...] | None = None
 
 
 @frozen
@@ -366,6 +376,8 @@ class NameTable:
     def __init__(self) -> None:
         self._networks: dict[str, NetworkState] = {}
         self._served: frozenset[str] = frozenset()
+        self.on_update: Callable[[NameTableUpdate], None] | None = None
+        """The function to call after each modification."""
 
     def find(self, network: str, name: str) -> NameClaims:
         """Return all claims to a name on a network. Both names are case-insensitive."""
@@ -404,6 +416,7 @@ class NameTable:
         state = self._networks.get(key)
         if state is not None:
             state.apply_change(change)
+            self._report_update(NameTableUpdate(change))
         return state
 
     def set_served_vips(self, addresses: frozenset[str]) -> None:
@@ -417,7 +430,27 @@ class NameTable:
         self._served = addresses
         for state in self._networks.values():
             state.set_served_vips(addresses)
+        self._report_update(NameTableUpdate(served_vips=tuple(sorted(addresses))))
 
     def remove_network(self, network: str) -> None:
         """Remove a network that is no longer used by any of this node's tasks."""
         self._networks.pop(network.casefold(), None)
+        self._report_update(NameTableUpdate(removed=network))
+
+    def apply_update(self, update: NameTableUpdate) -> None:
+        """Repeat a modification of another table."""
+        if update.change is not None:
+            self.apply_change(update.change)
+        elif update.served_vips is not None:
+            self.set_served_vips(frozenset(update.served_vips))
+        else:
+            self.remove_network(update.removed)
+
+    def to_updates(self) -> list[NameTableUpdate]:
+        """Return the updates that turn an empty table into a copy of this one."""
+        networks = [NameTableUpdate(state.to_full_change()) for state in self._networks.values()]
+        return [*networks, NameTableUpdate(served_vips=tuple(sorted(self._served)))]
+
+    def _report_update(self, update: NameTableUpdate) -> None:
+        if self.on_update is not None:
+            self.on_update(update)

@@ -7,6 +7,7 @@ waits for an upstream resolver does not delay the others.
 from __future__ import annotations
 
 import errno
+import os
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -18,6 +19,7 @@ from typing import Protocol, TypeAlias
 import trio
 
 from swarm.classes import frozen
+from swarm.ports.network.sockets import close_on_error
 
 DNS_PORT = 53
 QUERY_BYTES_MAX = 4_096
@@ -29,6 +31,8 @@ for replies that do not fit in a datagram.
 """
 TCP_CONNECTION_TIMEOUT_S = 30.0
 """Seconds after which a TCP connection is closed, even if it is active."""
+DRAIN_TIMEOUT_S = 2.0
+"""Seconds for which a server that is stopping waits for its last replies. A client that gets none asks again."""
 UPSTREAMS_MAX = 3
 """The maximum number of upstream resolvers, matching the C library's limit."""
 SEARCH_DOMAINS_MAX = 6
@@ -84,33 +88,103 @@ class DnsNet(Protocol):
         ...
 
 
+@frozen
+class GatewaySockets:
+    """The UDP socket and the listening TCP socket of one address. Several processes may read from the same sockets."""
+
+    datagrams: socket.socket
+    listener: socket.socket
+
+    @classmethod
+    def bind(cls, address: str, port: int) -> GatewaySockets:
+        """Bind both sockets. Raise `DnsListenError` if either cannot be bound."""
+        try:
+            with close_on_error(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as datagrams:
+                datagrams.bind((address, port))
+                return cls(datagrams, socket.create_server((address, port)))
+        except OSError as error:
+            raise DnsListenError(f"{address} port {port}: {_describe_bind_error(error)}") from None
+
+    @classmethod
+    def adopt(cls, datagrams: int, listener: int) -> GatewaySockets:
+        """Take ownership of the `descriptors` that another process has passed."""
+        return cls(socket.socket(fileno=datagrams), socket.socket(fileno=listener))
+
+    @property
+    def address(self) -> str:
+        return str(self.datagrams.getsockname()[0])
+
+    @property
+    def descriptors(self) -> tuple[int, int]:
+        return self.datagrams.fileno(), self.listener.fileno()
+
+    def duplicate(self) -> GatewaySockets:
+        """Return the same sockets under new descriptors. Raise `DnsListenError` if the process has too many."""
+        try:
+            # `socket.dup` would switch the socket to blocking mode, for every process that shares it.
+            with close_on_error(socket.socket(fileno=os.dup(self.datagrams.fileno()))) as datagrams:
+                return GatewaySockets(datagrams, socket.socket(fileno=os.dup(self.listener.fileno())))
+        except OSError as error:
+            raise DnsListenError(f"{self.address}: {_describe_bind_error(error)}") from None
+
+    def close(self) -> None:
+        self.datagrams.close()
+        self.listener.close()
+
+
 class SystemDnsNet:
-    """The `DnsNet` that uses the host's real network. `port` is used both for listening and for upstream queries."""
+    """The `DnsNet` that uses the host's real network. `port` is used both for listening and for upstream queries.
+
+    `open_gateway` returns the sockets for an address, which `serve` closes when it ends. By default, it binds new ones.
+    """
 
     def __init__(
-        self, port: int = DNS_PORT, resolv_conf: Path = RESOLV_CONF, systemd_resolv_conf: Path = SYSTEMD_RESOLV_CONF
+        self,
+        port: int = DNS_PORT,
+        resolv_conf: Path = RESOLV_CONF,
+        systemd_resolv_conf: Path = SYSTEMD_RESOLV_CONF,
+        open_gateway: Callable[[str], GatewaySockets] | None = None,
     ) -> None:
         self.port = port
         self._resolv_conf = resolv_conf
         self._systemd_resolv_conf = systemd_resolv_conf
+        self._open_gateway = open_gateway or partial(GatewaySockets.bind, port=port)
+        self._readers: dict[trio.CancelScope, trio.Event] = {}
+        """For each call of `serve`, the scope in which it reads, and the event that is set after its last reply."""
 
     async def serve(self, address: str, client_subnet: IPv4Network, handler: DnsHandler) -> None:
         """Listen on both UDP and TCP, and fail if either cannot be bound."""
-        with trio.socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as datagrams:
-            try:
-                await datagrams.bind((address, self.port))
-                listeners = await trio.open_tcp_listeners(self.port, host=address)
-            except OSError as error:
-                raise DnsListenError(f"{address} port {self.port}: {_describe_bind_error(error)}") from None
-            async with trio.open_nursery() as nursery:
-                clients = trio.CapacityLimiter(TCP_CLIENTS_MAX)
-                nursery.start_soon(
-                    trio.serve_listeners, partial(_serve_client, client_subnet, handler, clients), listeners
-                )
-                while True:
-                    query, sender = await datagrams.recvfrom(QUERY_BYTES_MAX)
-                    if IPv4Address(sender[0]) in client_subnet:
-                        nursery.start_soon(_serve_datagram, datagrams, handler, query, sender)
+        sockets = self._open_gateway(address)
+        reading, finished = trio.CancelScope(), trio.Event()
+        self._readers[reading] = finished
+        serve_client = partial(_serve_client, client_subnet, handler, trio.CapacityLimiter(TCP_CLIENTS_MAX))
+        try:
+            with (
+                trio.socket.from_stdlib_socket(sockets.datagrams) as datagrams,
+                trio.socket.from_stdlib_socket(sockets.listener) as listener,
+            ):
+                async with trio.open_nursery() as queries:
+                    with reading:
+                        async with trio.open_nursery() as readers:
+                            accept = partial(trio.serve_listeners, handler_nursery=queries)
+                            readers.start_soon(accept, serve_client, [trio.SocketListener(listener)])
+                            while True:
+                                query, sender = await datagrams.recvfrom(QUERY_BYTES_MAX)
+                                if IPv4Address(sender[0]) in client_subnet:
+                                    queries.start_soon(_serve_datagram, datagrams, handler, query, sender)
+        finally:
+            del self._readers[reading]
+            finished.set()
+        await trio.sleep_forever()
+
+    async def drain(self) -> None:
+        """Leave new queries to the other processes that have the sockets, and wait for the replies to those already read."""
+        readers = dict(self._readers)
+        for reading in readers:
+            reading.cancel()
+        with trio.move_on_after(DRAIN_TIMEOUT_S):
+            for finished in readers.values():
+                await finished.wait()
 
     def list_upstreams(self) -> Sequence[str]:
         """Return the resolvers from resolv.conf. The file is reread on each call, which takes microseconds, because
@@ -163,7 +237,7 @@ def _read_directives(file: Path) -> list[list[str]]:
 def _describe_bind_error(error: OSError) -> str:
     if error.errno == errno.EADDRINUSE:
         return "another program is already listening on this address and port"
-    return (error.strerror or str(error)).lower()
+    return (os.strerror(error.errno) if error.errno else str(error)).lower()
 
 
 async def _serve_datagram(

@@ -219,7 +219,7 @@ class SimPorts:
     def make_proxy(self, file: NodeFile, state: StateDir) -> Proxy:
         return SimProxy(self.machine, self.life)
 
-    def make_name_server(self, *, forwards: bool = True) -> NameServer:
+    def make_name_server(self, *node: object, forwards: bool = True) -> NameServer:
         return SimNameServer(self.machine)
 
     async def resolve_address(self, host: str) -> str:

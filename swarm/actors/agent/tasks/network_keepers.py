@@ -14,7 +14,14 @@ from attrs import evolve
 from swarm.actors.agent.session import SessionUp
 from swarm.actors.agent.tasks.routed_ports import RoutedPorts
 from swarm.actors.networks.balancer import BalancerActor
-from swarm.actors.networks.messages import JoinNetworks, LeaveNetworks, NameServer, NetworksAssigned, WaitForNetworkSync
+from swarm.actors.networks.messages import (
+    JoinNetworks,
+    LeaveNetworks,
+    NameServer,
+    NetworksAssigned,
+    OutlivesDaemon,
+    WaitForNetworkSync,
+)
 from swarm.actors.networks.networks import NetworksActor
 from swarm.actors.pollers import PollingClientTracker
 from swarm.actors.published_ports.mesh import Mesh
@@ -97,12 +104,18 @@ class NetworkKeeper:
         self._departing = trio.CapacityLimiter(CONCURRENT_DEREGISTRATIONS_MAX)
 
     async def open(self, scope: Scope, store: TaskStore) -> None:
-        """Start the `networks` actor with the persisted networks."""
+        """Start the `networks` actor with the networks that the previous daemon knew."""
         networking = self._networking
         if networking is None:
             return
-        for network in await store.networks():
+        persisted = await store.networks()
+        for network in persisted:
             self.table.apply_change(network)
+        if isinstance(self._server, OutlivesDaemon) and await self._server.take_over(self.table):
+            # After a crash, the disk lacks the last changes.
+            removed = [network.name for network in persisted if self.table.get(network.name) is None]
+            with suppress(SwarmError):  # The first update from the managers is saved again.
+                await store.record_networks([state.to_full_change() for state in self.table.all()], removed)
         balancer = None
         if isinstance(networking, LoadBalancing):
             balancer = await scope.start("balancer", partial(BalancerActor, networking, self.table, self._entropy))
