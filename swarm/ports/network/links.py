@@ -271,20 +271,18 @@ class NetworkDevices:
         lines = [f"fdb del {entry.mac} dev {tunnel} dst {entry.host}\n" for entry in entries]
         await self._run_network_tool("bridge", "-force", "-batch", "-", stdin="".join(lines), may_fail=True)
 
-    async def check_support(self, rules: str, seconds_max: float) -> None:
+    async def check_support(self, rules: str, seconds_max: float) -> bool:
         """Check that this host supports VXLAN and accepts these nft rules.
 
-        Raise `LinkError` if not, or if the check takes longer than `seconds_max`, since a starting node may be waiting
-        for it.
+        Raise `LinkError` if not. Return False if there is no answer within `seconds_max`, since a starting node may be
+        waiting. That shows only that the host is slow, so the caller should assume support.
         """
         with trio.move_on_after(seconds_max):
             await self._check_vxlan()
             if rules:
                 await self._check_rules(rules)
-            return
-        raise LinkError(
-            f"timed out after {seconds_max:g} s while checking for VXLAN and nftables support on this host; will retry"
-        )
+            return True
+        return False
 
     async def _check_rules(self, rules: str) -> None:
         """Have `nft` and the kernel validate these commands without applying them. Raise `LinkError` with the first error."""

@@ -49,7 +49,7 @@ _LOCK_ADDRESS = "\0swarm-mesh"
 released when that process exits.
 """
 SUPPORT_CHECK_TIMEOUT_S = 10.0
-"""Seconds that a starting node waits for the host to validate the rules."""
+"""Seconds that a starting node waits for the host to validate the rules. After that, support is assumed."""
 CONNECT_TIMEOUT_S = 1.0
 """Seconds after which a task that has not accepted a connection is considered not ready."""
 RESPONSE_TIMEOUT_S = 10.0
@@ -115,8 +115,8 @@ class SystemDataPlane:
             if not self.why_not and host_uses_subnet(MESH_SUBNET, "swarm-"):
                 self.why_not = f"this host already uses addresses in {MESH_SUBNET}, the routing mesh's subnet"
             if not self.why_not and not self._is_supported:
-                await links.check_support(build_mesh_rules(shortens_time_wait=False), SUPPORT_CHECK_TIMEOUT_S)
-                self._is_supported = True
+                rules = build_mesh_rules(shortens_time_wait=False)
+                self._is_supported = await links.check_support(rules, SUPPORT_CHECK_TIMEOUT_S)
         except LinkError as error:
             self.why_not = str(error)
 

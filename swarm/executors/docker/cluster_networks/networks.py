@@ -76,7 +76,7 @@ the same values.
 RESOLVER_FILE_MODE = 0o644
 HOST_PROBE_TIMEOUT_S = 3.0
 """Seconds allowed for probing the host's tunnel and nftables support. The timeout is shorter than the agent's timeout
-for getting the engine's description.
+for getting the engine's description. After a timeout, support is assumed, and the next description probes again.
 """
 
 log = logging.getLogger("swarm.docker")
@@ -141,10 +141,9 @@ class DockerNetworks:
         not installed, the rules are not checked, and networks have no isolation rules or virtual IPs.
         """
         if not self._is_host_probed:
-            await self._links.check_support(
+            self._is_host_probed = await self._links.check_support(
                 build_probe_rules() if find_tool("nft") is not None else "", HOST_PROBE_TIMEOUT_S
             )
-            self._is_host_probed = True
 
     async def connect(self, place: NodeNetwork, peers: frozenset[str]) -> None:
         """Create the engine's network and connect it to the peers. An existing network that no longer matches is
