@@ -1,0 +1,59 @@
+"""Tests the Debian package's scripts for a node that has not left its cluster, and for Debian's own HAProxy unit."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+SCRIPTS = Path(__file__).parents[2] / "packaging/debian"
+HAPROXY_FILES = {"etc/haproxy/haproxy.cfg": "global\n\tdaemon\n", "etc/default/haproxy": "# CONFIG=\n"}
+
+
+def write_files(root: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+        (root / name).chmod(0o755)
+
+
+def run_script(root: Path, name: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+    env = {"DPKG_ROOT": str(root), "PATH": f"{root}/bin:{os.environ['PATH']}"}
+    return subprocess.run(["sh", SCRIPTS / name, *arguments], env=env, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize("has_engine", [True, False])
+def test_purge_removes_the_containers_and_secrets_of_this_node_only(tmp_path: Path, has_engine: bool) -> None:
+    docker = f'#!/bin/sh\necho "$*" >>{tmp_path}/calls; echo c1; echo c2' if has_engine else "#!/bin/sh\nexit 1"
+    node = json.dumps({"cluster_id": "c", "node_id": "n1", "role": "manager"}, indent=2)
+    secrets = {"run/swarm/n1/t/password": "", "run/swarm/n2/t/password": ""}
+    write_files(tmp_path, {"bin/docker": docker, "bin/dockerd": "", "var/lib/swarm/node.json": node, **secrets})
+    done = run_script(tmp_path, "postrm", "purge")
+    assert done.returncode == 0 and not (tmp_path / "var/lib/swarm").exists()
+    assert os.listdir(tmp_path / "run/swarm") == ["n2"] and "swarm node rm --force n1" in done.stderr
+    if has_engine:
+        calls = (tmp_path / "calls").read_text().splitlines()
+        assert calls == ["ps --all --quiet --filter label=swarm.node.id=n1", "stop c1 c2", "rm c1 c2"]
+    else:
+        assert "docker rm --force" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("changes", "starts"),
+    [
+        ({}, False),
+        ({"etc/haproxy/haproxy.cfg": "global\n"}, True),
+        ({"etc/default/haproxy": "CONFIG=/etc/haproxy/conf.d\n"}, True),
+        ({"etc/systemd/system/haproxy.service.d/override.conf": ""}, True),
+        ({"etc/systemd/system/haproxy.service": ""}, True),
+        ({"bin/dpkg-query": "#!/bin/sh\nexit 1"}, True),
+    ],
+)
+def test_debians_haproxy_is_skipped_only_if_untouched(tmp_path: Path, changes: dict[str, str], starts: bool) -> None:
+    shipped = "\n".join(f" /{name} {hashlib.md5(text.encode()).hexdigest()}" for name, text in HAPROXY_FILES.items())
+    write_files(tmp_path, {**HAPROXY_FILES, "bin/dpkg-query": f"#!/bin/sh\necho '{shipped}'", **changes})
+    assert run_script(tmp_path, "is-haproxy-configured").returncode == (0 if starts else 1)
