@@ -16,6 +16,7 @@ from typing import Any, TypeVar, TypeVarTuple
 import trio
 
 from swarm.backoff import Backoff
+from swarm.ports.oom import drop_protection
 
 Ts = TypeVarTuple("Ts")
 T = TypeVar("T")
@@ -67,11 +68,16 @@ async def _retry_thread_start(thread: threading.Thread) -> None:
     start(thread)
 
 
-async def run_process(command: Sequence[str], **options: Any) -> subprocess.CompletedProcess[bytes]:
+async def run_process(
+    command: Sequence[str], *, is_protected: bool = False, **options: Any
+) -> subprocess.CompletedProcess[bytes]:
     """Run a process like `trio.run_process`, which spawns it from a thread.
 
-    If the system refuses that thread, raise the same `OSError` as when it refuses the process.
+    If the system refuses that thread, raise the same `OSError` as when it refuses the process. The process shares
+    the daemon's protection from the OOM killer only if `is_protected` is set.
     """
+    if not is_protected:
+        command = drop_protection(command, options.get("env"), options.get("cwd"))
     try:
         return await trio.run_process(command, **options)
     except RuntimeError as error:

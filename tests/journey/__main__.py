@@ -35,7 +35,7 @@ JOURNEYS = {"tutorial": tutorial.follow, "readme": readme.follow}
 def list_debian_packages(steps: Sequence[Step]) -> list[str]:
     """Return the packages that the steps install from Debian."""
     text = "".join(step.text for step in steps if isinstance(step, Commands))
-    words = " ".join(re.findall(r"^apt-get install (.*)", text, re.MULTILINE)).split()
+    words = " ".join(re.findall(r"\bapt-get install (.*)", text)).split()
     return [word for word in words if word[0].isalpha()]
 
 

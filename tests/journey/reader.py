@@ -66,8 +66,10 @@ class Reader:
                 raise JourneyError(f"{mismatch}\n{output}")
 
     def check_daemon_log(self, machine: str) -> None:
-        """Fail if the daemon has logged an exception, or has missed a program that the page does not install."""
-        log = self.machines[machine].run("cat /var/lib/swarm/swarm.log /var/log/journal.log")
+        """Fail if the daemon has logged an exception, or has missed a program that the page does not install.
+        Also fail if it ever ran outside its unit.
+        """
+        log = self.machines[machine].run("cat /var/log/journal.log && test ! -e /var/lib/swarm/swarm.log")
         if problem := re.search(r"^.*(Traceback|is not installed)", log, re.MULTILINE):
             raise JourneyError(f"the daemon of {machine} logged:\n{log[problem.start() :][:3000]}")
 

@@ -20,11 +20,6 @@ def add_dns_record(reader: Reader) -> None:
     reader.internet.set_records(tutorial.HOST, [get_public_address(reader.machines[SERVER])])
 
 
-def wait_for_node(reader: Reader) -> None:
-    """Wait for the daemon that systemd has started, which a person who reads on does without noticing."""
-    wait_until(lambda: " Leader" in reader.machines[SERVER].attempt("swarm node ls").stdout, "it runs", PATIENCE_S)
-
-
 def copy_application(reader: Reader) -> None:
     for step in tutorial.read_steps():
         if isinstance(step, File) and step.name not in ("compose.yaml", "s3.env"):
@@ -33,7 +28,6 @@ def copy_application(reader: Reader) -> None:
 
 ACTIONS = {
     "with a DNS name": add_dns_record,
-    "Add the bucket": wait_for_node,
     "next to your application's": copy_application,
 }
 OUTCOMES = {

@@ -52,7 +52,6 @@ class Story:
         self._set_records(SERVERS)
 
     @at(
-        "Within a few seconds, all three nodes are ready",
         "Ask why the database is not running",
         "After a few seconds, the shop has its database again",
         "check the whole cluster",

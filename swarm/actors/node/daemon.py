@@ -20,10 +20,13 @@ import trio
 from swarm.actors.context import NodeConfig
 from swarm.actors.node.lifecycle import StartCallbacks, run_node
 from swarm.actors.node.lifecycle_state import ExitReason
+from swarm.actors.node.survivors import adopt_survivors
 from swarm.actors.node.system_ports import SystemPorts
+from swarm.ports import service_manager
 from swarm.ports.network.engine_net import strip_own_docker_host
 from swarm.ports.network.host_names import ThreadRetryingResolver
 from swarm.ports.network.net import DialError
+from swarm.ports.storage.daemon_log import rotate_log
 from swarm.ports.storage.paths import CONTAINERS_SOCKET, DOCKER_SOCKET_NAME, SOCKET_NAME, default_state_dir
 from swarm.ports.system.machine import raise_open_files_limit
 from swarm.ports.system.memory import discard_generated_source
@@ -50,6 +53,10 @@ THREAD_SWITCH_INTERVAL_S = 0.0005
 
 With Python's default of 5 ms, a commit under load takes twice as long (measured p50: 32 ms instead of 17 ms).
 """
+
+LOG_CHECK_INTERVAL_S = 5.0
+"""Seconds between checks of the log file's size."""
+STDERR_FD = 2
 
 StartupNotifier = Callable[[dict[str, str]], None]
 
@@ -96,12 +103,17 @@ def run_daemon(config: NodeConfig, log_level: str, notify: StartupNotifier) -> N
             }
         )
 
+    def on_idle(report: dict[str, str]) -> None:
+        service_manager.notify_ready()
+        notify(report)
+
     callbacks = StartCallbacks(
         waiting=lambda text: notify({"waiting": text}),
         ready=on_ready,
         late=lambda state: notify({"late": state}),
-        standby=lambda socket: notify({"standby": socket}),
-        locked=lambda: notify({"locked": _format_socket_hint(config.state_dir)}),
+        standby=lambda socket: on_idle({"standby": socket}),
+        locked=lambda: on_idle({"locked": _format_socket_hint(config.state_dir)}),
+        serving=service_manager.notify_ready,
     )
     try:
         with _unwrap_single_error():
@@ -131,6 +143,8 @@ async def _run_until_signal(config: NodeConfig, ports: SystemPorts, callbacks: S
     async with trio.open_nursery() as nursery:
         await nursery.start(_wait_for_signal, stop)
         nursery.start_soon(collect_young_generations)
+        nursery.start_soon(_limit_log, config.state_dir)
+        await adopt_survivors(config.state_dir)
         if config.standby:
             from swarm.actors.node.standby import run_standby as run
         else:
@@ -139,6 +153,13 @@ async def _run_until_signal(config: NodeConfig, ports: SystemPorts, callbacks: S
         nursery.cancel_scope.cancel()
     assert end is not None, "the node must have returned an exit reason"
     return end
+
+
+async def _limit_log(state_dir: Path) -> None:
+    while True:
+        # Not in a thread: a line that the event loop logged during the copy would be lost.
+        rotate_log(state_dir, STDERR_FD)
+        await trio.sleep(LOG_CHECK_INTERVAL_S)
 
 
 async def _wait_for_signal(stop: trio.Event, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

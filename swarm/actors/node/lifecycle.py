@@ -26,6 +26,7 @@ from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
 from swarm.actors.node.node import NodeActor, apply_node_credentials
 from swarm.actors.node.rehearsal_ports import confine_ports
 from swarm.actors.node.role_states import RoleStateMachine
+from swarm.ca.identity import PeerRole
 from swarm.classes import frozen
 from swarm.executors.race import race
 from swarm.executors.registry import AUTO_EXECUTOR_NAME
@@ -75,6 +76,8 @@ class StartCallbacks:
     """Called in standby mode with the path of the socket at which Docker clients can create or join a cluster."""
     locked: Callable[[], None] = lambda: None
     """Called when the node is a locked manager that is waiting for its unlock key."""
+    serving: Callable[[], None] = lambda: None
+    """Called when the node answers commands and has done all that it can do without other nodes."""
 
 
 async def run_node(
@@ -167,7 +170,8 @@ async def _run_actors(
     async with open_scope("node", log=log, trace=trace) as scope, trio.open_nursery() as nursery:
         await start_actors(scope, parts)
         nursery.start_soon(_exit_on_stop, stop, facts, node.ports, front.actors["agent"])
-        nursery.start_soon(_report_startup_progress, front, callbacks, is_new_cluster)
+        is_loading = partial(_is_loading_manager, node, facts, front)
+        nursery.start_soon(_report_startup_progress, front, callbacks, is_new_cluster, is_loading)
         await RoleStateMachine(scope, node, facts, front).run()
         nursery.cancel_scope.cancel()
     assert facts.end is not None, "the node must have an exit reason when it stops"
@@ -196,12 +200,27 @@ async def _keep_extending_stop_timeout(ports: NodePorts) -> None:
         await trio.sleep(STOP_TIMEOUT_EXTENSION_INTERVAL_S)
 
 
-async def _report_startup_progress(node_actor: NodeActor, callbacks: StartCallbacks, is_new_cluster: bool) -> None:
+def _is_loading_manager(node: NodeContext, lifecycle: LifecycleState, node_actor: NodeActor) -> bool:
+    """Return True if the node is a Raft member that has yet to open its port and its log, either of which can fail."""
+    handle = node_actor.manager
+    return lifecycle.role is PeerRole.MANAGER and bool(node.file.raft_id) and (handle is None or handle.context is None)
+
+
+async def _report_startup_progress(
+    node_actor: NodeActor,
+    callbacks: StartCallbacks,
+    is_new_cluster: bool,
+    is_loading: Callable[[], bool] = lambda: False,
+) -> None:
     last_state, late_at = "", trio.current_time() + SLOW_START_WARNING_AFTER_S
     grace_until = trio.current_time() + NO_LEADER_GRACE_S
+    is_serving = False
     while True:
         changed = node_actor.news
         status = await node_actor.read_status()
+        if not is_serving and (status.state == "ready" or not is_loading()):
+            is_serving = True
+            callbacks.serving()
         if status.state == "ready":
             callbacks.ready(status, is_new_cluster)
             return

@@ -2,7 +2,8 @@
 
 Both run the daemon in this process. With `--detach`, the command re-executes itself as a separate process in its own
 session, which logs to the state directory. Through an inherited pipe, that process reports what it is waiting for, that
-it is ready, or why it failed, so that the original command can print this and exit with the right code.
+it is ready, or why it failed, so that the original command can print this and exit with the right code. If the node has
+a systemd unit, systemd starts that process instead (`unit_start.py`).
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
+from typing import BinaryIO
 
 from swarm.commands.cluster.external_ca import make_cacert_absolute
 from swarm.commands.cluster.locks import AUTOLOCK_NOTICE
@@ -27,11 +29,12 @@ from swarm.commands.local.options import (
     make_path_absolute,
     validate_options,
 )
-from swarm.ports.storage.paths import LOG_NAME
+from swarm.commands.local.unit_start import NOTIFY_FD_VARIABLE, StartRequest, serve_start_request, start_unit
+from swarm.ports import service_manager
+from swarm.ports.storage.paths import LOG_NAME, NODE_FILE, START_SOCKET_NAME
 from swarm.ports.system.memory import discard_generated_source
 from swarm.runtime.errors import SwarmError
 
-NOTIFY_FD_VARIABLE = "SWARM_NOTIFY_FD"
 PATH_FLAGS = ("--state-dir", "--docker-socket", "--cert")
 STANDBY_MESSAGE = "no cluster yet: waiting for `docker swarm init` or `docker swarm join` at unix://{}"
 LOCKED_MESSAGE = "this manager is locked, and waits for the unlock key"
@@ -45,8 +48,20 @@ def start_node(options: StartOptions, detach: bool) -> None:
     validate_options(options)
     if detach:
         _start_detached(options, secret=None)
-    else:
-        _run_in_foreground(options, address=None, token=None)
+        return
+    if NOTIFY_FD_VARIABLE not in os.environ:
+        serve_start_request(options.directory)
+        if service_manager.UNIT_VARIABLE in os.environ and not (options.directory / NODE_FILE).exists():
+            _decline_start(options.directory)
+            return
+    _run_in_foreground(options, address=None, token=None)
+
+
+def _decline_start(directory: Path) -> None:
+    """End a start by systemd that has no node to run, as after a failed join. Only a command may create a cluster."""
+    (directory / START_SOCKET_NAME).unlink(missing_ok=True)
+    output.note(f"there is no node in {directory}: create one with `swarm up --detach` or `swarm join --detach`")
+    service_manager.notify_ready()  # Otherwise systemd counts the exit as a failure, and tries again.
 
 
 def start_detached_node(options: StartOptions) -> None:
@@ -112,6 +127,7 @@ def _run_in_foreground(options: StartOptions, address: str | None, token: str | 
     discard_generated_source()
     from swarm.actors.node.daemon import run_daemon
 
+    service_manager.take_notify_address()
     notify = _make_startup_notifier()
     config = build_node_config(options, None if address is None or token is None else JoinTarget(address, token))
     try:
@@ -120,6 +136,7 @@ def _run_in_foreground(options: StartOptions, address: str | None, token: str | 
         hint = error.details.get("hint", "")
         notify({"error": error.text, "hint": hint, "exit": str(int(_get_startup_exit_code(error)))})
         exit_with_error(error.text, _get_startup_exit_code(error), hint)
+    service_manager.notify_ready()  # Otherwise systemd restarts a daemon that was stopped while it started.
 
 
 def _make_startup_notifier() -> Callable[[dict[str, str]], None]:
@@ -167,39 +184,50 @@ def _start_detached(options: StartOptions, secret: str | None, command: list[str
     """Run `command`, by default the current command line, in the background without `--detach`. Report its progress
     until it is ready.
     """
-    from swarm.ports.storage.files import open_log
+    from swarm.ports.storage.files import ensure_state_dir, open_log
     from swarm.ports.storage.foreign_files import check_no_foreign_files
 
     directory = options.directory
-    try:
-        check_no_foreign_files(directory)  # Check before creating the log there.
-        log = open_log(directory, LOG_NAME)
-    except SwarmError as error:
-        exit_with_error(error.text, _get_startup_exit_code(error), error.details.get("hint", ""))
-    reader, writer = os.pipe()
     arguments = _build_daemon_arguments(command or sys.argv[1:])
     # Pass the token on standard input, to keep it out of the daemon's arguments and environment.
     if secret is not None:
         arguments += ["--token", "-"]
-    environment = {**os.environ, NOTIFY_FD_VARIABLE: str(writer)}
-    environment.pop("SWARM_TOKEN", None)
+    environment = {name: value for name, value in os.environ.items() if name != "SWARM_TOKEN"}
+    request = StartRequest(arguments, environment, secret or "")
+    try:
+        check_no_foreign_files(directory)  # Check before creating anything there.
+        ensure_state_dir(directory)
+        with start_unit(directory, request) as daemon:
+            if daemon is not None:
+                journal = f"`{service_manager.format_command('journalctl')} -u swarm`"
+                _relay_startup_status(daemon.reports, daemon.stop, daemon.wait, journal)
+                return
+        log = open_log(directory, LOG_NAME)
+    except SwarmError as error:
+        exit_with_error(error.text, _get_startup_exit_code(error), error.details.get("hint", ""))
     with log:
-        child = subprocess.Popen(
-            [sys.executable, "-m", "swarm", *arguments],
-            stdin=subprocess.PIPE,
-            stdout=log,
-            stderr=log,
-            env=environment,
-            pass_fds=(writer,),
-            start_new_session=True,
-            cwd="/",
-        )
+        _start_child(request, log, directory / LOG_NAME)
+
+
+def _start_child(request: StartRequest, log: BinaryIO, log_path: Path) -> None:
+    """Start the daemon as a child of this process, and report its progress until it is ready."""
+    reader, writer = os.pipe()
+    child = subprocess.Popen(
+        [sys.executable, "-m", "swarm", *request.arguments],
+        stdin=subprocess.PIPE,
+        stdout=log,
+        stderr=log,
+        env={**request.environment, NOTIFY_FD_VARIABLE: str(writer)},
+        pass_fds=(writer,),
+        start_new_session=True,
+        cwd="/",
+    )
     os.close(writer)
     assert child.stdin is not None, "the daemon's stdin must be a pipe"
     with child.stdin as pipe:
-        pipe.write((secret or "").encode() + b"\n")
-    with os.fdopen(reader) as status_pipe:
-        _relay_startup_status(status_pipe, child, directory / LOG_NAME)
+        pipe.write(request.secret.encode() + b"\n")
+    with os.fdopen(reader) as reports:
+        _relay_startup_status(reports, lambda: child.send_signal(signal.SIGTERM), child.wait, str(log_path))
 
 
 def _build_daemon_arguments(arguments: list[str]) -> list[str]:
@@ -224,13 +252,13 @@ def _build_daemon_arguments(arguments: list[str]) -> list[str]:
     return result
 
 
-def _relay_startup_status(lines: Iterable[str], child: subprocess.Popen[bytes], log: Path) -> None:
-    """Print the starting daemon's reports until it is ready or has failed."""
+def _relay_startup_status(lines: Iterable[str], stop: Callable[[], None], wait: Callable[[], int], log: str) -> None:
+    """Print the starting daemon's reports until it is ready or has failed. `wait` returns the daemon's exit code."""
     try:
         for line in lines:
             report = json.loads(line)
             if "error" in report:
-                child.wait()
+                wait()
                 exit_with_error(report["error"], ExitCode(int(report["exit"])), report["hint"])
             if "waiting" in report:
                 output.note(report["waiting"])
@@ -248,10 +276,10 @@ def _relay_startup_status(lines: Iterable[str], child: subprocess.Popen[bytes], 
                     f"the node is running but not ready yet: {report['late']}", ExitCode.NOT_CONVERGED, hint
                 )
     except KeyboardInterrupt:
-        child.send_signal(signal.SIGTERM)
-        child.wait()
+        stop()
+        wait()
         exit_with_error("interrupted before the node was ready; the daemon was stopped")
-    code = child.wait()
+    code = wait()
     exit_with_error(f"the daemon exited before it was ready (exit code {code})", hint=f"{log} has the details")
 
 

@@ -198,6 +198,18 @@ class ProcessExecutor(LeaseGuardMixin):
         await trio.lowlevel.checkpoint()
         return frozenset(TaskId(name) for name in disk.list_directory(self._directory) if is_id(name))
 
+    async def list_processes(self) -> dict[int, list[int]]:
+        """Return the process IDs of each running task, by the process ID of its supervising shell."""
+        shells = {task_id: self._get_disk_state(task_id).find_live_shell() for task_id in await self.known_tasks()}
+        running = {task_id: shell.pid for task_id, shell in shells.items() if shell is not None}
+        by_tag = {compute_process_tag(task_id): pid for task_id, pid in running.items()}
+        found: dict[int, list[int]] = {pid: [] for pid in running.values()}
+        for process in await self._scanner.scan():
+            shell = by_tag.get(process.badge) or running.get(TaskId(process.task_id)) or process.stat.session
+            if shell in found and shell != process.stat.id.pid:
+                found[shell].append(process.stat.id.pid)
+        return found
+
     async def strays(self) -> tuple[StrayTask, ...]:
         """Return the tasks that other nodes have started on this host."""
         return await threads.run_sync(lambda: tuple(find_stray_tasks(self._node_id)), abandon_on_cancel=True)

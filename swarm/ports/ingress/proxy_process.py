@@ -42,6 +42,7 @@ _UNASSIGNED_ID = 65533
 `nobody` (65534), so that tasks that run as `nobody` cannot send signals to HAProxy.
 """
 _PID_FILE_PATTERN = re.compile(r"(\d+)-(\w+)-(\w+)\.pid")
+_LOG_WRITER_NAME = "swarm-proxy-log"
 _LOG_WRITER_SCRIPT = """
 exec 3<&0; umask 077
 while IFS= read -r line; do
@@ -144,6 +145,15 @@ def find_processes(directory: Path) -> list[ProxyProcess]:
     return sorted(found, key=lambda process: process.number)
 
 
+def find_log_writers(log_path: Path) -> list[int]:
+    """Return the IDs of the processes that copy HAProxy's log to this file."""
+    names, running = [_LOG_WRITER_NAME.encode(), os.fsencode(log_path.absolute())], list(processes.iter_processes())
+    sessions = {
+        process.session for process in running if processes.read_command_line(process.id.pid).split(b"\0")[3:5] == names
+    }
+    return [process.id.pid for process in running if process.session in sessions]
+
+
 def start_process(
     command: Sequence[str], directory: Path, config: str, log_path: Path, predecessor: ProxyProcess | None
 ) -> ProxyProcess:
@@ -177,7 +187,7 @@ def open_log_pipe(log_path: Path) -> Iterator[int]:
     read_end, write_end = os.pipe()
     try:
         subprocess.run(
-            ["/bin/sh", "-c", _LOG_WRITER_SCRIPT, "swarm-proxy-log", log_path.absolute(), str(LOG_ROTATION_BYTES)],
+            ["/bin/sh", "-c", _LOG_WRITER_SCRIPT, _LOG_WRITER_NAME, log_path.absolute(), str(LOG_ROTATION_BYTES)],
             stdin=read_end,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,

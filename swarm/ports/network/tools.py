@@ -90,7 +90,8 @@ def translate_parse_errors(source: str) -> Iterator[None]:
 async def start_tool(command: Sequence[str], **options: Any) -> subprocess.CompletedProcess[bytes]:
     """Run a command and return its result regardless of the exit code. `options` are passed to `trio.run_process`."""
     try:
-        return await threads.run_process(command, check=False, **options)
+        # These tools are small, and `wireguard-go` stays to carry traffic.
+        return await threads.run_process(command, is_protected=True, check=False, **options)
     except OSError as error:
         raise LinkError(f"cannot start {command[0]}: {error.strerror}") from None
 

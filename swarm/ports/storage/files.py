@@ -185,6 +185,14 @@ def is_state_dir_in_use(root: Path) -> bool:
     return False
 
 
+def ensure_state_dir(root: Path) -> None:
+    """Create a state directory if it is missing. Raises `StateDirError`."""
+    try:
+        _create_state_dir(root)
+    except OSError as error:
+        raise _make_state_dir_error(root, "used as a state directory", error) from None
+
+
 def open_log(root: Path, name: str) -> BinaryIO:
     """Open a daemon's log file for appending. Its directory is created if it is missing."""
     try:

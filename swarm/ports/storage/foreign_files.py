@@ -12,11 +12,13 @@ from swarm.ports.storage.paths import (
     LOG_NAME,
     MOUNTS,
     NODE_FILE,
+    OLD_LOG_NAME,
     OLD_PROXY_LOG_NAME,
     PROXY_LOG_NAME,
     RESTIC_CACHE,
     SOCKET_NAME,
     SOCKETS,
+    START_SOCKET_NAME,
 )
 from swarm.runtime.errors import ErrorCode
 
@@ -37,7 +39,9 @@ _NODE_ENTRY_NAMES = frozenset(
         SOCKET_NAME,
         "run.sock",  # unused, but an earlier version may have left it behind
         DOCKER_SOCKET_NAME,
+        START_SOCKET_NAME,
         LOG_NAME,
+        OLD_LOG_NAME,
         PROXY_LOG_NAME,
         OLD_PROXY_LOG_NAME,
         LOCK_FILE_NAME,

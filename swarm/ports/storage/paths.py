@@ -10,6 +10,9 @@ from swarm.ports.storage.default_paths import ROOT_STATE_PATH, default_state_pat
 from swarm.ports.storage.default_paths import SOCKET_NAME as SOCKET_NAME
 
 LOG_NAME, NODE_FILE = "swarm.log", "node.json"
+OLD_LOG_NAME = "swarm.log.1"
+START_SOCKET_NAME = "start.sock"
+"""The socket on which `--detach` passes its options to the daemon that systemd starts."""
 RECOVERY_FILE = "pki/recovery"
 LEFT_RAFT_FILE, LEAVING_FILE = "left-raft", "leaving"
 PROXY_LOG_NAME, OLD_PROXY_LOG_NAME = "proxy.log", "proxy.log.1"
@@ -45,9 +48,16 @@ def format_start_advice(socket: str) -> str:
     For an existing node the advice includes its state directory, since a plain `swarm up` would create a new cluster.
     """
     root = Path(socket).parent
-    if os.path.exists(root / NODE_FILE):
+    if not os.path.exists(root / NODE_FILE):
         return (
-            f"start it with `swarm up{format_state_dir_flag(root)} --detach`, or specify another daemon's socket "
-            "with --socket"
+            "create a node with `swarm up --detach` or `swarm join`, or specify a running daemon's socket with --socket"
         )
-    return "start a daemon with `swarm up`, or specify a running daemon's socket with --socket"
+    from swarm.ports.service_manager import find_unit, format_command
+
+    unit, systemctl = find_unit(root), format_command("systemctl")
+    if unit is not None and unit.is_waiting_to_restart:
+        return f"it has failed, and systemd is restarting it; `{format_command('journalctl')} -u swarm` shows why"
+    if unit is not None and unit.is_busy:
+        return f"systemd is starting or stopping it; try again shortly, or see `{systemctl} status swarm`"
+    command = f"swarm up{format_state_dir_flag(root)} --detach" if unit is None else f"{systemctl} start swarm"
+    return f"start it with `{command}`, or specify another daemon's socket with --socket"

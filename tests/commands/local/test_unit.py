@@ -20,7 +20,8 @@ def parse_unit_settings(text: str) -> dict[str, str]:
 def test_unit_keeps_tasks_running_and_starts_only_cluster_members() -> None:
     found = parse_unit_settings(render_unit(("/usr/bin/swarm",), Path("/var/lib/swarm"), is_system_unit=True))
     assert found["ExecStart"] == "/usr/bin/swarm up --state-dir /var/lib/swarm"
-    assert found["ConditionPathExists"] == "/var/lib/swarm/node.json"
+    assert found["ConditionPathExists"] == "|/var/lib/swarm/start.sock"
+    assert (found["Type"], found["TimeoutStartSec"]) == ("notify", "infinity")
     assert (found["KillMode"], found["OOMPolicy"], found["TasksMax"]) == ("process", "continue", "infinity")
     assert found["WantedBy"] == "multi-user.target"
 
@@ -34,7 +35,7 @@ def test_user_unit_is_wanted_by_default_target() -> None:
 def test_special_characters_in_paths_are_escaped() -> None:
     found = parse_unit_settings(render_unit(("/opt/my tools/python", "-m", "swarm"), ODD, is_system_unit=True))
     assert found["ExecStart"] == r'"/opt/my tools/python" -m swarm up --state-dir "/srv/100%%/a \"b\" $$c"'
-    assert found["ConditionPathExists"] == '/srv/100%%/a "b" $c/node.json'
+    assert found["ConditionPathExists"] == '|/srv/100%%/a "b" $c/start.sock'
 
 
 def test_state_directory_cannot_inject_lines_into_the_unit(capsys: pytest.CaptureFixture[str]) -> None:

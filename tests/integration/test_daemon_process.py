@@ -1,0 +1,45 @@
+"""Tests what a real daemon does for its own process: its protection from the OOM killer, its log, and its cgroup."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+import trio
+
+from swarm.actors.node import survivors
+from swarm.ports.storage.daemon_log import ROTATION_BYTES
+from swarm.ports.system import unit_cgroup
+from swarm.testing.daemons import local_cluster, wait_until
+
+pytestmark = pytest.mark.integration
+
+
+def test_running_daemon_rotates_its_log() -> None:
+    with local_cluster() as cluster:
+        cluster.start("m")
+        log = cluster.directory / "m/swarm.log"
+        os.truncate(log, ROTATION_BYTES)
+        wait_until(lambda: log.stat().st_size < ROTATION_BYTES, "the log is rotated")
+        assert log.with_suffix(".log.1").stat().st_size >= ROTATION_BYTES
+
+
+def test_hand_over_finds_all_processes_of_this_node_only(monkeypatch: pytest.MonkeyPatch) -> None:
+    with local_cluster() as cluster:
+        cluster.start("m")
+        pids = cluster.directory / "pids"
+        script = f"setsid sleep 600 & echo $PPID $$ $! >{pids}.new; mv {pids}.new {pids}; wait"
+        cluster.run("svc", "create", "--name", "s", "--", "sh", "-c", script, node="m")
+        wait_until(pids.exists, "the task has forked")
+        shell, command, escaped = map(int, pids.read_text().split())
+        groups = {os.getpid(): "/swarm.service"}
+        monkeypatch.setattr(unit_cgroup, "read_cgroup", lambda pid: groups.get(pid, "/session.scope"))
+
+        def find(node: str) -> set[int]:
+            return set(trio.run(survivors.list_outside_processes, cluster.directory / node, os.getpid()))
+
+        assert find("m") == {shell, command, escaped} and find("other") == set()
+        groups |= {command: "/swarm-tasks/limited", escaped: "/swarm-tasks/limited"}
+        assert find("m") == {shell}
+        groups[shell] = "/swarm.service"
+        assert find("m") == set()
