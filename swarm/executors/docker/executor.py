@@ -40,6 +40,7 @@ from swarm.executors.docker.container_exec import ContainerExecRunner
 from swarm.executors.docker.controller import DockerController
 from swarm.executors.docker.creation import ControllerDependencies
 from swarm.executors.docker.engine_events import ContainerChangeNotifier, EngineEventWatcher
+from swarm.executors.docker.engine_firewall import EngineFirewall
 from swarm.executors.docker.image_ledger import PulledImageLedger
 from swarm.executors.docker.image_pulls import ImagePuller
 from swarm.executors.docker.inspection import is_running
@@ -345,6 +346,8 @@ class DockerExecutor(LeaseGuardMixin):
             nursery.start_soon(self._stack_bridges.run_sweep_loop)
             if self._services.rehearsal is not None:
                 nursery.start_soon(self._services.rehearsal.run_repair_loop)
+            else:
+                nursery.start_soon(EngineFirewall(self._engine, self._links).run_repair_loop)
 
     async def _check_network_support(self) -> str:
         reason = await self._networks.find_unsupported_reason()
