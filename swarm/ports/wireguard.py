@@ -17,6 +17,7 @@ from typing import Protocol
 
 import trio
 
+from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.published_ports import MESH_SUBNET, TUNNEL_DEVICES
 from swarm.model.addresses.tunnels import (
     TUNNEL_OVERHEAD_BYTES,
@@ -231,6 +232,8 @@ class WireGuard:
         mtu = (
             min([devices[name].mtu for name in route_devices if name in devices], default=1500) - TUNNEL_OVERHEAD_BYTES
         )
+        if any(":" in host for host in hosts):  # a smaller device could not have an IPv6 address
+            mtu = max(mtu, networks_ipv6.MTU_MIN)
         address, address_6 = get_tunnel_addresses_for_generation(node_number, key.generation)
         await self._run_tool(
             "ip", "-batch", "-", stdin=f"{_build_address_command(address, device)}link set {device} mtu {mtu} up\n"

@@ -13,7 +13,7 @@ import os
 import socket
 import sys
 from collections.abc import Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
 from typing import TypeVar, assert_never, cast
@@ -312,4 +312,8 @@ async def open_listeners(port: int) -> list[trio.SocketListener]:
                 return await trio.open_tcp_listeners(port)
             except OSError:
                 await trio.sleep(PORT_POLL_INTERVAL_S)
-    return await trio.open_tcp_listeners(0, host="0.0.0.0")
+    # With port 0, each address family would get a different port.
+    listeners = await trio.open_tcp_listeners(0, host="0.0.0.0")
+    with suppress(OSError):  # the host has no IPv6
+        listeners += await trio.open_tcp_listeners(listeners[0].socket.getsockname()[1], host="::")
+    return listeners

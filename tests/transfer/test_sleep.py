@@ -121,6 +121,8 @@ async def test_listener_waits_for_previous_process_to_release_port(
                 other.socket.close()
         mock_clock.jump(client.PORT_RELEASE_TIMEOUT_S if is_kept else client.PORT_POLL_INTERVAL_S)
     assert (found[0].socket.getsockname()[1] == port) is not is_kept
+    assert {it.socket.family for it in found} == {it.socket.family for it in others}
+    assert len({it.socket.getsockname()[1] for it in found}) == 1
     for listener in (*found, *others):
         listener.socket.close()
 

@@ -24,6 +24,7 @@ from swarm.actors.published_ports.messages import (
 from swarm.actors.published_ports.tables import HIDDEN_ELEMENTS_OWNER_KEY, PEER_ELEMENTS_OWNER_KEY, MeshNftState
 from swarm.actors.tunnel.messages import TunnelRequirements, Underlay
 from swarm.backoff import compute_backoff_delay_s
+from swarm.model.addresses.mtu import compute_mesh_mtu
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.plan.published_ports.elements import NftMap, NftMapContent, build_port_elements, has_no_backends
 from swarm.plan.published_ports.entries import Backend, MeshChange, MeshTable, PortKey, PortMapping
@@ -77,6 +78,7 @@ class Mesh(Actor):
         self._table = table
         self._hosts: dict[NodeNumber, str] = {}
         """The resolved addresses of all nodes."""
+        self._awaits_first_hosts = False
         self._local_nodes = frozenset([self._local_node_number])  # the nodes on this host
         self._resolving: trio.CancelScope | None = None
         self._starting = StartingBackends(data_plane)
@@ -150,6 +152,7 @@ class Mesh(Actor):
         if has_new_nodes:
             if self._resolving is not None:
                 self._resolving.cancel()
+            self._awaits_first_hosts = not self._hosts
             self._resolving = self.job(self._resolve_hosts)
         self._reconciler.trigger()
 
@@ -183,7 +186,8 @@ class Mesh(Actor):
             for peer in self._table.peers.values()
             if peer.number in self._hosts and self._underlay.has_working_tunnel(peer.id)
         }
-        return MeshTopology(self._local_node_number, self._hosts, self._table.port, inside)
+        mtu = compute_mesh_mtu(self._hosts.values(), [peer.mtu for peer in self._table.peers.values()])
+        return MeshTopology(self._local_node_number, self._hosts, self._table.port, inside, mtu)
 
     def _update_port(self, port: PortKey) -> None:
         """Recompute a published port's nftables map elements. If the port has lost its last task, new connections wait
@@ -282,6 +286,7 @@ class Mesh(Actor):
 
     def _set_hosts(self, hosts: dict[NodeNumber, str]) -> None:
         before, self._hosts = self._local_nodes, hosts
+        self._awaits_first_hosts = False
         self._local_nodes = self._build_topology().local_nodes
         if self._local_nodes != before:
             for port in tuple(self._table.list_ports()):
@@ -298,7 +303,11 @@ class Mesh(Actor):
         self._request_tunnels(is_used)
         if is_used and not self._local_node_number:
             return None  # the node will get its number soon
-        return self._tables.plan_operation(self._build_topology() if is_used else None)
+        if is_used and self._awaits_first_hosts:
+            return None  # the addresses determine the device's address family and its routes
+        topology = self._build_topology()
+        self._underlay.mesh_mtu = topology.mtu
+        return self._tables.plan_operation(topology if is_used else None)
 
     def _request_tunnels(self, is_used: bool) -> None:
         peers = frozenset(peer for peer in self._table.peers.values() if peer.id != self._node_id)

@@ -8,7 +8,7 @@ import trio
 from attrs import evolve
 
 from swarm.classes import frozen
-from swarm.model.addresses.published_ports import TUNNEL_PLUGIN, USERSPACE_TUNNEL_PLUGIN, has_mesh_address
+from swarm.model.addresses.published_ports import MESH_MTU, TUNNEL_PLUGIN, USERSPACE_TUNNEL_PLUGIN, has_mesh_address
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.addresses.tunnels import TUNNEL_OVERHEAD_BYTES
 from swarm.model.ids import NodeId, NodeNumber
@@ -68,6 +68,8 @@ class Underlay:
         """True if encryption runs in userspace rather than in the kernel."""
         self.why_not = "tunnels are being set up"
         """The reason why this node has no tunnels, or empty if it has them."""
+        self.mesh_mtu = MESH_MTU
+        """The MTU of the routing mesh. The `mesh` actor sets it."""
         self.on_change: list[Callable[[], None]] = []
         """The callbacks to run when a peer's address changes."""
         self.on_want: Callable[[], None] = lambda: None

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+
 from swarm.classes import frozen
 
 
@@ -21,6 +23,15 @@ class MissingAddress:
         instead = f"; its address is now {self.suggested}" if self.suggested and self.is_lost else ""
         verb = "no longer has" if self.is_lost else "does not have"
         return f"this manager advertises {self.advertised}, but its host {verb} that address{instead}"
+
+    def describe_with_remedy(self) -> str:
+        """Return the note that `swarm status` shows for a lost address."""
+        address = self.suggested or "HOST:PORT"
+        quoted = shlex.quote(address)
+        return (
+            f"{self.describe()}. Run `{format_advertise_command(quoted)}`. If it is the only manager, then restart the "
+            f"other nodes with `swarm up --manager {quoted}`"
+        )
 
 
 def format_advertise_command(address: str) -> str:

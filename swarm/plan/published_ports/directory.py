@@ -237,4 +237,5 @@ def _build_peer(node: Node) -> NetworkPeer:
         node.status.state.is_unreachable,
         node.description.tunnel_keys,
         is_relay=node.description.version >= Feature.ROUTES and not _supports_mesh(node),
+        mtu=node.description.network_mtu,
     )

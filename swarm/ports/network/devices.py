@@ -20,14 +20,14 @@ from swarm.ports.network.netlink import NetlinkMessage, parse_attributes
 
 BRIDGE, TUNNEL = "bridge", "vxlan"
 """The link kinds of bridges and VXLAN devices."""
-_GET_LINKS, _GET_ADDRESSES = 18, 22
+_GET_LINKS, _SET_LINK, _GET_ADDRESSES = 18, 19, 22
 _LINK_HEAD, _ADDRESS_HEAD = struct.Struct("=iII"), struct.Struct("=I")
 """The fields after the common message header: the device index, and for link messages also the flags and change mask."""
 _RTM_GETNEIGH = 30
 _NEIGHBOR_HEADER = struct.Struct("=i4x")
 _NEIGHBOUR_ADDRESS, _NEIGHBOUR_MAC = 1, 2
 _IFF_UP = 1
-_MAC, _NAME, _MTU, _MASTER, _INFO, _ALIAS = 1, 3, 4, 10, 18, 20
+_MAC, _NAME, _MTU, _LINK, _MASTER, _INFO, _ALIAS = 1, 3, 4, 5, 10, 18, 20
 _KIND, _DATA, _PORT_DATA = 1, 2, 5
 _FILTERS_4, _FILTERS_6, _HAIRPIN = 36, 37, 4
 _SOURCE_4, _PORT, _SOURCE_6 = 4, 15, 17
@@ -60,6 +60,9 @@ class NetworkDevice:
     mac: str = ""
     alias: str = ""
     """The interface alias, a free-form note that programs can attach to a device."""
+    index: int = 0
+    peer_index: int = 0
+    """For a veth device, the index of its other end, in the network namespace of that end."""
 
 
 def read_devices(netlink_socket: socket.socket) -> dict[str, NetworkDevice]:
@@ -79,8 +82,18 @@ def read_devices(netlink_socket: socket.socket) -> dict[str, NetworkDevice]:
         index, flags, _ = _LINK_HEAD.unpack_from(message.body)
         links[index] = flags, parse_attributes(message.body[_LINK_HEAD.size :])
     names = {index: _parse_text(fields[_NAME]) for index, (_, fields) in links.items()}
-    devices = [_parse_device(flags, fields, names, addresses[index]) for index, (flags, fields) in links.items()]
+    devices = [_parse_device(index, flags, fields, names, addresses[index]) for index, (flags, fields) in links.items()]
     return {device.name: device for device in devices}
+
+
+def write_mtu(netlink_socket: socket.socket, index: int, mtu: int) -> None:
+    """Set the MTU of the device with this index, unless the device has been removed. May raise `OSError`."""
+    body = _LINK_HEAD.pack(index, 0, 0) + netlink.pack_attribute(_MTU, mtu.to_bytes(4, sys.byteorder))
+    try:
+        list(netlink.send_request(netlink_socket, 0, NetlinkMessage(_SET_LINK, body), netlink.ACK))
+    except OSError as error:
+        if error.errno != errno.ENODEV:
+            raise
 
 
 def read_neighbors(netlink_socket: socket.socket, family: int, device: str) -> frozenset[tuple[str, str]]:
@@ -115,7 +128,7 @@ def _get_device_index(netlink_socket: socket.socket, device: str) -> int:
 
 
 def _parse_device(
-    flags: int, fields: Mapping[int, bytes], names: Mapping[int, str], addresses: Iterable[str]
+    index: int, flags: int, fields: Mapping[int, bytes], names: Mapping[int, str], addresses: Iterable[str]
 ) -> NetworkDevice:
     info = parse_attributes(fields.get(_INFO, b""))
     kind, port_of = _parse_text(info.get(_KIND, b"")), parse_attributes(info.get(_PORT_DATA, b""))
@@ -136,6 +149,8 @@ def _parse_device(
         kind=kind,
         mac=fields.get(_MAC, b"").hex(":"),
         alias=_parse_text(fields.get(_ALIAS, b"")),
+        index=index,
+        peer_index=_parse_number(fields.get(_LINK)),
     )
 
 

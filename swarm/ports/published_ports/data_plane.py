@@ -9,6 +9,7 @@ from typing import Protocol
 from attrs import field
 
 from swarm.classes import frozen
+from swarm.model.addresses.published_ports import MESH_MTU
 from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.ids import NodeNumber
 from swarm.model.readiness import Listener
@@ -29,6 +30,8 @@ class MeshTopology:
     """The UDP port for traffic between nodes."""
     inside: Mapping[NodeNumber, str] = field(factory=dict)
     """The tunnel addresses of the nodes that are reached through an encrypted tunnel."""
+    mtu: int = MESH_MTU
+    """The largest MTU that the mesh device may have."""
 
     @property
     def local_nodes(self) -> frozenset[NodeNumber]:

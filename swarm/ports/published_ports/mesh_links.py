@@ -27,7 +27,7 @@ from swarm.model.addresses.published_ports import (
 from swarm.model.ids import NodeNumber
 from swarm.model.kernel_settings import RP_FILTER_LOOSE, format_device_setting
 from swarm.ports.network.links import NetworkDevices
-from swarm.ports.network.tools import query_tool, run_tool, write_sysctl
+from swarm.ports.network.tools import LinkError, query_tool, run_tool, write_sysctl
 from swarm.ports.published_ports.data_plane import MeshTopology
 
 _RULE_PROTOCOL = "kernel"
@@ -50,8 +50,7 @@ async def ensure_device(topology: MeshTopology) -> None:
     former = (await NetworkDevices().list_devices()).get(MESH_DEVICE_NAME)
     uses_ipv6 = _uses_ipv6(topology)
     if former is not None:
-        hosts = await NetworkDevices().list_fdb_entries(MESH_DEVICE_NAME)
-        has_wrong_family = any((":" in entry.host) is not uses_ipv6 for entry in hosts)
+        has_wrong_family = await _has_wrong_family(topology)
         if has_wrong_family or (former.mac, former.port) != (_compute_macs(topology).get(me, get_mesh_mac(me)), port):
             await remove_device()
             former = None
@@ -69,6 +68,24 @@ async def ensure_device(topology: MeshTopology) -> None:
     write_sysctl(format_device_setting(MESH_DEVICE_NAME, "rp_filter"), RP_FILTER_LOOSE)
 
 
+async def _has_wrong_family(topology: MeshTopology) -> bool:
+    """Return True if the existing device cannot send to the address family of the peers.
+
+    The kernel does not report a device's family. Its forwarding entries show it, and so does an attempt to add one.
+    """
+    wanted = _compute_fdb_entries(topology)
+    if not wanted:
+        return False
+    if entries := await NetworkDevices().list_fdb_entries(MESH_DEVICE_NAME):
+        return any((":" in entry.host) is not _uses_ipv6(topology) for entry in entries)
+    mac, host = min(wanted.items())
+    try:
+        await run_tool("bridge", "fdb", "replace", mac, "dev", MESH_DEVICE_NAME, "dst", host, "self", "permanent")
+    except LinkError:
+        return True
+    return False
+
+
 async def set_peers(topology: MeshTopology) -> None:
     """Install the routes to each peer's current address, and the routes for return traffic through each peer. Remove
     the routes of nodes that are no longer peers.
@@ -81,6 +98,8 @@ async def set_peers(topology: MeshTopology) -> None:
     device = (await NetworkDevices().list_devices()).get(MESH_DEVICE_NAME)
     if device is not None and device.mac != own_mac:  # changing the MAC also flushes all neighbor entries
         lines.append(f"link set {MESH_DEVICE_NAME} address {own_mac}")
+    if device is not None and device.mtu > topology.mtu:  # a smaller one may be the operator's, as the doctor advises
+        lines.append(f"link set {MESH_DEVICE_NAME} mtu {topology.mtu}")
     lines += [
         f"route replace local {get_mesh_range(number)} dev {MESH_DEVICE_NAME}"
         for number in topology.local_nodes

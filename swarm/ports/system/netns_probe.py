@@ -6,6 +6,7 @@ all I/O happens as usual.
 
 from __future__ import annotations
 
+import math
 import os
 import socket
 import struct
@@ -42,7 +43,7 @@ async def probe_service(pid: int, resolver: str, name: str, query_id: int) -> st
     except OSError:  # the container has just exited, or this process may not enter its namespace
         return ""
     with asking, connecting:
-        with trio.move_on_after(PROBE_TIMEOUT_S):
+        with trio.move_on_after(PROBE_TIMEOUT_S) as lookup:
             try:
                 await asking.connect((resolver, DNS_PORT))
                 await asking.send(_build_dns_query(name, query_id))
@@ -51,6 +52,7 @@ async def probe_service(pid: int, resolver: str, name: str, query_id: int) -> st
                 return f"the resolver does not answer: {(error.strerror or str(error)).lower()}"
             if not address:
                 return f"{name} is not found"
+            lookup.deadline = math.inf  # the resolver has answered, so it must not be blamed for the connection
             with trio.move_on_after(PROBE_TIMEOUT_S):
                 try:
                     await connecting.connect((address, PROBE_PORT))
@@ -61,6 +63,12 @@ async def probe_service(pid: int, resolver: str, name: str, query_id: int) -> st
                 return ""
             return f"{address} does not answer"
         return "the resolver does not answer"
+
+
+def open_socket_in_namespace(pid: int, family: int, protocol: int) -> socket.socket:
+    """Open a datagram socket in a process's network namespace. May raise `OSError`."""
+    with _enter_network_namespace(pid):
+        return socket.socket(family, socket.SOCK_DGRAM, protocol)
 
 
 @contextmanager
