@@ -22,7 +22,7 @@ from swarm.actors.node.lifecycle import StartCallbacks, run_node
 from swarm.actors.node.lifecycle_state import ExitReason
 from swarm.actors.node.survivors import adopt_survivors
 from swarm.actors.node.system_ports import SystemPorts
-from swarm.ports import service_manager
+from swarm.ports import oom, service_manager
 from swarm.ports.network.engine_net import strip_own_docker_host
 from swarm.ports.network.host_names import ThreadRetryingResolver
 from swarm.ports.network.net import DialError
@@ -81,6 +81,7 @@ def run_daemon(config: NodeConfig, log_level: str, notify: StartupNotifier) -> N
     """
     discard_generated_source()
     _set_up_logging(log_level)
+    oom.protect_self()
     own_sockets = [
         config.docker_socket or "",
         *(str(config.state_dir / name) for name in (DOCKER_SOCKET_NAME, CONTAINERS_SOCKET)),

@@ -106,7 +106,7 @@ def render_unit(swarm_command: Sequence[str], state_dir: Path, *, is_system_unit
         node_file=str(state_dir / NODE_FILE).replace("%", "%%"),
         start_socket=str(state_dir / START_SOCKET_NAME).replace("%", "%%"),
         keep_script=_KEEP_SCRIPT.replace("$", "$$"),
-        oom_protection="",
+        oom_protection=_OOM_PROTECTION if is_system_unit else "",
         unit_variable=UNIT_VARIABLE,
         command=" ".join(map(_quote_argument, (*swarm_command, "up", *of_node))),
         stop_command=" ".join(map(_quote_argument, (*swarm_command, "stop", "--processes", *of_node))),

@@ -84,7 +84,8 @@ class RelayProcess:
         parent_socket, child_socket = socket.socketpair()
         with child_socket:
             command = (sys.executable, "-m", "swarm.ports.published_ports.relay", *self._options)
-            pid = processes.spawn(SpawnRequest(command, os.environ, {2: 2, CONTROL_FD: child_socket.fileno()}))
+            descriptors = {2: 2, CONTROL_FD: child_socket.fileno()}
+            pid = processes.spawn(SpawnRequest(command, os.environ, descriptors, is_protected=True))
         self._control_socket = trio.SocketStream(trio.socket.from_stdlib_socket(parent_socket))
         started = processes.stat(pid)
         if started is not None:  # it forks the relay and exits, so the daemon does not have to reap the relay

@@ -95,7 +95,7 @@ class SocketHolder:
                 errors = 2 if stat.S_ISREG(mode) or stat.S_ISSOCK(mode) else null.fileno()
                 fds = {0: child_link.fileno(), 1: child_link.fileno(), 2: errors} | numbers
                 command = ("/bin/sh", "-c", _HOLDER_SCRIPT, "swarm-names", *interim)
-                self._pid = processes.spawn(SpawnRequest(command, os.environ, fds))
+                self._pid = processes.spawn(SpawnRequest(command, os.environ, fds, is_protected=True))
 
     @property
     def is_alive(self) -> bool:

@@ -137,6 +137,7 @@ def start_guard(task_id: str, deadline: float, markers: TaskProcessMarkers) -> D
                 (GUARD_SHELL_PATH, "-c", GUARD_SCRIPT, GUARD_PROCESS_NAME, task_id, *killer),
                 {"PATH": os.defpath},
                 {TIMER_FD: timer},
+                is_protected=True,
             )
         )
     except OSError:

@@ -17,6 +17,7 @@ from collections.abc import Iterable, Iterator, Mapping
 import trio
 
 from swarm.classes import frozen
+from swarm.ports.oom import drop_protection
 from swarm.ports.storage.disk import read_boot_id as read_boot_id
 from swarm.ports.storage.disk import read_bytes
 from swarm.ports.system.syscalls import FileAction, pidfd_open, pidfd_send_signal, spawn_session
@@ -78,6 +79,8 @@ class SpawnRequest:
     arguments: tuple[str, ...]
     env: Mapping[str, str]
     fds: Mapping[int, int]
+    is_protected: bool = False
+    """Whether the process shares the daemon's protection from the OOM killer."""
 
 
 def parse_stat(text: str) -> ProcessStat:
@@ -196,7 +199,8 @@ def spawn(request: SpawnRequest) -> int:
     actions += [(os.POSIX_SPAWN_CLOSE, number) for number in _list_inheritable_fds() if number not in request.fds]
     actions += [(os.POSIX_SPAWN_DUP2, parent_fd, child_fd) for child_fd, parent_fd in sorted(request.fds.items())]
     defaults = set(signal.valid_signals()) - {signal.SIGKILL, signal.SIGSTOP}
-    return spawn_session(request.arguments, request.env, actions, defaults)
+    arguments = request.arguments if request.is_protected else drop_protection(request.arguments, request.env)
+    return spawn_session(arguments, request.env, actions, defaults)
 
 
 async def wait_for_exit(process: ProcessId) -> None:

@@ -23,6 +23,7 @@ def test_unit_keeps_tasks_running_and_starts_only_cluster_members() -> None:
     assert found["ConditionPathExists"] == "|/var/lib/swarm/start.sock"
     assert (found["Type"], found["TimeoutStartSec"]) == ("notify", "infinity")
     assert (found["KillMode"], found["OOMPolicy"], found["TasksMax"]) == ("process", "continue", "infinity")
+    assert found["OOMScoreAdjust"] == "-500"
     assert found["WantedBy"] == "multi-user.target"
 
 
