@@ -24,8 +24,10 @@ from swarm.model.volumes.prune_guard import PRUNE_GUARD_OPTIONS, strip_prune_gua
 from swarm.ports.storage import disk
 from swarm.transfer.messages import UnusedImage
 
-ENGINE_CALL_TIMEOUT_S = 30.0
-"""The timeout in seconds of every engine call except a push, a pull or a load."""
+ENGINE_CALL_TIMEOUT_S = 600.0
+"""The timeout in seconds of ordinary engine calls. It is long so that a backup or a transfer outlasts a stalled engine."""
+PAUSE_CALL_TIMEOUT_S = 30.0
+"""The timeout in seconds for pausing or unpausing a container. Other containers may be paused meanwhile."""
 PROGRESS_TIMEOUT_S = 600.0
 """Seconds without progress after which a push, a pull or a load fails. The timeout is long because engines report
 nothing while unpacking a layer.
@@ -222,11 +224,11 @@ class LocalEngine:
 
     async def pause(self, container: str) -> None:
         """Freeze all processes of a container."""
-        await self._call_engine("POST", f"/containers/{quote(container)}/pause")
+        await self._call_engine("POST", f"/containers/{quote(container)}/pause", timeout_s=PAUSE_CALL_TIMEOUT_S)
 
     async def unpause(self, container: str) -> None:
         """Resume a paused container. Raises `EngineError` if it is not paused."""
-        await self._call_engine("POST", f"/containers/{quote(container)}/unpause")
+        await self._call_engine("POST", f"/containers/{quote(container)}/unpause", timeout_s=PAUSE_CALL_TIMEOUT_S)
 
     # --- requests --------------------------------------------------------------------------------------------------
     def _stream_progress(self, target: str, login: LoopbackRegistryLogin) -> AsyncGenerator[dict[str, Any], None]:
@@ -237,10 +239,17 @@ class LocalEngine:
         return description
 
     async def _call_engine(
-        self, method: str, target: str, headers: Headers = (), body: object = None, *, missing_ok: bool = False
+        self,
+        method: str,
+        target: str,
+        headers: Headers = (),
+        body: object = None,
+        *,
+        missing_ok: bool = False,
+        timeout_s: float = ENGINE_CALL_TIMEOUT_S,
     ) -> Any:
         try:
-            return await self._client.call(method, target, headers, body, timeout_s=ENGINE_CALL_TIMEOUT_S)
+            return await self._client.call(method, target, headers, body, timeout_s=timeout_s)
         except EngineError as error:
             if missing_ok and error.status == 404:
                 return None
