@@ -271,6 +271,9 @@ class Mesh(Actor):
         self._reconciler.trigger()
 
     async def _resolve_hosts(self) -> None:
+        if self._awaits_first_hosts:
+            # Otherwise a daemon that has just started would route around the tunnels that its predecessor left.
+            await self._underlay.wait_until_settled()
         failures = 0
         while True:
             addresses = {

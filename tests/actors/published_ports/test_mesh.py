@@ -424,3 +424,29 @@ async def test_failed_check_triggers_a_repair(autojump_clock: Any) -> None:
         changes = node.plane.changes
         await trio.sleep(2 * CHECK_INTERVAL_S + 1)
         assert node.port == "goto pick-1" and node.plane.changes > changes
+
+
+async def test_restarted_daemon_does_not_take_peers_out_of_their_tunnels(autojump_clock: Any) -> None:
+    def report_tunnel() -> None:
+        node.underlay.set_reachable_peers(
+            {NODES[1].id: ("10.126.0.2", "fd00::2")}, frozenset({NODES[1].id}), is_settled=True
+        )
+
+    node = Node()
+    node.underlay.why_not = ""
+    async with node.life():
+        await node.tell(OWN, OTHER, is_full=True)
+        report_tunnel()
+        await trio.sleep(1)
+    before = node.plane.place
+    assert before is not None and before.inside == {2: "10.126.0.2"}
+    node.underlay = Underlay(is_complete=False)
+    node.underlay.why_not = ""
+    async with node.life():
+        await node.tell(OWN, OTHER, is_full=True)
+        await trio.sleep(1)  # The `tunnel` actor is still inspecting the devices.
+        assert node.plane.place == before
+        report_tunnel()
+        await node.tell(gone=("a",))
+        await trio.sleep(1)
+        assert node.plane.place == before and node.port == "goto pick-1"
