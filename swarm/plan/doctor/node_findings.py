@@ -224,7 +224,7 @@ def _check_stored_state(examined_node: ExaminedNode) -> Iterator[Finding]:
     for kind in described.stalled:
         # The remedy only looks, because restarting an engine stops its containers.
         remedy = "uptime; free -h; systemctl status docker" if kind == "docker" else "swarm status"
-        text = f"{kind} is not responding, but its tasks keep running; the node may be overloaded"
+        text = f"{kind} is not responding, but its tasks keep running; it is overloaded, or has exited without them"
         yield examined_node.make_finding(Check.RUNTIME, text, remedy)
     for port, reason in described.refused_ports:
         if is_limitation(described, reason):

@@ -161,11 +161,18 @@ def _hold_for_target(view: StoreView, group: Sequence[Volume], move: VolumeMove,
     """
     if not any(spec for member in group for spec in iter_successor_specs(view, member)):
         return None
+    error = ""
     if not can_transfer_volumes_now(view.node(move.target)):
         error = (
             f"the tasks keep running until {format_node_name(view, move.target)} accepts tasks again: its disk is full, "
             "or the node or its Docker Engine does not respond"
         )
+    for node in filter(None, map(view.node, (move.source, move.target))):
+        if "docker" in node.description.stalled:
+            error = (
+                f"the tasks keep running until the Docker Engine on {format_node_name(view, node.id)} responds again"
+            )
+    if error:
         return MoveStepPlan(
             tuple([Update(_update_move(it, error=error)) for it in group if it.move and it.move.error != error])
         )

@@ -106,4 +106,4 @@ class MovesPlanner:
 
 
 def _get_watched_node_fields(node: Node) -> object:
-    return node.status.state, node.spec, node.description.executors, node.volume_report
+    return node.status.state, node.spec, node.description.executors, node.description.stalled, node.volume_report

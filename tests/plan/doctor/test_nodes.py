@@ -202,6 +202,13 @@ def test_stopped_engine_is_reported_once() -> None:
     assert [finding.check for finding in diagnose_node(node_with_facts(facts, node))] == [Check.RUNTIME, Check.NOTE]
 
 
+def test_stalled_engine_is_reported_once_without_advice_to_restart_it() -> None:
+    node = evolve(NODE, description=NodeDescription("w1", executors=("docker",), stalled=("docker",)))
+    facts = evolve(FACTS, notes=(format_unresponsive_runtime_note("docker", "no response within 15 s"),))
+    (finding,) = diagnose_node(node_with_facts(facts, node))
+    assert finding.check is Check.RUNTIME and "restart" not in finding.remedy
+
+
 def test_stopped_engine_is_a_suggestion_when_no_service_runs_containers() -> None:
     one = node_with_facts(FACTS, evolve(NODE, description=NodeDescription("w1", silent=("docker", "wasm"))))
     assert [finding.is_suggestion for finding in diagnose_node(one)] == [False, False]
