@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from swarm.model.store.view import StoreView
     from swarm.plan.journal import Journal
     from swarm.ports.backups.restic import Restic
+    from swarm.ports.network.host_network import HostNetwork
     from swarm.ports.storage.raft_log.store import LogStore
     from swarm.ports.storage.task_files import TaskFiles
     from swarm.ports.storage.task_store import TaskStore
@@ -264,7 +265,15 @@ class NodePorts(Protocol):
         """Return the local hostname, including the domain if the resolver knows one."""
         ...
 
-    def detect_advertise_host(self, former: str, others: Sequence[str]) -> str:
+    def make_host_network(self) -> HostNetwork | None:
+        """Return the interface to the host's own devices and routes, or None if this node cannot join networks."""
+        ...
+
+    def has_address(self, address: str) -> bool:
+        """Return True if this IP address is on one of the host's devices."""
+        ...
+
+    def detect_advertise_host(self, former: str, others: Sequence[str], *, is_ipv6_only: bool = False) -> str:
         """Return the local address that the hosts in `others` (each given as host:port) are most likely able to reach.
         `former` is the address that was detected last time.
         """

@@ -40,11 +40,13 @@ from swarm.model.states import Role
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, LOG_COMMAND
+from swarm.plan.doctor.address_findings import explain_missing_addresses
 from swarm.plan.doctor.cluster import MemberState, check_cluster
 from swarm.plan.doctor.condition_findings import convert_conditions
 from swarm.plan.doctor.connectivity import check_connectivity, check_manager_ports
 from swarm.plan.doctor.facts import Check, ConnectivityFacts, Finding, ProbePeer, TimedNodeFacts
 from swarm.plan.doctor.lingering_networks import drop_lingering_networks, drop_unused_paths
+from swarm.plan.doctor.mtu_findings import check_network_mtus
 from swarm.plan.doctor.node_findings import (
     ExaminedNode,
     NodeBaseline,
@@ -132,6 +134,7 @@ class Doctor(OperatorApiActor):
             if isinstance(it.answer, TimedNodeFacts):
                 findings += check_prunable_volumes(view, it.node.id, it.answer.facts.prunable_volumes)
         findings += check_restic(view, examined)
+        findings = [*explain_missing_addresses(findings, examined), *check_network_mtus(view, examined)]
         write_s = 0.0
         if target_node is None:
             write_s, problems = await self._measure_commit_latency()

@@ -15,6 +15,8 @@ import trio
 
 import swarm
 from swarm.actors.context import NodeContext
+from swarm.actors.networks.host_monitor import HostNetworkReport
+from swarm.actors.own_address import find_missing_address
 from swarm.actors.tunnel.messages import Underlay
 from swarm.ca.certificates import parse_validity
 from swarm.executors.capabilities import SupportsDiagnostics
@@ -82,10 +84,12 @@ class Examiner(Actor):
         underlay: Underlay,
         containers: Sequence[SupportsDiagnostics] = (),
         prune_guard: PruneGuard | None = None,
+        host_network: HostNetworkReport | None = None,
     ) -> None:
         """Create the actor. `read_status` returns the status that `swarm status` shows."""
         self._containers = containers
         self._prune_guard = prune_guard
+        self._host_network = host_network or HostNetworkReport()
         self._node = node
         self._read_status = read_status
         self._underlay = underlay
@@ -131,6 +135,7 @@ class Examiner(Actor):
             certificate_until=Instant(validity.not_after),
             machine=machine,
             prunable_volumes=prunable,
+            missing_address=find_missing_address(self._node),
             managers=tuple([ManagerReachability(address, problem) for address, problem in sorted(reached.items())]),
             locked=tuple(
                 [member.node_id for member in status.members if self._locked.get(member.node_id, since) > since]
@@ -161,20 +166,23 @@ class Examiner(Actor):
         rest = [partner for partner in request.partners if partner.node_id not in meshed.values()]
         within = [partner.node_id for partner in rest if self._underlay.has_working_tunnel(partner.node_id)]
         tunneled = {self._underlay.get_peer_address(id, ""): id for id in within}
+        mesh_sizes = sorted({min(size, self._underlay.mesh_mtu) for size in PROBE_SIZES_BYTES})
+        # Containers send nothing larger than this node's MTU, and the tunnel's device would not accept it.
+        container_sizes = sorted({min(size, self._host_network.facts.mtu or size) for size in PROBE_SIZES_BYTES})
         async with self._measurement_lock:
-            sizes = await self._probe_packet_sizes(meshed, PROBE_SIZES_BYTES)
-            inside = await self._probe_packet_sizes(
-                tunneled, [size + VXLAN_OVERHEAD_BYTES for size in PROBE_SIZES_BYTES]
-            )
+            sizes = await self._probe_packet_sizes(meshed, mesh_sizes)
+            inside = await self._probe_packet_sizes(tunneled, [size + VXLAN_OVERHEAD_BYTES for size in container_sizes])
             unheard = await self._find_unresponsive_peers(rest)
-        sizes.update({id: size - VXLAN_OVERHEAD_BYTES for id, size in inside.items() if size})
+        short = [PathSizeLimit(id, size) for id, size in sizes.items() if 0 < size < max(mesh_sizes)]
+        payloads = {id: size - VXLAN_OVERHEAD_BYTES for id, size in inside.items() if size}
+        short += [PathSizeLimit(id, size) for id, size in payloads.items() if size < max(container_sizes)]
         unencrypted, stuck = self._underlay.list_unreachable_peers()
         peer_ids = [partner.node_id for partner in request.partners]
         return ConnectivityFacts(
             unencrypted=tuple([id for id in peer_ids if id in unencrypted]),
             stuck=tuple([id for id in peer_ids if id in stuck]),
             silent=(*[id for id, size in sizes.items() if not size], *unheard),
-            short=tuple([PathSizeLimit(id, size) for id, size in sizes.items() if 0 < size < max(PROBE_SIZES_BYTES)]),
+            short=tuple(short),
         )
 
     async def _find_unresponsive_peers(self, peers: Iterable[ProbePeer]) -> list[NodeId]:

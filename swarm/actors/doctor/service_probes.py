@@ -24,6 +24,7 @@ from swarm.model.published_ports import list_ingress_ports
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import PortProtocol, TaskState
 from swarm.model.store.view import StoreView
+from swarm.plan.doctor.address_findings import has_lost_address
 from swarm.plan.doctor.facts import Finding, ProbeEndpoint, ServiceDnsName, TimedNodeFacts
 from swarm.plan.doctor.node_findings import ExaminedNode
 from swarm.plan.doctor.service_findings import (
@@ -40,7 +41,7 @@ from swarm.plan.doctor.service_findings import (
     plan_transfer_probes,
     sample_by_seed,
 )
-from swarm.plan.networks.directory import get_node_address
+from swarm.plan.networks.directory import get_node_address, is_discoverable
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.doctor import ProbeServices
 
@@ -84,7 +85,7 @@ async def run_service_probes(
     everyone = [
         IngressNode(examined_node.node.id, host)
         for examined_node in answered
-        if (host := get_node_address(examined_node.node))
+        if (host := get_node_address(examined_node.node)) and not has_lost_address(examined_node)
     ]
     with_mesh = {
         examined_node.node.id for examined_node in answered if MESH_PLUGIN in examined_node.node.description.plugins
@@ -132,7 +133,7 @@ async def _collect_probe_targets(view: StoreView, now: Instant) -> ProbeTargets:
         tasks = view.tasks_of_service(service.id)
         for node, refused in find_rejected_tasks(tasks, service.spec.name, now).items():
             targets.refused[node].append(refused)
-        if any(_is_old_enough_to_probe(task, now) for task in tasks):
+        if any(_is_old_enough_to_probe(task, now) and is_discoverable(task, view.node(task.node_id)) for task in tasks):
             _add_probe_targets(view, service, targets, registries)
         if count % SERVICES_PER_CHECKPOINT == 0:
             await trio.lowlevel.checkpoint()

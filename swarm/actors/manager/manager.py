@@ -34,6 +34,7 @@ from swarm.actors.manager.listener import GetBoundAddress, ListenerActor
 from swarm.actors.manager.lock import DiskLock
 from swarm.actors.manager.recovery import recover_member
 from swarm.actors.manager.relay import NodeRelay
+from swarm.actors.own_address import get_advertised_host, has_advertised_address
 from swarm.actors.raft.member import RaftMember
 from swarm.actors.raft.membership import RAFT_ID_MAX, MembershipActor
 from swarm.actors.raft.messages import (
@@ -48,6 +49,7 @@ from swarm.actors.raft.start import MemberStartOptions
 from swarm.actors.store.messages import ReadBarrier
 from swarm.actors.store.store import StoreActor
 from swarm.ca.identity import PeerRole
+from swarm.model.addresses.advertised import find_ipv6_listen_address
 from swarm.model.error_causes import ErrorCause
 from swarm.model.features import Feature
 from swarm.model.ids import NodeId, RaftId
@@ -61,6 +63,7 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller, Inlet, Ref
 from swarm.runtime.scope import Scope
 from swarm.runtime.supervise import Restart
+from swarm.wire.addresses import join_address
 from swarm.wire.audit_rules import AuditOperation
 from swarm.wire.codec import prepare_codecs
 from swarm.wire.messages.raft import JoinRaft, JoinRaftResult, RaftPeer
@@ -149,6 +152,7 @@ async def _transfer_leadership(manager: ManagerContext) -> None:
 async def _serve_as_manager(scope: Scope, node: NodeContext, handle: ManagerHandle) -> None:
     listener = await scope.start("listener", lambda: ListenerActor(node.net, node.file.listen, node.links))
     _finalize_addresses(node, await listener.ask(GetBoundAddress(), timeout_s=LEADER_DIAL_TIMEOUT_S))
+    await _listen_on_ipv6(scope, node)
     start = await _prepare_member_start(node, handle)
     handle.has_unrecorded_force = start.force_new_cluster
     manager = await _start_actors(scope, node, handle, start, listener)
@@ -167,6 +171,18 @@ async def _serve_as_manager(scope: Scope, node: NodeContext, handle: ManagerHand
 
 def _knows_leader(handle: ManagerHandle) -> bool:
     return handle.leadership is not None and handle.leadership.leader is not None
+
+
+async def _listen_on_ipv6(scope: Scope, node: NodeContext) -> None:
+    """Start a second listener if the first accepts only IPv4, but the advertised address is an IPv6 address."""
+    host = get_advertised_host(node)
+    with trio.move_on_after(LEADER_DIAL_TIMEOUT_S):
+        host = await node.ports.resolve_address(host) or host
+    if address := find_ipv6_listen_address(node.file.listen, host):
+        try:
+            await scope.start("listener_ipv6", lambda: ListenerActor(node.net, address, node.links))
+        except DialError as error:  # a proxy may have the port, and forward connections to the first listener
+            log.warning("other nodes may not reach this manager at %s: %s", node.file.advertise, error)
 
 
 async def _announce_address(manager: ManagerContext, handle: ManagerHandle) -> None:
@@ -234,6 +250,8 @@ def _finalize_addresses(node: NodeContext, bound_address: str) -> None:
     elif typed_port == "0":
         node.file = evolve(node.file, advertise=f"{typed_host}:{port}")
     node.file = evolve(node.file, listen=f"{node.file.listen.rpartition(':')[0]}:{port}")
+    if has_advertised_address(node):
+        node.file = evolve(node.file, own_host=get_advertised_host(node))
     if node.state.node() != node.file:
         node.state.save_node(node.file)
 
@@ -241,9 +259,10 @@ def _finalize_addresses(node: NodeContext, bound_address: str) -> None:
 def _detect_advertise_address(node: NodeContext, bound_address: str) -> str:
     """Return the address at which other nodes are most likely to reach the listener bound to `bound_address`."""
     host, _, port = bound_address.rpartition(":")
-    if host in ("0.0.0.0", "[::]", "::", ""):
-        host = node.ports.detect_advertise_host(node.file.advertise.rpartition(":")[0], node.file.managers)
-    return f"{host}:{port}"
+    if host not in ("0.0.0.0", "[::]", "::", ""):
+        return bound_address
+    detected = node.ports.detect_advertise_host(get_advertised_host(node), node.file.managers, is_ipv6_only=":" in host)
+    return join_address(detected, int(port))
 
 
 async def _prepare_member_start(node: NodeContext, handle: ManagerHandle) -> MemberStartOptions:

@@ -28,6 +28,7 @@ from swarm.actors.tunnel.messages import TunnelRequirements, Underlay
 from swarm.backoff import compute_backoff_delay_s
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.capabilities import IdentifiesDnsClients, Networking
+from swarm.model.addresses.mtu import compute_shared_mtu
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.plan.networks.names import NameTable, NetworkPeer, NetworkState
@@ -180,13 +181,14 @@ class NetworksActor(Actor):
         part = self._get_or_create_attachment(network.number)
         cancel_if_set(part.leaving)
         part.leaving = None
+        own_peer = network_state.get_peer(self._node_id)
         if part.place != network:
             self._forget_replaced_network(part, network)
             self._stop_serving_network(part)
             part.is_connected = False
-        elif part.peers is peers or part.peers == peers:
+        elif (part.peers is peers or part.peers == peers) and part.own_peer == own_peer:
             return
-        part.place, part.peers = network, peers
+        part.place, part.peers, part.own_peer = network, peers, own_peer
         self._request_tunnels()
         part.reconciler.trigger()
 
@@ -259,8 +261,12 @@ class NetworksActor(Actor):
         await self._underlay.wait_until_settled()
         hosts = {peer.id: await self._resolve_host(peer.address) for peer in sorted(peers, key=lambda peer: peer.id)}
         state = self._table.get(network.name)
-        host = "" if state is None else state.get_peer(self._node_id).address
-        resolved = evolve(network, host=await self._resolve_host(host) if host else "")
+        me = NetworkPeer(self._node_id, "") if state is None else state.get_peer(self._node_id)
+        resolved = evolve(
+            network,
+            host=await self._resolve_host(me.address) if me.address else "",
+            shared_mtu=compute_shared_mtu(peer.mtu for peer in (me, *peers)),
+        )
         await self._networking.connect(*self._underlay.plan_connection(resolved, hosts))
 
     def _log_problem(self, network_number: int, problem: str) -> None:

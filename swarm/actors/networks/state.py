@@ -32,6 +32,8 @@ class NodeAttachment:
     """The other nodes on the network. A manager may be identified by a hostname. If the hostname does not resolve, the
     lookup is retried later.
     """
+    own_peer: NetworkPeer | None = None
+    """This node's own entry, whose address and MTU also affect the connection."""
     is_connected: bool = False
     is_refused: bool = False
     """True if the last attempt to connect failed with a permanent error, in which case tasks should run on other nodes.

@@ -35,6 +35,7 @@ from swarm.actors.images.uploads import UPLOADS_ACTOR_NAME, UploadRelay
 from swarm.actors.ingress.messages import INGRESS_ACTOR_NAME, PROXY_ACTOR_NAME, ProxyReport
 from swarm.actors.ingress.node_proxy import ProxyActor, ProxyDependencies
 from swarm.actors.ingress.node_traffic import NODE_TRAFFIC_ACTOR_NAME, NodeTraffic
+from swarm.actors.networks.host_monitor import HostNetworkMonitor, HostNetworkReport
 from swarm.actors.node.gateway import LocalSocketGateway
 from swarm.actors.node.host_resources import HostResources
 from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
@@ -54,10 +55,12 @@ from swarm.executors.capabilities import (
     SupportsDiagnostics,
 )
 from swarm.executors.registry import ExecutorRegistry
+from swarm.model.addresses.host_port import split_address
 from swarm.model.addresses.published_ports import MESH_PLUGIN, TUNNEL_PLUGIN
 from swarm.model.node_offers import add_plugin_status, record_limitations
 from swarm.model.placement.generic_resources import parse as parse_resources
 from swarm.model.specs import DiskSpace, NodeDescription, Resources
+from swarm.model.states import Role
 from swarm.plan.published_ports.entries import PortKey
 from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.storage.paths import SOCKET_NAME
@@ -90,6 +93,7 @@ class NodeActorDependencies:
     executors: ExecutorRegistry
     underlay: Underlay = field(factory=lambda: Underlay(is_complete=False))
     low_disks: LowDiskReport = field(factory=LowDiskReport, kw_only=True)
+    host_network: HostNetworkReport = field(factory=HostNetworkReport, kw_only=True)
     proxy: ProxyReport = field(factory=ProxyReport, kw_only=True)
     hidden_ports: HiddenPortStatus = field(factory=HiddenPortStatus, kw_only=True)
     directories: NodeDirectories | None = field(init=False)
@@ -171,7 +175,9 @@ def _make_examiner(dependencies: NodeActorDependencies) -> Examiner:
     ]
     node, engine = dependencies.node, dependencies.find_engine_executor()
     guard = None if engine is None else node.ports.make_prune_guard(engine, node.state)
-    return Examiner(node, dependencies.front.read_status, dependencies.underlay, containers, guard)
+    return Examiner(
+        node, dependencies.front.read_status, dependencies.underlay, containers, guard, dependencies.host_network
+    )
 
 
 def _make_disk_monitor(dependencies: NodeActorDependencies) -> DiskMonitor:
@@ -214,6 +220,19 @@ async def _prepare_tunnel_actor(dependencies: NodeActorDependencies) -> ActorFac
         return None
     more = dependencies.refresh_description, node.ports.resolve_address, node.clock, node.entropy
     return lambda: TunnelActor(dependencies.underlay, devices, node.state, *more)
+
+
+async def _prepare_host_network_monitor(dependencies: NodeActorDependencies) -> ActorFactory | None:
+    node, host = dependencies.node, dependencies.node.ports.make_host_network()
+    if host is None:
+        return None
+
+    def list_hosts() -> list[str]:
+        own = node.file.advertise or node.file.listen if node.file.role is Role.MANAGER else ""
+        return [split_address(address)[0] for address in (own, *node.file.managers) if address]
+
+    more = node.ports.resolve_address, dependencies.host_network, dependencies.refresh_description
+    return lambda: HostNetworkMonitor(host, list_hosts, *more)
 
 
 async def _prepare_web_actor(dependencies: NodeActorDependencies) -> ActorFactory | None:
@@ -287,6 +306,8 @@ NODE_ACTORS = (
     NodeActorEntry("metrics", make_simple_opener(_make_metrics)),
     NodeActorEntry(NODE_TRAFFIC_ACTOR_NAME, make_simple_opener(_make_node_traffic), on_wire=True),
     NodeActorEntry("web", _prepare_web_actor),
+    # The agent puts the results in the node description.
+    NodeActorEntry("host_network", _prepare_host_network_monitor),
     NodeActorEntry("agent", _prepare_agent_actor, on_wire=True),
     NodeActorEntry("disks", make_simple_opener(_make_disk_monitor)),
     NodeActorEntry(
@@ -330,6 +351,8 @@ def _build_base_description(dependencies: NodeActorDependencies, data_plane: Dat
         plugins=tuple(sorted(underlay.plugins)),
         tunnel_keys=underlay.published,
         refuses=node.file.refuses,
+        network_mtu=dependencies.host_network.facts.mtu,
+        routes=dependencies.host_network.facts.routes,
         low_disks=dependencies.low_disks.disks,
         restore_room=None if dependencies.directories is None else dependencies.directories.space.restore_room,
         proxy_error=proxy.error,

@@ -29,6 +29,7 @@ from swarm.actors.ingress.messages import PROXY_ACTOR_NAME, ProxyAssignment, Pro
 from swarm.actors.manager.handle import ManagerHandle
 from swarm.actors.node.leaving import LeaveOperation
 from swarm.actors.node.lifecycle_state import ExitReason, LifecycleState
+from swarm.actors.own_address import find_missing_address
 from swarm.actors.raft.messages import NO_QUORUM_TEXT, GetRaftStatus, RaftStatusView
 from swarm.actors.tunnel.messages import TunnelKeySettings
 from swarm.ca.certificates import hash_issuer_key, parse_peer
@@ -288,6 +289,8 @@ class NodeActor(Actor):
     def _collect_notes(self, agent: AgentStatus | None, raft: RaftStatusView | None) -> tuple[str, ...]:
         handle = self.manager
         notes = [handle.note if handle is not None else self.kept_log, raft.problem if raft is not None else ""]
+        if (missing := find_missing_address(self._node)) is not None and missing.is_lost:
+            notes.append(missing.describe_with_remedy())
         notes += agent.notes if agent is not None else ()
         if raft.leader is None if raft is not None else self._is_awaiting_leader(agent):
             notes.append(f"if no leader is elected within seconds, {NO_LEADER_ADVICE}")

@@ -34,11 +34,14 @@ from swarm.ports.ingress.proxy import Proxy
 from swarm.ports.network.arp import probe_gateways
 from swarm.ports.network.engine_net import dial_engine, dial_plugin, get_engine_group, strip_own_docker_host
 from swarm.ports.network.host_names import get_fqdn, resolve_host
+from swarm.ports.network.host_network import HostNetwork, SystemHostNetwork
 from swarm.ports.network.internet import Internet
+from swarm.ports.network.links import NetworkDevices
 from swarm.ports.network.machine_net import (
     detect_outward_address,
     get_interface_address,
     get_machine_hostname,
+    has_address,
 )
 from swarm.ports.network.net import DialError
 from swarm.ports.network.pings import probe_packet_sizes, probe_tcp_port
@@ -267,12 +270,13 @@ class SystemPorts:
         """Return a data plane that uses the host's packet tables, or a data plane that relays connections if the host
         does not support those tables.
 
-        Return None for a cluster on loopback addresses, which has no other hosts to route to. If there is no advertised
-        address, the listen address is checked instead, because a new cluster's first manager has not detected its
-        advertised address yet.
+        Return None for a cluster on loopback addresses, which has no other hosts to route to. Unless the operator has
+        set the advertised address, the listen address is checked instead, because the host may not have had a network
+        when its address was detected.
         """
+        own = file.listen if file.advertise_found else file.advertise or file.listen
         # Earlier releases could store an empty address for a restored manager.
-        hosts = [split_address(address)[0] for address in (file.advertise or file.listen, *file.managers) if address]
+        hosts = [split_address(address)[0] for address in (own, *file.managers) if address]
         if all(map(is_loopback, hosts)):
             return None
         plane = HostDataPlane()
@@ -308,9 +312,18 @@ class SystemPorts:
         """Return the canonical name that the system resolver gives for the local hostname."""
         return await get_fqdn()
 
-    def detect_advertise_host(self, former: str, others: Sequence[str]) -> str:
+    def make_host_network(self) -> HostNetwork | None:
+        """Return the interface to the host's devices and routes, or None if this process may not change them."""
+        links = NetworkDevices()
+        return SystemHostNetwork(links) if links.has_capabilities() else None
+
+    def has_address(self, address: str) -> bool:
+        """Return True if this IP address is on one of the host's devices."""
+        return has_address(address)
+
+    def detect_advertise_host(self, former: str, others: Sequence[str], *, is_ipv6_only: bool = False) -> str:
         """Return the local address that other hosts are most likely able to reach."""
-        return detect_outward_address(former, others)
+        return detect_outward_address(former, others, is_ipv6_only=is_ipv6_only)
 
     def get_interface_address(self, name: str) -> str:
         """Return the IPv4 address of a network interface."""

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode
 from swarm.commands.common.daemon_version import note_pending_restart
+from swarm.model.addresses.advertised import find_ipv6_listen_address
 from swarm.model.text.rehearsals import DISCARD_COMMAND, HELD_BACK_TEXT
 from swarm.wire.messages.node import GetNodeStatus, NodeStatusView
 
@@ -54,8 +55,11 @@ def _build_status_fields(view: NodeStatusView, now: float) -> Iterable[tuple[str
         yield "Log", f"committed {view.commit_index}, applied {view.applied_index}"
     for note in view.notes:
         yield "Note", note
-    yield "Listens at", view.listen_address
-    yield "Reached at", view.advertise_address
+    # Only managers listen. The others reach a worker at the address from which it connects.
+    if view.role != "worker":
+        ipv6 = find_ipv6_listen_address(view.listen_address, view.advertise_address.rpartition(":")[0])
+        yield "Listens at", ", ".join(filter(None, (view.listen_address, ipv6)))
+        yield "Reached at", view.advertise_address
     yield "Managers", ", ".join(view.managers)
     yield "Metrics", f"http://{view.http_address}/metrics" if view.http_address else ""
     yield "Runs", ", ".join(view.executors)

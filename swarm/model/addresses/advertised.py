@@ -17,6 +17,10 @@ class MissingAddress:
     """The `host:port` at which the host is most likely reachable, or empty if it has no network."""
     is_lost: bool
     """True if the host used to have the address. Otherwise, it may belong to a NAT router."""
+    is_bound: bool = False
+    """True if the manager listens only on the missing address."""
+    is_detected: bool = False
+    """True if the manager has detected the address, and so detects the new one when it starts."""
 
     def describe(self) -> str:
         """Return a sentence that states the problem."""
@@ -24,19 +28,20 @@ class MissingAddress:
         verb = "no longer has" if self.is_lost else "does not have"
         return f"this manager advertises {self.advertised}, but its host {verb} that address{instead}"
 
+    def format_remedy(self, quoted_address: str) -> str:
+        """Return the command that moves the manager to an address, which must be quoted for the shell."""
+        command = "swarm stop && swarm up --detach"
+        if self.is_bound:
+            return f"{command} --listen {quoted_address}"
+        return command if self.is_detected else f"{command} --advertise {quoted_address}"
+
     def describe_with_remedy(self) -> str:
         """Return the note that `swarm status` shows for a lost address."""
-        address = self.suggested or "HOST:PORT"
-        quoted = shlex.quote(address)
+        address = shlex.quote(self.suggested or "HOST:PORT")
         return (
-            f"{self.describe()}. Run `{format_advertise_command(quoted)}`. If it is the only manager, then restart the "
-            f"other nodes with `swarm up --manager {quoted}`"
+            f"{self.describe()}. Run `{self.format_remedy(address)}`. If it is the only manager, then restart the "
+            f"other nodes with `swarm up --manager {address}`"
         )
-
-
-def format_advertise_command(address: str) -> str:
-    """Return the command that makes a running manager advertise `address`, which must be quoted for the shell."""
-    return f"swarm stop && swarm up --detach --advertise {address}"
 
 
 def find_ipv6_listen_address(listen: str, advertised_host: str) -> str:

@@ -385,7 +385,13 @@ def _is_in_subnet(address: str, subnet: str) -> bool:
 
 def build_network_peer(node: Node) -> NetworkPeer:
     """Return the entry that describes this node to the other nodes on its networks."""
-    return NetworkPeer(node.id, get_node_address(node), node.number, keys=node.description.tunnel_keys)
+    return NetworkPeer(
+        node.id,
+        get_node_address(node),
+        node.number,
+        keys=node.description.tunnel_keys,
+        mtu=node.description.network_mtu,
+    )
 
 
 def _extract_node_network_state(node: Node) -> tuple[NetworkPeer, bool]:

@@ -144,7 +144,7 @@ class NetworkPeer:
     reaches the hidden ports of routes at the other nodes' host addresses. Set only for the routing mesh.
     """
     mtu: int = field(default=0, metadata=ungated("without it, networks keep their MTU"))
-    """The node's `NodeDescription.network_mtu`. Not set for the routing mesh."""
+    """The node's `NodeDescription.network_mtu`."""
 
 
 @frozen

@@ -23,7 +23,7 @@ from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.node_offers import NOT_ROOT_REASON
 from swarm.ports import threads
 from swarm.ports.network import netlink
-from swarm.ports.network.devices import NetworkDevice, read_devices, read_neighbors
+from swarm.ports.network.devices import NetworkDevice, read_devices, read_neighbors, write_mtu
 from swarm.ports.network.rule_tables import RuleTable, TableSize, read_table_size
 from swarm.ports.network.sockets import OpenSocket, get_listener_pid, open_datagram_socket
 from swarm.ports.network.tools import LinkError, describe_missing_tools, query_tool, run_tool, translate_parse_errors
@@ -128,7 +128,15 @@ class NetworkDevices:
     async def list_devices(self) -> dict[str, NetworkDevice]:
         return await self._query_kernel(read_devices)
 
-    async def _query_kernel(self, read_reply: Callable[[socket.socket], T], protocol: int = 0) -> T:
+    async def set_mtu(self, device: NetworkDevice, mtu: int) -> None:
+        await self._query_kernel(lambda link: write_mtu(link, device.index, mtu), action=f"change {device.name}")
+
+    async def _query_kernel(
+        self,
+        read_reply: Callable[[socket.socket], T],
+        protocol: int = 0,
+        action: str = "list the kernel's devices or rules",
+    ) -> T:
         """Call `read_reply` with a netlink socket of this protocol and return its result. Runs in a thread, because the
         kernel blocks while another program changes devices or rules.
         """
@@ -141,7 +149,7 @@ class NetworkDevices:
         try:
             return await threads.run_sync(run_query)
         except OSError as error:
-            raise LinkError(f"cannot list the kernel's devices or rules: {error.strerror or error}") from None
+            raise LinkError(f"cannot {action}: {error.strerror or error}") from None
 
     async def list_routes(self, *, is_ipv6: bool = False) -> list[IpRoute]:
         """Return the host's IPv4 or IPv6 routes, except default routes, from all tables that apply to its own packets."""

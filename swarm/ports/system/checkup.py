@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import os
 import re
+import socket
 import time
 from contextlib import suppress
 from pathlib import Path
 
 import swarm
+from swarm.model.addresses.subnets import BRIDGE_NAME_PREFIX
 from swarm.plan.doctor.facts import MachineFacts
 from swarm.plan.doctor.host_findings import NETWORK_TOOL_PACKAGES, RESTIC_TOOL
 from swarm.plan.networks.engine_rules import STAND_IN_TABLE
+from swarm.ports.network.devices import read_devices
 from swarm.ports.network.engine_net import has_engine
-from swarm.ports.network.netlink import NFPROTO_INET, has_table
+from swarm.ports.network.netlink import NFPROTO_INET, REPLY_TIMEOUT_S, has_table
+from swarm.ports.network.sockets import open_datagram_socket
 from swarm.ports.network.tools import find_tool
 from swarm.ports.storage import disk
 from swarm.ports.system.kernel_tables import (
@@ -58,6 +62,7 @@ def collect_machine_facts(directory: Path) -> MachineFacts:
         settings=find_misconfigured_sysctls(),
         has_mesh=has_routing_mesh_device(),
         networks=list_joined_networks(),
+        port_mtus=list_port_mtus(),
         missing=tuple(tool for tool in (*NETWORK_TOOL_PACKAGES, RESTIC_TOOL) if find_tool(tool) is None),
         has_engine=has_engine(os.environ),
         has_firewalld=has_table("firewalld", NFPROTO_INET),
@@ -67,6 +72,18 @@ def collect_machine_facts(directory: Path) -> MachineFacts:
         installed_version=read_installed_version(Path(swarm.__file__)),
         restic_version=read_restic_version(restic) if (restic := find_tool(RESTIC_TOOL)) else (),
     )
+
+
+def list_port_mtus() -> tuple[tuple[int, int], ...]:
+    """Return the distinct (network number, MTU) pairs of the ports of the cluster networks' bridges."""
+    try:
+        with open_datagram_socket(socket.AF_NETLINK, 0) as link:
+            link.settimeout(REPLY_TIMEOUT_S)
+            devices = read_devices(link).values()
+    except OSError:
+        return ()
+    ports = {(device.bridge.removeprefix(BRIDGE_NAME_PREFIX), device.mtu) for device in devices}
+    return tuple(sorted((int(number), mtu) for number, mtu in ports if number.isdecimal()))
 
 
 def read_installed_version(package_init: Path) -> str:

@@ -232,7 +232,13 @@ class SimPorts:
     async def get_full_hostname(self) -> str:
         return self.machine.name
 
-    def detect_advertise_host(self, former: str, others: Sequence[str]) -> str:
+    def make_host_network(self) -> None:
+        """Return None, because simulated hosts have no devices."""
+
+    def has_address(self, address: str) -> bool:
+        return True
+
+    def detect_advertise_host(self, former: str, others: Sequence[str], *, is_ipv6_only: bool = False) -> str:
         return self.machine.name
 
     def get_interface_address(self, name: str) -> str:

@@ -138,7 +138,9 @@ def test_explicit_advertise_host_is_combined_with_the_bound_port(typed: str, kno
     """Regression test: with `--advertise HOST:0`, the autodetected host was advertised instead of HOST."""
     saved: list[NodeFile] = []
     file = NodeFile(NodeId("n"), ClusterId("c"), Role.MANAGER, "n", "0.0.0.0:0", typed)
-    ports = SimpleNamespace(detect_advertise_host=lambda former, others: "machine")
+    ports = SimpleNamespace(
+        detect_advertise_host=lambda former, others, is_ipv6_only: "machine", has_address=lambda host: True
+    )
     state = SimpleNamespace(node=lambda: file, save_node=saved.append)
     _finalize_addresses(cast("Any", SimpleNamespace(file=file, ports=ports, state=state)), "0.0.0.0:40001")
     assert [(one.listen, one.advertise, one.advertise_found) for one in saved] == [("0.0.0.0:40001", known, not typed)]

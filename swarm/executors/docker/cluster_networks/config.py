@@ -13,6 +13,7 @@ from typing import Any
 
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.docker.config import LABEL_NODE_ID
+from swarm.model.addresses.mtu import VXLAN_HEADERS_BYTES, limit_mtu
 from swarm.model.addresses.published_ports import TUNNEL_DEVICES
 from swarm.model.addresses.subnets import (
     BRIDGE_NAME_PREFIX,
@@ -33,8 +34,7 @@ LABEL_NETWORK_NUMBER = "swarm.network.number"
 LABEL_NETWORK_NAME = "swarm.network.name"
 BRIDGE_NAME_OPTION = "com.docker.network.bridge.name"
 OPTION_MTU = "com.docker.network.driver.mtu"
-TUNNEL_HEADERS_BYTES = 70
-"""The encapsulation overhead of each packet between nodes: Ethernet 14, VXLAN 8, UDP 8, IPv6 40 (IPv4: 20)."""
+TUNNEL_HEADERS_BYTES = VXLAN_HEADERS_BYTES
 DEFAULT_ROUTE_PREFIX_THRESHOLD = 8
 """The prefix length below which a route is treated as part of a default route. VPNs typically install such routes in
 place of a single default route.
@@ -87,7 +87,7 @@ def build_network_config(place: NodeNetwork, node_id: NodeId, mtu: int) -> dict[
         "driver": "bridge",
         "check_duplicate": True,
         "internal": place.is_internal,
-        "options": {BRIDGE_NAME_OPTION: name, OPTION_MTU: str(min(mtu, place.mtu or mtu))},
+        "options": {BRIDGE_NAME_OPTION: name, OPTION_MTU: str(limit_mtu(place, mtu))},
         "enable_ipv6": bool(place.subnet_ipv6),
         "ipam": {"Driver": "default", "Config": [addresses, ipv6] if place.subnet_ipv6 else [addresses]},
         "labels": labels,
@@ -149,7 +149,16 @@ def check_routes(place: NodeNetwork, routes: Iterable[IpRoute]) -> None:
             )
             if route.device.startswith(BRIDGE_NAME_PREFIX):
                 raise TemporaryError(f"{message}; waiting for the removal of the cluster network that owns the route")
-            raise ExecutorError(f"{message}; create the network with a different `--subnet`")
+            raise ExecutorError(f"{message}; {_advise_other_subnet(place)}")
+
+
+def _advise_other_subnet(network: NodeNetwork) -> str:
+    if not network.stack:
+        return "create the network with a different `--subnet`"
+    return (
+        f"run `swarm stack rm {network.stack}`, which keeps named volumes, and deploy again: the network then gets a free "
+        "subnet, unless the Compose file sets one under `ipam`"
+    )
 
 
 def select_remote_hosts(place: NodeNetwork, peers: Iterable[str], own: Collection[str]) -> frozenset[str]:
@@ -170,7 +179,7 @@ def select_remote_hosts(place: NodeNetwork, peers: Iterable[str], own: Collectio
             address = address.ipv4_mapped
         if address in IPv4Network(place.subnet):
             text = f"subnet {place.subnet} of network {place.name} contains the address of another node ({address})"
-            raise ExecutorError(f"{text}; create the network with a different `--subnet`")
+            raise ExecutorError(f"{text}; {_advise_other_subnet(place)}")
         if not address.is_loopback and str(address) not in own:
             hosts.add(address)
     if len({address.version for address in hosts}) > 1:

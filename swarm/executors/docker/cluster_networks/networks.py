@@ -40,9 +40,11 @@ from swarm.executors.docker.cluster_networks.config import (
     select_remote_hosts,
 )
 from swarm.executors.docker.cluster_networks.firewall_exceptions import NetworkFirewallExceptions
+from swarm.executors.docker.cluster_networks.port_mtus import PortMtus, choose_mtu
 from swarm.executors.docker.cluster_networks.standalone_containers import StandaloneContainerTracker
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
 from swarm.model.addresses import networks_ipv6
+from swarm.model.addresses.mtu import DEFAULT_DEVICE_MTU
 from swarm.model.addresses.published_ports import TUNNEL_DEVICES
 from swarm.model.addresses.subnets import RESOLVERS_MAX, NodeNetwork, format_bridge_name
 from swarm.model.ids import NodeId
@@ -63,7 +65,7 @@ unprotected after firewall rules are removed.
 """
 RULE_REMOVAL_DEBOUNCE_S = 0.02
 """Seconds to wait before repairing removed rules, since more removals usually follow."""
-DEFAULT_MTU = 1500
+DEFAULT_MTU = DEFAULT_DEVICE_MTU
 EXTERNAL_PROBE_ADDRESS = "192.0.2.1"
 """An address reserved for documentation, used to look up the route that leaves this host."""
 NEIGHBOR_TABLE_THRESHOLDS = (8_192, 49_152, 65_536)
@@ -94,6 +96,7 @@ class DockerNetworks:
         self._links = links
         self._balancer = VirtualIpBalancer(links)
         self._firewalls = NetworkFirewallExceptions(links.netns_prefix)
+        self._mtus = PortMtus(engine, links)
         self.guests = StandaloneContainerTracker(engine)
         self._desired: dict[int, tuple[NodeNetwork, frozenset[str]]] = {}
         """The networks that have been connected since this process started, with their peers, by network number."""
@@ -155,12 +158,14 @@ class DockerNetworks:
             is_new = former is None or place != evolve(former, plain=place.plain)
             await self._bring_up_network(place, peers, is_new=is_new)
             self._desired[place.number] = (place, peers)
+            await self.align_mtus([place])
             await self._update_firewall_exceptions()  # on failure, `run_repair_loop` retries and logs the reason
 
     async def disconnect(self, number: int) -> None:
         """Remove the engine's network and the tunnel, unless another node on this host still has containers on it."""
         async with self._lock:
             former, _ = self._desired.pop(number, (None, None))
+            self._mtus.forget(number)
             engine_network = await self._find_engine_network(number)
             if engine_network is not None and is_cluster_network(engine_network):
                 if engine_network["Containers"]:
@@ -207,6 +212,13 @@ class DockerNetworks:
         if not disk.is_file(path) or disk.read_bytes(path) != text:
             disk.make_directory(self._directory)
             disk.replace_bytes(path, text, mode=RESOLVER_FILE_MODE)
+
+    async def align_mtus(self, places: Sequence[NodeNetwork]) -> None:
+        """Give the ports of these networks the right MTU. On failure, `run_repair_loop` retries and logs the reason."""
+        for place in places:
+            if place.number in self._desired:
+                with suppress(LinkError, ExecutorError):
+                    await self._mtus.align(self._desired[place.number][0], await self._links.list_devices())
 
     def get_resolv_conf_path(self, places: Sequence[NodeNetwork], options: Sequence[str] = ()) -> str:
         """Return the path of the resolv.conf for containers with these networks and resolver options.
@@ -281,7 +293,9 @@ class DockerNetworks:
                 if not is_whole:
                     await self._repair_network(network)
                     log.info("restored the missing devices or rules of network %s", network.name)
-            except ExecutorError as error:
+                elif network.number in self._desired:  # its MTU may have changed during this loop
+                    await self._mtus.align(self._desired[network.number][0], devices)
+            except (ExecutorError, LinkError) as error:
                 errors[network.name] = str(error)
         return errors
 
@@ -338,26 +352,30 @@ class DockerNetworks:
             ):
                 source = ""  # let the kernel choose, since it picks a different source inside encrypted tunnels
             other_sources = frozenset() if is_new else local_addresses
-            await self._attach_tunnel(
-                network, hosts, devices, source, other_sources, int(engine_network["Options"][OPTION_MTU])
-            )
+            mtu = choose_mtu(network, devices) or int(engine_network["Options"][OPTION_MTU])
+            await self._attach_tunnel(network, hosts, devices, source, other_sources, mtu)
+
+    async def _estimate_mtu(
+        self, network: NodeNetwork, hosts: frozenset[str], devices: dict[str, NetworkDevice]
+    ) -> int:
+        """Return the MTU that this node's own devices allow."""
+        names = {name for name, device in devices.items() if network.host in device.addresses and name != "lo"}
+        for host in hosts or (() if names else (EXTERNAL_PROBE_ADDRESS,)):
+            names.add(await self._links.get_route_device(host))
+        mtus = [devices[name].mtu - (0 if name in TUNNEL_DEVICES else network.spare) for name in names & devices.keys()]
+        return min(mtus, default=DEFAULT_MTU - network.spare) - TUNNEL_HEADERS_BYTES
 
     async def _create_engine_network(
         self, network: NodeNetwork, hosts: frozenset[str], devices: dict[str, NetworkDevice]
     ) -> dict[str, Any]:
         routes = await self._links.list_routes()
         check_routes(network, routes + (await self._links.list_routes(is_ipv6=True) if network.subnet_ipv6 else []))
-        egress_devices = {await self._links.get_route_device(host) for host in hosts or {EXTERNAL_PROBE_ADDRESS}}
-        mtus = [
-            devices[device_name].mtu - (0 if device_name in TUNNEL_DEVICES else network.spare)
-            for device_name in egress_devices
-            if device_name in devices
-        ]
-        mtu = min(mtus, default=DEFAULT_MTU - network.spare) - TUNNEL_HEADERS_BYTES
-        if network.subnet_ipv6 and mtu < networks_ipv6.MTU_MIN:
+        mtu = await self._estimate_mtu(network, hosts, devices)
+        # The kernel fragments a tunnel's packets over IPv4, but drops them over IPv6.
+        if network.subnet_ipv6 and mtu < networks_ipv6.MTU_MIN and any(":" in host for host in hosts):
             text = f"the MTU between nodes is {mtu} bytes, but IPv6 requires at least {networks_ipv6.MTU_MIN}"
             raise ExecutorError(f"cannot create network {network.name}: {text}")
-        config = build_network_config(network, self._node_id, mtu)
+        config = build_network_config(network, self._node_id, network.shared_mtu or mtu)
         try:
             await self._engine.call(lambda api: api.create_network(**config), failing_is_final=True)
         except EngineRefused as error:
