@@ -46,6 +46,7 @@ from swarm.model.ids import (
     TaskId,
     Version,
 )
+from swarm.model.in_place_restarts import InPlaceRestarts
 from swarm.model.one_off import OneOff
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult
@@ -145,6 +146,10 @@ class TaskStatus:
     """For the task of a verification, what its node has observed once the task had started or failed to."""
     is_withdrawn: Shown[bool] = field(default=False, metadata=ungated("the task then gets traffic until it exits"))
     """Whether the task must get no more traffic, because its node is shutting down and is about to stop it."""
+    in_place_restarts: Shown[InPlaceRestarts | None] = field(
+        default=None, metadata=ungated("these restarts then use up no attempts")
+    )
+    """The restarts that the task's node has performed without a leader, or None if there were none."""
 
     @property
     def is_unready(self) -> bool:
@@ -174,7 +179,9 @@ class ExecRecord:
 @union_tag(5)
 @frozen(weakref_slot=False)
 class Task:
-    """A single run of a slot's workload. A task is never restarted or moved; its service, revision and slot never change."""
+    """A single run of a slot's workload. A task is never moved, and its service, revision and slot never change. Only a
+    node without a leader restarts one.
+    """
 
     id: Shown[TaskId]
     service_id: Shown[ServiceId]
@@ -222,6 +229,11 @@ class Task:
     def is_live(self) -> bool:
         """Whether the task is meant to run, or to run to completion."""
         return self.desired <= TaskState.COMPLETE
+
+    @property
+    def restart_attempts(self) -> int:
+        """The value of `restarts`, including the task's restarts in place."""
+        return self.restarts if self.status.in_place_restarts is None else self.status.in_place_restarts.attempts
 
     @property
     def is_verification(self) -> bool:

@@ -9,7 +9,7 @@ randomness.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 import trio
@@ -31,7 +31,7 @@ from swarm.executors.exec import ExecSpec, FileCopySpec, FileStat
 from swarm.executors.template import expand_workload
 from swarm.model.backups.verification import VolumeSurvey
 from swarm.model.ids import TaskId
-from swarm.model.objects import PortStatus
+from swarm.model.objects import PortStatus, TaskAddress
 from swarm.model.specs import NANO_CPUS_PER_CORE, STOP_GRACE_S, NodeDescription, Platform, Resources
 from swarm.model.states import PublishMode
 from swarm.model.volumes.contents import DirectoryContent
@@ -176,6 +176,34 @@ class SimulatedController:
             if port.mode is PublishMode.HOST
         )
         return Running(pid=task.pid, handle=f"simulated/{task.workload.task_id}", ports=ports)
+
+    async def is_running(self) -> bool:
+        self._machine.ask()
+        task = self._find_task()
+        return task is not None and task.is_running
+
+    async def restart(self, addresses: Sequence[TaskAddress]) -> Running:
+        """Replace the exited task with a new run that follows the same script. See `SupportsRestart`."""
+        await trio.lowlevel.checkpoint()
+        self._machine.ask()
+        if (ended := self._find_task()) is None:
+            raise TemporaryError("the simulated task was removed")
+        if not ended.is_running:
+            taken = {it for task in self._machine.tasks.values() if task.is_running for it in task.addresses}
+            if taken.intersection(addresses):
+                raise TemporaryError("Address already in use")
+            pid = FIRST_SIMULATED_PID + len(self._machine.history)
+            run = SimulatedTask(
+                self._workload, ended.script, pid, 0, True, addresses=tuple(addresses), lines=ended.lines
+            )
+            run.files = self._machine.files.content.get(self._workload.files_dir, {})
+            self._machine.tasks[self._workload.task_id] = run
+            try:
+                self._start_task(run)
+            except ExecutorError:
+                self._machine.tasks[self._workload.task_id] = ended
+                raise
+        return await self.start()
 
     async def wait(self) -> Exit:
         """Wait until the task exits, either as its script defines or because it was stopped."""

@@ -18,6 +18,7 @@ from attrs import evolve
 from swarm.actors.agent.config import AgentConfig
 from swarm.actors.agent.description import NodeDescriber
 from swarm.actors.agent.image_access import ImageAuthorizer
+from swarm.actors.agent.leader_watch import LeaderWatch
 from swarm.actors.agent.leases import LeaseKeeper
 from swarm.actors.agent.messages import (
     AgentStatus,
@@ -123,6 +124,7 @@ class Agent(TaskAccessHandlers):
         self._entropy = entropy
         self._tasks = AgentTasks(store, self._build_workload, self._handle_persist_failure)
         self._usage = UsageCollector(executors, self._iter_measured_tasks, is_rehearsal=config.is_rehearsal)
+        self._leader = LeaderWatch()
         self._leases = LeaseKeeper(executors)
         for executor in executors.values():
             executor.leases = self._leases
@@ -194,6 +196,7 @@ class Agent(TaskAccessHandlers):
             self._volumes,
             self._config.start_gate,
             shutdown_begun=self._shutdown_begun,
+            leader=self._leader,
         )
         if self._volumes is not None:
             self._volumes.in_use = partial(self._tasks.list_volumes_in_use, self._volumes.given)
@@ -221,7 +224,7 @@ class Agent(TaskAccessHandlers):
         self._set_session(message)
         self._session_number, self._sequence = message.number, None
         self._waiting = self._refused = ""
-        self._waiting_cause = None
+        self._waiting_cause, self._leader.is_rejected = None, False
         log.info("registered with the dispatcher through manager %s", message.manager)
 
     @handles(SessionDown)
@@ -231,6 +234,7 @@ class Agent(TaskAccessHandlers):
             log.info("no session with a dispatcher: %s", message.why)
         self._waiting, self._waiting_cause = message.why, message.cause
         self._refused = message.why if message.denied else self._refused
+        self._leader.is_rejected = bool(self._refused) or message.is_copy
         if message.cause in (ErrorCause.NODE_REMOVED, ErrorCause.NOT_A_MEMBER):
             await self._node.tell(NodeRemoved())
         if message.is_copy:
@@ -244,6 +248,7 @@ class Agent(TaskAccessHandlers):
     def _set_session(self, session: SessionUp | None) -> None:
         self._session = self._files.session = self._strays.session = self._images.session = session
         self._networks.session = self._usage.session = self._leases.session = session
+        self._leader.set_session(session)
 
     @handles(SessionItemReceived)
     async def handle_session_item(self, message: SessionItemReceived, turn: Turn[None]) -> None:

@@ -30,6 +30,7 @@ from swarm.ca.identity import PeerRole
 from swarm.classes import frozen
 from swarm.executors.race import race
 from swarm.executors.registry import AUTO_EXECUTOR_NAME
+from swarm.model.quorum_advice import NO_LEADER_ADVICE
 from swarm.ports.network.net import DialError
 from swarm.runtime import Ref, SwarmError
 from swarm.runtime.scope import open_scope
@@ -229,6 +230,8 @@ async def _report_startup_progress(
             late_at = math.inf
         is_premature = status.awaits_leader and trio.current_time() < grace_until
         state = "waiting for a leader" if is_premature else status.state
+        if status.awaits_leader and not is_premature:
+            state += f". To recover, {NO_LEADER_ADVICE}"
         if state != last_state:
             last_state = state
             callbacks.waiting(last_state)

@@ -23,6 +23,7 @@ from swarm.actors.volumes.unused_volumes import UnusedVolumes
 from swarm.executors.base import ExecutorError, Workload
 from swarm.model.volumes.markers import VolumeDirectory
 from swarm.model.volumes.mounts import expand_volume_names
+from swarm.plan.services.in_place_restart import find_volume_obstacle
 from swarm.plan.volumes.node_rules import check_start_without_leader, format_day
 from swarm.ports.clock import Clock
 from swarm.ports.volumes import procedures
@@ -83,6 +84,8 @@ class NodeDirectories:
         received.
         """
         self._sent_at = 0.0
+        self._changing_volumes: frozenset[str] = frozenset()
+        """The volumes that are being moved, restored or failed over, according to the last leader."""
         self._held_back: list[str] = []
         """The volumes that `swarm cp` is writing to, with one entry for each running command."""
 
@@ -99,6 +102,7 @@ class NodeDirectories:
         """Store the leader's settings for directory reports and measurements, and wake the scan loop if necessary."""
         has_changed = (requests.wants_report, requests.measured) != (self._wants_report, self._measured)
         self._wants_report, self._measured = requests.wants_report, requests.measured
+        self._changing_volumes = _list_changing_volumes(requests)
         if has_changed or not self._has_reported_to_leader():
             self._wake.set()
 
@@ -186,10 +190,7 @@ class NodeDirectories:
         volumes = tuple(expand_volume_names(workload.spec, workload.service_id, workload.slot))
         if not volumes:
             return
-        if written := [volume for volume in volumes if volume in self._held_back]:
-            raise NotAdmitted(f"waiting for `swarm cp` to finish writing to volume {written[0]}")
-        if self.unused_volumes.interrupt(volumes):
-            raise NotAdmitted(f"waiting for the backup or export of volume {', '.join(volumes)} to stop")
+        self._check_not_being_accessed(volumes)
         try:
             consumers = (
                 await self.run_storage_procedure(lambda storage: storage.list_consumers(volumes[0]))
@@ -217,6 +218,25 @@ class NodeDirectories:
         except SwarmError as error:
             raise NotAdmitted(f"waiting to verify volume {', '.join(volumes)}: {error.text}") from None
         raise NotAdmitted(f"waiting for this node to become the primary node of volume {', '.join(volumes)}")
+
+    async def admit_restart(self, workload: Workload) -> None:
+        """Return if the task may start again on this node's volumes, or raise `NotAdmitted`. See `StartGate`."""
+        volumes = tuple(expand_volume_names(workload.spec, workload.service_id, workload.slot))
+        if not volumes:
+            return
+        try:
+            directories = await self._scan_with_cached_sizes(volumes)
+        except SwarmError as error:
+            raise NotAdmitted(f"waiting to verify volume {', '.join(volumes)}: {error.text}") from None
+        if obstacle := find_volume_obstacle(volumes, directories, self._changing_volumes):
+            raise NotAdmitted(obstacle)
+        self._check_not_being_accessed(volumes)
+
+    def _check_not_being_accessed(self, volumes: tuple[str, ...]) -> None:
+        if written := [volume for volume in volumes if volume in self._held_back]:
+            raise NotAdmitted(f"waiting for `swarm cp` to finish writing to volume {written[0]}")
+        if self.unused_volumes.interrupt(volumes):
+            raise NotAdmitted(f"waiting for the backup or export of volume {', '.join(volumes)} to stop")
 
     def guard_disk_reserve(self) -> AbstractAsyncContextManager[None]:
         """Return a context that raises `ExecutorError` once the disk's reserve is in use. See `StartGate`."""
@@ -256,3 +276,17 @@ class NodeDirectories:
             return await self._access.run(procedure)
         except (VolumeError, OSError) as error:
             raise SwarmError(ErrorCode.PRECONDITION, str(error)) from None
+
+
+def _list_changing_volumes(requests: VolumeRequests) -> frozenset[str]:
+    """Return the volumes that the requests move, restore or fail over."""
+    return frozenset(
+        [
+            *(move.volume for move in requests.tasks),
+            *(arrival.volume for arrival in requests.arrivals),
+            *(volume for failover in requests.uses for volume in failover.volumes),
+            *(quarantine.volume for quarantine in requests.asides),
+            *(supersession.volume for supersession in requests.supersessions),
+            *(promotion.volume for promotion in requests.promotions),
+        ]
+    )

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from swarm.classes import frozen
-from swarm.model.quorum_advice import NO_LEADER_ADVICE
 from swarm.plan.conditions.phrases import LOCKED_MESSAGE, START_COMMAND, UNLOCK_COMMAND
 from swarm.plan.doctor.facts import Check, Finding
 from swarm.plan.doctor.node_findings import ExaminedNode, NodeBaseline, check_node
@@ -27,7 +26,9 @@ def diagnose_without_leader(
     voter_count: int,
     baseline: NodeBaseline,
 ) -> Iterator[Finding]:
-    """Yield findings for the unreachable managers, followed by findings for the responding manager itself."""
+    """Yield findings for the unreachable managers, followed by findings for the responding manager itself. Its
+    notes include the advice for a lost quorum.
+    """
     no_leader_text = f"there is no leader until {voter_count // 2 + 1} of {voter_count} managers are reachable"
     for manager in unreachable_managers:
         if manager.waits_for_key:
@@ -47,9 +48,6 @@ def diagnose_without_leader(
             manager.name,
             on=manager.name,
         )
-    if not all(manager.waits_for_key for manager in unreachable_managers):
-        # The command stays out of the remedy, which people paste without reading.
-        yield Finding(Check.MANAGERS, f"to get a leader again, {NO_LEADER_ADVICE}", "swarm status")
     if not unreachable_managers:
         yield Finding(
             Check.MANAGERS,

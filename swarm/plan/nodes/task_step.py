@@ -31,6 +31,8 @@ class TaskOperation(StrEnum):
     SHUTDOWN = "shutdown"
     INTERRUPT = "interrupt"
     """Stop a task that is still meant to run, because the machine is shutting down."""
+    RESTART = "restart"
+    """Start a task again that has exited, unless a leader answers first. See `in_place_restart.py`."""
     END = "end"
     """Kill any remaining processes of a task that this agent cannot manage, so that the task does not run alongside its
     replacement.
@@ -46,6 +48,7 @@ class TaskStep:
 
 
 NO_STEP = TaskStep(TaskOperation.NOTHING)
+RESTART_STEP = TaskStep(TaskOperation.RESTART, TaskState.RUNNING)
 INTERRUPT_STEP = TaskStep(TaskOperation.INTERRUPT, TaskState.SHUTDOWN)
 NODE_SHUTDOWN_DETAIL = "its node was shut down"
 _STEP_BY_STATE = {
@@ -131,6 +134,14 @@ def mark_started(
         image_volumes=image_volumes,
     )
     return _set_timestamp_if_changed(status, updated, now)
+
+
+def mark_restarted(status: TaskStatus, termination: str, now: Instant) -> TaskStatus:
+    """Return the status of a task that runs again after a restart in place. `termination` says how it had ended."""
+    restarts = status.in_place_restarts
+    assert restarts is not None, "the restart must have been counted"
+    message = f"restarted in place without a leader (restart {restarts.count}) after it {termination}"
+    return evolve(status, message=message, in_place_restarts=evolve(restarts, running_at=now), at=now)
 
 
 def mark_exited(status: TaskStatus, code: int | None, detail: str, now: Instant) -> TaskStatus:

@@ -123,6 +123,11 @@ class MeshTable:
         """Return True if the table has an entry for this service or task."""
         return id in self._entries
 
+    def find_backend(self, task_id: str) -> Backend | None:
+        """Return the task's entry, or None if it has none."""
+        entry = self._entries.get(task_id)
+        return entry if isinstance(entry, Backend) else None
+
     def list_ports(self) -> Collection[PortKey]:
         return self._by_port.keys()
 

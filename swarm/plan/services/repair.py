@@ -19,7 +19,7 @@ from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.prefetch import PrefetchState
-from swarm.model.states import RestartCondition, TaskOrigin, TaskState
+from swarm.model.states import TaskOrigin, TaskState
 from swarm.plan.scheduler.by_tie import must_outlast_placement
 from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.handover import can_hand_over, find_incumbent
@@ -33,11 +33,10 @@ from swarm.plan.services.order import (
 from swarm.plan.services.readiness import await_image
 from swarm.plan.services.restart import (
     NODE_LOSS_STATES,
-    RestartDecision,
     compute_restart_count,
     compute_restart_delay_s,
     describe_termination,
-    evaluate_restart,
+    evaluate_task_end,
 )
 from swarm.plan.services.slots import Slot
 from swarm.plan.services.successor import (
@@ -179,9 +178,7 @@ def restart_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair
     policy = ctx.spec_of(task).task.restart
     lost = task.status.state in NODE_LOSS_STATES
     revision = choose_replacement_revision(ctx, task)
-    decision = RestartDecision(True)  # a task lost with its node uses no attempt, so only the condition none applies
-    if not lost or policy.condition is RestartCondition.NONE:
-        decision = evaluate_restart(task, policy, slot.tasks, revision, is_job_task=ctx.is_job)
+    decision = evaluate_task_end(task, policy, slot.tasks, revision, is_job_task=ctx.is_job)
     termination = describe_termination(task)
     if not decision.restart:
         repair.stop(task, ReasonCode.NOT_RESTARTED, f"{termination} and is not restarted: {decision.text}")

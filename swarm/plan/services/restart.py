@@ -3,7 +3,7 @@
 All input is in the task records: `restarts` counts the slot's restarts under its revision, `origin` and `created_at`
 place them in the policy's time window, and `start_after` holds the delay. A new leader therefore continues exactly
 where the old one stopped. A replacement caused by a drain, a lost node or an update is not the task's fault, so it is
-neither delayed nor counted as a restart.
+neither delayed nor counted as a restart. The restarts of a node without a leader count, and are in the task's status.
 """
 
 from __future__ import annotations
@@ -49,6 +49,22 @@ class RestartDecision:
     text: str = ""
 
 
+def evaluate_task_end(
+    ended_task: Task,
+    policy: RestartPolicy,
+    history: Iterable[Task],
+    revision: RevisionNumber,
+    *,
+    is_job_task: bool = False,
+) -> RestartDecision:
+    """Decide whether to restart a task, however it ended. See `evaluate_restart`. A task that was lost or stopped from
+    outside uses no attempt, so only the condition none keeps it down.
+    """
+    if ended_task.status.state in NODE_LOSS_STATES and policy.condition is not RestartCondition.NONE:
+        return RestartDecision(True)
+    return evaluate_restart(ended_task, policy, history, revision, is_job_task=is_job_task)
+
+
 def evaluate_restart(
     ended_task: Task,
     policy: RestartPolicy,
@@ -70,7 +86,7 @@ def evaluate_restart(
     if not policy.max_attempts or ended_task.revision != revision:
         return RestartDecision(True)
     if policy.window_s <= 0:
-        count, within = ended_task.restarts, ""
+        count, within = ended_task.restart_attempts, ""
     else:
         count, within = _count_recent_restarts(ended_task, policy.window_s, history), f" within {policy.window_s:g} s"
     if count >= policy.max_attempts:
@@ -83,13 +99,13 @@ def evaluate_restart(
 def _count_recent_restarts(ended_task: Task, window_s: float, history: Iterable[Task]) -> int:
     """Count the slot's restarts under the task's revision during the `window_s` seconds before the task terminated."""
     end = get_end_time(ended_task)
-    return sum(
-        1
-        for task in history
-        if task.origin is TaskOrigin.RESTART
-        and task.revision == ended_task.revision
-        and end - window_s < task.created_at < end
-    )
+    count = 0
+    for task in history:
+        if task.revision == ended_task.revision:
+            count += task.origin is TaskOrigin.RESTART and end - window_s < task.created_at < end
+            if (in_place := task.status.in_place_restarts) is not None:
+                count += sum(end - window_s < failed_at for failed_at in in_place.failed_at)
+    return count
 
 
 def get_end_time(task: Task) -> Instant:
@@ -106,9 +122,11 @@ def compute_restart_delay_s(ended_task: Task, policy: RestartPolicy) -> float:
     up. The previous delay is derived from the record of `ended_task`, so no other state is needed.
     """
     is_growing = policy.has_backoff and ended_task.status.state is not TaskState.COMPLETE
-    if not is_growing or ended_task.restarts < RESTARTS_BEFORE_BACKOFF or has_stayed_up(ended_task):
+    if not is_growing or ended_task.restart_attempts < RESTARTS_BEFORE_BACKOFF or has_stayed_up(ended_task):
         return max(0.0, policy.delay_s)
     last_s = ended_task.start_after - ended_task.created_at if ended_task.start_after else 0.0
+    if ended_task.status.in_place_restarts is not None:
+        last_s = ended_task.status.in_place_restarts.delay_s
     return min(max(policy.delay_s, 2 * last_s), RESTART_BACKOFF_MAX_S)
 
 
@@ -121,6 +139,8 @@ def describe_restart_delay(task: Task, now: Instant) -> str:
 
 def has_stayed_up(ended_task: Task) -> bool:
     """Return True if a terminated task ran long enough to be considered stable."""
+    if (in_place := ended_task.status.in_place_restarts) is not None:
+        return bool(in_place.running_at) and ended_task.status.at - in_place.running_at >= STABLE_UPTIME_S
     return (
         bool(ended_task.status.running_at)
         and get_end_time(ended_task) - ended_task.status.running_at >= STABLE_UPTIME_S
@@ -133,7 +153,7 @@ def compute_restart_count(ended_task: Task, revision: RevisionNumber, policy: Re
     If the policy limits attempts, every restart counts. Otherwise the count is reset once a task has stayed up.
     """
     begins = ended_task.revision != revision or (not policy.max_attempts and has_stayed_up(ended_task))
-    return 1 if begins else ended_task.restarts + 1
+    return 1 if begins else ended_task.restart_attempts + 1
 
 
 def compute_old_task_timeout_s(spec: ServiceSpec | None) -> float:

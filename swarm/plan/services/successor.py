@@ -205,4 +205,4 @@ def schedule_loss_wakeup(ctx: ServiceContext, slot: Slot, task: Task) -> None:
 
 def get_inherited_restarts(ctx: ServiceContext, task: Task) -> int:
     """Return the restart count that a moved task passes on to its replacement."""
-    return task.restarts if task.revision == choose_replacement_revision(ctx, task) else 0
+    return task.restart_attempts if task.revision == choose_replacement_revision(ctx, task) else 0

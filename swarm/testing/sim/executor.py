@@ -14,6 +14,7 @@ from swarm.executors.exec import SupportsExec
 from swarm.executors.leased import Leasing
 from swarm.executors.measuring import Measuring
 from swarm.executors.port_forward import SupportsPortForward
+from swarm.executors.restart import SupportsRestart
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.specs import NodeDescription
 from swarm.testing.sim.images import SharingExecutor
@@ -36,10 +37,13 @@ class SimController:
     copy = make_revocable_method(SupportsExec.copy)
     file_stat = make_revocable_method(SupportsExec.file_stat)
     remove = make_revocable_method(Controller.remove)
+    _restart = make_revocable_method(SupportsRestart.restart)
 
     def __init__(self, inner: Controller, life: DaemonIncarnation) -> None:
         self._inner = inner
         self._life = life
+        if isinstance(inner, SupportsRestart):
+            self.is_running, self.restart = inner.is_running, self._restart
 
     def logs(self, options: LogOptions) -> AsyncIterator[LogLine]:
         return self._inner.logs(options)

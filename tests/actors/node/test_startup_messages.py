@@ -20,5 +20,6 @@ def test_lost_quorum_is_mentioned_only_after_the_grace_period() -> None:
         assert world.nodes["m1"].waiting == "waiting for a leader"
         await trio.sleep(NO_LEADER_GRACE_S)
         assert NO_QUORUM_TEXT in world.nodes["m1"].waiting
+        assert "--force-new-cluster" in world.nodes["m1"].waiting
 
     assert run_world("startup without a quorum", story).violations == []

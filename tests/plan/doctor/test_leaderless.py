@@ -24,11 +24,9 @@ def test_unreachable_managers_are_reported_with_a_start_command() -> None:
     assert [(one.check, one.on, one.remedy) for one in found] == [
         (Check.MANAGERS, "m2", "swarm status || systemctl start swarm || swarm up --detach"),
         (Check.MANAGERS, "m3", "swarm status || systemctl start swarm || swarm up --detach"),
-        (Check.MANAGERS, "", "swarm status"),
     ]
-    assert "--force-new-cluster" in found[2].text and "two clusters" in found[2].text
     assert "until 2 of 3 managers are reachable" in found[0].text and "connection refused" in found[0].text
-    *locked, _ = diagnose_without_leader(ME, lost, 3, evolve(NORM, is_locked=True))
+    locked = diagnose_without_leader(ME, lost, 3, evolve(NORM, is_locked=True))
     assert all("swarm unlock" in one.remedy for one in locked)
     (known,) = diagnose_without_leader(
         ME, [UnreachableManager("m2", "connection refused", waits_for_key=True)], 2, NORM

@@ -33,7 +33,7 @@ from swarm.model.ids import NodeId, TaskId
 from swarm.model.readiness import list_routed_ports
 from swarm.plan.networks.names import NameTable
 from swarm.plan.networks.versioned_table import compute_batch_interval_s
-from swarm.plan.published_ports.entries import MeshTable
+from swarm.plan.published_ports.entries import MeshChange, MeshTable
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.host_names import ResolveHost
@@ -253,6 +253,15 @@ class MeshKeeper:
         """Forward any change to the published ports in `assignments` to the `mesh` actor."""
         if self._actor is not None and assignments.mesh is not None:
             await self._actor.tell(PortsAssigned(assignments.mesh))
+
+    async def update_backend_address(self, task_id: TaskId, address: str) -> None:
+        """Send a restarted task's traffic to its new address, which only this node uses. The engine cannot give a
+        container its former address outside the cluster's networks.
+        """
+        backend = self._table.find_backend(task_id)
+        if self._actor is not None and backend is not None and address and backend.address != address:
+            change = MeshChange(backends=(evolve(backend, address=address),), port=self._table.port)
+            await self._actor.tell(PortsAssigned(change))
 
     async def catch_up(self) -> None:
         """Wait until the packet tables reflect all changes forwarded so far, for at most `PACKET_TABLE_SYNC_TIMEOUT_S`."""

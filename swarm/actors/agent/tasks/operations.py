@@ -6,7 +6,7 @@ An error is treated as temporary while any part of the task may still be running
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
 from typing import TypeAlias
@@ -14,6 +14,7 @@ from typing import TypeAlias
 import trio
 from attrs import evolve, field
 
+from swarm.actors.agent.leader_watch import LeaderWatch
 from swarm.actors.agent.reporter import AwaitReports
 from swarm.actors.agent.tasks.csi_mounts import CsiMounter
 from swarm.actors.agent.tasks.fetched_secrets import TaskFileManager
@@ -39,8 +40,9 @@ from swarm.executors.base import (
 from swarm.executors.guarded import force_stop_task
 from swarm.executors.leased import LeasedController
 from swarm.executors.race import race
+from swarm.executors.restart import SupportsRestart
 from swarm.model.ids import Instant
-from swarm.model.objects import TaskStatus
+from swarm.model.objects import TaskAddress, TaskStatus
 from swarm.model.published_ports import list_mesh_ports
 from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.nodes.task_step import (
@@ -91,6 +93,7 @@ class SupervisorDependencies:
     start_gate: StartGate | None = None
     shutdown_begun: trio.Event = field(factory=trio.Event, kw_only=True)
     """An event that is set when the machine begins to shut down. No task starts after that."""
+    leader: LeaderWatch = field(factory=LeaderWatch, kw_only=True)
 
 
 class TaskOperations:
@@ -120,11 +123,13 @@ class TaskOperations:
             raise ExecutorError(f"this node cannot run {kind} tasks: no executor for that runtime is available")
         return self.executor.controller(workload)
 
-    async def run(self, step: TaskStep | None, last_error: str, fatal_error: str) -> OperationOutcome:
+    async def run(
+        self, step: TaskStep | None, last_error: str, fatal_error: str, addresses: Sequence[TaskAddress] = ()
+    ) -> OperationOutcome:
         """Perform `step`, or remove the task if `step` is None, and return the outcome.
 
         `last_error` is the error that the task last reported. `fatal_error` is the reason that the task has no
-        controller.
+        controller. `addresses` are those that a restarted task must get back.
         """
         controller = self._controller
         if controller is None:
@@ -133,6 +138,8 @@ class TaskOperations:
             if step is None:
                 await self._remove(controller)
                 return None
+            if step.operation is TaskOperation.RESTART:
+                return await self._restart(controller, last_error, addresses)
             return await self._perform_operation(controller, step.operation, last_error)
         except (TemporaryError, TaskExited) as error:
             return error
@@ -146,6 +153,22 @@ class TaskOperations:
                 if step is None or step.operation is TaskOperation.PREPARE
                 else await self._terminate_after_error(controller, error)
             )
+
+    async def is_restartable_and_running(self) -> bool:
+        """Return True if the task is running, and its executor could restart it. Raises `TemporaryError`."""
+        controller: object = self._controller
+        return isinstance(controller, SupportsRestart) and await controller.is_running()
+
+    async def _restart(self, controller: Controller, last_error: str, addresses: Sequence[TaskAddress]) -> Running:
+        controller = await self._provide_resources(controller, last_error)
+        assert isinstance(controller, SupportsRestart), "the controller must support restarts"
+        if self._ports.start_gate is not None:
+            await self._ports.start_gate.admit_restart(self._workload)
+        if self._ports.shutdown_begun.is_set():
+            raise TemporaryError("the node is shutting down")
+        running = await controller.restart(addresses)
+        await self._ports.mesh.update_backend_address(self._workload.task_id, running.published_at)
+        return running
 
     async def _remove(self, controller: Controller) -> None:
         try:

@@ -5,7 +5,8 @@ starts as soon as that job has exited. An operation that fails with a temporary 
 task status is authoritative and is never overwritten by the managers' copy.
 
 The managers replace a failed task. So a task is marked as failed only after its workload has exited or has been
-terminated here. An executor error alone does not prove that nothing is running.
+terminated here. An executor error alone does not prove that nothing is running. While no leader answers, the
+failure is held back and the task is restarted instead; see `in_place_restart.py`.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import trio
 from attrs import define, evolve
 
 from swarm.actors.agent.reporter import StatusChanged
+from swarm.actors.agent.tasks.in_place_restart import HeldExit, InPlaceRestarter
 from swarm.actors.agent.tasks.one_off_session import OneOffSession
 from swarm.actors.agent.tasks.operations import (
     MAY_STILL_RUN_MESSAGE,
@@ -42,6 +44,7 @@ from swarm.model.states import TaskState
 from swarm.plan.nodes.task_step import (
     INTERRUPT_STEP,
     NO_STEP,
+    RESTART_STEP,
     TaskOperation,
     TaskStep,
     advance_status,
@@ -49,6 +52,7 @@ from swarm.plan.nodes.task_step import (
     clear_retry_error,
     excuse_failure,
     mark_failed,
+    mark_restarted,
     mark_retrying,
     mark_waiting_for_writer,
 )
@@ -159,6 +163,7 @@ class TaskActor(Actor):
         has_dependencies: bool = False,
         prefetch: PrefetchRequest | None = None,
         session: OneOffSession | None = None,
+        restarter: InPlaceRestarter | None = None,
     ) -> None:
         """Initialize the supervisor. `has_dependencies` is true if the task depends on other services, which must be up
         before the managers let the task start. `session` is given for a one-off task.
@@ -170,6 +175,7 @@ class TaskActor(Actor):
         """The last task status that this supervisor knows the reporter has received."""
         self._ports = ports
         self._session = session
+        self._restarter = restarter
         self._operations = TaskOperations(workload, ports, session)
         self._crashes = crashes
         self._is_being_removed = is_being_removed
@@ -192,6 +198,10 @@ class TaskActor(Actor):
     @property
     def id(self) -> TaskId:
         return self.workload.task_id
+
+    @property
+    def _held_exit(self) -> HeldExit | None:
+        return None if self._restarter is None else self._restarter.held
 
     async def on_start(self) -> None:
         """Defer initialization to a turn, so that an executor bug crashes this supervisor and not the agent."""
@@ -311,12 +321,27 @@ class TaskActor(Actor):
             if operation.step.operation is TaskOperation.END:
                 self.status = mark_failed(self.status, self._fatal_error, self._ports.clock.now())
             else:
-                self.status = compute_next_status(self.status, operation.step, outcome, self._ports.clock.now())
+                self.status = self._apply_outcome(operation.step, outcome)
             if self._ports.shutdown_begun.is_set():
                 self.status = excuse_failure(self.status)
-            if self._routed is not None and isinstance(outcome, Running):
+            if self._routed is not None and isinstance(outcome, Running) and operation.step != RESTART_STEP:
                 self.status = evolve(self.status, readiness=Readiness(self.status.at, self._routed.ports))
         await self._advance_task()
+
+    def _apply_outcome(self, step: TaskStep, outcome: OperationOutcome) -> TaskStatus:
+        """Return the status after a step. It stays RUNNING if the task has exited, but may be restarted in place."""
+        status, held, now = self.status, self._held_exit, self._ports.clock.now()
+        if held is not None:
+            if outcome is None or not held.is_attempted:  # it was not restarted after all
+                return held.status
+            status = evolve(status, in_place_restarts=held.restarts)
+        after = compute_next_status(status, step, outcome, now)
+        if self._restarter is None or step.operation not in (TaskOperation.WAIT, TaskOperation.RESTART):
+            return after
+        if held is not None and isinstance(outcome, Running):
+            self._restarter.held = None
+            return mark_restarted(after, held.termination, now)
+        return status if self._restarter.hold(after) else after
 
     async def _clear_wait_error(self, operation: _ActiveOperation) -> None:
         """Clear the error from the task's status, now that the task is running and being watched again."""
@@ -358,6 +383,7 @@ class TaskActor(Actor):
         is_up = (
             self.status.state is TaskState.RUNNING and self.desired < TaskState.SHUTDOWN and not self._is_being_removed
         )
+        is_up = is_up and self._held_exit is None
         if is_up and self._routed is not None and self._readiness_job is None:
             report = partial(self.call_in_turn, self._record_readiness)
             self._readiness_job = self.job(self._routed.watch_readiness, self.status, report, name="readiness")
@@ -381,7 +407,7 @@ class TaskActor(Actor):
             if step.to is TaskState.STARTING and self._ports.shutdown_begun.is_set():
                 return NO_STEP  # the task starts after the boot
             self.status = advance_status(self.status, step.to, self._ports.clock.now())
-        return step
+        return RESTART_STEP if step.operation is TaskOperation.WAIT and self._held_exit is not None else step
 
     def _start_operation(self, step: TaskStep | None) -> None:
         """Start the operation for `step` unless it is already running, and cancel any other running operation. If
@@ -407,6 +433,7 @@ class TaskActor(Actor):
             and step.operation is TaskOperation.SHUTDOWN
             and self.status.state is TaskState.RUNNING
             and not self._retries
+            and self._held_exit is None
         ):
             pause_s = self._compute_stop_delay_s()
             run.is_farewell = pause_s > 0
@@ -451,5 +478,15 @@ class TaskActor(Actor):
         if operation.is_farewell and self._routed is not None:
             await self._routed.wait_for_open_requests(self.status)
         async with self._operation_lock:
-            outcome = await self._operations.run(operation.step, self.status.error, self._fatal_error)
+            outcome = await self._perform_step(operation.step)
         await self.call_in_turn(self._finish_operation, operation, outcome)
+
+    async def _perform_step(self, step: TaskStep | None) -> OperationOutcome:
+        if self._restarter is not None and step == RESTART_STEP:
+            return await self._restarter.restart_unless_leader_answers(self._operations, self.status)
+        if self._restarter is not None and step is not None and step.operation is TaskOperation.WAIT:
+            try:
+                await self._restarter.observe(self._operations, self.status)
+            except TemporaryError as error:
+                return error
+        return await self._operations.run(step, self.status.error, self._fatal_error)

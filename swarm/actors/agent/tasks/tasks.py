@@ -12,6 +12,7 @@ from attrs import define, evolve, field
 
 from swarm.actors.agent.reporter import ForgetTask, StatusChanged
 from swarm.actors.agent.tasks.csi_mounts import VolumeUse
+from swarm.actors.agent.tasks.in_place_restart import InPlaceRestarter
 from swarm.actors.agent.tasks.one_off_session import OneOffSession, open_one_off_session
 from swarm.actors.agent.tasks.operations import SupervisorDependencies
 from swarm.actors.agent.tasks.supervisor import (
@@ -236,12 +237,25 @@ class AgentTasks:
                 has_dependencies=bool(task.waits_for),
                 prefetch=task.prefetch,
                 session=known_task.session,
+                restarter=InPlaceRestarter(
+                    workload.spec, lambda: known_task.stored.task, lambda: self._list_earlier_tasks(task), ports
+                ),
             )
             return known_task.actor
 
         known_task.ref = await ports.scope.start(
             f"task/{id}", make_supervisor, restart=Restart(intensity=SUPERVISOR_CRASHES_MAX)
         )
+
+    def _list_earlier_tasks(self, task: Task) -> list[Task]:
+        """Return the other tasks of the task's slot on this node, with their latest statuses."""
+        return [
+            evolve(other, status=known.status)
+            for known in self.known.values()
+            if (other := known.stored.task).service_id == task.service_id
+            and other.slot == task.slot
+            and other.id != task.id
+        ]
 
     async def remove(self, id: TaskId) -> None:
         """Tell the task's supervisor, only once, to remove the task. `finish_removal` is called when its resources are

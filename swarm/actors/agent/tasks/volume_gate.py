@@ -27,6 +27,10 @@ class StartGate(Protocol):
         """
         ...
 
+    async def admit_restart(self, workload: Workload) -> None:
+        """Check without a leader that a task that has run here may start again, and raise `NotAdmitted` if not."""
+        ...
+
     def guard_disk_reserve(self) -> AbstractAsyncContextManager[None]:
         """Return a context that cancels its block, and raises `ExecutorError`, once the volumes' disk is about to fill up."""
         ...
