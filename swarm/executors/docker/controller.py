@@ -4,6 +4,7 @@ The container is looked up by its name, which is the task's name, and is reinspe
 has changed since the last inspection. To avoid missing a change, `_observe_container` subscribes to the next change before it
 inspects the container. Starting a container costs four calls (create, inspect, start, inspect) plus a listing that the
 service's new tasks share. Stopping one costs two calls (kill, inspect), and removing it costs one.
+An exit that the controller did not cause may cost a query of the engine's events; see `exit_causes.py`.
 
 Once the container may be running, the engine's refusal to inspect, stop, or remove it is treated as temporary, and the
 call is retried.
@@ -44,6 +45,7 @@ from swarm.executors.docker.config import (
 from swarm.executors.docker.connection.engine import EngineRefused
 from swarm.executors.docker.container_attach import attach_container
 from swarm.executors.docker.creation import ControllerDependencies, TaskContainer
+from swarm.executors.docker.exit_causes import REMOVED_DETAIL, explain_exit, explain_removal
 from swarm.executors.docker.hidden_mounts import parse_container_mounts
 from swarm.executors.docker.inspection import (
     CREATED_STATE,
@@ -140,6 +142,8 @@ class DockerController:
         """The cached observation. It is valid until its `changed` event is set, or until this controller creates or
         starts the container.
         """
+        self._signaled_run = ""
+        """The start time of the container's run to which this controller has sent a signal, if there is one."""
 
     # --- starting --------------------------------------------------------------------------------------------------
     @_redact_errors
@@ -178,6 +182,7 @@ class DockerController:
             archive = build_symlink_archive(self._socket_symlinks, self._api_socket_name)
             await self._engine.call(lambda api: api.put_archive(container, "/", archive))
         self._last_observation = None
+        self._services.history.record(self._workload, container)
         try:
             await self._own.start(container)
         except EngineRefused as error:
@@ -203,15 +208,32 @@ class DockerController:
         """
         container_info = (await self._observe_container_cached()).found
         if self._sidecar_target is None or not self._sidecar_target.is_task or container_info is None:
-            return await self._wait_for_exit(enforce_health=True)
-        outcome = await race(
-            partial(self._wait_for_exit, enforce_health=True),
-            partial(self._sidecar_target.wait_for_exit, container_info),
-        )
+            return await self._wait_for_explained_exit()
+        outcome = await race(self._wait_for_explained_exit, partial(self._sidecar_target.wait_for_exit, container_info))
         if isinstance(outcome, Exit):
             return outcome
-        target_name = outcome
-        raise TaskExited(f"the task lost its network because {target_name} exited", await self.shutdown())
+        target_name, exit = outcome, await self.shutdown()
+        if exit.had_exited:  # both may have been stopped with their engine
+            exit = await self._wait_for_explained_exit()
+        raise TaskExited(f"the task lost its network because {target_name} exited", exit)
+
+    async def _wait_for_explained_exit(self) -> Exit:
+        exit = await self._wait_for_exit(enforce_health=True)
+        assert self._last_observation is not None, "the exit must have been observed"
+        return await self._explain_exit(exit, self._last_observation.found)
+
+    async def _explain_exit(self, exit: Exit, container_info: dict[str, Any] | None) -> Exit:
+        """Return the exit status with its cause, which shows whether the container was stopped from outside."""
+        history, task_id = self._services.history, self._workload.task_id
+        if container_info is None:
+            return explain_removal(history.read_recorded(task_id))
+        if container_info["State"]["Status"] == CREATED_STATE or self._has_signaled(container_info):
+            return exit
+        events = await history.fetch_last_run(task_id, container_info)
+        return explain_exit(exit, container_info, events, has_lease=self._workload.spec.at_most_one)
+
+    def _has_signaled(self, container_info: dict[str, Any] | None) -> bool:
+        return container_info is not None and container_info["State"]["StartedAt"] == self._signaled_run
 
     async def _wait_for_exit(self, *, enforce_health: bool = False) -> Exit:
         """Wait for the container to exit and return its exit status. With `enforce_health`, an unhealthy container is
@@ -221,7 +243,7 @@ class DockerController:
             seen = await self._observe_container_cached()
             container_info = seen.found
             if container_info is None:
-                return Exit(None, "the container was removed outside of swarm")
+                return Exit(None, REMOVED_DETAIL)
             if enforce_health:
                 await self._stop_if_unhealthy(container_info)
             if container_info["State"]["Status"] in (*EXITED_STATES, CREATED_STATE):
@@ -236,9 +258,9 @@ class DockerController:
         if (
             container_info is None
             or not is_running(container_info)
-            or not await self._signal_container(container_info["Id"], get_stop_signal(container_info))
+            or not await self._signal_container(container_info, get_stop_signal(container_info))
         ):
-            return evolve(await self._wait_for_exit(), had_exited=True)
+            return evolve(await self._wait_for_exit(), had_exited=not self._has_signaled(container_info))
         with trio.move_on_after(get_stop_grace_s(self._spec)):
             return await self._wait_for_exit()
         await self.terminate()
@@ -250,7 +272,7 @@ class DockerController:
         container_info = (await self._observe_container()).found
         if container_info is None or not is_running(container_info):
             return
-        await self._signal_container(container_info["Id"], "SIGKILL")
+        await self._signal_container(container_info, "SIGKILL")
         with trio.move_on_after(KILL_WAIT_TIMEOUT_S) as waiting:
             await self._wait_for_exit()
         if waiting.cancelled_caught:
@@ -263,6 +285,7 @@ class DockerController:
         """Kill and remove the container. Volumes that hold data are kept."""
         self._services.warnings.pop(self._workload.task_id, None)
         container_info = (await self._observe_container_cached()).found
+        self._services.history.forget(self._workload.task_id)
         if container_info is not None:
             await self._services.inventory.remove_container(container_info, self._workload)
         self._services.static_addresses.remove_hosts_file(self._workload.task_id)
@@ -365,6 +388,10 @@ class DockerController:
             container_info = await self._own.inspect()
         if container_info is not None:
             self._services.inventory.observe(container_info, self._workload)
+            if is_running(
+                container_info
+            ):  # it may have been started by an earlier version, or the recorder may have exited
+                self._services.history.record(self._workload, container_info["Id"])
         return container_info
 
     async def _wait_until_healthy(self) -> None:
@@ -376,8 +403,8 @@ class DockerController:
                 raise ExecutorError(f"container {self._name} was removed outside of swarm before it was healthy")
             await self._stop_if_unhealthy(container_info, is_starting=True)
             if container_info["State"]["Status"] in EXITED_STATES:
-                exit = self._get_exit_status(container_info)
-                if exit.code == 0:
+                exit = await self._explain_exit(self._get_exit_status(container_info), container_info)
+                if exit.code == 0 and not exit.is_interrupted:
                     return  # a job may finish before its first probe
                 raise TaskExited(f"the container exited with code {exit.code} before it was healthy", exit)
             if get_health_state(container_info).get("Status") == "healthy":
@@ -422,16 +449,17 @@ class DockerController:
             volumes,
         )
 
-    async def _signal_container(self, container: str, signal: str) -> bool:
+    async def _signal_container(self, container_info: dict[str, Any], signal: str) -> bool:
         """Send a signal to the container's main process. Return False if the container has already exited."""
         with treat_refusals_as_temporary():
             try:
-                await self._engine.call(lambda api: api.kill(container, signal))
+                await self._engine.call(lambda api: api.kill(container_info["Id"], signal))
             except EngineRefused as error:
                 if not (error.is_missing or error.is_conflict):
                     raise
                 self._last_observation = None  # the exit event has not arrived yet
                 return False
+        self._signaled_run = container_info["State"]["StartedAt"]
         return True
 
     async def _start_log_reader(self, options: LogOptions, log_buffer: LogBuffer) -> bool:

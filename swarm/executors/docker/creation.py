@@ -30,6 +30,7 @@ from swarm.executors.docker.confinement import apply_quota_caps, check_container
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
 from swarm.executors.docker.container_exec import ContainerExecRunner
 from swarm.executors.docker.engine_events import ContainerChangeNotifier
+from swarm.executors.docker.event_history import EventHistory
 from swarm.executors.docker.image_access import check_image
 from swarm.executors.docker.inspection import (
     CREATED_STATE,
@@ -99,11 +100,16 @@ class ControllerDependencies:
     rehearsal: RehearsalGuard | None = None
     """The guard that every container must pass if the cluster is a rehearsal."""
     writer_gate: WriterGate = field(init=False)
+    history: EventHistory = field(init=False)
     static_addresses: StaticAddressStarter = field(init=False)
 
     @static_addresses.default
     def _create_static_address_starter(self) -> StaticAddressStarter:
         return StaticAddressStarter(self.engine, self.state)
+
+    @history.default
+    def _create_history(self) -> EventHistory:
+        return EventHistory(self.engine, f"{self.state}/events")
 
     @writer_gate.default
     def _create_writer_gate(self) -> WriterGate:

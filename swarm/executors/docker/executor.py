@@ -253,6 +253,7 @@ class DockerExecutor(LeaseGuardMixin):
 
     async def discard(self, task_id: TaskId) -> None:
         """Kill and remove all containers of the task."""
+        self._services.history.forget(task_id)
         containers = await self._engine.call(partial(list_containers, label=f"{LABEL_TASK_ID}={task_id}"))
         for container in containers:
             with treat_refusals_as_temporary():
@@ -342,6 +343,7 @@ class DockerExecutor(LeaseGuardMixin):
             self._nursery = nursery
             self._nursery_opened.set()
             nursery.start_soon(self._events.run)
+            nursery.start_soon(self._services.history.run_repair_loop)
             nursery.start_soon(self._networks.run_repair_loop)
             nursery.start_soon(self._stack_bridges.run_sweep_loop)
             if self._services.rehearsal is not None:

@@ -37,13 +37,14 @@ from swarm.executors.process.output import ProcessOutput
 from swarm.executors.process.process_attach import ProcessStreams
 from swarm.executors.process.process_exec import HostExecProcess, ProcessExecRunner
 from swarm.executors.process.process_tag import compute_process_tag
-from swarm.executors.process.record import TaskRecord
+from swarm.executors.process.record import HALTED_EXIT, TaskRecord
 from swarm.executors.process.shim import RECORD_FD, ShimParameters, is_before_exec
 from swarm.model.specs import STOP_GRACE_S, ProcessSpec
 from swarm.ports import probes
 from swarm.ports.probes import Probe, ProbeResult
 from swarm.ports.storage import disk
 from swarm.ports.system import cgroups, processes
+from swarm.ports.system.shutdown import is_machine_stopping
 from swarm.ports.system.standard_streams import StandardStreams
 
 START_TIMEOUT_S = 30.0
@@ -128,9 +129,11 @@ class ProcessController:
             await self._stop_if_unhealthy(await watch.wait_until_unhealthy())
         exit = await self._disk_state.wait_for_exit()
         self._on_exited()
-        if failure := self._disk_state.read_record().failure:
-            raise ExecutorError(self._format_exec_error(failure))
-        return exit
+        record = self._disk_state.read_record()
+        if record.failure:
+            raise ExecutorError(self._format_exec_error(record.failure))
+        # Without the unit, the system signals the daemon and its tasks at the same moment.
+        return HALTED_EXIT if record.was_signaled and await is_machine_stopping() else exit
 
     async def shutdown(self) -> Exit:
         """Send the stop signal to the task's process group, wait for the grace period, then kill all of its

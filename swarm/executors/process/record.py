@@ -10,6 +10,7 @@ Only complete lines are appended to the file, so a torn last line is treated as 
     memory <bytes>            written by the agent: a limit that it enforces itself, without a cgroup
     exceeded                  the task is being killed for exceeding that limit
     halted                    the task is being stopped because its node is shutting down
+    signaled                  the shell received SIGHUP, SIGINT or SIGTERM too, as all processes do at shutdown
     exit <code>               the command exited; the file's modification time says when
 """
 
@@ -22,6 +23,7 @@ from swarm.executors.base import OUT_OF_MEMORY, Exit
 from swarm.model.specs import STOP_GRACE_S
 from swarm.ports.system.processes import ProcessId, parse_stat
 
+HALTED_EXIT = Exit(None, "the task was stopped because its node went down", is_interrupted=True)
 EXIT_CODE_NOT_FOUND = 127
 EXIT_CODE_NOT_EXECUTABLE = 126
 _NUMBER_DIGITS_MAX = 19
@@ -47,6 +49,8 @@ class TaskRecord:
     has_exceeded: bool = False
     was_halted: bool = False
     """True if the task was stopped because its node shut down, so its exit code does not indicate whether it succeeded."""
+    was_signaled: bool = False
+    """True if a signal to stop reached not only the command but also its shell. The task may have sent it to itself."""
 
     @property
     def was_started(self) -> bool:
@@ -68,8 +72,8 @@ class TaskRecord:
 
     def compute_exit_status(self, boot: str) -> Exit:
         """Return the exit status of a task whose shell is no longer running. `boot` is the current boot ID."""
-        if self.was_halted:
-            return Exit(None, "the task was stopped because its node went down", is_interrupted=True)
+        if self.was_halted or (self.was_signaled and self.boot != boot):
+            return HALTED_EXIT
         if self.has_exceeded:
             return Exit(self.exit_code, OUT_OF_MEMORY)
         if self.exit_code is not None:
@@ -86,7 +90,7 @@ def parse_record(data: bytes) -> TaskRecord:
     values: dict[str, str] = {}
     for line in data.decode("utf-8", "replace").split("\n")[:-1]:
         key, _, value = line.partition(" ")
-        if key in ("halted", "exceeded") and "exit" in values:
+        if key in ("halted", "exceeded", "signaled") and "exit" in values:
             continue  # the task had already exited on its own
         if key in _OVERWRITABLE_RECORD_KEYS or key not in values:
             values[key] = value
@@ -102,6 +106,7 @@ def parse_record(data: bytes) -> TaskRecord:
         memory_bytes=_parse_number(values.get("memory", "")) or 0,
         has_exceeded="exceeded" in values,
         was_halted="halted" in values,
+        was_signaled="signaled" in values,
     )
 
 

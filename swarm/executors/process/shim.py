@@ -27,6 +27,7 @@ PRIVATE_VARIABLE_PREFIX = "SWARM__"
 SUPERVISOR_SCRIPT = """\
 exec 9>&2 2>/dev/null
 trap : $1
+trap 'printf "signaled\\n" >&8' HUP INT TERM
 cd /
 ulimit -S -w "$5" 2>/dev/null || ulimit -S -x "$5" 2>/dev/null
 [ -z "$6" ] || ulimit -S -n "$6"

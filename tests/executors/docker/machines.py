@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import secrets
 import shutil
+import signal
 import subprocess
 import tempfile
 import time
@@ -45,12 +46,14 @@ class Machine:
         self.engine = Engine({"DOCKER_HOST": f"unix://{directory}/docker.sock"})
         self._daemon: subprocess.Popen[bytes] | None = None
 
-    def start(self) -> None:
-        """Start the engine, with its previous state if it has run before. Its containers keep running when it stops."""
+    def start(self, *, live_restore: bool = True) -> None:
+        """Start the engine, with its previous state if it has run before. With `live_restore`, its containers keep
+        running when it stops.
+        """
         self.directory.mkdir(exist_ok=True)
         files = {"data-root": "data", "exec-root": "exec", "pidfile": "pid"}
         options = [f"--{option}={self.directory}/{name}" for option, name in files.items()]
-        options += [f"--host={self.engine.address}", "--live-restore"]
+        options += [f"--host={self.engine.address}", f"--live-restore={live_restore}"]
         with (self.directory / "log").open("ab") as log:
             self._daemon = subprocess.Popen([*self.inside, "dockerd", *options], stdout=log, stderr=log)
         deadline = time.monotonic() + START_S_MAX
@@ -59,10 +62,10 @@ class Machine:
             assert self._daemon.poll() is None and time.monotonic() < deadline, f"dockerd did not start: {log_text}"
             time.sleep(0.1)
 
-    def stop(self) -> None:
-        """Stop the engine."""
+    def stop(self, number: int = signal.SIGTERM) -> None:
+        """Stop the engine with this signal."""
         assert self._daemon is not None
-        self._daemon.terminate()
+        self._daemon.send_signal(number)
         self._daemon.wait(START_S_MAX)
 
     def executor(self, node: str) -> DockerExecutor:

@@ -295,6 +295,25 @@ async def test_node_halt_stops_tasks_gracefully_and_marks_them_interrupted(
         assert not alive(running.pid)
 
 
+@pytest.mark.parametrize("when", ["during a shutdown", "before the last boot", "while the machine runs"])
+async def test_signal_to_all_processes_is_an_interruption_only_at_shutdown(
+    executor: ProcessExecutor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, when: str
+) -> None:
+    """A script that ends with `kill 0` signals its supervising shell too, and has finished nevertheless."""
+    systemctl = tmp_path / "systemctl"
+    systemctl.write_text(f"#!/bin/sh\necho {'stopping' if when == 'during a shutdown' else 'running'}; exit 1\n")
+    systemctl.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    workload = shell("trap 'exit 0' TERM; kill 0; sleep 1000")
+    async with started_controller(executor, workload) as (controller, _):
+        exit = await controller.wait()
+        if when == "before the last boot":
+            path = tmp_path / "process" / workload.task_id / "record"
+            path.write_text(path.read_text().replace(processes.read_boot_id(), "another-boot"))
+            exit = await controller.wait()
+        assert (exit.code, exit.is_interrupted) == ((0, False) if when == "while the machine runs" else (None, True))
+
+
 async def test_task_from_previous_boot_counts_as_exited(executor: ProcessExecutor, tmp_path: Path) -> None:
     workload = task("sleep", "1000")
     async with started_controller(executor, workload) as (controller, running):

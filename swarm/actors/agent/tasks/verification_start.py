@@ -46,10 +46,25 @@ async def start_and_observe(controller: Controller, command: Sequence[str]) -> R
             exit = await controller.wait()
             raise TaskExited(f"the container exited with code {exit.code}", exit)
     except TaskExited as error:
+        if error.exit.is_interrupted:  # that says nothing about the backup
+            raise
         output = await _read_output(controller)
         raise StartFailed(error, StartReport(output=output, is_out_of_memory=error.exit.is_out_of_memory)) from None
     report = StartReport(True, has_health_check, await controller.survey_volumes())
-    return evolve(running, start_report=await _run_check(controller, command, report) if command else report)
+    if command:
+        report = await _run_check(controller, command, report)
+    if report.check_exit_code:
+        await _raise_if_interrupted(controller)
+    return evolve(running, start_report=report)
+
+
+async def _raise_if_interrupted(controller: Controller) -> None:
+    """Raise `TaskExited` if the container has just been stopped from outside, which also kills its check command."""
+    exit = None
+    with trio.move_on_after(CHECKED_RUN_S), suppress(TaskExited):
+        exit = await controller.wait()
+    if exit is not None and exit.is_interrupted:
+        raise TaskExited(exit.detail, exit)
 
 
 async def _read_output(controller: Controller) -> tuple[str, ...]:

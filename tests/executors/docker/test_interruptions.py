@@ -1,0 +1,113 @@
+"""Tests on a real engine that a stop from outside is recognized, whether or not an executor was running at the time."""
+
+import signal
+
+import pytest
+import trio
+
+from swarm.executors.base import Exit
+from swarm.executors.docker import DockerExecutor
+from swarm.model.specs import ContainerSpec
+from swarm.model.states import NetworkMode
+from swarm.ports.system import processes
+from tests.executors.docker.machines import create_lan
+from tests.executors.docker.world import DockerHarness, running_executor
+
+pytestmark = pytest.mark.needs("own-engine")
+
+POLITE = 'trap "exit 0" TERM; trap "exit ${CODE:-0}" HUP; echo up; sleep 9999 & wait'
+"""A program that exits with 0 when it is asked to stop. SIGHUP makes it finish its work."""
+
+
+class Host(DockerHarness):
+    """A node whose daemon runs only during `start`, `wait` and `remove`."""
+
+    def __init__(self, machine, image, files):
+        super().__init__(image, files)
+        self.machine = machine
+
+    def executor(self):
+        return DockerExecutor(self.machine.engine, self.node_id, str(self.files))
+
+    async def start(self, code=0):
+        command = ("sh", "-c", POLITE)
+        workload = self.container(ContainerSpec(self.image, command, env=(f"CODE={code}",), network=NetworkMode.HOST))
+        async with running_executor(self.executor()) as executor:
+            controller = executor.controller(workload)
+            await controller.prepare()
+            await controller.start()
+        await wait_until(lambda: self.machine.docker("logs", workload.name))
+        return workload
+
+    def finish(self, workload):
+        self.machine.docker("kill", "--signal=HUP", workload.name)
+        self.machine.docker("wait", workload.name)
+
+    async def wait(self, workload):
+        async with running_executor(self.executor()) as executor:
+            return await executor.controller(workload).wait()
+
+    async def remove(self, workload):
+        await self.executor().controller(workload).remove()
+
+    def count_recorders(self):
+        lines = [processes.read_command_line(process.id.pid) for process in processes.iter_processes()]
+        return sum(f"swarm-events\0{self.files}/".encode() in line for line in lines)
+
+
+async def wait_until(is_met):
+    with trio.fail_after(120):
+        while not is_met():
+            await trio.sleep(0.05)
+
+
+@pytest.fixture(scope="module")
+def engine(image_builder):
+    with create_lan(1) as (_, (machine,)):
+        machine.start(live_restore=False)
+        yield machine, image_builder(machine.engine.api)
+
+
+@pytest.fixture
+def host(engine, tmp_path):
+    return Host(*engine, tmp_path)
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=["restart", "crash"])
+async def test_engine_interrupts_only_the_job_that_was_still_running(host, number):
+    running, finished, failed = await host.start(), await host.start(), await host.start(255)
+    host.finish(finished)
+    host.finish(failed)
+    host.machine.stop(number)
+    await wait_until(lambda: not host.count_recorders())
+    pid_file = trio.Path(host.machine.directory, "exec/containerd/containerd.pid")
+    if await pid_file.exists():  # containerd dies with a crashed engine, and the next engine would wait for its zombie
+        pid = int(await pid_file.read_text())
+        await wait_until(lambda: (found := processes.stat(pid)) is None or not found.is_alive)
+        await pid_file.unlink()
+    host.machine.start(live_restore=False)
+    exits = [await host.wait(workload) for workload in (running, finished, failed)]
+    assert [exit.is_interrupted for exit in exits] == [True, False, False]
+    assert [exit.code for exit in exits[1:]] == [0, 255]
+
+
+async def test_docker_commands_interrupt_a_job_and_leave_no_recorder_behind(host):
+    stopped, killed, removed = workloads = [await host.start() for _ in range(3)]
+    assert host.count_recorders() == 1
+    host.machine.docker("stop", stopped.name)
+    host.machine.docker("kill", killed.name)
+    host.machine.docker("rm", "--force", removed.name)
+    await wait_until(lambda: list(host.files.rglob("*.closed")))
+    for workload in workloads:
+        assert (await host.wait(workload)).is_interrupted
+        await host.remove(workload)
+    await wait_until(lambda: not host.count_recorders())
+    assert not list(host.files.rglob("events/*"))
+
+
+async def test_job_that_finished_and_was_pruned_has_completed(host):
+    workload = await host.start()
+    host.finish(workload)
+    host.machine.docker("rm", workload.name)
+    await wait_until(lambda: not host.count_recorders())
+    assert await host.wait(workload) == Exit(0)
