@@ -63,13 +63,15 @@ class Shop:
 
     def retry(self, attempt: Callable[[], T]) -> T:
         """Call `attempt` until it succeeds, and log each new reason for a failure. A failed assertion is final."""
-        deadline, reason = time.monotonic() + RECOVERY_S, ""
+        deadline, logged = time.monotonic() + RECOVERY_S, set()
         while True:
             try:
                 return attempt()
             except (ConnectionError, RuntimeError, subprocess.TimeoutExpired) as error:
-                if reason != (reason := str(error)):
-                    self.log(f"waiting: {reason.splitlines()[0][:200]}")
+                reason = str(error)
+            if reason not in logged:
+                logged.add(reason)
+                self.log(f"waiting: {reason}")
             if time.monotonic() > deadline:
                 raise TimeoutError(f"gave up after {RECOVERY_S} s: {reason}")
             time.sleep(POLL_INTERVAL_S)
@@ -77,7 +79,8 @@ class Shop:
     def install(self, package: Path) -> None:
         """Install a Debian package, or upgrade to it."""
         self.server.run("cat >/tmp/swarm.deb", package.read_bytes())
-        self.log(self.run("dpkg --install /tmp/swarm.deb && rm /tmp/swarm.deb"))
+        output = self.run("dpkg --install /tmp/swarm.deb 2>&1 && rm /tmp/swarm.deb")
+        self.log(f"installed\n{output}")
 
     def prepare_server(self) -> None:
         """Give the server the images and the programs."""

@@ -10,13 +10,13 @@ from tests.servers.shop import FOLDER, Shop
 DRAIN_S = 100
 """Seconds that web takes to stop at the reboot. systemd's default timeout is 90."""
 UNIT_CGROUP = "0::/system.slice/swarm.service"
-EXHAUST_MEMORY = "for i in $(seq 60); do dd if=/dev/zero bs=30M count=1 2>/dev/null | sleep 40 & done; wait"
-"""Asks for more memory than the server has, in processes that are each smaller than the daemon."""
-RESTART_NETWORKD = """
-    ip monitor rule >/tmp/rules & monitor=$!
-    systemctl restart systemd-networkd && networkctl reconfigure eth0 &&
-        /usr/lib/systemd/systemd-networkd-wait-online --interface=eth0
-    code=$?; kill $monitor; cat /tmp/rules; exit $code"""
+OOM_KILLS = 3
+"""The number of processes that the kernel must kill before the memory is released."""
+RESTART_NETWORKD = (
+    "ip monitor rule >/tmp/rules & systemctl restart systemd-networkd && networkctl reconfigure eth0 && "
+    "/usr/lib/systemd/systemd-networkd-wait-online --interface=eth0; code=$?; kill $!; cat /tmp/rules; exit $code"
+)
+"""Restarts networkd, and prints the changes to routing rules."""
 
 
 def set_up(shop: Shop, *, is_released: bool) -> None:
@@ -117,7 +117,10 @@ def restart_networkd(shop: Shop) -> None:
 def exhaust_memory(shop: Shop) -> None:
     """Run a container that takes all memory. The kernel spares the daemon and the proxy."""
     daemon, proxies, kills = _get_daemon_pid(shop), _list_proxy_pids(shop), _count_oom_kills(shop)
-    shop.run(f"docker run --rm --network none busybox:lab sh -c '{EXHAUST_MEMORY}' || true")
+    # Like a pre-forking server, it has many processes, and each is smaller than the daemon.
+    grow = "dd if=/dev/zero bs=30M count=1 2>/dev/null | sleep 9999 & sleep 0.3"
+    hog = f"until [ $(grep ^oom_kill /proc/vmstat | cut -c 10-) -ge {kills + OOM_KILLS} ]; do {grow}; done"
+    shop.run(f"docker run --rm --network none busybox:lab sh -c '{hog}' || true")
     shop.wait_for_declared_state()
     assert _count_oom_kills(shop) > kills, "the server did not run out of memory"
     assert _get_daemon_pid(shop) == daemon, "the daemon was restarted"
