@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -80,3 +82,9 @@ def test_spawned_process_is_session_leader() -> None:
     with open(reader) as output:
         assert output.read() == f"{pid} {pid} hello\n"
     assert os.waitpid(pid, 0) == (pid, 0)
+
+
+def test_only_the_fallbacks_use_the_calls_that_the_packaged_python_lacks() -> None:
+    call = re.compile(r"\bos\.(memfd_create|pidfd_open)|\bsignal\.pidfd_send_signal")
+    files = (Path(__file__).parents[2] / "swarm").rglob("*.py")
+    assert [path.name for path in files if call.search(path.read_text())] == ["syscalls.py"]

@@ -28,6 +28,7 @@ from swarm.ports.network.dns_net import GatewaySockets
 from swarm.ports.network.sockets import close_on_error
 from swarm.ports.system import processes
 from swarm.ports.system.processes import SpawnRequest
+from swarm.ports.system.syscalls import create_memfd
 
 INTERIM_MODULE = "swarm.actors.networks.interim"
 HANDOVER_SOCKET = "agent/dns"
@@ -43,7 +44,7 @@ class MemoryJournal:
 
     def __init__(self, descriptor: int | None = None) -> None:
         """Take ownership of a journal's descriptor, or create an empty journal."""
-        self.descriptor = os.memfd_create("swarm-names") if descriptor is None else descriptor
+        self.descriptor = create_memfd("swarm-names") if descriptor is None else descriptor
         self.size_bytes = 0
         """The size of the records that this process has appended."""
 
