@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol, runtime_checkable
 
-from swarm.executors.base import Running
+from swarm.executors.base import Running, TemporaryError
 from swarm.model.objects import TaskAddress
+from swarm.ports.system.shutdown import is_machine_stopping
 
 
 @runtime_checkable
@@ -24,3 +25,9 @@ class SupportsRestart(Protocol):
         task was not started through no fault of its own. Succeeds if an earlier call has started the task.
         """
         ...
+
+
+async def check_machine_stays_up() -> None:
+    """Raise `TemporaryError` during a shutdown. A daemon outside its unit may get its signal after its tasks got theirs."""
+    if await is_machine_stopping():
+        raise TemporaryError("the machine is shutting down")

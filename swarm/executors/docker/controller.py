@@ -15,7 +15,7 @@ Engine messages may quote the credentials of a share, so every public coroutine 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -37,6 +37,7 @@ from swarm.executors.base import (
 from swarm.executors.docker.api_socket import build_symlink_archive, substitute_api_socket
 from swarm.executors.docker.archives import open_archive, resolve_visible_path, stat_container_path
 from swarm.executors.docker.cluster_networks.config import find_reachable_address, list_container_addresses
+from swarm.executors.docker.cluster_networks.former_addresses import request_former_addresses
 from swarm.executors.docker.config import (
     get_stack_network_name,
     get_stop_grace_s,
@@ -74,8 +75,9 @@ from swarm.executors.docker.sidecars import make_sidecar_target
 from swarm.executors.docker.written_directories import DirectoryReader
 from swarm.executors.exec import ExecProcess, ExecSpec, FileCopySpec, FileStat
 from swarm.executors.race import race
+from swarm.executors.restart import check_machine_stays_up
 from swarm.model.backups.verification import VolumeSurvey
-from swarm.model.objects import PortStatus
+from swarm.model.objects import PortStatus, TaskAddress
 from swarm.model.one_off import EXEC_FAILURE_EXIT_CODES
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import NetworkMode
@@ -171,6 +173,37 @@ class DockerController:
                 if created is not None:
                     await self._services.inventory.fingerprint_new_volumes(created, self._workload)
                 await self._start_container(container_to_start)
+        return await self._wait_until_started()
+
+    @_redact_errors
+    async def is_running(self) -> bool:
+        """Return whether the container is running now. See `SupportsRestart`."""
+        container_info = (await self._observe_container_cached()).found
+        return container_info is not None and is_running(container_info)
+
+    @_redact_errors
+    async def restart(self, addresses: Sequence[TaskAddress]) -> Running:
+        """Start the exited container again at its former addresses. See `SupportsRestart`."""
+        container_info = await self._inspect()
+        if container_info is None:  # its data may be gone too, which only the leader can judge
+            raise TemporaryError(str(self._make_container_removed_error()))
+        if not is_running(container_info):
+            await check_machine_stays_up()
+            container_id = container_info["Id"]
+            await self._services.networks.prepare_for_container(self._workload.networks, self._spec.dns_options)
+            await self._services.stack_bridges.ensure(get_stack_network_name(self._workload))
+            # The engine refuses if an address or a port is taken, or a sidecar's target is not running yet.
+            with treat_refusals_as_temporary():
+                await request_former_addresses(self._engine, container_info, self._workload.networks, addresses)
+                if self._services.rehearsal is not None:
+                    await self._services.rehearsal.enclose(self._workload, container_id)
+                async with self._services.writer_gate.admit(self._workload, self._spec, container_id):
+                    self._last_observation = None
+                    self._services.history.record(self._workload, container_id)
+                    await self._engine.call(lambda api: api.start(container_id))
+        return await self._wait_until_started()
+
+    async def _wait_until_started(self) -> Running:
         seen = await self._observe_container()
         if seen.found is not None and has_health_check(seen.found):
             await self._wait_until_healthy()

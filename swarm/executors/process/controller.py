@@ -39,6 +39,8 @@ from swarm.executors.process.process_exec import HostExecProcess, ProcessExecRun
 from swarm.executors.process.process_tag import compute_process_tag
 from swarm.executors.process.record import HALTED_EXIT, TaskRecord
 from swarm.executors.process.shim import RECORD_FD, ShimParameters, is_before_exec
+from swarm.executors.restart import check_machine_stays_up
+from swarm.model.objects import TaskAddress
 from swarm.model.specs import STOP_GRACE_S, ProcessSpec
 from swarm.ports import probes
 from swarm.ports.probes import Probe, ProbeResult
@@ -118,6 +120,18 @@ class ProcessController:
                 raise TaskExited(f"the process exited with code {exit.code} before it was healthy", exit)
         pid = record.child.pid if record.child is not None else 0
         return Running(pid=pid, handle=self._disk_state.layout.directory, note=note)
+
+    async def is_running(self) -> bool:
+        """Return whether the task is running now. See `SupportsRestart`."""
+        await self._disk_state.adopt()
+        return self._disk_state.find_live_shell() is not None
+
+    async def restart(self, addresses: Sequence[TaskAddress]) -> Running:
+        """Start the task again in its directory, appending to its output. See `SupportsRestart`."""
+        if not await self.is_running():
+            await check_machine_stays_up()
+            await self._disk_state.forget_run()
+        return await self.start()
 
     async def wait(self) -> Exit:
         """Wait for the task to exit, kill any processes that it left behind, and return its exit status.

@@ -166,6 +166,26 @@ class TaskDiskState:
     async def remove(self) -> None:
         """Kill the task, and delete its cgroup and its directory."""
         await self.kill()
+        await self._remove_cgroups()
+        self.witness.stop_watching(self.layout)
+        try:
+            await threads.run_sync(disk.remove_tree, self.layout.directory)
+        except OSError as error:
+            raise TemporaryError(f"cannot delete {error.filename}: {error.strerror}") from None
+
+    async def forget_run(self) -> None:
+        """Delete the record and the cgroup of a task that has exited, so that it can start again. Its files are kept."""
+        if self.read_record().was_halted:
+            raise TemporaryError("the node is shutting down")
+        await self.kill()
+        await self._remove_cgroups()  # a cgroup remembers that it ran out of memory
+        try:
+            if disk.is_file(self.layout.record):
+                disk.remove_tree(self.layout.record)
+        except OSError as error:
+            raise TemporaryError(f"cannot delete {error.filename}: {error.strerror}") from None
+
+    async def _remove_cgroups(self) -> None:
         group = cgroups.find_task_cgroups(self.homes, self.layout.task_id)
         for _ in range(REMOVE_ATTEMPTS_MAX):
             if cgroups.remove_task_cgroups(group):
@@ -173,11 +193,6 @@ class TaskDiskState:
             await trio.sleep(REMOVE_RETRY_DELAY_S)
         else:
             raise TemporaryError(f"cannot remove the cgroup of task {self.layout.task_id}: the cgroup is not empty")
-        self.witness.stop_watching(self.layout)
-        try:
-            await threads.run_sync(disk.remove_tree, self.layout.directory)
-        except OSError as error:
-            raise TemporaryError(f"cannot delete {error.filename}: {error.strerror}") from None
 
     def _repair_record(self, shell: ProcessStat, child: ProcessStat | None) -> None:
         """Restore the missing lines of a corrupt task record, so that the running supervising shell can be tracked again."""

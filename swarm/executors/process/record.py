@@ -54,7 +54,7 @@ class TaskRecord:
 
     @property
     def was_started(self) -> bool:
-        """True if a supervising shell was ever started for the task. A task's shell is started at most once."""
+        """True if a supervising shell was ever started for the task. A restart in place begins a new record."""
         return self.shell is not None or self.exit_code is not None
 
     @property
