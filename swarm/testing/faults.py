@@ -291,6 +291,7 @@ FAULTS: Mapping[str, WorldAction] = {
     "clock-jump": skew_clock,
     "kill-tasks": kill_tasks,
     "runtime-off": interrupt_runtime,
+    "runtime-stall": stall_runtime,
 }
 
 
