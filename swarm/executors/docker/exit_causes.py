@@ -9,6 +9,7 @@ The engine's events do (moby: daemon/kill.go, daemon/monitor.go, and `restore` i
 - Each exit that the engine sees is logged as `die`. A container that it finds gone when it starts gets no such event,
   and the exit code 255.
 
+A bare SIGKILL is the exception: `docker kill` is how operators rehearse a crash, so it is a failure that names its cause.
 Without such evidence, the exit code is believed, because running a finished migration again can do harm too.
 """
 
@@ -30,16 +31,14 @@ from swarm.ports.system.processes import parse_signal
 
 LOST_EXIT_CODE = 255
 """The exit code that the engine gives a container whose process it cannot find."""
-SIGNAL_EXIT_CODE_BASE = 128
-STOP_SIGNALS = frozenset({signal.SIGINT, signal.SIGKILL, signal.SIGTERM})
+STOP_SIGNALS = frozenset({signal.SIGINT, signal.SIGTERM})
 """The signals that ask any program to stop. Others, such as SIGHUP for a reload, leave it to finish its work."""
 RELOAD_SIGNALS = frozenset({signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2})
 """The signals that do not count as a stop if the container is gone, so that its stop signal is unknown."""
-STOPPED_DETAIL = (
-    "stopped from outside, by `docker stop`, `docker kill` or a restart of the Docker Engine or the machine"
-)
+STOPPED_DETAIL = "stopped from outside, by `docker stop` or a restart of the Docker Engine or the machine"
 LOST_DETAIL = "the machine lost power or crashed, or its container runtime did"
 REMOVED_DETAIL = "the container was removed outside of swarm"
+ENGINE_KILL_DETAIL = "killed from outside, by `docker kill`"
 KILLED_DETAIL = "killed (SIGKILL) by a process on the machine"
 LEASE_HINT = ", probably because its lease expired while the daemon was not running (--at-most-one)"
 
@@ -81,7 +80,7 @@ def explain_exit(exit: Exit, found: Mapping[str, Any], events: Sequence[Containe
     """Return the exit status of an inspected container with its cause. `events` are those of its last run."""
     if exit.is_out_of_memory:
         return exit
-    stop_signals: set[int] = {*STOP_SIGNALS, (exit.code or 0) - SIGNAL_EXIT_CODE_BASE}
+    stop_signals: set[int] = set(STOP_SIGNALS)
     with suppress(ValueError):
         stop_signals.add(parse_signal(get_stop_signal(found)))
     if any(event.action == "kill" and (event.number is None or event.number in stop_signals) for event in events):
@@ -89,13 +88,15 @@ def explain_exit(exit: Exit, found: Mapping[str, Any], events: Sequence[Containe
     if exit.code == LOST_EXIT_CODE and not has_exit_event(events):
         return Exit(None, LOST_DETAIL, is_interrupted=True)
     if exit.code == SIGKILL_EXIT_CODE and not exit.detail:
+        if any(event.action == "kill" and event.number == signal.SIGKILL for event in events):
+            return evolve(exit, detail=ENGINE_KILL_DETAIL)
         return evolve(exit, detail=KILLED_DETAIL + (LEASE_HINT if has_lease else ""))
     return exit
 
 
 def explain_removal(events: Sequence[ContainerEvent]) -> Exit:
     """Return the exit status of a container that no longer exists, from all of its events."""
-    if any(event.action == "kill" and event.number not in RELOAD_SIGNALS for event in events):
+    if any(event.action == "kill" and event.number not in {*RELOAD_SIGNALS, signal.SIGKILL} for event in events):
         return Exit(None, REMOVED_DETAIL, is_interrupted=True)
     exits = [event for event in events if event.action == "die"]
     # A job may have finished before `docker container prune` removed it.

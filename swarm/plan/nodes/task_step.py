@@ -174,7 +174,7 @@ def excuse_failure(status: TaskStatus) -> TaskStatus:
     if status.state is not TaskState.FAILED:
         return status
     error = f"{NODE_SHUTDOWN_DETAIL}: {status.error}"
-    return evolve(status, state=TaskState.SHUTDOWN, message="interrupted", error=error)
+    return evolve(status, state=TaskState.SHUTDOWN, message="interrupted", error=error, start_report=None)
 
 
 def mark_failed(status: TaskStatus, error: str, now: Instant, code: int | None = None) -> TaskStatus:

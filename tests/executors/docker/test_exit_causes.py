@@ -29,7 +29,7 @@ def explain(code, *events, has_lease=False):
     return explain_exit(Exit(code), FOUND, select_last_run(events, FOUND), has_lease=has_lease)
 
 
-@given(st.integers(0, 255), st.sampled_from([2, 3, 9, 15, None]), st.booleans())
+@given(st.integers(0, 255), st.sampled_from([2, 3, 15, None]), st.booleans())
 def test_any_exit_after_a_stop_signal_is_an_interruption(code, number, was_seen):
     assert explain(code, kill(number), *[die(code)] * was_seen).is_interrupted
 
@@ -37,12 +37,18 @@ def test_any_exit_after_a_stop_signal_is_an_interruption(code, number, was_seen)
 @given(st.integers(0, 255), st.lists(st.sampled_from([kill(1), kill(10), kill(15, at_s=99.0)])))
 def test_reloads_and_stops_of_earlier_runs_leave_the_result_alone(code, events):
     exit = explain(code, *events, die(code))
-    assert exit.code == code and exit.is_interrupted == (kill(code - 128) in events)
+    assert exit.code == code and not exit.is_interrupted
 
 
 def test_only_255_is_doubted_without_events():
     assert [code for code in range(256) if explain(code).is_interrupted] == [255]
     assert explain(255).code is None
+
+
+def test_docker_kill_is_a_crash_unless_it_ends_a_grace_period():
+    exit = explain(137, kill(9), die(137))
+    assert not exit.is_interrupted and "docker kill" in exit.detail
+    assert explain(137, kill(3), kill(9), die(137)).is_interrupted
 
 
 def test_a_kill_that_bypassed_the_engine_is_a_failure_with_its_cause():

@@ -91,15 +91,17 @@ async def test_engine_interrupts_only_the_job_that_was_still_running(host, numbe
     assert [exit.code for exit in exits[1:]] == [0, 255]
 
 
-async def test_docker_commands_interrupt_a_job_and_leave_no_recorder_behind(host):
+async def test_docker_commands_complete_no_job_and_leave_no_recorder_behind(host):
     stopped, killed, removed = workloads = [await host.start() for _ in range(3)]
     assert host.count_recorders() == 1
     host.machine.docker("stop", stopped.name)
     host.machine.docker("kill", killed.name)
     host.machine.docker("rm", "--force", removed.name)
     await wait_until(lambda: list(host.files.rglob("*.closed")))
+    exits = [await host.wait(workload) for workload in workloads]
+    assert [(exit.code, exit.is_interrupted) for exit in exits] == [(0, True), (137, False), (None, False)]
+    assert "docker kill" in exits[1].detail
     for workload in workloads:
-        assert (await host.wait(workload)).is_interrupted
         await host.remove(workload)
     await wait_until(lambda: not host.count_recorders())
     assert not list(host.files.rglob("events/*"))
