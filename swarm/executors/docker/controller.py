@@ -173,6 +173,7 @@ class DockerController:
                 if created is not None:
                     await self._services.inventory.fingerprint_new_volumes(created, self._workload)
                 await self._start_container(container_to_start)
+            await self._services.networks.align_mtus(self._workload.networks)
         return await self._wait_until_started()
 
     @_redact_errors

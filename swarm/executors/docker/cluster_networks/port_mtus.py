@@ -25,7 +25,8 @@ def choose_mtu(network: NodeNetwork, devices: Mapping[str, NetworkDevice]) -> in
     """Return the MTU on which the nodes agree, or else that of the network's tunnel, or else 0."""
     if network.shared_mtu:
         return limit_mtu(network, network.shared_mtu)
-    return next((devices[name].mtu for name in get_tunnel_names(network.number) if name in devices), 0)
+    tunnels = [devices[name] for name in get_tunnel_names(network.number) if name in devices]
+    return min(tunnels[0].mtu, network.mtu or tunnels[0].mtu) if tunnels else 0
 
 
 class PortMtus:
