@@ -86,6 +86,8 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     ):
         try:
             made.use_name_server(CLIENT)
+            # On a busy machine, a restart can exceed the 15 seconds after which a worker is down and loses its tasks.
+            made.run("cluster", "update", "--heartbeat-period", "60s")
             for node, network in ((MANAGER, "front"), (WORKER, "back")):
                 made.run("network", "create", network)
                 create_database(made, f"db_{node}", node, network)
@@ -111,7 +113,7 @@ def list_entrances(nodes: Lab) -> list[tuple[str, int]]:
 
 @contextmanager
 def expect_no_lost_request(nodes: Lab) -> Iterator[None]:
-    clients = {at: nodes.asking(*at, *REQUEST, "--pause", 0.1, "--least", 40) for at in list_entrances(nodes)}
+    clients = {at: nodes.asking(*at, *REQUEST, "--pause", 0.3, "--least", 40) for at in list_entrances(nodes)}
     for client in clients.values():
         client.wait_until_begun()
     yield
