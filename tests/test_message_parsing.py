@@ -42,6 +42,7 @@ FOREIGN_TEXTS: dict[str, str] = {
     "ports/backups/restic_errors.py": "restic",
     "ports/backups/system_restic.py": "restic",
     "ports/ingress/runtime_api.py": "HAProxy",
+    "ports/published_ports/other_firewalls.py": "iptables",
     "ports/threads.py": "Python",
     "testing/checks/updates.py": "Docker",
     "testing/files_suite.py": "the executor under test",

@@ -143,11 +143,11 @@ async def test_table_is_loaded_without_the_timeout_policy_if_the_kernel_rejects_
 ) -> None:
     loaded = []
 
-    async def run_tool(*command: str, stdin: str) -> None:
-        if "ct timeout" in stdin:
+    async def install(self: object, overlay: object, table_commands: str, *nodes: object) -> None:
+        if "ct timeout" in table_commands:
             raise LinkError("Error: Could not process rule: No such file or directory")
-        loaded.append(stdin)
+        loaded.append(table_commands)
 
-    monkeypatch.setattr(system_plane, "run_tool", run_tool)
-    await system_plane._load_table({})
+    monkeypatch.setattr(system_plane.OverlayFilters, "install", install)
+    await system_plane.SystemDataPlane()._load_table(system_plane.MeshTopology(1, {}), {})
     assert loaded == [build_mesh_rules(shortens_time_wait=False)]

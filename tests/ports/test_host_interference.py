@@ -134,3 +134,28 @@ await restore_settings()
     names = ("ip_forward", "conf.all.route_localnet", "conf.swarm-7.rp_filter")
     assert space.run("sysctl", "-n", *(f"net.ipv4.{name}" for name in names)).split() == ["1", "0", "1"]
     assert "drop" in space.run("nft", "list", "table", "ip", "swarm-machine")
+
+
+def test_ipv6_filter_and_ipv6_marks_share_a_table(space: Space) -> None:
+    run_scenario(
+        space,
+        """
+from swarm.ports.published_ports import mesh_firewalls
+mesh_firewalls.has_ipv6 = lambda: True
+six, port = MeshTopology(1, {1: "fd00::1", 2: "fd00::2"}), {(NftMap.PORTS, "tcp . 80"): "goto pick-1"}
+
+def list_chains():
+    return {name for name in ("arrived", "overlay") if f"chain {name} " in run("nft list ruleset ip6")}
+
+for _ in range(2):
+    await plane.set_up(six, port)
+    assert list_chains() == {"arrived", "overlay"} and await is_intact(plane)
+    await plane.update_elements(port, {})
+    assert list_chains() == {"overlay"} and await is_intact(plane)
+    run("nft delete table ip6 swarm-mesh")
+    assert not await is_intact(plane)
+await plane.set_up(six, {})
+await plane.tear_down()
+assert "swarm" not in run("nft list tables")
+""",
+    )

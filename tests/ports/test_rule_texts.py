@@ -15,10 +15,21 @@ from attrs import evolve
 
 import swarm
 from swarm.executors.docker.cluster_networks.config import build_guard_rules, get_tunnel_names
+from swarm.model.addresses.published_ports import MESH_VXLAN_ID
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import NodeNumber, ServiceId
 from swarm.model.states import PortProtocol
 from swarm.plan.networks.engine_rules import STAND_IN_TABLE, TaskBridge, build_stand_in_rules
+from swarm.plan.networks.overlay_filter import (
+    NODES_SET,
+    NONCE_BYTES,
+    PROVEN_SET,
+    Overlay,
+    build_answer_rule,
+    build_filter_rules,
+    build_node_set,
+    build_set_changes,
+)
 from swarm.plan.published_ports.addresses import build_vip_elements, build_vip_rules, build_vip_teardown
 from swarm.plan.published_ports.elements import (
     PREBUILT_CHAIN_TASKS_MAX,
@@ -46,6 +57,7 @@ TREES = sorted(tree.parents[2] for tree in LAB.glob("trees/*/usr/sbin/nft"))
 COVERED = {
     "executors/docker/cluster_networks/config.py",
     "plan/networks/engine_rules.py",
+    "plan/networks/overlay_filter.py",
     "plan/published_ports/addresses.py",
     "plan/published_ports/marks.py",
     "plan/published_ports/rules.py",
@@ -75,6 +87,15 @@ def make_port_content(*nodes: int) -> NftMapContent:
     return found
 
 
+def generate_filter_rulesets(overlay: Overlay, table: str) -> Iterator[str]:
+    first, second = ("fd00::1", "fd00::2") if overlay.is_ipv6 else ("198.18.0.1", "198.18.0.2")
+    rules = build_node_set(overlay, [first]) + build_filter_rules(overlay, [second])
+    yield table + rules + build_answer_rule(overlay, bytes(NONCE_BYTES))
+    yield build_set_changes(overlay, NODES_SET, [second], [first])
+    yield build_answer_rule(overlay, b"\xff" * NONCE_BYTES)
+    yield build_set_changes(overlay, PROVEN_SET, (), [first, second]) + build_answer_rule(overlay, b"")
+
+
 def generate_rulesets() -> Iterator[str]:
     """Yield every kind of ruleset, in an order in which they can be loaded."""
     yield build_mesh_rules()
@@ -85,6 +106,12 @@ def generate_rulesets() -> Iterator[str]:
     ):
         yield build_nft_transaction(before, after)
     yield build_mesh_rules() + build_nft_transaction({}, make_port_content(*range(1, PREBUILT_CHAIN_TASKS_MAX + 9)))
+    for is_ipv6 in (False, True):
+        yield from generate_filter_rulesets(Overlay(MESH_VXLAN_ID, 4789, is_ipv6, "10.127.1.1"), build_mesh_rules())
+        guard = build_inet_table(BRIDGE, build_guard_rules(PLACE, (), is_ipv6=is_ipv6))
+        yield from generate_filter_rulesets(Overlay(7, 4789, is_ipv6, PLACE.gateway), guard)
+    for ports in ({"tcp . 80"}, {"udp . 53"}, ()):
+        yield build_ipv6_mark_rules(ports, keeps_table=True)
     yield build_mesh_teardown()
     yield build_ipv6_mark_rules({"tcp . 80", "tcp . 65535", "udp . 53"})
     yield build_ipv6_mark_rules(())

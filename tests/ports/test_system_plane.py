@@ -54,6 +54,8 @@ REMOVALS = [
     "nft flush table ip swarm-machine",
     "nft delete table ip swarm-mesh",
     "nft flush set ip swarm-mesh circles",
+    "nft flush set ip swarm-mesh nodes",
+    "nft flush chain ip swarm-mesh overlay",
     *(f"nft flush map ip swarm-mesh {name}" for name in ("ports", "targets", "gateways")),
     *(f"nft flush chain ip swarm-mesh {name}" for name in ("arrived", "lead", "pick-7")),
 ]

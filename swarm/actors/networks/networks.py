@@ -261,11 +261,13 @@ class NetworksActor(Actor):
         await self._underlay.wait_until_settled()
         hosts = {peer.id: await self._resolve_host(peer.address) for peer in sorted(peers, key=lambda peer: peer.id)}
         state = self._table.get(network.name)
+        gateways = [(hosts[peer.id], network.get_gateway(peer.number)) for peer in peers if peer.number]
         me = NetworkPeer(self._node_id, "") if state is None else state.get_peer(self._node_id)
         resolved = evolve(
             network,
             host=await self._resolve_host(me.address) if me.address else "",
             shared_mtu=compute_shared_mtu(peer.mtu for peer in (me, *peers)),
+            peer_gateways=tuple(sorted(gateways)),
         )
         await self._networking.connect(*self._underlay.plan_connection(resolved, hosts))
 

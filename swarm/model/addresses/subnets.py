@@ -114,6 +114,14 @@ class NodeNetwork:
     """The MTU that all nodes on the network use, or 0 if one of them has not reported its own (see `mtu.py`)."""
     stack: str = field(default="", eq=False, metadata=ungated("it only selects the advice in errors"))
     """The name of the stack that created the network, if any."""
+    peer_gateways: tuple[tuple[str, str], ...] = field(
+        default=(), eq=False, metadata=ungated("the node sets it itself")
+    )
+    """The IP address of each other node on the network, paired with that node's gateway."""
+
+    def get_gateway(self, node: NodeNumber) -> str:
+        """Return the gateway of any node on this network."""
+        return str(IPv4Network(self.subnet).network_address + node * IPv4Network(self.range).num_addresses + 1)
 
     @property
     def virtual_range(self) -> str:

@@ -65,6 +65,7 @@ class Check(StrEnum):
     TRANSFER_PORT = "transfer-port"
     TUNNEL = "tunnel"
     PACKETS = "packets"
+    OVERLAY_FILTER = "overlay-filter"
     PACKET_SIZE = "packet-size"
     NAME = "name"
     IMAGE = "image"

@@ -111,6 +111,7 @@ def check_connectivity(
     udp = f"-p udp -m multiport --dports {ports}"
     text = f"container and published-port traffic is blocked {{}}: a firewall blocks UDP ports {ports}"
     yield from build_findings(Check.PACKETS, lambda facts: facts.silent, text, build_open_ports_command)
+    yield from _check_overlay_filters(ends, probe_results)
     text = f"packets {{}} are not encrypted: a firewall blocks UDP ports {_TUNNEL_PORTS}"
     yield from build_findings(Check.TUNNEL, _list_unencrypted_peers, text, build_open_ports_command)
     text = "packets {} are not encrypted: a firewall drops traffic that arrives through the tunnel"
@@ -136,6 +137,25 @@ def check_connectivity(
             lambda *_: shorter,
             on_manager=not has_mesh,
         )
+
+
+def _check_overlay_filters(
+    ends: Mapping[NodeId, ExaminedNode], probe_results: Mapping[NodeId, ConnectivityFacts]
+) -> Iterator[Finding]:
+    """Yield a finding for each node whose own filter may be the reason why it does not reach another node.
+
+    Dropped packets alone are no problem, since dropping a stranger's packets is the filter's purpose.
+    """
+    for id, facts in probe_results.items():
+        end, peers = ends.get(id), tuple(sorted(ends[peer].name for peer in facts.silent if peer in ends))
+        if end and peers and isinstance(end.answer, TimedNodeFacts) and end.answer.facts.machine.dropped_sources:
+            text = (
+                f"this node gets no reply from {format_list(peers)}, and drops container and published-port traffic "
+                f"from {format_list(end.answer.facts.machine.dropped_sources)}, where it knows no node. If that is a "
+                "node's address, the node does not answer probes at the address that the cluster has for it"
+            )
+            remedy = f"swarm node inspect {quote_for_shell(peers[0])}"
+            yield Finding(Check.OVERLAY_FILTER, truncate_node_text(text), remedy, end.name, peers=peers)
 
 
 def _describe_overload(nodes: Sequence[ExaminedNode]) -> str:

@@ -161,6 +161,10 @@ class MachineFacts:
     """The distinct (network number, MTU) pairs of the ports of the networks' bridges."""
     has_lost_engine_rules: bool = False
     """True if the node stands in for the Docker Engine's firewall rules, which another program has deleted."""
+    open_overlay_ports: tuple[int, ...] = ()
+    """The UDP ports of the VXLAN devices that accept packets from any machine, because their filter is missing."""
+    dropped_sources: tuple[str, ...] = ()
+    """Some of the addresses whose VXLAN packets the node has dropped recently, and would still drop."""
 
     @property
     def disk(self) -> DiskSpace:

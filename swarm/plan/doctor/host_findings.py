@@ -118,10 +118,17 @@ def check_host(facts: MachineFacts, node: str, *, is_manager: bool, uses_network
         if REPORTABLE_SETTING_PATTERN.fullmatch(setting.name) and setting.wanted.isdecimal():
             text = f"{setting.name} is {setting.value}, so packets between containers are dropped"
             yield make_finding(Check.KERNEL_SETTING, text, f"sysctl -w {setting.name}={setting.wanted}")
+    if facts.open_overlay_ports:
+        text = (
+            f"any machine that can send to UDP port {', '.join(map(str, facts.open_overlay_ports))} can reach this "
+            "node's containers, because the node could not install its nftables filter; the daemon's log has the reason"
+        )
+        remedy = "apt-get install nftables" if "nft" in facts.missing else f"nft --version; {RESTART_COMMAND}"
+        yield make_finding(Check.OVERLAY_FILTER, text, remedy)
     if facts.has_lost_engine_rules:
         text = (
-            "the Docker Engine has lost its firewall rules, as after a restart of the nftables service. Running tasks "
-            "are not affected, but the engine may fail to create networks or open mode=host ports, and containers on "
+            "the Docker Engine has lost its firewall rules, as after a restart of the nftables service. The node keeps "
+            "its tasks connected, but the engine may fail to create networks or open mode=host ports, and containers on "
             "networks outside the cluster cannot connect outward. Restarting the engine also restarts its containers"
         )
         yield make_finding(Check.RUNTIME, text, "systemctl restart docker")

@@ -24,13 +24,18 @@ _FORWARD_CHAIN_PATTERN = re.compile(
 _OWN_RULE_PATTERN = re.compile(rf'comment "{_RULE_COMMENT}" # handle (\d+)')
 
 
-def build_ipv6_mark_rules(ports: Collection[str]) -> str:
+def build_ipv6_mark_rules(ports: Collection[str], *, keeps_table: bool = False) -> str:
     """Return the nft commands that mark IPv6 packets sent to these local ports, and to no other ports. Each port is in
-    nft syntax, such as `tcp . 80`.
+    nft syntax, such as `tcp . 80`. With `keeps_table`, the table's other chains remain.
     """
-    lines = [f"add table ip6 {MESH_TABLE_NAME}", f"delete table ip6 {MESH_TABLE_NAME}"]
+    chain = f"ip6 {MESH_TABLE_NAME} arrived"
+    lines = [f"add table ip6 {MESH_TABLE_NAME}"]
+    lines += (
+        [f"{verb} chain {chain}" for verb in ("add", "flush", "delete")]
+        if keeps_table
+        else [f"delete table ip6 {MESH_TABLE_NAME}"]
+    )
     if ports:
-        chain = f"ip6 {MESH_TABLE_NAME} arrived"
         lines += [
             f"add table ip6 {MESH_TABLE_NAME}",
             f"add chain {chain} {{ type filter hook prerouting priority {MARK_PRIORITY}; }}",

@@ -24,7 +24,7 @@ from swarm.model.node_offers import NOT_ROOT_REASON
 from swarm.ports import threads
 from swarm.ports.network import netlink
 from swarm.ports.network.devices import NetworkDevice, read_devices, read_neighbors, write_mtu
-from swarm.ports.network.rule_tables import RuleTable, TableSize, read_table_size
+from swarm.ports.network.rule_tables import RuleTable, TableSize, read_set_addresses, read_table_size
 from swarm.ports.network.sockets import OpenSocket, get_listener_pid, open_datagram_socket
 from swarm.ports.network.tools import LinkError, describe_missing_tools, query_tool, run_tool, translate_parse_errors
 from swarm.ports.storage.disk import is_file, read_bytes, write_bytes
@@ -248,6 +248,22 @@ class NetworkDevices:
         return await self._query_kernel(
             lambda link: [read_table_size(link, table) for table in tables], netlink.NETLINK_NETFILTER
         )
+
+    async def list_set_addresses(self, family: str, table: str, name: str) -> frozenset[str] | None:
+        """Return the elements of an nftables set of IP addresses, or None if there is no such set."""
+        return await self._query_kernel(
+            lambda link: read_set_addresses(link, family, table, name), netlink.NETLINK_NETFILTER
+        )
+
+    async def send_datagrams(self, datagrams: Iterable[tuple[bytes, str]], port: int, *, is_ipv6: bool) -> None:
+        """Send each payload to a UDP port at its IP address. A datagram that cannot be sent counts as lost."""
+        family = socket.AF_INET6 if is_ipv6 else socket.AF_INET
+        with suppress(OSError), self._open_socket(family, 0) as sender:
+            sender.setblocking(False)
+            for payload, host in datagrams:
+                with suppress(OSError):
+                    sender.sendto(payload, (host, port))
+                await trio.lowlevel.checkpoint()
 
     async def list_local_ranges(self) -> frozenset[tuple[str, str]]:
         """Return the IPv4 ranges that this host treats as local, each with its device."""

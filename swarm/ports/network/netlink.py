@@ -74,12 +74,15 @@ def pack_u32(attribute_type: int, value: int) -> bytes:
 
 def parse_attributes(data: bytes) -> dict[int, bytes]:
     """Parse the attributes of a message body or nested attribute into a mapping by type."""
-    attributes = {}
+    return dict(iter_attributes(data))
+
+
+def iter_attributes(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the type and contents of each attribute. The items of a list all have the same type."""
     while len(data) >= _ATTRIBUTE_HEADER.size:
         size, kind = _ATTRIBUTE_HEADER.unpack_from(data)
-        attributes[kind & _TYPE] = data[_ATTRIBUTE_HEADER.size : size]
+        yield kind & _TYPE, data[_ATTRIBUTE_HEADER.size : size]
         data = data[max(_ATTRIBUTE_HEADER.size, size + 3 & ~3) :]
-    return attributes
 
 
 def count_attributes(data: bytes) -> int:

@@ -5,6 +5,7 @@ removed rules or elements.
 from __future__ import annotations
 
 import socket
+from ipaddress import ip_address
 
 from swarm.classes import frozen
 from swarm.ports.network import netlink
@@ -12,6 +13,7 @@ from swarm.ports.network.netlink import TABLES, NetlinkMessage, pack_string, par
 
 _GET_RULES, _GET_ELEMENTS = TABLES << 8 | 7, TABLES << 8 | 13
 _TABLE, _SET, _ELEMENTS = 1, 2, 3
+_KEY, _VALUE = 1, 1
 _FAMILY_NUMBERS = {"inet": 1, "ip": socket.AF_INET, "bridge": socket.AF_BRIDGE, "ip6": socket.AF_INET6}
 
 
@@ -48,6 +50,18 @@ def read_table_size(netlink_socket: socket.socket, table: RuleTable) -> TableSiz
     return TableSize(
         rules, sum(_count_elements(netlink_socket, family, table.name, name) for name in table.maps) if rules else 0
     )
+
+
+def read_set_addresses(netlink_socket: socket.socket, family: str, table: str, name: str) -> frozenset[str] | None:
+    """Return the elements of a set of IP addresses, or None if there is no such set."""
+    request = NetlinkMessage(_GET_ELEMENTS, pack_string(_TABLE, table) + pack_string(_SET, name))
+    try:
+        answer = list(netlink.send_request(netlink_socket, _FAMILY_NUMBERS[family], request, netlink.DUMP))
+    except FileNotFoundError:
+        return None
+    lists = [parse_attributes(message.body).get(_ELEMENTS, b"") for message in answer]
+    elements = [parse_attributes(element) for data in lists for _, element in netlink.iter_attributes(data)]
+    return frozenset(str(ip_address(parse_attributes(element[_KEY])[_VALUE])) for element in elements)
 
 
 def _count_elements(netlink_socket: socket.socket, family: int, table: str, name: str) -> int:

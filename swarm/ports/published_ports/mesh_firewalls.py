@@ -58,6 +58,11 @@ class MeshFirewalls:
         self._iptables = OtherFirewalls()
         self._ipv6_marked_ports: AbstractSet[str] | None = None
         """The ports whose IPv6 packets are marked, or None if that is unknown."""
+        self._keeps_ipv6_table = False
+
+    def forget_ipv6_marks(self, *, keeps_table: bool) -> None:
+        """Make the next call write the IPv6 marks anew. `keeps_table` is True if their table has other rules too."""
+        self._ipv6_marked_ports, self._keeps_ipv6_table = None, keeps_table
 
     async def admit(self, ports: AbstractSet[str]) -> None:
         """Let clients reach these ports. Each port is written in nftables syntax, such as `tcp . 80`. The call is cheap
@@ -69,17 +74,18 @@ class MeshFirewalls:
 
     async def remove_rules(self) -> None:
         """Remove all firewall rules that the routing mesh has added, including rules added by an earlier daemon process."""
+        self.forget_ipv6_marks(keeps_table=False)
         await self._mark_ipv6_ports(frozenset())
         await self._update_docker_table(is_wanted=False)
         await self._iptables.admit({}, _OWN_RULE_PATTERN)
 
     async def _mark_ipv6_ports(self, ports: AbstractSet[str]) -> None:
         has_table = netlink.has_table(MESH_TABLE_NAME, socket.AF_INET6)
-        if ports != self._ipv6_marked_ports or bool(ports) != has_table:
+        if ports != self._ipv6_marked_ports or (bool(ports) or self._keeps_ipv6_table) != has_table:
             # Treat the state as unknown until `nft` has succeeded.
             self._ipv6_marked_ports = None
             if ports or has_table:
-                await run_tool("nft", "-f", "-", stdin=build_ipv6_mark_rules(ports))
+                await run_tool("nft", "-f", "-", stdin=build_ipv6_mark_rules(ports, keeps_table=self._keeps_ipv6_table))
             self._ipv6_marked_ports = ports
 
     async def _update_docker_table(self, *, is_wanted: bool) -> None:

@@ -26,6 +26,7 @@ from swarm.model.addresses.published_ports import (
 )
 from swarm.model.ids import NodeNumber
 from swarm.model.kernel_settings import RP_FILTER_LOOSE, format_device_setting
+from swarm.plan.networks.overlay_filter import Overlay, ProbeTarget
 from swarm.ports.network.links import NetworkDevices
 from swarm.ports.network.tools import LinkError, query_tool, run_tool, write_sysctl
 from swarm.ports.published_ports.data_plane import MeshTopology
@@ -160,6 +161,20 @@ async def remove_device() -> None:
     """Remove the routing rules and the device, which also removes its addresses and routes."""
     lines = _plan_rule_changes(await _list_rules(), ())
     await _run_ip_batch([*lines, *([f"link delete {MESH_DEVICE_NAME}"] if has_mesh_device() else [])])
+
+
+def describe_overlay(topology: MeshTopology) -> Overlay:
+    """Return the mesh device as its filter sees it."""
+    return Overlay(MESH_VXLAN_ID, topology.port, _uses_ipv6(topology), get_mesh_address(topology.me, topology.me))
+
+
+def list_probe_targets(topology: MeshTopology) -> list[ProbeTarget]:
+    """Return the nodes that send packets to the mesh device."""
+    macs = _compute_macs(topology)
+    return [
+        ProbeTarget(host, get_mesh_address(number, topology.me), macs[number])
+        for number, host in _list_remote_nodes(topology).items()
+    ]
 
 
 def _compute_macs(topology: MeshTopology) -> dict[NodeNumber, str]:

@@ -17,17 +17,19 @@ from ipaddress import ip_address
 import trio
 from attrs import evolve
 
-from swarm.model.addresses.published_ports import MESH_SUBNET, MESH_TABLE_NAME
+from swarm.model.addresses.published_ports import MESH_SUBNET, MESH_TABLE_NAME, MESH_VXLAN_ID
 from swarm.model.readiness import Listener
 from swarm.model.states import PortProtocol
 from swarm.plan.published_ports.elements import NftMap, NftMapContent, build_nft_transaction
 from swarm.plan.published_ports.entries import PortKey, PortMapping
+from swarm.plan.published_ports.marks import build_ipv6_mark_rules
 from swarm.plan.published_ports.rules import build_mesh_rules, build_mesh_teardown
 from swarm.plan.published_ports.stale_flows import LOCAL_ADDRESSES, FlowTarget, find_stale_flow_targets
 from swarm.ports import threads
 from swarm.ports.network import netlink
 from swarm.ports.network.links import NetworkDevices
 from swarm.ports.network.machine_net import has_ipv6, host_uses_subnet
+from swarm.ports.network.overlay_filters import OverlayFilters
 from swarm.ports.network.rule_tables import RuleTable, TableSize
 from swarm.ports.network.tools import LinkError, run_tool, translate_parse_errors
 from swarm.ports.published_ports import machine_settings, mesh_links
@@ -94,6 +96,7 @@ class SystemDataPlane:
         self._update_lock = trio.Lock()
         """The lock that serializes changes and integrity checks, so that a check never sees a half-applied change."""
         self._guard = FlowGuard()
+        self._filters = OverlayFilters(NetworkDevices())
         self._reservations = HostPortReservations()
         self._reserved: frozenset[ProtocolPort] = frozenset()
         self._addresses: frozenset[str] = frozenset()
@@ -131,7 +134,7 @@ class SystemDataPlane:
             await mesh_links.set_peers(topology)
             # Read the old destinations before replacing the table, so that flows to removed tasks can be deleted.
             earlier = await _read_current_destinations()
-            await _load_table(content)
+            await self._load_table(topology, content)
             (self._size,) = await NetworkDevices().get_table_sizes([_MESH_RULE_TABLE])
             self._topology = topology
             if stale_targets := find_stale_flow_targets(topology.me, earlier, content, frozenset()):
@@ -142,6 +145,8 @@ class SystemDataPlane:
 
     async def update_topology(self, topology: MeshTopology) -> None:
         async with self._update_lock:
+            # Admit a new node before sending to it.
+            await self._filters.update(MESH_VXLAN_ID, topology.hosts.values(), mesh_links.list_probe_targets(topology))
             await mesh_links.set_peers(topology)
             self._topology = topology
 
@@ -216,9 +221,10 @@ class SystemDataPlane:
             raise LinkError(f"cannot delete conntrack flows: {error.strerror}") from None
 
     async def wait_for_removal(self) -> None:
-        """Wait for the removal of the table, and keep the kernel settings correct in the meantime."""
+        """Wait for the removal of the table, and maintain the kernel settings and the filter in the meantime."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(keep_settings)
+            nursery.start_soon(self._filters.run)
             await _wait_for_table_removal()
             nursery.cancel_scope.cancel()
 
@@ -231,6 +237,8 @@ class SystemDataPlane:
                 self._guard.open()
             self._checks += 1
             if self._topology is not None:
+                if not await self._filters.is_intact(mesh_links.describe_overlay(self._topology)):
+                    return False
                 await self._open_firewalls()
                 if self._checks % CHECKS_PER_FULL_CHECK == 0:
                     await self._delete_flows_to_new_addresses()
@@ -255,8 +263,9 @@ class SystemDataPlane:
             except MeshOwnedByOtherNode:
                 return
             former = await machine_settings.read_originally_disabled_settings()
-            await run_tool("nft", "-f", "-", stdin=build_mesh_teardown())
+            self._filters.forget(MESH_VXLAN_ID)
             await mesh_links.remove_device()
+            await run_tool("nft", "-f", "-", stdin=build_mesh_teardown())
             await machine_settings.restore_settings(former)
             with suppress(LinkError):  # if this fails, adding the rules failed too
                 await self._firewalls.remove_rules()
@@ -264,6 +273,21 @@ class SystemDataPlane:
             await self._relay.close()
             self._topology = None
             self._release_host_lock()
+
+    async def _load_table(self, topology: MeshTopology, content: NftMapContent) -> None:
+        """Create or replace the routing mesh's nftables table and its filter. If that fails, retry without the conntrack
+        timeout policy that shortens TIME_WAIT for the routes' hidden ports, because some kernels reject such policies.
+        """
+        overlay, rest = mesh_links.describe_overlay(topology), build_nft_transaction({}, content)
+        if overlay.is_ipv6:  # the filter shares the table of the IPv6 marks
+            rest += build_ipv6_mark_rules(())
+        self._firewalls.forget_ipv6_marks(keeps_table=overlay.is_ipv6)
+        nodes = topology.hosts.values(), mesh_links.list_probe_targets(topology)
+        try:
+            await self._filters.install(overlay, build_mesh_rules() + rest, *nodes)
+        except LinkError as error:
+            await self._filters.install(overlay, build_mesh_rules(shortens_time_wait=False) + rest, *nodes)
+            log.info("this host rejects conntrack timeout policies, so routes use more conntrack entries: %s", error)
 
     async def _delete_flows_to_new_addresses(self) -> None:
         """Delete UDP flows to addresses that this host has just acquired, so that existing senders reach a task."""
@@ -315,18 +339,6 @@ async def _wait_for_table_removal() -> None:
         await watcher.wait_for_removal()
         return
     await trio.sleep_forever()  # `is_intact` will detect the removal
-
-
-async def _load_table(content: NftMapContent) -> None:
-    """Create or replace the routing mesh's nftables table. If that fails, retry without the conntrack timeout policy
-    that shortens TIME_WAIT for the routes' hidden ports, because some kernels reject such policies.
-    """
-    elements = build_nft_transaction({}, content)
-    try:
-        await run_tool("nft", "-f", "-", stdin=build_mesh_rules() + elements)
-    except LinkError as error:
-        await run_tool("nft", "-f", "-", stdin=build_mesh_rules(shortens_time_wait=False) + elements)
-        log.info("this host rejects conntrack timeout policies, so routes use more conntrack entries: %s", error)
 
 
 def _list_port_keys(content: NftMapContent) -> frozenset[str]:

@@ -17,6 +17,7 @@ from swarm.plan.networks.engine_rules import STAND_IN_TABLE
 from swarm.ports.network.devices import read_devices
 from swarm.ports.network.engine_net import has_engine
 from swarm.ports.network.netlink import NFPROTO_INET, REPLY_TIMEOUT_S, has_table
+from swarm.ports.network.overlay_filters import inspect_overlay_filters
 from swarm.ports.network.sockets import open_datagram_socket
 from swarm.ports.network.tools import find_tool
 from swarm.ports.storage import disk
@@ -48,6 +49,7 @@ def collect_machine_facts(directory: Path) -> MachineFacts:
     boot_id = ""
     with suppress(OSError):
         boot_id = disk.read_boot_id()
+    open_overlay_ports, dropped_sources = inspect_overlay_filters()
     return MachineFacts(
         boot_id=boot_id,
         pid=os.getpid(),
@@ -67,6 +69,8 @@ def collect_machine_facts(directory: Path) -> MachineFacts:
         has_engine=has_engine(os.environ),
         has_firewalld=has_table("firewalld", NFPROTO_INET),
         has_lost_engine_rules=has_table(STAND_IN_TABLE, NFPROTO_INET),
+        open_overlay_ports=open_overlay_ports,
+        dropped_sources=dropped_sources,
         has_watchdog=_has_watchdog(),
         load=os.getloadavg()[0] / (os.cpu_count() or 1),
         installed_version=read_installed_version(Path(swarm.__file__)),

@@ -31,6 +31,7 @@ DIALING_MODULES = {
         ("ports/network/engine_net.py", "ports/network/sockets.py", "ports/network/port_monitor.py"),
         "reaches the engine or a task",
     ),
+    "ports/network/links.py": "probes only the cluster's nodes",
     "ports/service_manager.py": "a Unix socket",
 }
 """The daemon's modules that open connections or send datagrams themselves, and why that is safe in a rehearsal."""

@@ -161,3 +161,13 @@ def test_single_worker_and_manager_produce_one_finding() -> None:
 
 def test_addresses_of_former_managers_are_ignored() -> None:
     assert [*check_manager_ports([node("m1"), node("w1", ("10.0.0.9", "no answer"))])] == []
+
+
+def test_dropped_overlay_packets_are_reported_only_while_a_node_is_silent() -> None:
+    facts = evolve(FACTS, machine=MachineFacts(dropped_sources=("203.0.113.9",)))
+    nodes = [evolve(node("w1"), answer=TimedNodeFacts(facts, NOW, NOW)), node("w2")]
+    first, second = NodeId("w1"), NodeId("w2")
+    assert not [*check_connectivity(nodes, {first: ConnectivityFacts()})]
+    results = {first: ConnectivityFacts(silent=(second,)), second: ConnectivityFacts(silent=(first,))}
+    (finding,) = [one for one in check_connectivity(nodes, results) if one.check == Check.OVERLAY_FILTER]
+    assert (finding.node, finding.peers) == ("w1", ("w2",)) and "203.0.113.9" in finding.text

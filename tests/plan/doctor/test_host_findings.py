@@ -91,3 +91,9 @@ def test_remedies_change_only_network_sysctls() -> None:
     ]
     found = [*check_host(evolve(HEALTHY, settings=(*ours, *others)), "w1", is_manager=False)]
     assert [finding.remedy for finding in found] == [f"sysctl -w {setting.name}=1" for setting in ours]
+
+
+def test_missing_overlay_filter_and_lost_engine_rules_are_reported() -> None:
+    assert checks(evolve(HEALTHY, open_overlay_ports=(4789,))) == [Check.OVERLAY_FILTER]
+    assert checks(evolve(HEALTHY, has_lost_engine_rules=True)) == [Check.RUNTIME]
+    assert checks(evolve(HEALTHY, dropped_sources=("203.0.113.9",))) == []

@@ -202,12 +202,12 @@ def get_guard_table(number: int) -> RuleTable:
     return RuleTable("inet", format_bridge_name(number), ("nodes",))
 
 
-def build_guard_rules(place: NodeNetwork, hosts: Collection[str]) -> str:
+def build_guard_rules(place: NodeNetwork, hosts: Collection[str], *, is_ipv6: bool = False) -> str:
     """Return the nftables rules that isolate a network from the host's other containers and from neighboring hosts.
-    `hosts` are the addresses of the other nodes.
+    `hosts` are the addresses of the other nodes. A caller that adds them later passes their family in `is_ipv6`.
 
-    Anyone who can send a datagram to a tunnel's port is effectively on its network. Containers can reach that port on
-    their own node and, masqueraded as that node, on other nodes. Their packets arrive through a bridge. Packets from
+    Whoever can send a datagram to a tunnel's port from a node's address is on its network. Containers can reach that
+    port on their own node and, masqueraded as that node, on other nodes. Their packets arrive through a bridge. Packets from
     other nodes may also arrive through a bridge, and are recognized by their source address if the return route uses
     the same device. This node does not know the members of networks that it is not connected to. No container may send
     to those nodes with the host's address, but the host's own tunnels may, and their packets are also rewritten if the
@@ -224,7 +224,7 @@ def build_guard_rules(place: NodeNetwork, hosts: Collection[str]) -> str:
     """
     number, port, is_encrypted = place.number, place.port, place.is_encrypted
     bridge = format_bridge_name(number)
-    family, kind = ("ip6", "ipv6_addr") if any(":" in host for host in hosts) else ("ip", "ipv4_addr")
+    family, kind = ("ip6", "ipv6_addr") if is_ipv6 or any(":" in host for host in hosts) else ("ip", "ipv4_addr")
     elements = f"elements = {{ {', '.join(sorted(hosts))} }}; " if hosts else ""
     vxlan_match = f"udp dport {port} @th,96,24 {number}"  # the 24-bit network identifier in the VXLAN header
     inside = f"{{ {', '.join(TUNNEL_DEVICES)} }}"

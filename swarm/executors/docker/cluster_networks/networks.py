@@ -32,7 +32,6 @@ from swarm.executors.docker.cluster_networks.config import (
     check_routes,
     choose_tunnel_source,
     compare_network,
-    get_guard_table,
     get_tunnel_names,
     has_valid_tunnel_source,
     is_bridge_connected_to_tunnel,
@@ -49,9 +48,10 @@ from swarm.model.addresses.published_ports import TUNNEL_DEVICES
 from swarm.model.addresses.subnets import RESOLVERS_MAX, NodeNetwork, format_bridge_name
 from swarm.model.ids import NodeId
 from swarm.model.node_offers import ENGINE_OWN_NETWORK_REASON, ENGINE_PODMAN_REASON, ENGINE_REMOTE_REASON
+from swarm.plan.networks.overlay_filter import Overlay, ProbeTarget
 from swarm.ports.network.devices import NetworkDevice
-from swarm.ports.network.links import ANY_MAC, NetworkDevices
-from swarm.ports.network.rule_tables import TableSize
+from swarm.ports.network.links import ANY_MAC, NetworkDevices, build_inet_table
+from swarm.ports.network.overlay_filters import OverlayFilters
 from swarm.ports.network.tools import LinkError, find_tool
 from swarm.ports.published_ports.settings_keeper import keep_settings
 from swarm.ports.published_ports.table_watcher import NftTableWatcher
@@ -102,8 +102,8 @@ class DockerNetworks:
         """The networks that have been connected since this process started, with their peers, by network number."""
         self._remote_hosts: dict[int, frozenset[str]] = {}
         """The remote hosts that each network has a tunnel to, by network number."""
-        self._isolation_table_sizes: dict[int, TableSize] = {}
-        """The expected size of each network's isolation table, by network number."""
+        self._filters = OverlayFilters(links)
+        """The networks' isolation tables, with the filters for packets from other machines."""
         self._unisolated_networks: set[int] = set()
         """The numbers of the networks that could not be isolated from other containers. A warning has already been
         logged for each network.
@@ -166,6 +166,7 @@ class DockerNetworks:
         async with self._lock:
             former, _ = self._desired.pop(number, (None, None))
             self._mtus.forget(number)
+            self._filters.forget(number)
             engine_network = await self._find_engine_network(number)
             if engine_network is not None and is_cluster_network(engine_network):
                 if engine_network["Containers"]:
@@ -235,6 +236,7 @@ class DockerNetworks:
         logged: dict[str, str] = {}
         while True:
             async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._filters.run)
                 if self._desired and self._links.is_own_namespace:
                     nursery.start_soon(keep_settings)
                 with trio.move_on_after(REPAIR_INTERVAL_S):
@@ -307,9 +309,9 @@ class DockerNetworks:
             return False
         tunnel = next(name for name in get_tunnel_names(network.number) if name in devices)
         flooded = {entry.host for entry in await self._links.list_fdb_entries(tunnel) if entry.mac == ANY_MAC}
-        (size,) = await self._links.get_table_sizes([get_guard_table(network.number)])
-        return flooded >= self._remote_hosts[network.number] and not size.is_smaller_than(
-            self._isolation_table_sizes.get(network.number, TableSize())
+        overlay = self._filters.get_overlay(network.number)
+        return flooded >= self._remote_hosts[network.number] and (
+            overlay is None or await self._filters.is_intact(overlay)
         )
 
     async def _repair_network(self, network: NodeNetwork) -> None:
@@ -416,8 +418,6 @@ class DockerNetworks:
             raise TemporaryError(
                 f"network {network.name}: bridge {format_bridge_name(network.number)} does not exist on this host"
             )
-        # Install the isolation rules before the tunnel can receive packets.
-        await self._apply_isolation_rules(network, hosts)
         if network.gateway not in bridge.addresses:
             await self._links.add_address(bridge.name, network.gateway)
         version_4, version_6 = get_tunnel_names(network.number)
@@ -431,6 +431,9 @@ class DockerNetworks:
         if tunnel is None:
             await self._remove_tunnels(network.number, devices)
             await self._links.add_tunnel(name, network.number, network.port, mtu, min(hosts, default=""), source)
+        # A new tunnel is down, so it receives no packet before the rules are installed. Since it could be created, no
+        # other program on this host uses its VNI.
+        await self._apply_isolation_rules(network, hosts)
         if tunnel is None or not tunnel.is_up or tunnel.bridge != bridge.name:
             if network.gateway_ipv6:
                 await self._links.disable_dad(bridge.name, network.gateway_ipv6, network.subnet_ipv6)
@@ -443,15 +446,17 @@ class DockerNetworks:
         unencrypted network, only log the failure once.
         """
         try:
-            nodes = hosts.union(network.plain)
-            rules = build_guard_rules(network, nodes)
-            await self._links.set_rules(format_bridge_name(network.number), rules)
-            (self._isolation_table_sizes[network.number],) = await self._links.get_table_sizes(
-                [get_guard_table(network.number)]
+            is_ipv6, nodes = any(":" in host for host in hosts), hosts.union(network.plain)
+            table = build_inet_table(
+                format_bridge_name(network.number), build_guard_rules(network, (), is_ipv6=is_ipv6)
+            )
+            targets = [ProbeTarget(host, gateway) for host, gateway in network.peer_gateways if host in nodes]
+            await self._filters.apply(
+                Overlay(network.number, network.port, is_ipv6, network.gateway), table, nodes, targets
             )
             self._unisolated_networks.discard(network.number)
         except LinkError as error:
-            self._isolation_table_sizes.pop(network.number, None)
+            self._filters.forget(network.number)
             if network.is_encrypted:
                 raise
             if network.number not in self._unisolated_networks:

@@ -203,7 +203,7 @@ async def test_isolation_rules_are_restored_after_firewall_reload(two: list[Mach
 class DevicesWithoutNftables(NetworkDevices):
     """The network devices of a host that does not have nftables."""
 
-    async def set_rules(self, table: str, rules: str) -> None:
+    async def change_rules(self, commands: str) -> None:
         raise LinkError("the command `nft` is not installed")
 
 
