@@ -76,6 +76,8 @@ The values are the size below which no entries are collected, the soft limit, an
 the same values.
 """
 RESOLVER_FILE_MODE = 0o644
+ENGINE_PATIENCE_S = 1.0
+"""Seconds that an update of a working network's peers waits for the engine before it goes ahead without it."""
 HOST_PROBE_TIMEOUT_S = 3.0
 """Seconds allowed for probing the host's tunnel and nftables support. The timeout is shorter than the agent's timeout
 for getting the engine's description. After a timeout, support is assumed, and the next description probes again.
@@ -156,13 +158,14 @@ class DockerNetworks:
             await self._enlarge_neighbor_table()
             former, _ = self._desired.get(place.number, (None, peers))
             is_new = former is None or place != evolve(former, plain=place.plain)
-            await self._bring_up_network(place, peers, is_new=is_new)
+            await self._bring_up_network(place, peers, is_new=is_new, may_skip_engine=True)
             self._desired[place.number] = (place, peers)
             await self.align_mtus([place])
             await self._update_firewall_exceptions()  # on failure, `run_repair_loop` retries and logs the reason
 
     async def disconnect(self, number: int) -> None:
         """Remove the engine's network and the tunnel, unless another node on this host still has containers on it."""
+        await self._find_engine_network(number)  # wait for a stalled engine here, where that delays no other network
         async with self._lock:
             former, _ = self._desired.pop(number, (None, None))
             self._mtus.forget(number)
@@ -323,16 +326,21 @@ class DockerNetworks:
                 raise TemporaryError(f"network {network.name} is not connected on this node")
             await self._bring_up_network(desired, peers, is_new=False)
 
-    async def _bring_up_network(self, network: NodeNetwork, peers: frozenset[str], *, is_new: bool) -> None:
+    async def _bring_up_network(
+        self, network: NodeNetwork, peers: frozenset[str], *, is_new: bool, may_skip_engine: bool = False
+    ) -> None:
         """Create or repair the network, its tunnel, and its rules.
 
         `is_new` means that this node was not connected to the network before. An engine network with a different
         address range is replaced only if `is_new` is set. Without that restriction, two nodes that share an engine
         would keep replacing each other's network.
+
+        With `may_skip_engine`, a network whose devices are intact is updated even if the engine does not respond. Its
+        containers keep running then, and must be able to reach tasks on nodes that have just joined the network.
         """
         with _translate_link_errors():
             # before listing devices: another node may be creating both right now
-            engine_network = await self._find_engine_network(network.number)
+            engine_network, is_skipped = await self._find_or_skip_engine_network(network, may_skip=may_skip_engine)
             devices = await self._links.list_devices()
             local_addresses = frozenset(address for device in devices.values() for address in device.addresses)
             hosts = select_remote_hosts(network, peers, local_addresses)
@@ -342,7 +350,7 @@ class DockerNetworks:
                 if fit is NetworkMatch.WRONG or (fit is NetworkMatch.OTHER_RANGE and is_new) or has_lost_bridge:
                     await self._remove_engine_network(engine_network)
                     engine_network = None
-            if engine_network is None:
+            if engine_network is None and not is_skipped:
                 engine_network = await self._create_engine_network(network, hosts, devices)
                 devices = await self._links.list_devices()
                 self._is_engine_remote = format_bridge_name(network.number) not in devices
@@ -354,7 +362,9 @@ class DockerNetworks:
             ):
                 source = ""  # let the kernel choose, since it picks a different source inside encrypted tunnels
             other_sources = frozenset() if is_new else local_addresses
-            mtu = choose_mtu(network, devices) or int(engine_network["Options"][OPTION_MTU])
+            mtu = choose_mtu(network, devices) or (
+                int(engine_network["Options"][OPTION_MTU]) if engine_network else DEFAULT_MTU
+            )
             await self._attach_tunnel(network, hosts, devices, source, other_sources, mtu)
 
     async def _estimate_mtu(
@@ -465,6 +475,17 @@ class DockerNetworks:
 
     async def _find_engine_network(self, network_number: int) -> dict[str, Any] | None:
         return await self._engine.find("network", format_bridge_name(network_number))
+
+    async def _find_or_skip_engine_network(
+        self, network: NodeNetwork, *, may_skip: bool
+    ) -> tuple[dict[str, Any] | None, bool]:
+        """Return the engine's network or None, and whether the engine was skipped because it did not respond."""
+        if may_skip:
+            with trio.move_on_after(ENGINE_PATIENCE_S), suppress(TemporaryError):
+                return await self._find_engine_network(network.number), False
+            if is_bridge_connected_to_tunnel(await self._links.list_devices(), network):
+                return None, True
+        return await self._find_engine_network(network.number), False
 
     async def _remove_engine_network(self, engine_network: dict[str, Any]) -> None:
         try:

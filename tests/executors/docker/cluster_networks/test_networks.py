@@ -124,6 +124,26 @@ async def test_containers_on_two_hosts_reach_each_other(two: list[Machine]) -> N
         assert "swarm" not in machine.run("ip", "-brief", "link") + machine.run("nft", "list", "tables")
 
 
+async def test_new_peer_is_reachable_while_the_engine_stalls(
+    two: list[Machine], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def hang(*arguments: object, **options: object) -> None:
+        await trio.sleep_forever()
+
+    here, there = two
+    one, other = here.executor("n1"), there.executor("n2")
+    mine, theirs, both = place(BACKEND, 1), place(BACKEND, 2), frozenset({here.address, there.address})
+    await one.connect(mine, frozenset())
+    await other.connect(theirs, both)
+    async with run_container(one, workload(mine)) as client, run_container(other, workload(theirs)):
+        with monkeypatch.context() as stalled, trio.fail_after(60):
+            stalled.setattr(one._engine, "call", hang)
+            await one.connect(mine, both)
+        assert await fetch_source_address(here, client, "10.64.2.2") == "10.64.1.2"
+    for executor in (one, other):
+        await executor.disconnect(1)
+
+
 FORGED = "02:00:00:00:00:99"
 """A MAC address that no host knows."""
 
