@@ -244,13 +244,15 @@ class World:
         await self.checkers.check_restore(backup.body, backup.index, snapshot, is_all_lost=is_all_lost)
 
     async def stop(self, name: str) -> None:
-        """Stop a host's daemon gracefully."""
+        """Stop a host's daemon gracefully. A daemon that is already waiting for its tasks to stop is killed instead."""
         node = self.nodes[name]
+        if node.ports is not None and node.ports.is_shutting_down:
+            await self.crash(name)
         node.wanted_up = False
         node.stop.set()
         await node.ended.wait()
 
-    async def shut_down(self, name: str) -> bool:
+    async def shut_down(self, name: str, *, before_power_off: Callable[[], None] = lambda: None) -> bool:
         """Shut a host down as systemd does: signal the daemon, wait for it as long as it asks, and cut the power.
 
         Return True if the daemon ended by itself and left no task running.
@@ -268,6 +270,7 @@ class World:
         if not ended.is_set():
             await self.crash(name, power=True)
         elif not node.is_up:
+            before_power_off()
             self.network.power_off_host(name)
             node.machine.power_off()
         return is_clean

@@ -113,6 +113,7 @@ class SimPorts:
         self.entropy: Entropy = SeededEntropy(f"{machine.entropy.bytes(8).hex()} {machine.name} {machine.runs}")
         self._network = network
         self.is_shutting_down = False
+        self.shutdown_noticed_at: float | None = None
         self.killed_at = 0.0
         """The trio time at which the service manager kills a daemon that it has asked to stop."""
 
@@ -163,6 +164,8 @@ class SimPorts:
         return SimTaskFiles(self.machine, self.life)
 
     async def is_machine_stopping(self) -> bool:
+        if self.is_shutting_down:
+            self.shutdown_noticed_at = trio.current_time()
         return self.is_shutting_down
 
     def extend_stop_timeout(self, seconds: float) -> None:

@@ -44,7 +44,9 @@ from swarm.plan.nodes.liveness import compute_heartbeat_period
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.checks.convergence import find_service_problem
 from swarm.testing.executor import TaskScript
-from swarm.testing.faults import FAULTS, draw_faults, heal, pick_manager, remove_lost_node
+from swarm.testing.faults import FAULTS as STANDARD_FAULTS
+from swarm.testing.faults import draw_faults, heal, pick_manager, remove_lost_node
+from swarm.testing.reboots import reboot_host
 from swarm.testing.sim.machine import SimMachine
 from swarm.testing.world import World
 from swarm.wire.messages.control import (
@@ -66,6 +68,7 @@ from tests.sim.storm.features.catalog import FEATURES, NONE, select_features
 from tests.sim.storm.files import Files
 from tests.sim.storm.registers import Registers
 
+FAULTS = {**STANDARD_FAULTS, "reboot": reboot_host}
 SERVICES_MAX = 6
 REPLICAS_MAX = 6
 POISON_MAX = 99
