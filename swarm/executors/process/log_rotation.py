@@ -149,7 +149,7 @@ def read_last_mark(layout: TaskLayout, stream: Stream) -> TimeMark:
 def read_gap_reason(layout: TaskLayout, stream: Stream) -> str:
     """Return the reason why the beginning of a truncated log file is missing, or an empty string if nothing is missing."""
     try:
-        return disk.read_bytes(layout.get_gap_path(stream)).decode()
+        return disk.read_bytes(layout.get_gap_path(stream)).decode().strip("\0")
     except FileNotFoundError:
         return ""
 
@@ -166,8 +166,9 @@ def _discard_old_output(layout: TaskLayout, stream: Stream, size: int) -> int:
 
 
 def _record_truncation(layout: TaskLayout, stream: Stream, reason: str) -> None:
-    disk.replace_bytes(layout.get_gap_path(stream), reason.encode())
-    disk.replace_bytes(layout.get_marks_path(stream), b"")
+    # Like the log itself, its marks and gap are never synced: a busy disk would block the daemon's event loop.
+    disk.replace_bytes(layout.get_gap_path(stream), reason.encode(), is_durable=False)
+    disk.replace_bytes(layout.get_marks_path(stream), b"", is_durable=False)
 
 
 def _compact_time_marks(layout: TaskLayout, stream: Stream) -> None:
@@ -177,4 +178,4 @@ def _compact_time_marks(layout: TaskLayout, stream: Stream) -> None:
         first = disk.find_data_start(layout.get_output_path(stream))
         marks = decode_marks(disk.read_bytes(path))
         middle = len(marks) // 2  # keep the newer half intact, since it records the order of the two streams
-        disk.replace_bytes(path, encode_marks([*thin_marks(marks[:middle], first), *marks[middle:]]))
+        disk.replace_bytes(path, encode_marks([*thin_marks(marks[:middle], first), *marks[middle:]]), is_durable=False)

@@ -244,6 +244,17 @@ def fill(layout: TaskLayout) -> int:
     return count
 
 
+async def test_task_that_truncates_its_log_causes_no_sync(layout: TaskLayout, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`echo >/dev/stdout` truncates the log with each line, and the event loop must not wait for the disk each time."""
+    monkeypatch.setattr(os, "fsync", lambda _descriptor: pytest.fail("a file was synced"))
+    write(layout, b"a long line\n")
+    size = maintain_log(layout, Stream.STDOUT, 0)
+    disk.truncate(layout.get_output_path(Stream.STDOUT), 0)
+    write(layout, b"short\n")
+    maintain_log(layout, Stream.STDOUT, size)
+    assert (await read(layout))[-1] == b"short"
+
+
 def probe_holes() -> str:
     with tempfile.NamedTemporaryFile() as file:
         disk.append_bytes(file.name, bytes(2 * HOLE_ALIGNMENT_BYTES))
