@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import json
 import os
@@ -43,6 +44,16 @@ def test_purge_removes_the_containers_and_secrets_of_this_node_only(tmp_path: Pa
         assert "docker rm --force" in done.stderr
 
 
+def test_purge_spares_a_node_that_another_installation_runs(tmp_path: Path) -> None:
+    node = json.dumps({"node_id": "n1", "role": "manager"}, indent=2)
+    docker = f"#!/bin/sh\ntouch {tmp_path}/calls"
+    write_files(tmp_path, {"bin/docker": docker, "var/lib/swarm/node.json": node, "var/lib/swarm/lock": ""})
+    with (tmp_path / "var/lib/swarm/lock").open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        assert run_script(tmp_path, "postrm", "purge").returncode == 0
+    assert (tmp_path / "var/lib/swarm/node.json").exists() and not (tmp_path / "calls").exists()
+
+
 @pytest.mark.parametrize(
     ("changes", "starts"),
     [
@@ -51,6 +62,9 @@ def test_purge_removes_the_containers_and_secrets_of_this_node_only(tmp_path: Pa
         ({"etc/default/haproxy": "CONFIG=/etc/haproxy/conf.d\n"}, True),
         ({"etc/systemd/system/haproxy.service.d/override.conf": ""}, True),
         ({"etc/systemd/system/haproxy.service": ""}, True),
+        ({"etc/haproxy/conf.d/site.cfg": ""}, True),
+        ({"usr/lib/systemd/system/haproxy.service.d/trio-swarm.conf": ""}, False),
+        ({"usr/lib/systemd/system/haproxy.service.d/other-package.conf": ""}, True),
         ({"bin/dpkg-query": "#!/bin/sh\nexit 1"}, True),
     ],
 )
