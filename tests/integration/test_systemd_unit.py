@@ -133,6 +133,16 @@ def test_failed_join_leaves_nothing_and_the_token_is_never_stored(machine: Machi
     assert cluster.json("status", node="u")["leader"] == ""
 
 
+def test_variable_that_a_restart_would_lose_is_named(machine: Machine) -> None:
+    machine.install((machine.home / "swarm.service").read_text() + "Environment=SSL_CERT_DIR=/etc/ssl/certs\n")
+    own_socket = f"unix://{machine.state_dir}/docker.sock"
+    done = machine.detach("up", DOCKER_CONTEXT="rootless", SSL_CERT_DIR="/etc/ssl/certs", DOCKER_HOST=own_socket)
+    assert done.returncode == 0 and machine.is_run_by_unit
+    assert [name for name in ("DOCKER_CONTEXT", "SSL_CERT_DIR", "DOCKER_HOST") if name in done.stderr] == [
+        "DOCKER_CONTEXT"
+    ]
+
+
 def test_locked_manager_counts_as_started(machine: Machine) -> None:
     assert machine.detach("up", "--autolock").returncode == 0
     machine.stop()

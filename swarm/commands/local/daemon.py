@@ -29,9 +29,15 @@ from swarm.commands.local.options import (
     make_path_absolute,
     validate_options,
 )
-from swarm.commands.local.unit_start import NOTIFY_FD_VARIABLE, StartRequest, serve_start_request, start_unit
+from swarm.commands.local.unit_start import (
+    NOTIFY_FD_VARIABLE,
+    StartRequest,
+    list_settings,
+    serve_start_request,
+    start_unit,
+)
 from swarm.ports import service_manager
-from swarm.ports.storage.paths import LOG_NAME, NODE_FILE, START_SOCKET_NAME
+from swarm.ports.storage.paths import DOCKER_SOCKET_NAME, LOG_NAME, NODE_FILE, START_SOCKET_NAME
 from swarm.ports.system.memory import discard_generated_source
 from swarm.runtime.errors import SwarmError
 
@@ -193,7 +199,8 @@ def _start_detached(options: StartOptions, secret: str | None, command: list[str
     if secret is not None:
         arguments += ["--token", "-"]
     environment = {name: value for name, value in os.environ.items() if name != "SWARM_TOKEN"}
-    request = StartRequest(arguments, environment, secret or "")
+    settings = list_settings(environment, (options.docker_socket or "", str(directory / DOCKER_SOCKET_NAME)))
+    request = StartRequest(arguments, environment, secret or "", settings)
     try:
         check_no_foreign_files(directory)  # Check before creating anything there.
         ensure_state_dir(directory)

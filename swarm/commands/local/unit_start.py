@@ -43,6 +43,9 @@ _SYSTEMD_VARIABLE_PREFIXES = (
     "NOTIFY_SOCKET", "LISTEN_", "WATCHDOG_", "INVOCATION_ID", "JOURNAL_STREAM", "SYSTEMD_EXEC_PID", UNIT_VARIABLE,
 )  # fmt: skip
 """The variables that describe a process's own unit. The command may have them from another unit."""
+_SETTING_VARIABLES = (
+    "DOCKER_HOST", "DOCKER_CONTEXT", "DOCKER_CONFIG", "DOCKER_AUTH_CONFIG", "SSL_CERT_FILE", "SSL_CERT_DIR",
+)  # fmt: skip
 
 
 @frozen
@@ -54,6 +57,8 @@ class StartRequest:
     environment: dict[str, str] = field(repr=False)
     secret: str = field(repr=False)
     """The line that the daemon reads from its standard input."""
+    settings: list[str]
+    """The names of the variables in `environment` that the node needs after a restart too."""
 
 
 @frozen
@@ -209,6 +214,7 @@ def serve_start_request(directory: Path) -> None:
             request = StartRequest(**json.loads(opened.enter_context(connection.makefile("rb")).readline()))
         except (OSError, ValueError):
             return  # No command is waiting, or it was killed.
+        _warn_about_temporary_settings(connection, request)
         reader, writer = os.pipe()
         os.set_blocking(writer, False)  # An input that overflows the pipe is no token, and may be cut off.
         os.write(writer, request.secret.encode() + b"\n")
@@ -217,6 +223,25 @@ def serve_start_request(directory: Path) -> None:
         environment = merge_environments(os.environ, request.environment)
         environment[NOTIFY_FD_VARIABLE] = str(connection.fileno())
         os.execve(sys.executable, [sys.executable, "-P", "-m", "swarm", *request.arguments], environment)
+
+
+def list_settings(environment: Mapping[str, str], own_sockets: Iterable[str]) -> list[str]:
+    """Return the names of the variables that select the node's engine, its registry credentials or its trusted CAs."""
+    from swarm.ports.network.engine_net import DEFAULT_ADDRESS, strip_own_docker_host
+
+    effective = strip_own_docker_host(environment, own_sockets)
+    return [name for name in _SETTING_VARIABLES if effective.get(name, "") not in ("", "default", DEFAULT_ADDRESS)]
+
+
+def _warn_about_temporary_settings(connection: socket.socket, request: StartRequest) -> None:
+    """Tell the command which of its settings the unit lacks. Only the unit's process knows the unit's environment."""
+    if names := [name for name in request.settings if os.environ.get(name) != request.environment[name]]:
+        text = (
+            f"warning: the daemon loses {', '.join(names)} when systemd restarts it; to prevent that, run "
+            f"`{format_command('systemctl')} edit swarm`, and add `Environment=NAME=VALUE` under `[Service]`"
+        )
+        with suppress(OSError):
+            connection.sendall(json.dumps({"waiting": text}).encode() + b"\n")
 
 
 def merge_environments(of_unit: Mapping[str, str], of_command: Mapping[str, str]) -> dict[str, str]:
