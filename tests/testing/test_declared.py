@@ -152,6 +152,17 @@ def test_parallelism_check_excuses_a_node_that_has_just_returned(since: float, i
     assert bool(find_parallelism_violation(store, TaskId("t1"))) is is_seen
 
 
+@pytest.mark.parametrize(("returned_at", "is_seen"), [(60.0, True), (65.0, False)])
+def test_parallelism_check_is_not_misled_by_a_clock_that_was_set_back(returned_at: float, is_seen: bool) -> None:
+    """By its timestamp, the node was back long before both steps, wherever its return falls among the commits."""
+    steps = [
+        evolve(make_task(slot, TaskState.ASSIGNED), origin=TaskOrigin.UPDATE, created_at=Instant(9)) for slot in (1, 2)
+    ]
+    committed_at = {"t1": 62.0, "t2": 63.0, "n": returned_at}
+    store = make_store(PLAIN, *steps, replicas=2)
+    assert bool(find_parallelism_violation(store, TaskId("t1"), committed_at=committed_at)) is is_seen
+
+
 def test_parallelism_check_excuses_progress_made_while_a_node_was_down() -> None:
     """Seed 70037: a task that was waiting on the node resumes when the node returns, alongside those that were replaced
     in the meantime.

@@ -54,7 +54,7 @@ from swarm.testing.checks.releases import ReleaseRules
 from swarm.testing.checks.senders import SenderRules
 from swarm.testing.checks.slots import SlotRules
 from swarm.testing.checks.stalls import describe_needless_orphaning
-from swarm.testing.checks.updates import EarlyStopChecker, find_parallelism_violation
+from swarm.testing.checks.updates import EarlyStopChecker, find_parallelism_violation, is_step_or_node_transition
 from swarm.testing.executor import SimulatedMachine, SimulatedTask
 from swarm.testing.sim.machine import SimMachine
 
@@ -83,6 +83,8 @@ class Checkers:
     _early_stops: EarlyStopChecker = field(factory=EarlyStopChecker, init=False)
     _once_paused: set[TaskId] = field(factory=set, init=False)
     """The tasks of global services that were on a node while it was paused."""
+    _committed_at: dict[str, float] = field(factory=dict, init=False)
+    """The virtual time at which each step of an update was created, and at which each node last changed its state."""
     on_event: list[Callable[[Event], None]] = field(factory=list)
     on_message: list[Callable[[object], None]] = field(factory=list, kw_only=True)
     """Callbacks for each message from a peer or an operator that reaches an actor."""
@@ -257,6 +259,8 @@ class Checkers:
                 self.slots.record_node_change(event.before)
                 self._check_down_grace_period(event.before, event.after, term)
             self.senders.record_event(event)
+            if is_step_or_node_transition(event):
+                self._committed_at[stored_object.id] = trio.current_time()
             if objection := self._early_stops.check_event(self.store, event, term, self.raft.read_leader_clock(term)):
                 self.fail(objection)
             for rules in (self.files, self.jobs, self.releases):
@@ -348,7 +352,7 @@ class Checkers:
             self.fail(objection)
         id = task.workload.task_id
         objection = self.files.find_file_mismatch(id, task.files) or find_attachment_problem(self.store, machine, task)
-        if objection := objection or find_parallelism_violation(self.store, id, self._once_paused):
+        if objection := objection or find_parallelism_violation(self.store, id, self._once_paused, self._committed_at):
             self.fail(objection)
 
     def check_placed_files(self, node_id: str, task_id: TaskId, files: Mapping[str, bytes]) -> None:

@@ -9,7 +9,7 @@ because the newest task took their place.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from math import inf
 
 from attrs import define, field
@@ -17,7 +17,7 @@ from attrs import define, field
 from swarm.model.events import Event
 from swarm.model.features import Feature
 from swarm.model.ids import ServiceId, TaskId
-from swarm.model.objects import Task
+from swarm.model.objects import Node, Task
 from swarm.model.placement.constraints import compile_constraints
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.prefetch import PrefetchState
@@ -31,10 +31,17 @@ state must be committed first.
 """
 
 
-def find_parallelism_violation(store: Store, task_id: TaskId, once_paused: Collection[TaskId] = ()) -> str:
+def find_parallelism_violation(
+    store: Store,
+    task_id: TaskId,
+    once_paused: Collection[TaskId] = (),
+    committed_at: Mapping[str, float] | None = None,
+) -> str:
     """Return why starting this task exceeds its update's parallelism, or "" if it does not.
 
-    An update does not wait for the tasks in `once_paused`, so they are not counted.
+    An update does not wait for the tasks in `once_paused`, so they are not counted. `committed_at` holds the virtual
+    times at which tasks were created and nodes last changed their state. The stored timestamps alone do not give the
+    order of those events once a leader's clock has been set back.
     """
     new_task = store.task(task_id)
     service = None if new_task is None else store.service(new_task.service_id)
@@ -58,12 +65,15 @@ def find_parallelism_violation(store: Store, task_id: TaskId, once_paused: Colle
         and not _repeats_interrupted_step(store, task)
     ]
     newest = max((task.created_at for task in steps), default=new_task.created_at)
+    committed_at = committed_at or {}
+    newest_commit = max((committed_at.get(task.id, inf) for task in steps), default=inf)
     ready = {
         node.id
         for node in store.nodes()
         if node.status.state is NodeState.READY
         and node.spec.availability is Availability.ACTIVE
         and node.status.since < newest - NODE_RETURN_LAG_S
+        and committed_at.get(node.id, -inf) < newest_commit - NODE_RETURN_LAG_S
     }
     in_progress = sum(task.node_id in ready and task.id not in once_paused for task in steps)
     if not 0 < config.parallelism < in_progress:
@@ -72,6 +82,14 @@ def find_parallelism_violation(store: Store, task_id: TaskId, once_paused: Colle
         f"an update of service {service.spec.name} is replacing {in_progress} tasks at a time, but its parallelism "
         f"is {config.parallelism}"
     )
+
+
+def is_step_or_node_transition(event: Event) -> bool:
+    """Return True if the event creates a step of an update or changes a node's state."""
+    before, after = event.before, event.after
+    if isinstance(after, Task):
+        return before is None and after.origin is TaskOrigin.UPDATE
+    return isinstance(before, Node) and isinstance(after, Node) and before.status.state is not after.status.state
 
 
 def _repeats_interrupted_step(store: Store, step: Task) -> bool:
