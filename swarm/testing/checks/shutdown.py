@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from swarm.model.events import Event
 from swarm.model.ids import TaskId
+from swarm.model.objects import Task
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import TaskState
 from swarm.testing.sim.machine import SimMachine
@@ -13,11 +15,21 @@ START_ALLOWANCE_S = 1.0
 """Seconds in which a start that was already in progress may still succeed."""
 
 
-def iter_shutdown_violations(machine: SimMachine, began_s: float, running: Collection[TaskId]) -> Iterator[str]:
+def is_dismissal(event: Event) -> bool:
+    """Return True if the managers give up a task, or ask it to stop, before they have learned that it has ended."""
+    before, after = event.before, event.after
+    if not isinstance(before, Task) or before.status.state.is_terminal:
+        return False
+    return not isinstance(after, Task) or not after.is_live or after.status.state is TaskState.ORPHANED
+
+
+def iter_shutdown_violations(
+    machine: SimMachine, began_s: float, running: Collection[TaskId], dismissed: Collection[str]
+) -> Iterator[str]:
     """Yield the violations of a shutdown whose daemon has just exited by itself, while its runtime was responding.
 
     `began_s` is the trio time at which the daemon noticed the shutdown, and `running` are the tasks that it knew as
-    running before.
+    running before. The `dismissed` tasks may have stopped for the managers' reasons, so they need not keep the order.
     """
     tasks, records = machine.tasks.tasks, machine.task_record.tasks
     for id in running:
@@ -26,9 +38,9 @@ def iter_shutdown_violations(machine: SimMachine, began_s: float, running: Colle
     for at, event, id in machine.tasks.history:
         if event == "started" and at > began_s + START_ALLOWANCE_S:
             yield f"task {id} started during the shutdown"
-        stored = records.get(id)
-        if event != "signalled" or at <= began_s or id not in running or stored is None or not stored.task.is_live:
+        if event != "signalled" or at < began_s or id not in running or id in dismissed or id not in records:
             continue
+        stored = records[id]
         if stored.status is not None and stored.status.state in (TaskState.COMPLETE, TaskState.FAILED):
             yield f"task {id} was stopped by the shutdown, but counts as {stored.status.state.name}"
         for other in filter(None, map(tasks.get, running)):

@@ -32,6 +32,7 @@ from tests.sim.plants import (
     files,
     images,
     ingress,
+    interruptions,
     late,
     leases,
     locks,
@@ -77,7 +78,7 @@ PLANTS: dict[str, Callable[[], list[Patch]]] = {
         *rebalancing.PLANTS, *images.PLANTS, *ingress.PLANTS,
         *volume_plants.PLANTS, *copies.PLANTS, *backups.PLANTS, *sidecars.PLANTS, *drivers.PLANTS,
         *workloads.ORDER_PLANTS, *workloads.SCHEDULE_PLANTS, *exec_processes.PLANTS, *writers.PLANTS,
-        *releases.PLANTS, *careless_backups.PLANTS,
+        *releases.PLANTS, *careless_backups.PLANTS, *interruptions.PLANTS,
     )
 }  # fmt: skip
 
@@ -125,6 +126,7 @@ STORIES = {
     **dict.fromkeys((it.__name__.replace("_", "-") for it in releases.PLANTS), ReleasesStory()),
     "new-version-skips-its-trial": ReleasesStory(releases=16),  # ships every kind of version
     **{bug.__name__.replace("_", "-"): BackupsStory(steps=steps) for bug, steps in careless_backups.PLANTS.items()},
+    **{bug.__name__.replace("_", "-"): story for bug, story in interruptions.PLANTS.items()},
     "any-controller-will-do": drivers.one_node_local_disk,
     **dict.fromkeys((it.__name__.replace("_", "-") for it in exec_processes.PLANTS), exec_processes.exec_in_each_slot),
     "job-runs-all-at-once": placement.fail_job_task,
