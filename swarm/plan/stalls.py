@@ -23,6 +23,7 @@ from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import Global, GlobalJob, ServiceSpec
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.data_paths import list_written_paths
 from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.base import Plan
 from swarm.plan.nodes.grace_period import get_replace_after_s
@@ -114,9 +115,14 @@ def _may_give_up(draft: PlanDraft, vacancies: Vacancies, node: Node, task: Task,
     """Return True if a task that may still be running should make way. If its replacement needs capacity, claim it."""
     view = draft.view
     service = view.service(task.service_id)
-    if service is None or task.desired is TaskState.REMOVE or task.one_off is not None:
-        return False  # nothing replaces it, and a command may be waiting to learn that it has stopped
-    if service.spec.at_most_one or find_csi_mounts(spec) or has_exclusive_data(ServiceContext(draft, service), task):
+    if task.one_off is not None:
+        return False  # its client is waiting to learn that it has stopped
+    if find_csi_mounts(spec) or (service is not None and service.spec.at_most_one):
+        return False  # the next task would be a second writer
+    if service is None or task.desired is TaskState.REMOVE:
+        # Nothing replaces it, so it can only hold up a drain. Its data must not move while it may still write.
+        return node.spec.availability is Availability.DRAIN and not list_written_paths(spec, task.slot)
+    if has_exclusive_data(ServiceContext(draft, service), task):
         return False  # a replacement would be a second writer
     if isinstance(spec.mode, Global | GlobalJob):
         return node.spec.availability is Availability.DRAIN

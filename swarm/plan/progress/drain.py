@@ -13,6 +13,7 @@ from swarm.model.reports.progress import DrainProgress
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.plan.progress.waits import describe_stalled_node
 from swarm.plan.volumes.left_behind import list_drain_warnings
 from swarm.plan.volumes.migration import check_move_source, find_colocated_volumes, find_drain_moves
 from swarm.plan.volumes.placement import list_slot_volumes
@@ -93,6 +94,8 @@ def compute_drain_progress(
     texts = (migrations or (_describe_failed_moves(view, node_id) if remaining else [])) + texts
     if state in (NodeState.DISCONNECTED, NodeState.UNKNOWN):
         texts.insert(0, "the node is not responding")
+    elif remaining and (stall := describe_stalled_node(view, node_id)):
+        texts.insert(0, f"the tasks are on {stall}")
     return DrainProgress(node_id, len(remaining), False, tuple(texts)[:BLOCKED_REASONS_MAX], len(migrations))
 
 

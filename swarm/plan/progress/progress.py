@@ -33,7 +33,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.text.quantities import pluralize
 from swarm.plan.progress.serving import SlotCounts, count_slots
 from swarm.plan.progress.stall_detection import describe_stall, has_failed_to_start, is_held_at_gate
-from swarm.plan.progress.waits import collect_wait_reasons, format_slot_name
+from swarm.plan.progress.waits import collect_wait_reasons, describe_stalled_node, format_slot_name
 from swarm.plan.services.context import PlanDraft, ServiceContext
 from swarm.plan.services.restart import describe_termination
 from swarm.plan.services.revise import can_roll_back, has_failed_since_update
@@ -256,9 +256,7 @@ def _describe_unreachable_node(view: StoreView, id: NodeId) -> str:
     if node is not None and node.status.state is NodeState.DOWN:
         return f"{name}, which is down; if it is powered off, run `swarm node fence {name}`"
     is_silent = node is not None and node.status.state in (NodeState.DISCONNECTED, NodeState.UNKNOWN)
-    if node is not None and node.description.stalled and not is_silent:
-        return f"{name}, where {' and '.join(node.description.stalled)} is not responding"
-    return f"{name}, which is not responding" if is_silent else ""
+    return f"{name}, which is not responding" if is_silent else describe_stalled_node(view, id)
 
 
 # --- status text ---------------------------------------------------------------------------------------------------

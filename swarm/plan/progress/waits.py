@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.model.ids import RevisionNumber
+from swarm.model.ids import NodeId, RevisionNumber
 from swarm.model.image import format_image_name
 from swarm.model.objects import Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
-from swarm.model.states import RestartCondition, TaskState, UpdateState
+from swarm.model.states import NodeState, RestartCondition, TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
+from swarm.model.store.view import StoreView
 from swarm.plan.progress.serving import SlotCounts
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.services.prefetch import find_unanswered_request
@@ -25,6 +26,15 @@ SLOW_STARTUP_STEP_S = 3.0
 def format_slot_name(ctx: ServiceContext, task: Task) -> str:
     """Return the slot's name, which is stable across task replacements: `web.1`, or `web.HOSTNAME` for a global service."""
     return f"{ctx.spec.name}.{ctx.spec.format_task_suffix(task.slot, format_node_name(ctx.view, task.node_id))}"
+
+
+def describe_stalled_node(view: StoreView, id: NodeId) -> str:
+    """Return a node's name with its stalled runtime and the way out, or an empty string if it reports no stall."""
+    node = view.node(id)
+    if node is None or node.status.state is not NodeState.READY or not node.description.stalled:
+        return ""
+    kinds = " and ".join(node.description.stalled)
+    return f"{format_node_name(view, id)}, where {kinds} is not responding; if that lasts, restart it there"
 
 
 def _record_wait_reason(ctx: ServiceContext, task: Task, waits: dict[str, None]) -> None:
@@ -91,6 +101,8 @@ def collect_wait_reasons(ctx: ServiceContext, counts: SlotCounts) -> Iterator[No
     for task in counts.notable:
         if is_still_stopping(ctx, task):
             counts.stopping += 1
+            if stall := describe_stalled_node(ctx.view, task.node_id):
+                counts.waits[f"stopping on {stall}"] = None
         _record_wait_reason(ctx, task, counts.waits)
         is_overdue = task.status.readiness is not None and task.status.readiness.is_overdue
         failed = task.revision >= since and (task.status.state in failures or is_overdue)

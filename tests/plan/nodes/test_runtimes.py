@@ -21,10 +21,13 @@ from swarm.model.specs import (
 )
 from swarm.model.states import Availability, NodeState, PublishMode, RestartCondition, TaskState
 from swarm.plan.nodes.runtimes import RUNTIME_GRACE_S, RuntimesPlanner
+from swarm.plan.progress.drain import compute_drain_progress
 from swarm.plan.reap import Reaper
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.stalls import RECHECK_INTERVAL_S, STALL_GRACE_S, StallsPlanner
 from tests.plan.world import World, planners, service_progress, spec
+
+STALL_TEXT = "a, where process is not responding; if that lasts, restart it there"
 
 
 def cluster(nodes: str = "a b") -> World:
@@ -234,7 +237,7 @@ def test_removal_waits_for_a_stalled_runtime_and_says_so() -> None:
     world.pass_time(600)
     progress = service_progress(world.store, id, world.now)
     assert (progress.removed, progress.stopping) == (False, 1)
-    assert progress.blocked == ("1 on a, where process is not responding",)
+    assert progress.blocked == (f"1 on {STALL_TEXT}",)
     set_stalled(world, "a", is_stalled=False)
     world.pass_time(1)
     assert service_progress(world.store, id, world.now).removed
@@ -249,6 +252,29 @@ def test_drain_completes_despite_a_stalled_runtime(mode: Any) -> None:
     world.set_node("a", availability=Availability.DRAIN)
     world.pass_time(STALL_GRACE_S + 1)
     assert not [task for task in world.store.tasks_of_node(NodeId("a")) if not task.status.state.is_terminal]
+
+
+def test_drain_releases_the_removal_of_a_service_from_a_stalled_runtime() -> None:
+    world = World("a", all=[*planners(), Scheduler(), RuntimesPlanner(), StallsPlanner(), Reaper()])
+    id = world.create(spec(replicas=1))
+    world.run()
+    set_stalled(world, "a")
+    world.remove()
+    world.set_node("a", availability=Availability.DRAIN)
+    assert f"the tasks are on {STALL_TEXT}" in compute_drain_progress(world.store, NodeId("a")).blocked
+    world.pass_time(STALL_GRACE_S + 1)
+    assert compute_drain_progress(world.store, NodeId("a")).converged
+    assert service_progress(world.store, id, world.now).removed
+
+
+def test_update_of_a_global_service_names_the_stalled_runtime_that_it_waits_for() -> None:
+    world = cluster("a")
+    id = world.create(spec(mode=Global()))
+    world.run()
+    set_stalled(world, "a")
+    world.declare(spec(mode=Global(), resources=reserve(1)))
+    world.pass_time(600)
+    assert any(STALL_TEXT in text for text in service_progress(world.store, id, world.now).blocked)
 
 
 def test_new_task_waits_for_a_stalled_runtime_without_counting_as_stuck() -> None:
