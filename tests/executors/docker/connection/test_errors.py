@@ -37,7 +37,7 @@ UP: dict[str, Any] = {
     "Id": "c1",
     "Created": "2026-01-01T00:00:00Z",
     "Config": {"Labels": {"swarm.task.id": "task1"}, "Tty": False},
-    "State": {"Status": "running", "Pid": 7, "ExitCode": 0, "FinishedAt": ""},
+    "State": {"Status": "running", "StartedAt": "2026-01-01T00:00:01Z", "Pid": 7, "ExitCode": 0, "FinishedAt": ""},
     "NetworkSettings": {"Ports": {}, "Networks": {}},
 }
 CREATED = {**UP, "State": {"Status": "created", "ExitCode": 0}}
@@ -151,7 +151,7 @@ async def test_start_succeeds_if_container_runs_despite_lost_response(engine: Fa
 
 async def test_oom_kill_is_reported_only_with_exit_code_137(engine: FakeEngine, tmp_path: Path) -> None:
     for code, detail in ((3, ""), (137, "memory limit")):
-        state = {"Status": "exited", "ExitCode": code, "OOMKilled": True, "Error": ""}
+        state = {**UP["State"], "Status": "exited", "ExitCode": code, "OOMKilled": True, "Error": ""}
         engine.answers[INSPECT] = 200, {**UP, "State": state}
         exit = await executor(engine, tmp_path).controller(WORKLOAD).wait()
         assert exit.code == code and detail in exit.detail and bool(detail) == bool(exit.detail)
