@@ -185,6 +185,11 @@ class DockerController:
     @_redact_errors
     async def restart(self, addresses: Sequence[TaskAddress]) -> Running:
         """Start the exited container again at its former addresses. See `SupportsRestart`."""
+        with self._services.changes.expect_restart(self._workload.task_id):
+            await self._start_again(addresses)
+            return await self._wait_until_started()
+
+    async def _start_again(self, addresses: Sequence[TaskAddress]) -> None:
         container_info = await self._inspect()
         if container_info is None:  # its data may be gone too, which only the leader can judge
             raise TemporaryError(str(self._make_container_removed_error()))
@@ -202,7 +207,6 @@ class DockerController:
                     self._last_observation = None
                     self._services.history.record(self._workload, container_id)
                     await self._engine.call(lambda api: api.start(container_id))
-        return await self._wait_until_started()
 
     async def _wait_until_started(self) -> Running:
         seen = await self._observe_container()

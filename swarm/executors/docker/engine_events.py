@@ -8,8 +8,8 @@ and reconciled, so an event that was lost while the engine was unavailable cause
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Generator, Iterable, Mapping
-from contextlib import closing, suppress
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -40,6 +40,7 @@ class ContainerChangeNotifier:
 
     def __init__(self) -> None:
         self._waiting: dict[TaskId, trio.Event] = {}
+        self._restarting: set[TaskId] = set()
         self.disconnects = 0
         """The number of times that the event stream has ended. Each time, the engine may have restarted."""
 
@@ -50,8 +51,17 @@ class ContainerChangeNotifier:
         return self._waiting.setdefault(task_id, trio.Event())
 
     def is_awaited(self, task_id: TaskId) -> bool:
-        """Return True if a caller has subscribed to the task since its last change."""
-        return task_id in self._waiting
+        """Return True if a caller has subscribed to the task since its last change, or is restarting it."""
+        return task_id in self._waiting or task_id in self._restarting
+
+    @contextmanager
+    def expect_restart(self, task_id: TaskId) -> Iterator[None]:
+        """Count the task as awaited, so that its start is not taken for `docker restart` however slow the engine is."""
+        self._restarting.add(task_id)
+        try:
+            yield
+        finally:
+            self._restarting.discard(task_id)
 
     def notify(self, task_id: TaskId) -> None:
         waiting = self._waiting.pop(task_id, None)

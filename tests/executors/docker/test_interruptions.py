@@ -7,6 +7,8 @@ import trio
 
 from swarm.executors.base import Exit
 from swarm.executors.docker import DockerExecutor
+from swarm.executors.docker.creation import TaskContainer
+from swarm.executors.docker.executor import RESTART_CHECK_DELAY_S
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import NetworkMode
 from swarm.ports.system import processes
@@ -113,3 +115,25 @@ async def test_job_that_finished_and_was_pruned_has_completed(host):
     host.machine.docker("rm", workload.name)
     await wait_until(lambda: not host.count_recorders())
     assert await host.wait(workload) == Exit(0)
+
+
+async def test_restart_in_place_on_a_slow_engine_is_not_taken_for_docker_restart(host, monkeypatch):
+    workload, inspect = await host.start(), TaskContainer.inspect
+    host.finish(workload)
+
+    async def inspect_slowly(container):
+        await trio.sleep(4 * RESTART_CHECK_DELAY_S)
+        return await inspect(container)
+
+    async with running_executor(host.executor()) as executor:
+        controller, handle_event = executor.controller(workload), executor._events._started
+        monkeypatch.setattr(TaskContainer, "inspect", inspect_slowly)
+        executor._events._started = lambda *event: None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(controller.restart, ())
+            # Deliver the start event while the controller inspects the container that it has started.
+            await wait_until(lambda: workload.task_id in executor._changes._waiting)
+            executor._changes.notify(workload.task_id)
+            handle_event(workload.task_id, workload.name)
+        assert await controller.is_running()
+    await host.remove(workload)
