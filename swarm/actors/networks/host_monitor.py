@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection
 import trio
 from attrs import define, field
 
-from swarm.ports.network.host_names import ResolveHost
+from swarm.ports.network.host_names import ResolveHost, remember_addresses
 from swarm.ports.network.host_network import HostNetwork, HostNetworkFacts
 from swarm.ports.network.tools import LinkError
 from swarm.runtime import Actor
@@ -46,11 +46,9 @@ class HostNetworkMonitor(Actor):
     ) -> None:
         self._host = host
         self._list_hosts = list_hosts
-        self._resolve_host = resolve_host
+        self._resolve_host = remember_addresses(resolve_host)
         self._report = report
         self._on_change = on_change
-        self._addresses: dict[str, str] = {}
-        """The last known address of each host, so that a failed lookup does not change the MTU."""
 
     async def on_start(self) -> None:
         """Measure before the node registers, so that its very first network already fits the host."""
@@ -70,11 +68,9 @@ class HostNetworkMonitor(Actor):
             self._host.close()
 
     async def _measure(self) -> None:
-        self._addresses = {
-            host: await self._resolve_host(host) or self._addresses.get(host, "") for host in self._list_hosts()
-        }
+        addresses = [await self._resolve_host(host) for host in self._list_hosts()]
         try:
-            facts = await self._host.measure(sorted(filter(None, self._addresses.values())))
+            facts = await self._host.measure(sorted(filter(None, addresses)))
         except LinkError as error:
             log.debug("cannot measure the host's network: %s", error)
             return

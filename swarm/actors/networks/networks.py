@@ -33,7 +33,7 @@ from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.plan.networks.names import NameTable, NetworkPeer, NetworkState
 from swarm.ports.entropy import Entropy
-from swarm.ports.network.host_names import ResolveHost
+from swarm.ports.network.host_names import ResolveHost, remember_addresses
 from swarm.ports.storage.task_store import TaskStore
 from swarm.runtime import Actor, ErrorCode, Later, Ref, SwarmError, Turn, handles
 from swarm.runtime.reconciler import Operation, Reconciler, ReconcileRetryPolicy
@@ -75,7 +75,7 @@ class NetworksActor(Actor):
         self._node_id = node_id
         self._networking = networking
         self._server = name_server
-        self._resolve_host = resolve_host
+        self._resolve_host = remember_addresses(resolve_host)
         self._table = table
         self._state_writer = NetworkStateWriter(
             table, store, lambda: self.call_later(SAVE_DELAY_S, self._state_writer.run_scheduled_save)

@@ -30,7 +30,7 @@ from swarm.plan.published_ports.elements import NftMap, NftMapContent, build_por
 from swarm.plan.published_ports.entries import Backend, MeshChange, MeshTable, PortKey, PortMapping
 from swarm.plan.published_ports.rules import build_hidden_port_elements, build_peer_elements
 from swarm.ports.entropy import Entropy
-from swarm.ports.network.host_names import ResolveHost
+from swarm.ports.network.host_names import ResolveHost, remember_addresses
 from swarm.ports.network.tools import LinkError
 from swarm.ports.published_ports.data_plane import DataPlane, MeshTopology
 from swarm.runtime import Actor, Turn, handles
@@ -74,7 +74,7 @@ class Mesh(Actor):
         self._node_id = node_id
         self._plane = data_plane
         self._underlay = underlay
-        self._resolve_host = resolve_host
+        self._resolve_host = remember_addresses(resolve_host)
         self._table = table
         self._hosts: dict[NodeNumber, str] = {}
         """The resolved addresses of all nodes."""

@@ -32,7 +32,7 @@ from swarm.plan.networks.tunnels import (
 )
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
-from swarm.ports.network.host_names import ResolveHost
+from swarm.ports.network.host_names import ResolveHost, remember_addresses
 from swarm.ports.network.tools import LinkError
 from swarm.ports.storage.files import StateDirError
 from swarm.ports.storage.state_dir import StateDir
@@ -101,7 +101,7 @@ class TunnelActor(Actor):
         self._underlay = underlay
         self._devices = devices
         self._store = store
-        self._resolve_host = resolve_host
+        self._resolve_host = remember_addresses(resolve_host)
         self._clock = clock
         self._keys = TunnelKeyring(underlay, store, publish, clock, entropy)
         self._state = _TunnelState()

@@ -24,6 +24,22 @@ async def resolve_host(host: str) -> str:
     return "" if first is None else str(first[4][0])
 
 
+def remember_addresses(resolve: ResolveHost) -> ResolveHost:
+    """Return a resolver that answers a failed lookup with the host's last known address.
+
+    Without it, an outage of DNS would disconnect the nodes that are known by a host name.
+    """
+    known: dict[str, str] = {}
+
+    async def resolve_or_recall(host: str) -> str:
+        address = await resolve(host)
+        if address and address != host:
+            known[host] = address
+        return address or known.get(host, "")
+
+    return resolve_or_recall
+
+
 async def get_fqdn() -> str:
     """Return this host's fully qualified domain name, or its plain name if the resolvers know no domain."""
     name = socket.gethostname()

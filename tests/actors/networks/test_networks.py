@@ -170,6 +170,20 @@ async def test_manager_hostname_is_looked_up_until_it_resolves(autojump_clock: A
     assert [peers for _, peers in node.machine.asked] == [["10.0.0.2"], ["10.0.0.2", "10.0.0.9"]]
 
 
+async def test_failed_lookup_does_not_disconnect_a_manager(autojump_clock: Any) -> None:
+    node = Node()
+    node.hosts["manager"] = "10.0.0.9"
+    async with node.life():
+        await node.tell(NetworkChange("backend", PLACE, (*PEERS, NetworkPeer(NodeId("m"), "manager"))))
+        await trio.sleep(1)
+        node.hosts["manager"] = ""
+        await trio.sleep(2 * CHECK_INTERVAL_S)
+        assert node.machine.asked[-1][1] == ["10.0.0.2", "10.0.0.9"]
+        node.hosts["manager"] = "10.0.0.8"
+        await trio.sleep(CHECK_INTERVAL_S)
+        assert node.machine.asked[-1][1] == ["10.0.0.2", "10.0.0.8"]
+
+
 async def test_operations_are_serialized_and_converge_on_the_latest_state(autojump_clock: Any) -> None:
     node = Node()
     node.machine.takes_s = 5
