@@ -22,11 +22,15 @@ from swarm.ports.system.netns_probe import open_socket_in_namespace
 
 
 def choose_mtu(network: NodeNetwork, devices: Mapping[str, NetworkDevice]) -> int:
-    """Return the MTU on which the nodes agree, or else that of the network's tunnel, or else 0."""
+    """Return the MTU on which the nodes agree, or else that of the network's tunnel, or else 0.
+
+    A tunnel that is not attached to the bridge does not count: it may be left from an earlier network with this number.
+    """
     if network.shared_mtu:
         return limit_mtu(network, network.shared_mtu)
     tunnels = [devices[name] for name in get_tunnel_names(network.number) if name in devices]
-    return min(tunnels[0].mtu, network.mtu or tunnels[0].mtu) if tunnels else 0
+    mtu = next((tunnel.mtu for tunnel in tunnels if tunnel.bridge == format_bridge_name(network.number)), 0)
+    return min(mtu, network.mtu or mtu)
 
 
 class PortMtus:

@@ -426,6 +426,17 @@ async def test_internal_network_blocks_egress_and_uses_custom_port_and_mtu(two: 
     await other.disconnect(1)
 
 
+async def test_network_does_not_inherit_the_mtu_of_an_earlier_network_with_its_number(two: list[Machine]) -> None:
+    """The nodes have not agreed on an MTU here, as in a cluster with older nodes."""
+    here, there = two
+    one = here.executor("n1")
+    await one.connect(place(Network("small", 1, "192.168.5.0/24", mtu=900), 1), frozenset({there.address}))
+    await one.connect(place(BACKEND, 1), frozenset({there.address}))
+    mtus = [here.run("ip", "link", "show", device).split()[4] for device in ("swarm-1", "swarm4-1")]
+    await one.disconnect(1)
+    assert mtus == ["1430", "1430"]
+
+
 class NamespaceBlindDevices(NetworkDevices):
     """The network devices as seen by a process that cannot see the engine's process, such as one in a container."""
 
