@@ -249,6 +249,11 @@ def test_port_in_use_error_names_the_address(shared: LocalCluster, tmp_path: Pat
     assert names <= {"lock", "swarm.log"}, "a cluster that never began is not there the next time"
 
 
+def test_status_says_that_a_worker_listens_only_as_a_manager(shared: LocalCluster) -> None:
+    address = shared.json("status", node="w")["listen_address"]
+    assert f"Listens at: {address} (if promoted to manager)" in " ".join(shared.run("status", node="w").split())
+
+
 def test_manager_keeps_its_old_address_if_the_new_port_is_in_use(shared: LocalCluster, cluster: LocalCluster) -> None:
     cluster.start("m")
     cluster.run("stop", node="m")

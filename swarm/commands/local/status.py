@@ -56,10 +56,10 @@ def _build_status_fields(view: NodeStatusView, now: float) -> Iterable[tuple[str
     for note in view.notes:
         yield "Note", note
     # Only managers listen. The others reach a worker at the address from which it connects.
-    if view.role != "worker":
-        ipv6 = find_ipv6_listen_address(view.listen_address, view.advertise_address.rpartition(":")[0])
-        yield "Listens at", ", ".join(filter(None, (view.listen_address, ipv6)))
-        yield "Reached at", view.advertise_address
+    condition = " (if promoted to manager)" if view.role == "worker" else ""
+    ipv6 = find_ipv6_listen_address(view.listen_address, view.advertise_address.rpartition(":")[0])
+    yield "Listens at", view.listen_address and ", ".join(filter(None, (view.listen_address, ipv6))) + condition
+    yield "Reached at", view.advertise_address and view.advertise_address + condition
     yield "Managers", ", ".join(view.managers)
     yield "Metrics", f"http://{view.http_address}/metrics" if view.http_address else ""
     yield "Runs", ", ".join(view.executors)
