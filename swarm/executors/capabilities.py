@@ -259,6 +259,15 @@ class ReportsStandaloneContainers(Protocol):
 
 
 @runtime_checkable
+class KeepsHostRules(Protocol):
+    """The capability of an executor whose firewall rules outlive both its tasks and the daemon."""
+
+    async def remove_host_rules(self) -> None:
+        """Remove those rules. This is called after the node has left its cluster and the executor has stopped."""
+        ...
+
+
+@runtime_checkable
 class ConfinesRehearsals(Protocol):
     """The capability of an executor that can keep its tasks from reaching other machines. A rehearsal uses no other."""
 

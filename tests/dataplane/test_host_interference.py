@@ -125,3 +125,11 @@ def test_containers_connect_outward_after_a_flush(pair: Lab) -> None:
     host.start()
     wait_until(lambda: STAND_IN_TABLE not in host.run("nft", "list", "tables"), "the engine's rules are back")
     assert all(can_ping(pair, name, CLIENT) for name in PORTS)
+
+
+def test_leaving_node_removes_the_stand_in_rules(pair: Lab) -> None:
+    host = pair.on["b"]
+    host.run("nft", "flush", "ruleset")
+    wait_until(lambda: STAND_IN_TABLE in host.run("nft", "list", "tables"), "the node stands in for the engine", 30)
+    pair.cluster.run("leave", "--force", node="b")
+    assert STAND_IN_TABLE not in host.run("nft", "list", "tables")

@@ -28,6 +28,7 @@ from swarm.actors.node.rehearsal_ports import confine_ports
 from swarm.actors.node.role_states import RoleStateMachine
 from swarm.ca.identity import PeerRole
 from swarm.classes import frozen
+from swarm.executors.capabilities import KeepsHostRules
 from swarm.executors.race import race
 from swarm.executors.registry import AUTO_EXECUTOR_NAME
 from swarm.model.quorum_advice import NO_LEADER_ADVICE
@@ -176,6 +177,9 @@ async def _run_actors(
         await RoleStateMachine(scope, node, facts, front).run()
         nursery.cancel_scope.cancel()
     assert facts.end is not None, "the node must have an exit reason when it stops"
+    for executor in parts.executors.usable.values():
+        if facts.end is ExitReason.LEFT and isinstance(executor, KeepsHostRules):
+            await executor.remove_host_rules()
     return facts.end
 
 

@@ -35,6 +35,7 @@ CHECKS_PER_FULL_CHECK = 12
 FLUSH_SETTLE_S = 0.1
 """Seconds to wait after a flush, since new rules usually follow it."""
 _MASQUERADE_OPTION = "com.docker.network.bridge.enable_ip_masquerade"
+_GATEWAY_MODE_OPTION = "com.docker.network.bridge.gateway_mode_ipv4"
 
 log = logging.getLogger("swarm.docker")
 
@@ -50,9 +51,22 @@ class EngineFirewall:
         self._installed = ""
         """The stand-in rules that this process has last installed."""
 
+    @property
+    def _is_engine_local(self) -> bool:
+        return self._engine.address.startswith("unix:") and self._links.is_own_namespace
+
+    async def remove(self) -> None:
+        """Remove the stand-in table, if there is one. Call this only after `run_repair_loop` has ended."""
+        if self._is_engine_local and netlink.has_table(STAND_IN_TABLE, netlink.NFPROTO_INET):
+            try:
+                await self._links.remove_rules(STAND_IN_TABLE)
+                log.warning("the Docker Engine has lost its firewall rules; restart it to reconnect its containers")
+            except LinkError as error:
+                log.warning("cannot remove the nftables table %s: %s", STAND_IN_TABLE, error)
+
     async def run_repair_loop(self) -> None:
         """Check the engine's rules whenever the host's rules have changed, until canceled."""
-        if not self._engine.address.startswith("unix:") or not self._links.is_own_namespace:
+        if not self._is_engine_local:
             return
         checked_generation, skipped = None, 0
         while True:
@@ -80,7 +94,7 @@ class EngineFirewall:
         has_table = await self._links.has_table("inet", STAND_IN_TABLE)
         # An engine that was told to leave the firewall alone says so in the options of its default bridge.
         is_expected = self._has_seen_rules or any(_is_masqueraded_default_bridge(network) for network in networks)
-        if saved is not None and (is_expected or has_table) and has_lost_rules(bridges, masqueraded):
+        if saved is not None and (is_expected or has_table) and has_lost_rules(bridges, saved):
             rules = build_stand_in_rules(bridges)
             if not has_table:
                 log.warning("the Docker Engine has lost its firewall rules; this node now masquerades its containers")
@@ -96,10 +110,15 @@ def list_task_bridges(networks: Sequence[Mapping[str, Any]]) -> Iterator[TaskBri
     for network in networks:
         options = network.get("Options") or {}
         is_ours = is_cluster_network(network) or LABEL_STACK_BRIDGE in (network.get("Labels") or {})
-        if (is_ours and options.get(_MASQUERADE_OPTION) != "false") or _is_masqueraded_default_bridge(network):
+        if (is_ours and _allows_masquerading(options)) or _is_masqueraded_default_bridge(network):
             for pool in (network.get("IPAM") or {}).get("Config") or ():
                 if "." in (pool.get("Subnet") or "") and BRIDGE_NAME_OPTION in options:
                     yield TaskBridge(options[BRIDGE_NAME_OPTION], pool["Subnet"], bool(network.get("Internal")))
+
+
+def _allows_masquerading(options: Mapping[str, str]) -> bool:
+    is_off = options.get(_MASQUERADE_OPTION, "").lower() in ("false", "f", "0")
+    return not is_off and options.get(_GATEWAY_MODE_OPTION) != "routed"
 
 
 def _is_masqueraded_default_bridge(network: Mapping[str, Any]) -> bool:

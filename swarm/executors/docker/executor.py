@@ -351,6 +351,10 @@ class DockerExecutor(LeaseGuardMixin):
             else:
                 nursery.start_soon(EngineFirewall(self._engine, self._links).run_repair_loop)
 
+    async def remove_host_rules(self) -> None:
+        """Remove the rules that stand in for the engine's. See `KeepsHostRules`."""
+        await EngineFirewall(self._engine, self._links).remove()
+
     async def _check_network_support(self) -> str:
         reason = await self._networks.find_unsupported_reason()
         if reason != self._logged_network_problem:

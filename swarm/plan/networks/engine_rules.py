@@ -10,13 +10,15 @@ administrator has exempted from the engine's rules, such as those for a VPN.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 
 from swarm.classes import frozen
+from swarm.model.kernel_settings import DEFAULT_BRIDGE
 
 STAND_IN_TABLE = "swarm-engine"
 """The name of the `inet` table that holds the stand-in rules."""
 _SOURCE_NAT_PATTERN = re.compile(r"^-A \S+ .*! -o (\S+) .*-j (?:MASQUERADE|SNAT)\b", re.MULTILINE)
+_ENGINE_JUMP_PATTERN = re.compile(r"^-A PREROUTING .*-j DOCKER$", re.MULTILINE)
 
 
 @frozen
@@ -34,9 +36,14 @@ def parse_masqueraded_bridges(saved: str) -> frozenset[str]:
     return frozenset(_SOURCE_NAT_PATTERN.findall(saved))
 
 
-def has_lost_rules(bridges: Iterable[TaskBridge], masqueraded: Collection[str]) -> bool:
-    """Return True if the engine should masquerade one of these bridges, but does not."""
-    return any(not bridge.is_internal and bridge.device not in masqueraded for bridge in bridges)
+def has_lost_rules(bridges: Iterable[TaskBridge], saved: str) -> bool:
+    """Return True if the engine should masquerade one of these bridges, but `saved`, the output of `iptables-save`, has
+    no rule for it.
+
+    If only the default bridge's rule is gone, the administrator has deleted or replaced it, and that must stay so.
+    """
+    missing = {bridge.device for bridge in bridges if not bridge.is_internal} - parse_masqueraded_bridges(saved)
+    return bool(missing - {DEFAULT_BRIDGE} if _ENGINE_JUMP_PATTERN.search(saved) else missing)
 
 
 def build_stand_in_rules(bridges: Iterable[TaskBridge]) -> str:
