@@ -178,6 +178,22 @@ def test_at_most_one_task_gets_its_signal_at_once_when_all_managers_shut_down():
     assert_no_violations("1", story)
 
 
+def test_slow_renewal_on_the_only_manager_keeps_the_order():
+    async def story(world):
+        async def stall():
+            await trio.sleep(10)
+            world.pause("m1")
+            await trio.sleep(4)
+            world.resume("m1")
+
+        specs = make_spec("db", at_most_one=True), make_spec("web", "db", grace_s=60)
+        await boot(world, *specs, web=TaskScript(stop_s=40))
+        world.start_soon(stall)
+        assert (await shut_down(world))["db"] >= 40
+
+    assert_no_violations("1", story)
+
+
 def test_lease_still_binds_a_task_that_is_stopping():
     async def story(world):
         await boot(

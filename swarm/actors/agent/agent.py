@@ -260,6 +260,7 @@ class Agent(TaskAccessHandlers):
                 await self._apply_assignments(assignments)
             case SessionChanged() as news:
                 self._finder.update_managers(news.managers)
+                self._leases.is_only_manager = [manager.node_id for manager in news.managers] == [news.node.id]
                 self._usage.set_metrics(news.measures)
                 settings = news.root_certificate, news.tunnel_key_expiry_s, news.issuer
                 session_id = "" if self._session is None else self._session.session_id

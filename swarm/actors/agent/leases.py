@@ -52,6 +52,8 @@ class LeaseKeeper:
 
     def __init__(self, executors: Mapping[str, GuardedExecutor]) -> None:
         self.session: SessionUp | None = None
+        self.is_only_manager = False
+        """Whether this node is the cluster's only manager, and therefore renews its own leases."""
         self._executors = executors
         self._held: dict[TaskId, Workload] = {}
         self._expires_at: dict[TaskId, float] = {}
@@ -107,7 +109,9 @@ class LeaseKeeper:
             return False
         age_s = LEASE_DURATION_S - self._compute_remaining_s(workload)
         # The lease from before the shutdown may be up to one ordinary interval old without anything being wrong.
-        overdue_s = max(age_s - LEASE_RENEWAL_INTERVAL_S, min(age_s, trio.current_time() - self._renewing_often_since))
+        overdue_s = age_s - LEASE_RENEWAL_INTERVAL_S
+        if not self.is_only_manager:  # Otherwise no manager can have gone, and a late renewal is merely slow.
+            overdue_s = max(overdue_s, min(age_s, trio.current_time() - self._renewing_often_since))
         return self.session is None or overdue_s >= SHUTDOWN_RENEWAL_TIMEOUT_S
 
     async def release_lease(self, workload: Workload) -> None:
