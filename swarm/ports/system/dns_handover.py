@@ -89,7 +89,8 @@ class SocketHolder:
             passed += [number for gateway in resources.gateways for number in gateway.descriptors]
             # Each descriptor gets a new number, because older C libraries would otherwise close it at the exec.
             numbers = dict(enumerate(passed, start=max(passed) + 1))
-            interim = (sys.executable, *_list_interim_arguments(state_dir), *map(str, numbers))
+            # -P: no imports from the working directory
+            interim = (sys.executable, "-P", *_list_interim_arguments(state_dir), *map(str, numbers))
             # Whoever reads a pipe or owns a terminal expects it to be released when the daemon exits.
             mode = os.fstat(2).st_mode
             with open(os.devnull, "wb") as null:

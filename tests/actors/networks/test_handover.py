@@ -115,6 +115,16 @@ async def test_last_table_is_served_without_a_daemon_and_reaches_the_next_one(no
     node.check_nothing_is_left()
 
 
+async def test_interim_resolver_imports_nothing_from_the_daemons_working_directory(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "trio.py").write_text("raise SystemExit")
+    monkeypatch.chdir(tmp_path)
+    async with node.run_daemon() as (server, _):
+        await server.hand_over()
+    assert await node.look_up() == ["127.0.9.1"]
+
+
 async def test_table_of_another_node_is_not_adopted(node: Node) -> None:
     async with node.run_daemon() as (_, table):
         table.apply_change(place_database("127.0.9.2"))
