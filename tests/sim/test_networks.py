@@ -19,8 +19,8 @@ from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.changes import Change, Create, Delete, Kind, Update
 from swarm.model.ids import NodeNumber, Version
 from swarm.model.objects import Network
-from swarm.model.specs import ContainerSpec, NetworkAttachment, ServiceSpec
-from swarm.model.states import EndpointMode
+from swarm.model.specs import ContainerSpec, NetworkAttachment, Placement, ServiceSpec
+from swarm.model.states import EndpointMode, NodeState
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.faults import draw_faults, heal
 from swarm.testing.sim.containers import SimulatedContainerController, SimulatedContainers, simulated_containers
@@ -29,6 +29,7 @@ from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, RemoveService
 from tests.sim.scenario_helpers import (
     assert_no_violations,
+    change_node,
     is_updated,
     make_web_spec,
     retry_until_done,
@@ -213,6 +214,28 @@ def test_tasks_of_a_lost_node_leave_dns_and_return_with_it() -> None:
         assert len(lookup(world, "w2", "web") or ()) == 4
 
     assert_no_violations("lost", story)
+
+
+def test_task_that_cannot_be_replaced_keeps_its_name_while_its_daemon_is_away() -> None:
+    async def story(world: World) -> None:
+        await boot(world, 1, 1)
+        await world.ask("m1", CreateService(make_networked_spec("web", 2)))
+        await change_node(world, "w1", labels={"data": "yes"})
+        spec = make_vip_spec("db", 1)
+        placement = Placement(constraints=("node.labels.data==yes",))
+        await world.ask("m1", CreateService(evolve(spec, task=evolve(spec.task, placement=placement))))
+        await world.converge(60, stays_s=1)
+        addresses = lookup(world, "m1", "tasks.db")
+        await world.stop("w1")
+        await trio.sleep(60)
+        assert NodeState.DOWN in {node.status.state for node in world.checkers.store.nodes()}
+        assert addresses and lookup(world, "m1", "tasks.db") == addresses
+        assert addresses[0] in chain(*world.nodes["m1"].machine.tasks.bridges.by_number[1].services.values())
+        world.start("w1")
+        await world.converge(60, stays_s=1)
+        assert lookup(world, "m1", "tasks.db") == addresses
+
+    assert_no_violations("stranded", story)
 
 
 def test_unused_network_lingers_on_node_and_recreated_network_is_distinct() -> None:

@@ -41,7 +41,8 @@ from swarm.plan.doctor.service_findings import (
     plan_transfer_probes,
     sample_by_seed,
 )
-from swarm.plan.networks.directory import get_node_address, is_discoverable
+from swarm.plan.networks.directory import get_node_address
+from swarm.plan.networks.endpoints import is_discoverable
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.doctor import ProbeServices
 

@@ -52,6 +52,8 @@ SUPPORT_PROBE_INTERVAL_S = 20.0
 """Seconds between attempts to set up the routing mesh on a host that does not support the mesh's nftables rules."""
 NO_BACKEND_GRACE_S = 10.0
 """Seconds for which connections to a port without tasks wait for a new task. After that, they are refused."""
+HIDDEN_PORT_PROBE_INTERVAL_S = 2.0
+"""Seconds between connection attempts to a hidden port whose tasks are all on unreachable nodes."""
 
 
 class Mesh(Actor):
@@ -90,6 +92,10 @@ class Mesh(Actor):
         self._hidden_ports: set[PortKey] = set()
         self._empty_hidden_ports: set[PortKey] = set()
         """The hidden ports that have had no task for `NO_BACKEND_GRACE_S`."""
+        self._hidden_port_probes: dict[PortKey, trio.CancelScope] = {}
+        """The hidden ports whose tasks are all on unreachable nodes, each with the job that probes it."""
+        self._silent_hidden_ports: set[PortKey] = set()
+        """The probed ports that have accepted no connection for `NO_BACKEND_GRACE_S`."""
         self._unbound_hidden_ports: set[PortKey] = set()
         self._notify_managers = notify_managers
         self._checking: trio.CancelScope | None = None
@@ -197,6 +203,7 @@ class Mesh(Actor):
         announced = self._table.list_backends(port)
         backends = self._starting.filter_ready(port, announced) if port in self._table.list_ports() else None
         is_hidden = self._table.is_hidden(port)
+        self._set_probing(port, is_hidden and self._table.has_only_unreachable_backends(port))
         content = build_port_elements(
             self._local_node_number, port, backends or (), self._local_nodes, is_hidden=is_hidden
         )
@@ -237,6 +244,29 @@ class Mesh(Actor):
         self._empty_hidden_ports.add(port)
         self._report_hidden_ports(self._hidden_status.ready)
 
+    def _set_probing(self, port: PortKey, is_needed: bool) -> None:
+        if is_needed and port not in self._hidden_port_probes:
+            self._hidden_port_probes[port] = self.job(self._probe_hidden_port, port)
+        elif not is_needed and port in self._hidden_port_probes:
+            self._record_probe_result(port, True)
+            self._hidden_port_probes.pop(port).cancel()
+
+    async def _probe_hidden_port(self, port: PortKey) -> None:
+        """Tell a node that has only lost its daemon from one that is gone, for which the proxy should not hold requests."""
+        while True:
+            with trio.move_on_after(NO_BACKEND_GRACE_S) as waiting:
+                while not await self._plane.is_listening("127.0.0.1", port[1]):  # noqa: ASYNC110
+                    await trio.sleep(HIDDEN_PORT_PROBE_INTERVAL_S)
+            await self.call_in_turn(self._record_probe_result, port, not waiting.cancelled_caught)
+            await trio.sleep(HIDDEN_PORT_PROBE_INTERVAL_S)
+
+    def _record_probe_result(self, port: PortKey, is_listening: bool) -> None:
+        if is_listening:
+            self._silent_hidden_ports.discard(port)
+        elif port in self._hidden_port_probes:
+            self._silent_hidden_ports.add(port)
+        self._report_hidden_ports(self._hidden_status.ready)
+
     def _report_hidden_ports(self, ready: frozenset[int]) -> None:
         """Tell the `proxy` actor which hidden ports are ready and which have no tasks.
 
@@ -247,7 +277,8 @@ class Mesh(Actor):
         if unbound != self._unbound_hidden_ports:
             self._unbound_hidden_ports = unbound
             self._notify_managers()
-        self._hidden_status.update(ready, frozenset(number for _, number in self._empty_hidden_ports | unbound))
+        empty = self._empty_hidden_ports | self._silent_hidden_ports | unbound
+        self._hidden_status.update(ready, frozenset(number for _, number in empty))
 
     def _list_applied_hidden_ports(self) -> frozenset[int]:
         """Return the numbers of the hidden ports that have been applied to this node's nftables maps."""

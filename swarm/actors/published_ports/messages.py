@@ -21,7 +21,7 @@ class HiddenPortStatus:
     ready: frozenset[int] = frozenset()
     """The hidden ports that have been applied to this node's nftables maps, including ports without tasks."""
     empty: frozenset[int] = frozenset()
-    """The hidden ports that have had no task for ten seconds, or that the userspace relay cannot serve. The proxy
+    """The hidden ports that have led to no task for ten seconds, or that the userspace relay cannot serve. The proxy
     answers their routes' requests with status 503.
     """
     on_change: Callable[[], None] = lambda: None

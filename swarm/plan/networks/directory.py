@@ -2,8 +2,7 @@
 
 Pure. All state is derived from the stored services and tasks. A service keeps its name on its networks even while none
 of its tasks is running. A task keeps its node on the network from ASSIGNED until it has terminated. Its names resolve
-to it while it is running, is meant to keep running, and its node is not DOWN. A task therefore loses its names before
-it is stopped.
+to it while it is an endpoint (`endpoints.py`). A task therefore loses its names before it is stopped.
 
 Each network keeps its entries ordered by last change, and each session stores only the version that its node has
 received. A change therefore costs one entry plus a flag for each node on the network, a slow node costs only one
@@ -28,6 +27,7 @@ from swarm.model.specs import NetworkAttachment, ServiceSpec
 from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import compute_network_version
+from swarm.plan.networks.endpoints import StrandedTasks, is_discoverable
 from swarm.plan.networks.names import NetworkChange, NetworkEndpoint, NetworkPeer
 from swarm.plan.networks.stacks import belongs_to_stacks, find_stack
 from swarm.plan.networks.versioned_table import VersionedTable
@@ -99,6 +99,7 @@ class NetworkDirectory:
         self._unread_tasks: list[TaskId] = []
         """The tasks that remain to be loaded for the service that is currently being loaded."""
         self._version = 0
+        self._stranded = StrandedTasks()
 
     # --- the store --------------------------------------------------------------------------------------------------
     def reset(self, view: StoreView) -> None:
@@ -109,6 +110,7 @@ class NetworkDirectory:
             use.service_id: None for network in view.networks.all() for use in view.networks.get_consumers(network.name)
         }
         self._unread, self._unread_tasks = list(services), []
+        self._stranded = StrandedTasks()
         for network in view.networks.all():
             self._update_attached_nodes(view, network.id)
         self._reload_standalone_containers(view)
@@ -138,12 +140,16 @@ class NetworkDirectory:
         """
         if not self._entries_by_owner and not view.networks.all():
             return
+        for changed_id in self._stranded.update(view, task_id):
+            self._rebuild_task_entries(view, changed_id)
+
+    def _rebuild_task_entries(self, view: StoreView, task_id: TaskId) -> None:
         task = view.task(task_id)
         self._set_entries(
             task_id,
             ()
             if task is None
-            else self._build_entries_safely(task.service_id, lambda: _build_task_entries(view, task)),
+            else self._build_entries_safely(task.service_id, lambda: _build_task_entries(view, task, self._stranded)),
         )
 
     def update_service(self, view: StoreView, service_id: ServiceId) -> None:
@@ -337,11 +343,6 @@ def get_node_address(node: Node) -> str:
     return node.status.address
 
 
-def is_discoverable(task: Task, node: Node | None) -> bool:
-    """Return True if DNS names should resolve to this task, which is assigned to `node`."""
-    return node is not None and node.status.state is not NodeState.DOWN and task.is_up and not task.status.is_withdrawn
-
-
 def is_node_attached(network: Network, node: Node) -> bool:
     """Return True if the node is a member of the network even when it has no task on it."""
     needed = {NETWORK_PLUGIN, TUNNEL_PLUGIN} if network.is_encrypted else {NETWORK_PLUGIN}
@@ -432,15 +433,16 @@ def _is_own_network(view: StoreView, name: str, stacks: Collection[str]) -> bool
     return belongs_to_stacks(name, stacks) and not view.stacks.is_foreign(label, stacks)
 
 
-def _build_task_entries(view: StoreView, task: Task) -> OwnedEntries:
+def _build_task_entries(view: StoreView, task: Task, stranded: StrandedTasks) -> OwnedEntries:
     is_placed = task.node_id != NO_NODE and task.is_on_node
     spec = view.spec_of(task) if is_placed or task.is_live else None
     if spec is None or not spec.task.networks:
         return ()
     node = view.node(task.node_id) if is_placed else None
+    is_endpoint = is_discoverable(task, node) or stranded.is_endpoint(task)
     addresses = (
         {address.network.casefold(): address for address in task.status.addresses}
-        if is_discoverable(task, node) and task.one_off is None  # a one-off task has no DNS name
+        if is_endpoint and task.one_off is None  # a one-off task has no DNS name
         else {}
     )
     lines: list[tuple[str, NetworkEndpoint | NetworkPeer]] = []

@@ -1,9 +1,8 @@
 """Tracks the routing mesh on the leader: the entries for published ports, and the deltas that nodes have not yet received.
 
 Pure. All state is derived from the stored services, tasks and nodes. As with DNS names, a task has an entry while it is
-running, is meant to keep running, and its node is not DOWN. A task therefore leaves the nftables maps before it is
-stopped. Every node receives all entries. There are no entries unless a port is published on the mesh or a
-route has a hidden port.
+an endpoint (`plan/networks/endpoints.py`). A task therefore leaves the nftables maps before it is stopped. Every node
+receives all entries. There are no entries unless a port is published on the mesh or a route has a hidden port.
 """
 
 from __future__ import annotations
@@ -17,8 +16,10 @@ from swarm.model.objects import Node, Service, Task
 from swarm.model.published_ports import list_hidden_ports, list_ingress_ports, listens_on_node
 from swarm.model.readiness import Readiness
 from swarm.model.specs import ServiceSpec
+from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
-from swarm.plan.networks.directory import get_node_address, is_discoverable
+from swarm.plan.networks.directory import get_node_address
+from swarm.plan.networks.endpoints import StrandedTasks, is_discoverable
 from swarm.plan.networks.names import NetworkPeer
 from swarm.plan.networks.versioned_table import VersionedTable
 from swarm.plan.published_ports.entries import Backend, MeshChange, MeshEntry, PortMapping, PortPublisher
@@ -46,6 +47,7 @@ class MeshDirectory:
         """The IDs of the nodes that have a routing mesh entry. The set is empty as long as no task or service has an entry.
         """
         self._port = 0
+        self._stranded = StrandedTasks()
         self._unread: list[ServiceId] = []
         self._unread_tasks: list[TaskId] = []
         self._unread_nodes: list[NodeId] = []
@@ -59,6 +61,7 @@ class MeshDirectory:
         self._table = VersionedTable(version, version)
         self._consumers.clear()
         self._peers.clear()
+        self._stranded = StrandedTasks()
         self._sent = version
         self._unread, self._unread_tasks, self._unread_nodes = list(view.published.get_ingress_services()), [], []
 
@@ -94,8 +97,9 @@ class MeshDirectory:
         """
         if not self._consumers and not view.published.get_ingress_services():
             return
-        task = view.task(id)
-        self._set_entry(view, id, None if task is None else self._build_backend(view, task))
+        for changed_id in self._stranded.update(view, id):
+            task = view.task(changed_id)
+            self._set_entry(view, changed_id, None if task is None else self._build_backend(view, task))
 
     def update_node(self, view: StoreView, before: Node | None, after: Node | None) -> None:
         """Update a node's entry and the entries of its tasks, which depend on the node's state."""
@@ -114,7 +118,9 @@ class MeshDirectory:
 
     def _build_backend(self, view: StoreView, task: Task) -> Backend | None:
         node = None if task.node_id == NO_NODE else view.node(task.node_id)
-        if node is None or not node.number or not _supports_mesh(node) or not is_discoverable(task, node):
+        if node is None or not node.number or not _supports_mesh(node):
+            return None
+        if not is_discoverable(task, node) and not self._stranded.is_endpoint(task):
             return None
         spec = view.spec_of(task)
         try:
@@ -224,9 +230,9 @@ def _supports_mesh(node: Node) -> bool:
     return MESH_PLUGIN in node.description.plugins
 
 
-def _extract_mesh_state(node: Node) -> tuple[NetworkPeer, bool]:
+def _extract_mesh_state(node: Node) -> tuple[NetworkPeer, bool, bool]:
     """Return the parts of a node's state that the mesh entries depend on."""
-    return _build_peer(node), _supports_mesh(node)
+    return _build_peer(node), _supports_mesh(node), node.status.state is NodeState.DOWN
 
 
 def _build_peer(node: Node) -> NetworkPeer:

@@ -181,6 +181,11 @@ class MeshTable:
         """Return the tasks behind a port that are ready and on reachable nodes."""
         return [it for it in self.list_backends(port) if port[1] not in it.unready and it.node not in self._away]
 
+    def has_only_unreachable_backends(self, port: PortKey) -> bool:
+        """Return True if the port leads to tasks, and all of their nodes have lost contact with the managers."""
+        backends = self.list_backends(port) if self._away else []
+        return bool(backends) and all(backend.node in self._away for backend in backends)
+
     def is_withdrawn(self, port: PortKey, service_id: ServiceId) -> bool:
         """Return True if the service is known not to have the port. Its older tasks may still have it."""
         return self.has_full_state and service_id not in self._by_port.get(port, {})

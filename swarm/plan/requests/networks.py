@@ -47,7 +47,8 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quantities import pluralize
 from swarm.model.text.quote import quote_input
-from swarm.plan.networks.directory import is_discoverable, is_node_attached
+from swarm.plan.networks.directory import is_node_attached
+from swarm.plan.networks.endpoints import StrandedTasks, is_discoverable
 from swarm.plan.networks.virtual_ips import compute_virtual_address
 from swarm.plan.nodes.manager_addresses import map_manager_addresses
 from swarm.plan.requests.in_use import (
@@ -403,8 +404,10 @@ def build_network_details(view: StoreView, name: str) -> NetworkDetails:
     aliases = {service.spec.name: _list_aliases(service, network) for service in users}
     addresses: dict[str, list[TaskAddress]] = {service: [] for service in aliases}
     tasks = list(_iter_network_tasks(view, network))
+    stranded = StrandedTasks()
     for service, task in tasks:
-        if task.one_off is None and is_discoverable(task, view.node(task.node_id)):
+        stranded.update(view, task.id)
+        if task.one_off is None and (is_discoverable(task, view.node(task.node_id)) or stranded.is_endpoint(task)):
             task_addresses = [
                 address for address in task.status.addresses if make_network_key(address.network) == network.id
             ]

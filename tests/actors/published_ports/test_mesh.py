@@ -13,6 +13,7 @@ from attrs import define, evolve, field
 from swarm.actors.published_ports.exclusions import READINESS_TIMEOUT_S, PortReservations
 from swarm.actors.published_ports.mesh import (
     CHECK_INTERVAL_S,
+    HIDDEN_PORT_PROBE_INTERVAL_S,
     NO_BACKEND_GRACE_S,
     PERSISTENT_FAILURE_THRESHOLD,
     RETRY_S,
@@ -169,6 +170,21 @@ async def test_hidden_port_is_reported_empty_after_the_grace_period_and_keeps_dr
             await trio.sleep(1)
             assert not node.hidden.empty
             await node.tell(gone=("b",))
+
+
+async def test_hidden_port_to_an_unreachable_node_is_empty_only_while_nothing_answers(autojump_clock: Any) -> None:
+    node, long_s = Node(), NO_BACKEND_GRACE_S + 2 * HIDDEN_PORT_PROBE_INTERVAL_S
+    backend, away = evolve(OTHER, ways=(), hidden=HIDDEN), evolve(NODES[1], is_away=True)
+    async with node.life():
+        await node.ref.tell(PortsAssigned(MeshChange(True, (NODES[0], away), (ROUTED,), (backend,))))
+        for silent, empty in ((set(), set()), ({"127.0.0.1"}, {61000}), (set(), set()), ({"127.0.0.1"}, {61000})):
+            node.plane.silent = silent
+            await trio.sleep(long_s)
+            assert node.hidden.empty == empty and node.plane.content[NftMap.HIDDEN, "tcp . 61000"] == "goto pick-1"
+        await node.ref.tell(PortsAssigned(MeshChange(nodes=NODES)))
+        for delay_s in (MOMENT_S, long_s):
+            await trio.sleep(delay_s)
+            assert not node.hidden.empty
 
 
 async def test_new_task_gets_no_routed_requests_until_it_listens(autojump_clock: Any) -> None:

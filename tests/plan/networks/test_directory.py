@@ -64,7 +64,7 @@ class Reader:
 class Cluster:
     """A store that feeds its events to a directory, as the dispatcher does."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, at_most_one: bool = False) -> None:
         self.store, self.directory = Store(), NetworkDirectory()
         self.readers = {id: Reader(id) for id in NODES}
         self.due: set[str] = set()
@@ -72,7 +72,7 @@ class Cluster:
             Node(id, number=NodeNumber(number), status=NodeStatus(NodeState.READY, address=f"192.168.0.{number}"))
             for number, id in enumerate(NODES, 1)
         ]
-        services = [Service(ServiceId(name), spec(name)) for name in USES]
+        services = [Service(ServiceId(name), evolve(spec(name), at_most_one=at_most_one)) for name in USES]
         revisions = [Revision(service.id, RevisionNumber(1), service.spec) for service in services]
         assert self.apply(*map(Create, (BACKEND, FRONT, *nodes, *services, *revisions)))
 
@@ -202,6 +202,43 @@ def test_network_is_sent_only_to_nodes_that_are_on_it() -> None:
         network is not None and it.apply(Delete(Kind.NETWORK, network.id, network.version)) and it.due == {*NODES[:3]}
     )
     assert [it.read(id) for id in NODES] == [()] * 4 and not any(reader.sent for reader in it.readers.values())
+
+
+def make_cluster_with_stranded_task(*, at_most_one: bool = False) -> Cluster:
+    """Return a cluster whose only task of `db`, t1, is on a DOWN node. The first node runs a client."""
+    it = Cluster(at_most_one=at_most_one)
+    it.task("client", "web")
+    it.task("t1", node=NODES[1])
+    assert it.runs("t1", "10.64.2.2")
+    it.change_node(NODES[1], status=NodeStatus(NodeState.DOWN, address="192.168.0.2"))
+    return it
+
+
+def test_task_on_a_down_node_keeps_its_names_only_while_its_service_has_no_other() -> None:
+    it = make_cluster_with_stranded_task()
+    it.task("t2", node=NODES[2])
+    assert it.find(NODES[0], "db", "front") == ("10.64.2.2",)
+    assert it.runs("t2", "10.64.3.2") and it.find(NODES[0], "db", "front") == ("10.64.3.2",)
+    assert it.runs("t2", "", S.FAILED) and it.find(NODES[0], "db", "front") == ("10.64.2.2",)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        Advance(TaskId("t1"), desired=S.SHUTDOWN),
+        Advance(TaskId("t1"), status=TaskStatus(S.ORPHANED, addresses=(TaskAddress("front", "10.64.2.2"),))),
+        Delete(Kind.TASK, "t1"),
+    ],
+    ids=["stopped", "orphaned", "deleted"],
+)
+def test_task_on_a_down_node_loses_its_names_when_it_is_given_up(change: Change) -> None:
+    it = make_cluster_with_stranded_task()
+    assert it.find(NODES[0], "db", "front") == ("10.64.2.2",)
+    assert it.apply(change) and it.find(NODES[0], "db", "front") == ()
+
+
+def test_at_most_one_task_on_a_down_node_loses_its_names() -> None:
+    assert make_cluster_with_stranded_task(at_most_one=True).find(NODES[0], "db", "front") == ()
 
 
 def test_down_node_is_dropped_from_dns_and_address_changes_reach_peers() -> None:
@@ -374,6 +411,9 @@ def compute_expected_names(store: Store, network: Network) -> dict[str, set[str]
             if use.name.casefold() == network.id:
                 own = service.spec.name
                 names.update({name: set() for name in (own, f"tasks.{own}", *map(str.casefold, use.aliases))})
+    down = {node.id for node in store.nodes() if node.status.state is NodeState.DOWN}
+    running = [task for task in store.tasks() if task.status.state is S.RUNNING and task.desired <= S.COMPLETE]
+    served = {task.service_id for task in running if task.node_id not in down}
     for task in store.tasks():
         found = store.spec_of(task)
         node = store.node(task.node_id)
@@ -385,7 +425,7 @@ def compute_expected_names(store: Store, network: Network) -> dict[str, set[str]
             of_task = {f"{found.name}.{task.slot}"} if task.slot else set[str]()
             for name in of_service:
                 names.setdefault(name, set())
-            if task.status.state is S.RUNNING and node.status.state is not NodeState.DOWN:
+            if task.status.state is S.RUNNING and (node.id not in down or task.service_id not in served):
                 (address,) = {one.address for one in task.status.addresses}
                 for name in of_service | of_task:
                     names.setdefault(name, set()).add(address)

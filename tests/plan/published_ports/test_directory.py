@@ -95,10 +95,13 @@ class Cluster:
         for service in self.store.services():
             for port in service.spec.ports:
                 ports[port.published], holders[port.published] = [], service.id
-        for task in sorted(self.store.tasks(), key=lambda task: task.id):
-            node, own = self.store.node(task.node_id), self.store.spec_of(task)
-            assert node is not None and own is not None
-            if node.status.state is not NodeState.DOWN and task.is_live and task.status.state is TaskState.RUNNING:
+        down = {node.id for node in self.store.nodes() if node.status.state is NodeState.DOWN}
+        running = [task for task in self.store.tasks() if task.is_live and task.status.state is TaskState.RUNNING]
+        served = {task.service_id for task in running if task.node_id not in down}
+        for task in sorted(running, key=lambda task: task.id):
+            own = self.store.spec_of(task)
+            assert own is not None
+            if task.node_id not in down or task.service_id not in served:
                 for port in own.ports:
                     if holders.get(port.published, task.service_id) == task.service_id:
                         ports.setdefault(port.published, []).append(task.id)
@@ -159,6 +162,20 @@ def test_old_tasks_keep_a_dropped_port_until_another_service_publishes_it() -> N
     it.service("other", 80)
     it.read()
     assert it.found() == {80: [], 81: ["new"]}
+
+
+def test_task_on_a_down_node_keeps_its_port_only_while_its_service_has_no_other() -> None:
+    it = Cluster()
+    it.service("web", 8080)
+    it.task("a", "web", NODES[0])
+    it.task("b", "web", NODES[1])
+    it.node(NODES[0], NodeState.DISCONNECTED)
+    it.node(NODES[0], NodeState.DOWN)
+    assert it.read() and not it.table.has_entry("a")
+    it.apply(Advance(TaskId("b"), desired=TaskState.SHUTDOWN))
+    assert it.read() and it.found() == {8080: ["a"]}
+    it.task("c", "web", NODES[2])
+    assert it.read() and not it.table.has_entry("a")
 
 
 STEPS = st.one_of(
