@@ -78,6 +78,17 @@ class EventHistory:
             return [event for path in self._list_files(task_id) for event in parse_events(disk.read_bytes(path))]
         return []
 
+    def find_running_container(self, task_id: TaskId) -> str:
+        """Return the ID of the task's recorded container if it has a process on this host, or else an empty string. The
+        engine is not asked.
+        """
+        with suppress(OSError):
+            for path in self._list_files(task_id):
+                container_id = path.split(".")[-2]
+                if any(container_id in processes.read_cgroup_paths(it.id.pid) for it in processes.iter_processes()):
+                    return container_id
+        return ""
+
     def _list_files(self, task_id: TaskId) -> list[str]:
         names = disk.list_directory(self._directory)
         return [f"{self._directory}/{name}" for name in names if name.startswith(f"{task_id}.")]

@@ -332,6 +332,9 @@ class DockerExecutor(LeaseGuardMixin):
                 "--at-most-one requires a local Docker Engine: this node cannot kill a container on a remote engine "
                 "when the task's lease expires"
             )
+        # A daemon that starts while the engine stalls must renew the lease too.
+        if running := await threads.run_sync(self._services.history.find_running_container, workload.task_id):
+            return TaskProcessMarkers(running)
         container_info = await self._engine.inspect("container", workload.name)
         return TaskProcessMarkers(str(container_info["Id"]))
 

@@ -5,7 +5,7 @@ import signal
 import pytest
 import trio
 
-from swarm.executors.base import Exit
+from swarm.executors.base import Exit, TemporaryError
 from swarm.executors.docker import DockerExecutor
 from swarm.executors.docker.creation import TaskContainer
 from swarm.executors.docker.executor import RESTART_CHECK_DELAY_S
@@ -136,4 +136,19 @@ async def test_restart_in_place_on_a_slow_engine_is_not_taken_for_docker_restart
             executor._changes.notify(workload.task_id)
             handle_event(workload.task_id, workload.name)
         assert await controller.is_running()
+    await host.remove(workload)
+
+
+async def test_new_daemon_finds_a_running_container_for_its_lease_without_the_engine(host, monkeypatch):
+    async def fail_to_answer(*_):
+        raise TemporaryError("the engine does not answer")
+
+    workload = await host.start()
+    id = host.machine.engine.api.inspect_container(workload.name)["Id"]
+    with monkeypatch.context() as patch:
+        patch.setattr(type(host.machine.engine), "inspect", fail_to_answer)
+        assert (await host.executor().marks_of(workload)).group == id
+        host.finish(workload)
+        with pytest.raises(TemporaryError):  # only the engine knows whether the task has another container by now
+            await host.executor().marks_of(workload)
     await host.remove(workload)
