@@ -12,7 +12,16 @@ from functools import partial
 import trio
 from attrs import evolve
 
-from swarm.model.specs import EXTERNAL_VOLUME_OPTION, ContainerSpec, Mount, Placement, Replicated, ServiceSpec, TaskSpec
+from swarm.model.specs import (
+    EXTERNAL_VOLUME_OPTION,
+    ContainerSpec,
+    Mount,
+    Placement,
+    Replicated,
+    ReplicatedJob,
+    ServiceSpec,
+    TaskSpec,
+)
 from swarm.model.states import Availability, MountType
 from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.ports.volumes.tree_copy import TreeCopyError
@@ -166,6 +175,16 @@ async def rebalance_bind_mounts(world: World) -> None:
     for _ in range(6):
         await trio.sleep(10)
         await volumes.story.ask(StartTaskMove(""))
+
+
+async def drain_beside_running_job(world: World) -> None:
+    """Drain a node on which a job has been running for a minute."""
+    volumes = await _start_on_w1(world, _make_spec())
+    await change_node(world, "w2", availability=Availability.PAUSE)
+    await volumes.story.ask(CreateService(ServiceSpec("job", TaskSpec(ContainerSpec("job")), ReplicatedJob())))
+    await trio.sleep(60)
+    await change_node(world, "w1", availability=Availability.DRAIN)
+    await trio.sleep(10)
 
 
 async def lose_node_with_old_replica(world: World) -> None:

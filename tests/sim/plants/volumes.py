@@ -252,7 +252,7 @@ PLANTS: dict[Callable[[], list[Patch]], str | WorldAction] = {
     forgotten_volume_starts_stale: volume_stories.redeploy_on_former_node,
     drain_leaves_idle_volumes: volume_stories.drain_idle_volume,
     rebalancing_leaves_data: volume_stories.rebalance_bind_mounts,
-    drain_kills_a_job: "31",
+    drain_kills_a_job: volume_stories.drain_beside_running_job,
     volume_moves_to_an_unfit_node: "7",
 }
 """The planted bugs, each with a scripted scenario or a seed of `--story volumes` that has found it."""
