@@ -52,7 +52,7 @@ def restore_does_not_ask() -> list[Patch]:
 
 
 PLANTS: dict[Callable[[], list[Patch]], str | WorldAction] = {
-    partial_snapshot_is_offered: "24",
+    partial_snapshot_is_offered: volume_stories.sync_after_partial_backup,
     backup_uploads_an_old_replica: volume_stories.back_up_and_restore,
     restore_does_not_ask: volume_stories.back_up_and_restore,
 }

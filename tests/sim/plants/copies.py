@@ -123,17 +123,17 @@ def early_target_reports_an_error() -> list[Patch]:
 
 PLANTS: dict[Callable[[], list[Patch]], str | WorldAction] = {
     replica_is_not_flushed: "5",
-    deleted_replica_still_counts: "536",
+    deleted_replica_still_counts: volume_stories.delete_replica_on_its_node,
     failover_has_no_age_limit: volume_stories.lose_node_with_old_replica,
     silence_counts_as_off: "49",
     copy_starts_before_the_lease_ends: volume_stories.partition_writer,
-    at_most_one_misses_running_tasks: "156",
+    at_most_one_misses_running_tasks: volume_stories.add_at_most_one,
     replaced_data_is_deleted: volume_stories.fail_over_and_back,
     drill_misses_a_failover: volume_stories.request_unsafe_changes,
     rollback_removes_at_most_one: volume_stories.request_unsafe_changes,
     replica_outlives_its_rule: volume_stories.stop_replicating,
     stop_leaves_a_container_paused: volume_stories.pause_repeatedly,
-    long_pause_is_retried: "34",
+    long_pause_is_retried: volume_stories.replicate_many_times,
     early_target_reports_an_error: "4",
 }
 """The planted bugs, each with a scripted scenario or a seed of `--story volumes` that has found it."""

@@ -12,6 +12,7 @@ from functools import partial
 import trio
 from attrs import evolve
 
+from swarm.model.backups.operations import OperationKind
 from swarm.model.specs import (
     EXTERNAL_VOLUME_OPTION,
     ContainerSpec,
@@ -30,7 +31,7 @@ from swarm.testing.checks.volumes import DataLossCause
 from swarm.testing.sim.volume_disk import SimDirectory
 from swarm.testing.volume_pauses import pause_for_snapshot
 from swarm.testing.world import World
-from swarm.wire.messages.backups import BackUpVolume, SetBackupPolicy
+from swarm.wire.messages.backups import BackUpVolume, SetBackupPolicy, StartTargetOperations
 from swarm.wire.messages.control import CreateService, FenceNode, RemoveService, RollbackService
 from swarm.wire.messages.drills import StartDrill
 from swarm.wire.messages.rebalance import StartTaskMove
@@ -42,7 +43,7 @@ from tests.sim.storm.features.at_most_one import with_at_most_one
 from tests.sim.storm.features.base import Feature, Story
 from tests.sim.storm.features.containers import Containers
 from tests.sim.storm.features.volume_backups import TARGET, VolumeBackups
-from tests.sim.storm.features.volumes import Volumes
+from tests.sim.storm.features.volumes import Copies, Volumes
 
 DATA = Mount("/data", "data")
 
@@ -196,6 +197,12 @@ async def lose_node_with_old_replica(world: World) -> None:
     await trio.sleep(60)
 
 
+async def add_at_most_one(world: World) -> None:
+    """Add `--at-most-one` to a running service, whose task must then hold a lease."""
+    volumes = await _start_with_replica(world, FailoverPolicy.WAIT)
+    await volumes.check()
+
+
 async def partition_writer(world: World) -> None:
     """Partition the node of a volume with `--on-loss copy`. Its task runs until the lease expires."""
     await _start_with_replica(world, FailoverPolicy.COPY)
@@ -218,6 +225,36 @@ async def stop_replicating(world: World) -> None:
     await _start_with_replica(world, FailoverPolicy.WAIT)
     await world.ask("m1", SetVolumeReplication("data", 0))
     await trio.sleep(1)
+
+
+async def delete_replica_on_its_node(world: World) -> None:
+    """Remove a replica with `docker volume rm`, long before the next round would replace it."""
+    volumes = await _start_on_w1(world, _make_spec(), Copies)
+    await world.ask("m1", SetVolumeReplication("data", 1, 3600.0))
+    await trio.sleep(20)
+    for disk in volumes.rules.disks:
+        if disk.host == "w2":
+            volumes.volumes.remove_volume(disk, "data")
+    for feature in volumes.story.features:
+        await feature.check()
+
+
+async def replicate_many_times(world: World) -> None:
+    """Run so many replication rounds that some are abandoned because their pause is too long."""
+    await _start_with_replica(world, FailoverPolicy.WAIT)
+    await trio.sleep(400)
+
+
+async def sync_after_partial_backup(world: World) -> None:
+    """Sync a target that holds the snapshot of a backup that could not read a file."""
+    story = (await _start_on_w1(world, _make_spec(), VolumeBackups)).story
+    await story.ask(SetBackupPolicy("data", TARGET, ""))
+    for _ in range(3):  # an injected fault can abort a backup before it saves anything
+        world.nodes["w1"].machine.restic.unreadable_backups = 1
+        await story.ask(BackUpVolume("data"))
+        await trio.sleep(20)
+        await story.ask(StartTargetOperations(TARGET, OperationKind.SYNC))
+        await trio.sleep(20)
 
 
 async def pause_repeatedly(world: World) -> None:
