@@ -92,6 +92,7 @@ node's socket, `swarm.sock` in the state directory.
 """
 INTERNAL_VARIABLES = {
     "SWARM_EXEC",
+    "SWARM_IN_UNIT",
     "SWARM_NOTIFY_FD",
     "SWARM_PROXY_LOG_FD",
     "SWARM_PROXY_SOCKET",

@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 
 import trio
-from attrs import define
+from attrs import define, field
 
 from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, MESH_VXLAN_ID
 from swarm.plan.networks.overlay_filter import (
@@ -73,7 +73,7 @@ class _Filter:
     rule_count: int = 0
     strangers: frozenset[str] = frozenset()
     """The dropped sources that have already caused a round of probes."""
-    nonce: bytes = b""
+    nonce: bytes = field(default=b"", repr=False)
     """The nonce of the current round of probes, or empty between rounds."""
     is_full_round: bool = False
     """True if all nodes were probed with `nonce`, so that an address without an answer belongs to none."""
