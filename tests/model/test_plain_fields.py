@@ -28,7 +28,8 @@ TYPES = {
 def test_a_plain_field_is_named_in_at_most_six_source_files() -> None:
     sources = Path(swarm.__file__).parent.rglob("*.py")
     paths = [path for path in sources if re.search(r"oom[\W_]*score", path.read_text().lower())]
-    paths = [path for path in paths if path.name != "sandbox.py"]  # it sets this one field for a purpose of its own
+    # The sandbox sets this one field for a purpose of its own. The other two concern the daemon's score, not the field.
+    paths = [path for path in paths if path.name not in ("sandbox.py", "oom.py", "unit.py")]
     assert 0 < len(paths) <= 6, paths
 
 
