@@ -11,8 +11,10 @@ from swarm.runtime.errors import SwarmError
 
 
 def is_running(pid: str) -> bool:
-    state = Path("/proc", pid, "stat")
-    return state.exists() and state.read_text().split()[2] != "Z"
+    try:
+        return Path("/proc", pid, "stat").read_text().split()[2] != "Z"
+    except (FileNotFoundError, ProcessLookupError):
+        return False
 
 
 async def test_timed_out_command_leaves_no_process_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
