@@ -14,6 +14,7 @@ import pytest
 
 from swarm.commands.common.context import ExitCode
 from swarm.commands.local.unit import render_unit
+from swarm.commands.local.unit_start import _SETTING_VARIABLES
 from swarm.testing.daemons import LocalCluster, free_port, local_cluster, wait_until
 
 pytestmark = pytest.mark.integration
@@ -29,6 +30,7 @@ class Machine:
         self.cluster, self.home, self.notifications = cluster, home, notifications
         self.state_dir, self.address = cluster.directory / "u", f"127.0.0.1:{free_port()}"
         self.env = {"PATH": f"{home}:{os.environ['PATH']}", "FAKE_SYSTEMD": str(home)}
+        self.env |= dict.fromkeys(_SETTING_VARIABLES, "")  # The test runner's own values would cause a warning.
         self.install(render_unit((sys.executable, "-m", "swarm"), self.state_dir, is_system_unit=True))
 
     def install(self, unit: str) -> None:
