@@ -184,7 +184,8 @@ def test_worker_that_restarts_without_a_manager_keeps_the_names_of_the_last_seco
 
 def test_nothing_is_left_after_stopping_processes_or_leaving(nodes: Lab) -> None:
     end_daemon(nodes, WORKER, None)
-    assert list_resolver_programs(nodes, WORKER) == [sys.executable]
+    # The interim resolver from before this daemon may still be exiting.
+    wait_until(lambda: list_resolver_programs(nodes, WORKER) == [sys.executable], "one interim resolver is left")
     nodes.run("stop", "--processes", node=WORKER)
     assert list_resolver_programs(nodes, WORKER) == []
     nodes.start(WORKER)
