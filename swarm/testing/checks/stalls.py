@@ -5,6 +5,7 @@ from __future__ import annotations
 from swarm.model.objects import Task
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.store import Store
+from swarm.model.volumes.data_paths import list_written_paths
 
 
 def describe_needless_orphaning(store: Store, task: Task) -> str:
@@ -18,7 +19,9 @@ def describe_needless_orphaning(store: Store, task: Task) -> str:
     if task.is_up and task.job_iteration is None:
         return f"{prefix}, before a replacement had taken over"
     if task.desired is TaskState.REMOVE:
-        return f"{prefix}, so its removal looked complete"
+        # A drain is the operator's way out of a stall. It must still wait for a task that can write data.
+        is_released = node.spec.availability is Availability.DRAIN and not list_written_paths(spec, task.slot)
+        return "" if is_released else f"{prefix}, so its removal looked complete"
     if len(list(store.nodes())) == 1 and node.spec.availability is not Availability.DRAIN:
         return f"{prefix}, although there is no other node"
     return ""
