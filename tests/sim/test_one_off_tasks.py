@@ -132,7 +132,8 @@ def test_detached_task_is_not_run_again_after_a_power_failure() -> None:
         await world.crash(host, power=True)
         world.start(host)
         await trio.sleep(3 * ONE_OFF_LEASE_S)
-        assert [task.status.state for task in list_one_off_tasks(world)] == [TaskState.FAILED]
+        [task] = list_one_off_tasks(world)
+        assert task.status.state is TaskState.SHUTDOWN and task.status.error
         assert not list_hosts(world)
 
     assert_no_violations("detached power", story)
