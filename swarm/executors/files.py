@@ -36,6 +36,8 @@ def apply_file_permissions(
     cannot be set.
     """
     for use in workload.spec.task.files:
+        if use.part:
+            continue  # an archive holds its own modes, and its owner depends on the image
         path = workload.path_of(use)
         owner = user, group = (user_id if use.uid is None else use.uid, group_id if use.gid is None else use.gid)
         file_mode = mode if use.mode is None else use.mode

@@ -193,6 +193,8 @@ def canonicalize_file_reference(reference: FileReference, runtime: RuntimeSpec) 
     reference = evolve(reference, name=reference.name.casefold(), target=reference.target or reference.name)
     if not isinstance(runtime, ContainerSpec):
         return evolve(reference, mode=0o400 if reference.mode is None else reference.mode)
+    if reference.part:  # the same content from a checkout with another owner is not a change
+        return evolve(reference, target=reference.container_path, uid=0, gid=0, mode=0)
     mode = 0o444 if reference.mode is None else reference.mode
     return evolve(reference, target=reference.container_path, uid=reference.uid or 0, gid=reference.gid or 0, mode=mode)
 

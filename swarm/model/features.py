@@ -184,6 +184,8 @@ class Feature(IntEnum):
     """The `S3_BUCKET_LOOKUP` variable of a backup target. An older node refuses to use such a target."""
     STALLED_RUNTIMES = 13
     """`NodeDescription.stalled`. An older node reports a slow runtime in the same way as a stopped one."""
+    SHIPPED_FILES = 13
+    """Local directories and private files that a stack ships as archives. An older node would mount the archive itself."""
 
 
 VERSION = int(max(Feature))

@@ -19,6 +19,8 @@ SHARED_DATA_LABEL = "swarm.shared-data"
 """The container label that allows other containers to write to a service's volumes and directories. Any value except
 `false` enables it.
 """
+SHIPPED_LABEL = "swarm.shipped"
+"""The label of a secret or config that a deploy made from a local file or directory."""
 ROUTES_LABEL = "swarm.routes"
 """The service label through which Docker's clients read and write routes. It is never stored."""
 STOP_DELAY_LABEL = "swarm.stop-delay"

@@ -17,6 +17,7 @@ from swarm.executors.docker.gpus import DeviceRequest, plan_device_access
 from swarm.model.canonical_form import parse_host_entries, parse_ulimit
 from swarm.model.gpus import is_cdi_name
 from swarm.model.plain_fields import index_by_engine_key
+from swarm.model.shipped_files import list_mounted_files
 from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,
     BIND_CREATE_SOURCE,
@@ -220,7 +221,10 @@ def _build_host_config(
         ("ExtraHosts", [entry for text in spec.hosts for entry in parse_host_entries(text)]),
         (
             "Mounts",
-            [*map(_build_mount, not_tmpfs), *(_build_file_mount(workload, use) for use in workload.spec.task.files)],
+            [
+                *map(_build_mount, not_tmpfs),
+                *(_build_file_mount(workload, use) for use in list_mounted_files(workload.spec.task.files)),
+            ],
         ),
         (
             "Binds",

@@ -54,13 +54,20 @@ async def _resolve_host_ids(engine: Engine, container: str, owner: str) -> tuple
     if owner:
         user, _, group = owner.partition(":")
         ids: tuple[int, int] | None = int(user), int(group or user)
-    elif user := (await engine.inspect("container", container))["Config"].get("User") or "":
-        files = [await _read_account_file(engine, container, path) for path in ("/etc/passwd", "/etc/group")]
-        ids = resolve_user(user, *files)
     else:
-        ids = 0, 0
+        ids = await fetch_container_user(engine, container)
     root_user, root_group = get_container_root_ids(await engine.call(lambda api: api.info(), is_read=True))
     return None if ids is None else (root_user + ids[0], root_group + ids[1])
+
+
+async def fetch_container_user(engine: Engine, container: str) -> tuple[int, int] | None:
+    """Return the user and group IDs that a container starts with, or None if its image has no such user."""
+    user = (await engine.inspect("container", container))["Config"].get("User")
+    if not user:
+        return 0, 0
+    return resolve_user(
+        user, *[await _read_account_file(engine, container, it) for it in ("/etc/passwd", "/etc/group")]
+    )
 
 
 def resolve_user(text: str, passwd: str, groups: str) -> tuple[int, int] | None:

@@ -294,7 +294,7 @@ SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
     GenericSpec: {"kind": _NON_CONTAINER_RULE, "payload": UNRESTRICTED_RULE},
     FileReference: {
         "name": FieldRule(FieldRuleKind.OWN_NAMES, _check_secret_or_config),
-        **allow_fields("kind number target uid gid mode"),
+        **allow_fields("kind number target uid gid mode part"),
     },
     # The resolver limits a confined service's aliases to its own stack.
     NetworkAttachment: {"name": FieldRule(FieldRuleKind.OWN_NAMES, _check_network), "aliases": UNRESTRICTED_RULE},

@@ -7,6 +7,7 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from posixpath import normpath
 
+from swarm.model.shipped_files import list_mounted_files
 from swarm.model.specs import ContainerSpec, FileReference, TaskSpec
 from swarm.model.states import FileKind
 from swarm.model.text.quote import quote_input, truncate_input
@@ -72,23 +73,39 @@ def find_file_reference_problems(task: TaskSpec) -> Iterator[str]:
                 yield f"{file_label}: {field} can be set only for containers; a process always owns its files"
             elif id is not None and not 0 <= id <= OWNER_ID_MAX:
                 yield f"{file_label}: {field} {id} must be between 0 and {OWNER_ID_MAX}"
+    yield from _check_archive_parts(task)
     yield from _check_path_conflicts(
         task, [] if container is None else [normpath(mount.target) for mount in container.mounts]
     )
 
 
+def _check_archive_parts(task: TaskSpec) -> Iterator[str]:
+    """Yield a message for each shipped source whose parts are not numbered from 1 without a gap."""
+    parts: dict[tuple[FileKind, str], list[int]] = {}
+    for use in task.files:
+        if use.part:
+            parts.setdefault((use.kind, use.container_path), []).append(use.part)
+    if parts and not isinstance(task.runtime, ContainerSpec):
+        yield "only containers can mount shipped files and directories"
+    for (kind, target), numbers in parts.items():
+        if sorted(numbers) != list(range(1, len(numbers) + 1)):
+            yield f"the files at {truncate_input(target)} have a missing or duplicate {kind.value}: deploy the stack again"
+
+
 def _check_path_conflicts(task: TaskSpec, mounts: list[str]) -> Iterator[str]:
     """Yield a message for each secret or config whose target path conflicts with another path. A path conflicts if it
-    is already in use, or if another file or mount is located below it. A file inside a mount is allowed.
+    is already in use, or if another file or mount is located below it. A file inside a mount is allowed, and so is
+    anything inside a shipped directory.
     """
-    path_by_reference = {reference: "/" + reference.get_relative_path(task.runtime) for reference in task.files}
+    references = list_mounted_files(task.files)
+    path_by_reference = {reference: "/" + reference.get_relative_path(task.runtime) for reference in references}
     paths = sorted((*path_by_reference.values(), *mounts))
     used_paths = set(mounts)
-    for reference in task.files:
+    for reference in references:
         file_label, path = f"{reference.kind.value} {truncate_input(reference.name)}", path_by_reference[reference]
         if path in used_paths:
             yield f"{file_label}: target {truncate_input(path)} is already used by another file or mount; choose another target"
-        elif _is_ancestor_of_any(path, paths):
+        elif not reference.part and _is_ancestor_of_any(path, paths):
             yield (
                 f"{file_label}: target {truncate_input(path)} is a parent directory of another file or mount; "
                 "choose another target"

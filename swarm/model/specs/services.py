@@ -89,6 +89,12 @@ class FileReference:
     gid: Shown[int | None] = None
     mode: Shown[int | None] = None
     """The file's mode. None means 0o444 in a container, which has no other users, and 0o400 otherwise."""
+    part: Shown[int] = field(default=0, metadata=since(Feature.SHIPPED_FILES, needs=Reader.NODE))
+    """The position, from 1, in the archive that the references with this kind and target form; or 0 for a plain file.
+
+    The node unpacks the archives and mounts the result at the target. `uid` and `gid` then record the owner on the
+    client, and `mode` is unused. See `model/shipped_files.py`.
+    """
 
     def get_relative_path(self, runtime: RuntimeSpec) -> str:
         """Return the file's path relative to the directory that holds the task's files on its node.

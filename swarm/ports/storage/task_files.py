@@ -19,17 +19,21 @@ import stat
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol, TypeAlias, TypeVar
 
 import trio
 
 from swarm.model.ids import NodeId, TaskId
+from swarm.model.shipped_files import TREES_DIRECTORY, ArchiveError, Entry, UnpackBudget, get_tree_path, unpack_archives
 from swarm.ports import threads
 from swarm.ports.storage.directory_stack import remove_entry
 from swarm.ports.storage.disk import write_new_file
+from swarm.ports.storage.shipped_trees import write_tree
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 T = TypeVar("T")
+Archives: TypeAlias = Mapping[str, Sequence[bytes]]
+"""The archives of each source that was shipped to a task, by its target in the container."""
 
 log = logging.getLogger("swarm.task_files")
 
@@ -41,6 +45,8 @@ traverse these directories.
 STAGING_SUFFIX = ".new"
 """The suffix of a task directory that is still being written."""
 MOUNTINFO_PATH = Path("/proc/self/mountinfo")
+PAGE_BYTES = 4096
+"""The space that each shipped file may take beyond its size."""
 MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
 
 
@@ -64,8 +70,9 @@ class TaskFiles(Protocol):
         """
         ...
 
-    async def place(self, directory: str, files: Mapping[str, bytes]) -> None:
-        """Write a task's files, which `files` maps from relative path to content. Only this user can access them.
+    async def place(self, directory: str, files: Mapping[str, bytes], archives: Archives | None = None) -> None:
+        """Write a task's files, which `files` maps from relative path to content, and unpack its archives. Only this
+        user can access them.
         Either all files are written, or none are and `TaskFilesFailed` is raised.
         """
         ...
@@ -109,9 +116,9 @@ class DiskTaskFiles:
         """Return True if the directory exists."""
         return await self._run_in_thread(lambda: Path(directory).is_dir())
 
-    async def place(self, directory: str, files: Mapping[str, bytes]) -> None:
+    async def place(self, directory: str, files: Mapping[str, bytes], archives: Archives | None = None) -> None:
         """Write the files to a temporary directory, then rename it."""
-        await self._run_in_thread(lambda: _write_task_files(Path(directory), files))
+        await self._run_in_thread(lambda: _write_task_files(Path(directory), files, unpack_trees(archives or {})))
 
     async def remove(self, task_id: TaskId) -> None:
         """Delete the task's files from every root."""
@@ -231,7 +238,18 @@ def is_trusted_directory(directory: Path) -> bool:
     return stat.S_ISDIR(info.st_mode) and info.st_uid == os.geteuid() and not info.st_mode & 0o022
 
 
-def _write_task_files(directory: Path, files: Mapping[str, bytes]) -> None:
+def unpack_trees(archives: Archives) -> dict[str, list[Entry]]:
+    """Return the entries of each shipped source, by its path among the task's files. Raises `TaskFilesFailed`."""
+    trees, budget = {}, UnpackBudget()
+    for target, source_archives in archives.items():
+        try:
+            trees[get_tree_path(target)] = unpack_archives(source_archives, budget)
+        except ArchiveError as error:
+            raise TaskFilesFailed(f"cannot unpack the files for {target}: {error}; deploy the stack again") from None
+    return trees
+
+
+def _write_task_files(directory: Path, files: Mapping[str, bytes], trees: Mapping[str, Sequence[Entry]]) -> None:
     """Write all of a task's files or none. The files are also synced, because the last-resort root is on disk rather
     than in memory.
     """
@@ -241,11 +259,17 @@ def _write_task_files(directory: Path, files: Mapping[str, bytes]) -> None:
     ensure_trusted_directory(node_directory)
     if unfinished.is_dir():
         remove_entry(unfinished)
-    _check_free_space(node_directory, sum(map(len, files.values())))
+    tree_bytes = sum(len(entry.data) + PAGE_BYTES for entries in trees.values() for entry in entries)
+    _check_free_space(node_directory, sum(map(len, files.values())) + tree_bytes)
     try:
         unfinished.mkdir(mode=DIRECTORY_MODE)
         for relative_path, data in files.items():
             _write_file(unfinished, relative_path, data)
+        # The trees come last and into a new directory, so that no file is ever written through one of their links.
+        if trees:
+            (unfinished / TREES_DIRECTORY).mkdir(mode=DIRECTORY_MODE)
+        for relative_path, entries in trees.items():
+            write_tree(str(unfinished / relative_path), entries, is_durable=not is_memory_backed(unfinished))
         unfinished.rename(directory)
     except OSError:
         with suppress(OSError):

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping
 
 import trio
 from attrs import define, field
 
 from swarm.model.ids import TaskId
-from swarm.ports.storage.task_files import TaskFilesFailed
+from swarm.model.shipped_files import EntryKind
+from swarm.ports.storage.task_files import Archives, TaskFilesFailed, unpack_trees
 
 TASK_FILES_ROOT = "/simulated/files"
 
@@ -32,9 +34,14 @@ class MemoryTaskFiles:
         await trio.lowlevel.checkpoint()
         return directory in self.content
 
-    async def place(self, directory: str, files: Mapping[str, bytes]) -> None:
+    async def place(self, directory: str, files: Mapping[str, bytes], archives: Archives | None = None) -> None:
         await self._check_writable()
-        self.content[directory] = dict(files)
+        self.content[directory] = dict(files) | {
+            f"{root}/{os.fsdecode(entry.path)}".rstrip("/"): entry.data
+            for root, entries in unpack_trees(archives or {}).items()
+            for entry in entries
+            if entry.kind is EntryKind.FILE
+        }
         self.on_place(_parse_task_id(directory), files)
 
     async def remove(self, task_id: TaskId) -> None:

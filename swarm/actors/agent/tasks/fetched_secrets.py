@@ -13,6 +13,7 @@ from swarm.actors.agent.session import SessionUp
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.template import expand_files
 from swarm.model.ids import TaskId
+from swarm.model.shipped_files import join_parts
 from swarm.model.specs import FileReference, ServiceSpec
 from swarm.ports.storage.task_files import TaskFiles, TaskFilesFailed
 from swarm.runtime import ErrorCode, SwarmError
@@ -51,6 +52,7 @@ class TaskFileManager:
         try:
             if not await self._files.are_placed(workload.files_dir):
                 fetched = {use: await self._fetch(workload.task_id, use) for use in task.files}
+                parts = {use: fetched.pop(use).data for use in tuple(fetched) if use.part}
                 contents = {use: file.data for use, file in fetched.items()}
                 files = {use.get_relative_path(task.runtime): data for use, data in contents.items()}
                 templates = [use for use, file in fetched.items() if file.template]
@@ -58,7 +60,7 @@ class TaskFileManager:
                     files[use.get_relative_path(task.runtime)] = data
                     if index < len(templates):
                         await trio.lowlevel.checkpoint()  # each file has its own budget, so let other work run
-                await self._files.place(workload.files_dir, files)
+                await self._files.place(workload.files_dir, files, join_parts(parts))
         except TaskFilesFailed as error:
             raise ExecutorError(error.text) from None
 
