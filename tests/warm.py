@@ -39,9 +39,12 @@ COMMAND_LINE_BYTES = 8192
 
 
 def run(
-    arguments: Sequence[str], environment: Mapping[str, str], stdin: str, timeout_s: float
+    arguments: Sequence[str], environment: Mapping[str, str], stdin: str, timeout_s: float, inside: tuple[str, ...] = ()
 ) -> subprocess.CompletedProcess[str]:
-    """Run `swarm ARGUMENTS` like `subprocess.run` in text mode. Safe to call from any thread."""
+    """Run `swarm ARGUMENTS` like `subprocess.run` in text mode. Safe to call from any thread.
+
+    `inside` is a command prefix that enters the namespaces in which the command runs. Each prefix has its own server.
+    """
     ours, theirs = socket.socketpair()
     with ours, TemporaryFile() as request, TemporaryFile() as given, TemporaryFile() as out, TemporaryFile() as errors:
         request.write(json.dumps([list(arguments), dict(environment), os.getcwd()]).encode())
@@ -49,7 +52,8 @@ def run(
         for file in (request, given):
             file.seek(0)
         with theirs:
-            socket.send_fds(_server(), [MESSAGE], [file.fileno() for file in (request, given, out, errors, theirs)])
+            files = [file.fileno() for file in (request, given, out, errors, theirs)]
+            socket.send_fds(_server(inside), [MESSAGE], files)
         with ours.makefile() as answers:
             pid = int(answers.readline())
             ours.settimeout(timeout_s)
@@ -69,12 +73,12 @@ def _read_text(file: IO[bytes]) -> str:
 
 
 @cache
-def _server() -> socket.socket:
+def _server(inside: tuple[str, ...]) -> socket.socket:
     """Return the socket to this process's fork server, starting it on first use. The server exits with this process."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
         number = theirs.fileno()
-        command = [sys.executable, "-m", "tests.warm", str(number), "-" * COMMAND_LINE_BYTES]
+        command = [*inside, sys.executable, "-m", "tests.warm", str(number), "-" * COMMAND_LINE_BYTES]
         server = subprocess.Popen(command, cwd=ROOT, pass_fds=(number,))
 
     def end() -> None:
