@@ -146,6 +146,9 @@ def _leaves(value: Any, path: str = "") -> Iterator[tuple[str, object]]:
     if isinstance(value, Stack):
         used = {use.name for service in value.services for use in service.task.files}
         value = evolve(value, warnings=(), left_out=(), needs=(), files=[it for it in value.files if it.name in used])
+        value = evolve(
+            value, paths=(), declared_volumes=()
+        )  # Docker Compose prints absolute paths, and only used volumes
     if isinstance(value, FileReference):
         value = evolve(value, target=value.container_path)
     if isinstance(value, Mount):

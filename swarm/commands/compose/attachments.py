@@ -9,9 +9,11 @@ from attrs import evolve
 
 from swarm.commands.common.parse import parse_port_address, parse_size
 from swarm.commands.compose.keys import SELINUX_HINT
+from swarm.commands.compose.project_paths import ProjectPath, is_project_mount, make_path_key
 from swarm.commands.compose.scope import HOST_NETWORK, ComposeScope
 from swarm.commands.compose.source.coercion import resolve_number
-from swarm.commands.compose.source.text import SourceText
+from swarm.commands.compose.source.paths import find_base
+from swarm.commands.compose.source.text import SourceText, get_base
 from swarm.commands.compose.values import ComposeValue, parse_integer
 from swarm.model.rules.secret_rules import FILE_MODE_MAX
 from swarm.model.specs import (
@@ -26,6 +28,7 @@ from swarm.model.specs import (
 )
 from swarm.model.specs.csi_volumes import parse_volume_group
 from swarm.model.states import FileKind, MountType, PortProtocol, PublishMode, Writers
+from swarm.model.volumes.project_paths import PATH_LABEL
 
 # --- ports ---------------------------------------------------------------------------------------------------------
 _PORT_RANGE_PATTERN = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?\Z")
@@ -120,7 +123,11 @@ def _parse_short_mount(item: ComposeValue, scope: ComposeScope) -> Mount | None:
     supported, ignored = (BIND_PROPAGATIONS, ("nocopy",)) if mount.type is MountType.BIND else (("nocopy",), ())
     options = [word for word in words.split(",") if word and word not in ("ro", "rw", *ignored, *_NON_LINUX_OPTIONS)]
     for word in [word for word in options if word in _SELINUX_OPTIONS]:
-        item.warn(f"option {word} is ignored: {SELINUX_HINT}")
+        # The engine labels the files of a volume by itself.
+        if key := mount.labels.get(PATH_LABEL) if is_project_mount(mount) else "":
+            scope.paths[key] = evolve(scope.paths[key], has_selinux_option=True)
+        elif mount.type is MountType.BIND:
+            item.warn(f"option {word} is ignored: {SELINUX_HINT}")
         options.remove(word)
     for word in options:
         if word not in supported:
@@ -177,12 +184,14 @@ def parse_writers(element: ComposeValue) -> Writers:
 
 
 def _build_bind_mount(item: ComposeValue, source: str, target: str, scope: ComposeScope) -> Mount:
-    path = scope.resolve_path(source)
-    if not source.startswith("/"):
-        item.warn(
-            f"{source} resolves to {path} on each node that runs a task; use a config or secret to ship a file "
-            "with the service"
-        )
+    """Build a bind mount. If its source is a project path, record the path in the scope and mark the mount with its key."""
+    path, base = scope.resolve_path(source), find_base(source) or get_base(item.value)
+    key = make_path_key(path, base, scope.directory, scope.environment) if base else scope.path_aliases.get(path, "")
+    if key and "{{" in path:
+        item.warn(f"{source} has placeholders, so it stays a bind mount of {path} on each node that runs a task")
+    elif key:
+        scope.paths.setdefault(key, ProjectPath(key, path, f"{item.line}: {item.path}"))
+        return Mount(target, path, MountType.BIND, labels={PATH_LABEL: key})
     return Mount(target, path, MountType.BIND)
 
 

@@ -90,6 +90,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         **_mark_supported(
             "services networks volumes secrets configs",
             include="a path, or `path`, `project_directory` and `env_file`; local files only",
+            **{"x-paths": "settings for [relative paths](#relative-paths): `./PATH: TYPE`, or `./PATH` with a mapping"},
         ),
         **_mark_keys(SupportLevel.DIFFERS, version="the file is parsed the same way for every Compose version"),
         **_mark_keys(SupportLevel.IGNORED, name="the stack name is given on the command line"),
@@ -252,7 +253,8 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         **_mark_keys(SupportLevel.IGNORED, consistency="this option has no effect on Linux"),
         **_mark_rejected("image", _UNAVAILABLE_NOTE),
         **_mark_rejected(
-            "x-backup", "set it on a named volume under the top-level `volumes`; bind mounts are not backed up"
+            "x-backup",
+            "set it under the top-level `volumes` or `x-paths`; bind mounts are not backed up",
         ),
     },
     "services.NAME.volumes[].bind": {
@@ -317,6 +319,13 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             "x-backup": _BACKUP_NOTE,
             "x-cluster-spec": _CLUSTER_SPEC_NOTE,
         },
+    ),
+    "x-paths.PATH": _mark_supported(
+        "",
+        type="`volume`, `files` or `bind`",
+        name="the name of the volume",
+        path="the absolute path by which mounts refer to this path; `swarm stack config` sets it",
+        **{"x-copies": _REPLICATION_NOTE, "x-backup": _BACKUP_NOTE},
     ),
     "volumes.NAME.x-copies": _mark_supported(
         "count",

@@ -8,6 +8,7 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.commands.common.input import describe_read_error
+from swarm.commands.compose.project_paths import ProjectPath
 from swarm.commands.compose.source.paths import FileReader, make_absolute
 from swarm.commands.compose.values import ComposeValue
 from swarm.model.specs import Mount
@@ -49,6 +50,10 @@ class ComposeScope:
     """A mapping from each `container_name` to the key of its service."""
     completed: frozenset[str] = frozenset()
     """The keys of the services that are deployed as jobs, because another service waits for them to complete."""
+    path_aliases: Mapping[str, str] = field(factory=dict)
+    """The keys of the absolute paths that stand for project paths."""
+    paths: dict[str, ProjectPath] = field(factory=dict)
+    """The project paths that the parser has seen so far, by key."""
 
     def resolve_path(self, text: str) -> str:
         """Return the absolute form of a path in the file."""

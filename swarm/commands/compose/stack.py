@@ -16,6 +16,7 @@ from swarm.commands.compose import order
 from swarm.commands.compose.attachments import DEFAULT_NETWORK, parse_writers
 from swarm.commands.compose.backups import BACKUP_KEY, parse_backup
 from swarm.commands.compose.network_mode import find_undeclared_network, get_container_name
+from swarm.commands.compose.project_paths import PATHS_KEY, ProjectPath, collect_paths, read_path_aliases
 from swarm.commands.compose.scope import BRIDGE_NETWORK, HOST_NETWORK, ComposeScope, qualify_name, read_file_content
 from swarm.commands.compose.service import build_service_spec, is_excluded_by_profiles
 from swarm.commands.compose.source.files import ComposeFile, load_compose_files
@@ -71,6 +72,10 @@ class Stack:
     built: tuple[str, ...] = ()
     """The names of the services that have a `build` section."""
     backups: tuple[VolumeBackup, ...] = ()
+    paths: tuple[ProjectPath, ...] = ()
+    """The project paths, which `services` have as bind mounts until `commands/stacks/paths.py` resolves them."""
+    declared_volumes: tuple[str, ...] = ()
+    """The names of the top-level volumes, whether or not a service mounts them."""
 
     def to_declaration(self) -> StackDeclaration:
         """Return the part of the stack that is sent to the cluster."""
@@ -135,6 +140,7 @@ def read_stack(
             get_container_name(element): key for key, element in services.items() if get_container_name(element)
         },
         completed=order.find_awaited_jobs(services),
+        path_aliases=read_path_aliases(top[PATHS_KEY], sources[0].directory, environment),
     )
     ordered = order.drop_stopped_dependencies(
         inherit_volumes(services, [build_service_spec(element, key, scope) for key, element in services.items()])
@@ -143,7 +149,7 @@ def read_stack(
         ordered = order.break_dependency_cycles(
             ComposeValue(None, "depends_on", sources[0].name, findings), name, ordered
         )
-    specs = tuple(order.add_link_dependencies(services, ordered))
+    specs, paths = collect_paths(scope.paths, list(order.add_link_dependencies(services, ordered)), top[PATHS_KEY])
     for spec, element in zip(specs, services.values(), strict=True):
         parts.claim_name("service", spec.name, element)
     findings.problems.extend(f"{sources[0].name}: {text}" for text in find_failover_problems(parts.copies, specs))
@@ -187,6 +193,8 @@ def read_stack(
         copies=tuple(parts.copies),
         volumes=tuple(parts.volumes),
         backups=tuple(backups),
+        paths=paths,
+        declared_volumes=tuple([volume.source for volume in volumes.values()]),
         built=tuple(
             [spec.name for spec, element in zip(specs, services.values(), strict=True) if "build" in element.entries()]
         ),

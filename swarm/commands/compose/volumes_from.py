@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from attrs import evolve, field
 
 from swarm.classes import frozen
+from swarm.commands.compose.project_paths import is_project_mount
 from swarm.commands.compose.service import validate_spec
 from swarm.commands.compose.values import ComposeValue
 from swarm.model.canonical_form import normalize_path
@@ -108,4 +109,4 @@ def _differs_between_nodes(mount: Mount, has_global_service: bool) -> bool:
     """Return True if the mount's data is local to a node, and volume affinity does not keep both services there."""
     if is_local_volume(mount):
         return has_global_service or ANYWHERE_VOLUME_OPTION in mount.options
-    return mount.type is MountType.BIND
+    return mount.type is MountType.BIND and not is_project_mount(mount)

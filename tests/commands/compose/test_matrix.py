@@ -26,7 +26,7 @@ GPU = "services.NAME.deploy.resources.reservations.generic_resources[]"
 
 AROUND = {
     "": """{
-        services: {other: {image: other, secrets: [theirs], configs: [own], networks: [n], volumes: ['vol:/v']}},
+        services: {other: {image: other, secrets: [theirs], configs: [own], networks: [n], volumes: ['vol:/v', '.:/p', '/s:/s']}},
         networks: {n: }, volumes: {vol: },
         configs: {own: {content: c}}, secrets: {theirs: {environment: KEY}}
     }""",
@@ -56,6 +56,7 @@ AROUND = {
 NAMES = {
     "services.NAME": "web", "networks.NAME": "n", "volumes.NAME": "vol", "secrets.NAME": "theirs", "configs.NAME": "own",
     "services.NAME.ulimits.LIMIT": "nofile", "services.NAME.networks.NETWORK": "n", "services.NAME.depends_on.SERVICE": "other",
+    "x-paths.PATH": ".",
 }  # fmt: skip
 
 SAME = "{source: %s, target: other, uid: 7, gid: 7, mode: 0400}"
@@ -63,7 +64,7 @@ VALUES: dict[str, str] = {
     "": """{
         services: {new: {image: x}}, networks: {n: {name: m}}, volumes: {vol: {name: other}},
         secrets: {theirs: {environment: OTHER}},
-        configs: {own: {content: d}}, include: [more.yaml]
+        configs: {own: {content: d}}, include: [more.yaml], x-paths: {.: volume}
     }""",
     "services.NAME": """{
         image: busybox, command: top, entrypoint: top, environment: {A: b}, working_dir: /w, user: u, group_add: [g], hostname: h,
@@ -140,6 +141,7 @@ VALUES: dict[str, str] = {
         external: true, driver: nfs, driver_opts: {a: b}, labels: {a: b}, name: other, x-home: any, x-copies: {},
         x-backup: {to: far}, x-writers: one
     }""",
+    "x-paths.PATH": "{type: files, name: other, path: /s, x-copies: {}, x-backup: {to: far}}",
     "volumes.NAME.x-copies": "{count: 2, every: 1h, on_loss: copy, max_age: 3h}",
     "volumes.NAME.x-backup": "{to: far, schedule: none, keep: all, verify: '@weekly'}",
     "volumes.NAME.x-cluster-spec": """{

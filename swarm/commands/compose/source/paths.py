@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from posixpath import expanduser, join, normpath
 
-from swarm.commands.compose.source.text import SourceText, Value
+from swarm.commands.compose.source.text import PathBase, SourceText, Value, get_base, mark_base
 
 FileReader = Callable[[str], bytes]
 """A function that returns the content of the file at an absolute path, or raises `OSError`."""
@@ -21,11 +21,20 @@ def make_absolute(text: str, directory: str, environment: Mapping[str, str]) -> 
     return normpath(join(directory, text))
 
 
+def find_base(text: str) -> PathBase:
+    """Return the local directory on which a path depends, if any."""
+    if text == "~" or text.startswith("~/"):
+        return PathBase.HOME
+    return get_base(text) if text.startswith("/") or not text else PathBase.PROJECT
+
+
 def resolve_paths(tree: Value, directory: str, environment: Mapping[str, str]) -> Value:
     """Return `tree` with all of its paths made absolute."""
 
     def resolve_path(text: SourceText) -> SourceText:
-        return text.replace_text(make_absolute(text, directory, environment)) if text else text
+        return (
+            mark_base(text.replace_text(make_absolute(text, directory, environment)), find_base(text)) if text else text
+        )
 
     if not isinstance(tree, dict):
         return tree
@@ -91,7 +100,8 @@ def _resolve_volume_path(volume: Value, resolve_path: PathResolver) -> Value:
         )
     if isinstance(volume, SourceText) and volume.startswith((".", "~")):
         source, colon, rest = volume.partition(":")
-        return volume.replace_text(f"{resolve_path(volume.replace_text(source))}{colon}{rest}")
+        path = resolve_path(volume.replace_text(source))
+        return path.replace_text(f"{path}{colon}{rest}")
     return volume
 
 

@@ -29,6 +29,15 @@ class MergeTag(StrEnum):
     """Remove the earlier value. The tagged value itself is ignored."""
 
 
+class PathBase(StrEnum):
+    """The local directory from which an absolute path was derived. The path may mean nothing on another machine."""
+
+    NONE = ""
+    PROJECT = "project"
+    """The directory of a Compose file, or `$PWD`."""
+    HOME = "home"
+
+
 class SourceText(str):
     """A scalar or key exactly as written, with its location in the file."""
 
@@ -38,6 +47,8 @@ class SourceText(str):
     """True if the text was written without quotes."""
     tag: MergeTag = MergeTag.NONE
     """The merge tag of the corresponding value, if this text is a key."""
+    base: PathBase = PathBase.NONE
+    """The local directory with which the text begins because of a variable or a resolved path."""
 
     def __new__(cls, text: str, place: str = "", is_plain: bool = True) -> SourceText:
         """Create the text with its location in the file."""
@@ -46,8 +57,19 @@ class SourceText(str):
         return self
 
     def replace_text(self, text: str) -> SourceText:
-        """Return `text` with this text's location and quoting."""
-        return SourceText(text, self.place, self.is_plain)
+        """Return `text` with this text's location, quoting and base."""
+        return mark_base(SourceText(text, self.place, self.is_plain), self.base)
+
+
+def get_base(text: object) -> PathBase:
+    return text.base if isinstance(text, SourceText) else PathBase.NONE
+
+
+def mark_base(text: SourceText, base: PathBase) -> SourceText:
+    """Set the base of a newly created text, and return the text."""
+    if base:
+        text.base = base
+    return text
 
 
 Value: TypeAlias = "SourceText | list[Value] | dict[SourceText, Value] | None"

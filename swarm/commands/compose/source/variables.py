@@ -9,7 +9,16 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 
-from swarm.commands.compose.source.text import TOO_LARGE_MESSAGE, TOTAL_CHARACTERS_MAX, ComposeError, SourceText, Value
+from swarm.commands.compose.source.text import (
+    TOO_LARGE_MESSAGE,
+    TOTAL_CHARACTERS_MAX,
+    ComposeError,
+    PathBase,
+    SourceText,
+    Value,
+    get_base,
+    mark_base,
+)
 
 NESTING_DEPTH_MAX = 16
 """The maximum nesting depth of default values. Anything deeper is assumed to be a mistake."""
@@ -23,6 +32,7 @@ _VARIABLE_PATTERN = re.compile(
 )
 
 
+_BASES_BY_VARIABLE = {"PWD": PathBase.PROJECT, "HOME": PathBase.HOME}
 _BRACE_PATTERN = re.compile(r"\$\$|\$\{|\{\{[^{\n]*?\}\}|\}")
 _TOO_LARGE_MESSAGE = (
     f"{TOO_LARGE_MESSAGE} after variable interpolation: at most {TOTAL_CHARACTERS_MAX} characters are allowed"
@@ -59,7 +69,8 @@ def interpolate(text: str, values: Mapping[str, str], on_unset: UnsetVariableCal
         size += len(parts[-1])
         if size > TOTAL_CHARACTERS_MAX:
             raise ValueError(_TOO_LARGE_MESSAGE)
-    return "".join([*parts, text[position:]])
+    result, base = "".join([*parts, text[position:]]), get_base(next(filter(None, parts), ""))
+    return mark_base(SourceText(result), base) if base else result
 
 
 def is_valid_utf8(text: str) -> bool:
@@ -82,7 +93,8 @@ def _find_closing_brace(text: str, position: int) -> int:
 def _look_up_variable(name: str, values: Mapping[str, str], on_unset: UnsetVariableCallback) -> str:
     if name not in values:
         on_unset(name)
-    return values.get(name, "")
+    value = values.get(name, "")
+    return mark_base(SourceText(value), _BASES_BY_VARIABLE[name]) if name in _BASES_BY_VARIABLE else value
 
 
 def _expand_braced_variable(
@@ -98,7 +110,7 @@ def _expand_braced_variable(
     if operator[-1] == "+":
         return interpolate(operand, values, on_unset, depth + 1) if is_set else ""
     if is_set:
-        return values[name]
+        return _look_up_variable(name, values, on_unset)
     if operator[-1] == "-":
         return interpolate(operand, values, on_unset, depth + 1)
     raise ValueError(
@@ -138,7 +150,11 @@ def map_string_values(value: Value, transform: Callable[[SourceText], str]) -> V
     """Return the tree with `transform` applied to every string value, but not to keys."""
     if isinstance(value, SourceText):
         changed = transform(value)
-        return value if changed == value else SourceText(changed, value.place, is_plain=False)
+        return (
+            value
+            if changed == value
+            else mark_base(SourceText(changed, value.place, is_plain=False), get_base(changed))
+        )
     if isinstance(value, list):
         return [map_string_values(item, transform) for item in value]
     if isinstance(value, dict):

@@ -1,0 +1,18 @@
+"""Identifies the volumes that stand for a directory of a Compose project, such as `./data`."""
+
+from __future__ import annotations
+
+from swarm.model.specs import Mount
+from swarm.model.volumes.mounts import is_local_volume
+
+PATH_LABEL = "swarm.path"
+"""The volume label that holds the path as the project sees it.
+
+Such a volume starts like a new directory on a host: it hides what the image has at its mount point, and the container's
+user can write to it. This is a label so that older nodes accept it. They treat the volume like any other.
+"""
+
+
+def get_project_path(mount: Mount) -> str:
+    """Return the project path that a mount's volume stands for, or an empty string."""
+    return mount.labels.get(PATH_LABEL, "") if is_local_volume(mount) else ""
