@@ -31,6 +31,7 @@ FOREIGN_TEXTS: dict[str, str] = {
     "executors/docker/cluster_networks/static_addresses.py": "Docker",
     "executors/docker/connection/engine.py": "the operating system",
     "executors/docker/creation.py": "Docker",
+    "executors/docker/host_checks.py": "Docker",
     "executors/docker/inspection.py": "Docker",
     "model/backups/connections.py": "PEM files",
     "model/rules/limits.py": "a list of field labels",

@@ -84,6 +84,8 @@ class SimulatedMachine:
     read_volume: Callable[[str], DirectoryContent] | None = field(default=None, kw_only=True)
     """A function that returns a volume's content, if the host has a volume disk. It overrides `databases`."""
     survey_volume: Callable[[str], VolumeSurvey] | None = field(default=None, kw_only=True)
+    missing_paths: set[str] = field(factory=set, kw_only=True)
+    """The paths that containers cannot bind. The host has all others."""
 
     def task(self, workload: Workload) -> SimulatedTask:
         """Return the task for this workload, creating it if necessary."""

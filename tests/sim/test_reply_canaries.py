@@ -74,6 +74,7 @@ from swarm.wire.messages import (
     what_if,
 )
 from swarm.wire.messages.docker import ConnectDocker
+from swarm.wire.messages.host_checks import LocatePaths
 from swarm.wire.permissions import get_rule
 from swarm.wire.registry import list_declarations
 from swarm.wire.routing.link import Link
@@ -202,7 +203,7 @@ def list_reads(world: World) -> Iterator[Any]:
     yield from (data_mounts.ListAnonymousVolumes(), data_mounts.PruneAnonymousVolume("0123456789ab"))
     yield from (volumes.InspectVolume("bank_disk"), volumes.ListVolumeDirectories("bank_data"))
     yield from (secrets.ListFiles(SECRET), secrets.ListFiles(CONFIG), secrets.InspectFile(SECRET, "shop_key"))
-    yield from (stacks.ListReleases("bank"), stacks.WatchRelease("bank", 1))
+    yield from (stacks.ListReleases("bank"), stacks.WatchRelease("bank", 1), LocatePaths(("/srv",)))
     yield from (secrets.ReadConfig("shop_conf"), ConnectDocker("session"))
 
 

@@ -15,6 +15,7 @@ from attrs import define, evolve, field
 
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.api import find_user
+from swarm.actors.control.host_checks import fetch_path_facts
 from swarm.actors.control.requests import COMMIT_TIMEOUT_S, WRITE_ATTEMPTS_MAX, OperatorApiActor
 from swarm.actors.control.slices import run_in_slices
 from swarm.actors.control.streams.progress import stream_progress
@@ -25,6 +26,7 @@ from swarm.executors import template
 from swarm.model.changes import Create, Kind, Transaction
 from swarm.model.events import Event
 from swarm.model.objects import Service
+from swarm.model.reports.host_checks import CHECKED_PATHS_MAX, PathLocations
 from swarm.model.specs import ServiceSpec
 from swarm.model.stack_fragments import join_fragments, measure_declaration
 from swarm.model.stacks import Release, ReleaseKind, ReleaseStep, Stack, StackDeclaration, StackPart
@@ -32,6 +34,7 @@ from swarm.model.store.node_names import format_author_name
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
 from swarm.model.users import UserRole
+from swarm.plan.nodes import host_paths
 from swarm.plan.requests.transactions import check_manager_versions, find_commit_error
 from swarm.plan.slices import Slices
 from swarm.plan.stacks import history, validation
@@ -44,6 +47,7 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import stacks as api
+from swarm.wire.messages.host_checks import LocatePaths
 
 UPLOADS_MAX = 4
 """The maximum number of large declarations that are held in memory. Each author may have one at a time."""
@@ -151,6 +155,22 @@ class StacksApi(OperatorApiActor):
         """Commit bookkeeping that the request's audit record does not describe. Return True if all of it was applied."""
         results = await self._store.ask(ProposeChanges(transactions, audit=None), timeout_s=COMMIT_TIMEOUT_S)
         return find_commit_error(results) is None
+
+    @handles(LocatePaths)
+    def locate_paths(self, request: LocatePaths, turn: Turn[PathLocations]) -> None:
+        author, paths = self._get_author(turn), request.paths
+        if len(paths) > CHECKED_PATHS_MAX or not all(path.startswith("/") for path in paths):
+            raise SwarmError(ErrorCode.INVALID, f"specify at most {CHECKED_PATHS_MAX} paths, all of them absolute")
+
+        async def locate() -> PathLocations:
+            view = await self._read_latest_view()
+            if not host_paths.may_bind(find_user(view, author)):
+                return PathLocations(may_bind=False)
+            nodes = filter(host_paths.can_check_host, host_paths.list_binding_nodes(view))
+            facts = await fetch_path_facts(self._manager, {node.id: paths for node in nodes})
+            return PathLocations(True, host_paths.locate_paths(self._local_view(), paths, facts))
+
+        self.answer_in_job(turn, locate)
 
     # --- large declarations ----------------------------------------------------------------------------------------
     @handles(api.UploadStackFragment)

@@ -20,8 +20,10 @@ from swarm.actors.own_address import find_missing_address
 from swarm.actors.tunnel.messages import Underlay
 from swarm.ca.certificates import parse_validity
 from swarm.executors.capabilities import SupportsDiagnostics
+from swarm.executors.host_checks import ChecksHost
 from swarm.model.addresses.published_ports import MESH_MTU, get_mesh_address, has_mesh_address
 from swarm.model.ids import Instant, NodeId, NodeNumber, is_id
+from swarm.model.reports.host_checks import PathFacts
 from swarm.plan.doctor.facts import (
     ConnectivityFacts,
     MachineFacts,
@@ -43,6 +45,7 @@ from swarm.wire.messages.doctor import (
     ProbeServices,
     ReportManagerLocked,
 )
+from swarm.wire.messages.host_checks import CheckPaths
 from swarm.wire.messages.node import NodeStatusView
 
 R = TypeVar("R")
@@ -85,11 +88,13 @@ class Examiner(Actor):
         containers: Sequence[SupportsDiagnostics] = (),
         prune_guard: PruneGuard | None = None,
         host_network: HostNetworkReport | None = None,
+        host_checker: ChecksHost | None = None,
     ) -> None:
         """Create the actor. `read_status` returns the status that `swarm status` shows."""
         self._containers = containers
         self._prune_guard = prune_guard
         self._host_network = host_network or HostNetworkReport()
+        self._host_checker = host_checker
         self._node = node
         self._read_status = read_status
         self._underlay = underlay
@@ -203,6 +208,15 @@ class Examiner(Actor):
         """
         answered = await self._node.ports.probe_packet_sizes(addresses, sizes) if addresses else {}
         return {addresses[address]: size for address, size in answered.items()}
+
+    @handles(CheckPaths)
+    def check_paths(self, request: CheckPaths, turn: Turn[PathFacts]) -> None:
+        """Check for the sources of bind mounts. This does not wait for the measurements of `swarm doctor`."""
+
+        async def check() -> PathFacts:
+            return PathFacts() if self._host_checker is None else await self._host_checker.check_paths(request.paths)
+
+        self.answer_in_job(turn, check)
 
     @handles(ProbeServices)
     def probe_services(self, request: ProbeServices, turn: Turn[ServiceFacts]) -> None:

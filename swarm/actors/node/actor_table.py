@@ -54,6 +54,7 @@ from swarm.executors.capabilities import (
     SharesImages,
     SupportsDiagnostics,
 )
+from swarm.executors.host_checks import ChecksHost
 from swarm.executors.registry import ExecutorRegistry
 from swarm.model.addresses.host_port import split_address
 from swarm.model.addresses.published_ports import MESH_PLUGIN, TUNNEL_PLUGIN
@@ -175,8 +176,15 @@ def _make_examiner(dependencies: NodeActorDependencies) -> Examiner:
     ]
     node, engine = dependencies.node, dependencies.find_engine_executor()
     guard = None if engine is None else node.ports.make_prune_guard(engine, node.state)
+    checker = next((it for it in dependencies.executors.usable.values() if isinstance(it, ChecksHost)), None)
     return Examiner(
-        node, dependencies.front.read_status, dependencies.underlay, containers, guard, dependencies.host_network
+        node,
+        dependencies.front.read_status,
+        dependencies.underlay,
+        containers,
+        guard,
+        dependencies.host_network,
+        checker,
     )
 
 

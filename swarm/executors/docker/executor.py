@@ -7,7 +7,7 @@ nothing, and two nodes may share one engine. A single event stream serves all wa
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from operator import methodcaller
 from typing import Any
@@ -41,6 +41,7 @@ from swarm.executors.docker.controller import DockerController
 from swarm.executors.docker.creation import ControllerDependencies
 from swarm.executors.docker.engine_events import ContainerChangeNotifier, EngineEventWatcher
 from swarm.executors.docker.engine_firewall import EngineFirewall
+from swarm.executors.docker.host_checks import HostChecker
 from swarm.executors.docker.image_ledger import PulledImageLedger
 from swarm.executors.docker.image_pulls import ImagePuller
 from swarm.executors.docker.inspection import is_running
@@ -64,6 +65,7 @@ from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.gpus import CDI_DRIVER, GPU_RESOURCE_KIND, NVIDIA, sort_vendors
 from swarm.model.ids import ClusterId, NodeId, TaskId
 from swarm.model.node_offers import add_plugin_status
+from swarm.model.reports.host_checks import PathFacts
 from swarm.model.specs import NANO_CPUS_PER_CORE, ContainerSpec, GenericResource, NodeDescription, Platform
 from swarm.ports import threads
 from swarm.ports.network import sockets
@@ -141,6 +143,7 @@ class DockerExecutor(LeaseGuardMixin):
             prune_guard_file=prune_guard_file,
         )
         self._device_scanner = DeviceScanner()
+        self._host_checker = HostChecker(engine)
         self.data_directory = ""
         """The engine's data directory, as of the last call to `describe`."""
         self._nursery: trio.Nursery | None = None
@@ -311,6 +314,10 @@ class DockerExecutor(LeaseGuardMixin):
         except ExecutorError as error:
             return str(error)
         return ""
+
+    async def check_paths(self, paths: Sequence[str]) -> PathFacts:
+        """Return which paths the engine can mount. See `ChecksHost`."""
+        return await self._host_checker.check_paths(paths)
 
     async def consumption(self, workloads: Collection[Workload]) -> Mapping[TaskId, TaskResourceUsage]:
         """Return the resource usage of these tasks. See `Measuring`."""

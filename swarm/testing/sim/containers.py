@@ -5,19 +5,20 @@ To enable them in a world, set `world.executors = simulated_containers`.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from ipaddress import IPv4Network, IPv6Network
 from zlib import crc32
 
 import trio
 from attrs import evolve
 
-from swarm.executors.base import NETWORK_PLUGIN, Executor, Running, TemporaryError
+from swarm.executors.base import NETWORK_PLUGIN, Executor, ExecutorError, Running, TemporaryError
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.backups.verification import VolumeSurvey
 from swarm.model.ids import TaskId
 from swarm.model.objects import TaskAddress
-from swarm.model.specs import ContainerSpec, NodeDescription
+from swarm.model.reports.host_checks import PathFacts
+from swarm.model.specs import BIND_CREATE_SOURCE, ContainerSpec, NodeDescription
 from swarm.testing.doubles.bridges import SimulatedBridge
 from swarm.testing.executor import SimulatedController, SimulatedExecutor, SimulatedMachine, has_health_check
 from swarm.testing.sim.machine import SimMachine, simulated_executors
@@ -68,6 +69,12 @@ class SimulatedContainerController(SimulatedController):
         )
 
     def _start_task(self, task: SimulatedTask) -> None:
+        spec, missing = self._workload.spec.task.runtime, self._machine.missing_paths
+        for mount in spec.mounts if missing and isinstance(spec, ContainerSpec) else ():
+            if BIND_CREATE_SOURCE in mount.options:
+                missing.discard(mount.source)
+            elif mount.source in missing:
+                raise ExecutorError(f"bind source path does not exist: {mount.source}")
         admit_container(self._machine, task)
         super()._start_task(task)
 
@@ -98,6 +105,14 @@ class SimulatedContainers(SimulatedExecutor):
         """Return the node description with the cluster's network plugin added."""
         described = await super().describe(base)
         return evolve(described, plugins=tuple(sorted({*described.plugins, NETWORK_PLUGIN})))
+
+    async def check_paths(self, paths: Sequence[str]) -> PathFacts:
+        """See `ChecksHost`."""
+        await trio.lowlevel.checkpoint()
+        if self._machine.is_silent or self._machine.is_stalled:
+            return PathFacts()
+        missing = tuple([path for path in paths if path in self._machine.missing_paths])
+        return PathFacts(tuple([path for path in paths if path not in missing]), missing)
 
     async def connect(self, place: NodeNetwork, peers: frozenset[str]) -> None:
         """Create the bridge if necessary, and connect it to these hosts."""

@@ -11,6 +11,7 @@ from swarm.executors.attach import SupportsAttach
 from swarm.executors.base import Controller, Executor, LogLine, LogOptions, Workload
 from swarm.executors.capabilities import LoadBalancing, Networking, PrefetchesImages, SupportsSurvey
 from swarm.executors.exec import SupportsExec
+from swarm.executors.host_checks import ChecksHost
 from swarm.executors.leased import Leasing
 from swarm.executors.measuring import Measuring
 from swarm.executors.port_forward import SupportsPortForward
@@ -62,6 +63,8 @@ class SimExecutor:
         self._life = life
         if isinstance(inner, Measuring):
             self.consumption, self.answer = inner.consumption, inner.answer
+        if isinstance(inner, ChecksHost):
+            self.check_paths = inner.check_paths
         if isinstance(inner, Leasing):
             self.since_boot, self.lease, self.end_lease = inner.since_boot, self._lease, inner.end_lease
 

@@ -1,0 +1,17 @@
+"""Defines the capability of checking a host for what a task needs, without starting the task."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol, runtime_checkable
+
+from swarm.model.reports.host_checks import PathFacts
+
+
+@runtime_checkable
+class ChecksHost(Protocol):
+    """An executor that can tell in advance why it would reject a task. Its methods change nothing and raise nothing."""
+
+    async def check_paths(self, paths: Sequence[str]) -> PathFacts:
+        """Return which of these absolute paths can be the source of a bind mount."""
+        ...
