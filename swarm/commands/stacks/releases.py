@@ -189,13 +189,13 @@ def wait_for_deploy(
     """Wait for the release, if there is one, then for the services, and then for the stack's routes."""
     wait = wait.start_timer()
     if not wait.detach:
-        _wait_for_services(context, name, result, services_before, wait)
+        wait_for_release(context, name, result, services_before, wait)
     elif result.release:
         _wait_for_start(context, WatchRelease(name, result.release))
-    _wait_for_stack_routes(context, name, result, services_before, wait)
+    wait_for_stack_routes(context, name, result, services_before, wait)
 
 
-def _wait_for_stack_routes(
+def wait_for_stack_routes(
     context: Context, name: str, result: DeployResult, services_before: Sequence[Service], wait: WaitOptions
 ) -> None:
     """Wait for the routes of all of the stack's services, so that an unchanged redeploy also reports their state."""
@@ -213,7 +213,7 @@ def _wait_for_stack_routes(
         wait_for_routes(context, routed, wait, may_be_first=not had_tls)
 
 
-def _wait_for_services(
+def wait_for_release(
     context: Context, name: str, result: DeployResult, services_before: Sequence[Service], wait: WaitOptions
 ) -> None:
     """Wait for the release, if there is one, then for the unfinished services and for those that are being removed."""
