@@ -74,14 +74,14 @@ def _apply_secret_or_config_flags(
     if unknown:
         raise ValueError(f"{flag}-rm {min(unknown)}: the service does not use this {kind.value}")
     remaining = {
-        (use.kind, use.get_relative_path(runtime)): use
+        (use.kind, use.get_relative_path(runtime), use.part): use
         for use in current_references
         if use.kind is not kind or use.name.casefold() not in removals
     }
-    typed: dict[tuple[FileKind, str], FileReference] = {}
+    typed: dict[tuple[FileKind, str, int], FileReference] = {}
     for text in (*flags.get(kind.value, ()), *flags.get(f"{kind.value}_add", ())):
         use = parse_file_reference(kind, text)
-        if typed.setdefault((kind, use.get_relative_path(runtime)), use) != use:
+        if typed.setdefault((kind, use.get_relative_path(runtime), use.part), use) != use:
             raise ValueError(f"{flag} {text}: {use.target or use.name} is given twice, with different values")
     return tuple({**remaining, **typed}.values())
 
@@ -97,6 +97,8 @@ def _format_file_reference(reference: FileReference, runtime: RuntimeSpec) -> st
         path = reference.container_path
     elif isinstance(runtime, ProcessSpec):
         path = f"{_DIRECTORY_VARIABLES[reference.kind]}/{path}"
+    if reference.part:
+        return f"{reference.name} (version {reference.number}) unpacked at {path}"
     ids = [f"{label} {id}" for label, id in (("uid", reference.uid), ("gid", reference.gid)) if id is not None]
     mode = [f"mode {reference.mode:04o}"] if reference.mode is not None else []
     return ", ".join([f"{reference.name} (version {reference.number}) at {path}", *ids, *mode])

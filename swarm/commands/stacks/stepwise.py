@@ -15,6 +15,7 @@ from swarm.commands.common import output
 from swarm.commands.common.context import Context
 from swarm.commands.services.services import update_service_spec
 from swarm.commands.stacks.inventory import fetch_inventory
+from swarm.model.labels import SHIPPED_LABEL
 from swarm.model.objects import Service, make_name_key
 from swarm.model.stacks import ReleaseStep, StackDeclaration, StackFile, StepVerb
 from swarm.plan.stacks.backups import expand_backup_rules
@@ -86,6 +87,8 @@ class StepwiseDeploy:
         # The preview also lists the services whose paused update would resume, although they have the content.
         current = set() if preview.is_new else {user.service for user in stored.users if user.is_current}
         names = {service.spec.name for service in preview.services} - current
+        if SHIPPED_LABEL in file.labels:  # the preview omits jobs
+            names |= {user.service for user in stored.users} - current
         stale = {**inventory.stale, **{name: inventory.stale.get(name, frozenset()) | {key} for name in names}}
         changed = inventory.changed_files | {key} if preview.is_new else inventory.changed_files
         self._inventory = evolve(inventory, changed_files=changed, stale=stale)

@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterator
 from swarm.model.cluster_files import list_used_files
 from swarm.model.features import Feature
 from swarm.model.ids import FileNumber
+from swarm.model.labels import SHIPPED_LABEL
 from swarm.model.objects import ClusterFile, Node, Revision, make_name_key
 from swarm.model.rules.template_strings import list_template_strings
 from swarm.model.specs import FIRST_PROTOCOL_VERSION, FileReference, ServiceSpec
@@ -76,6 +77,15 @@ class FileTable:
             (file for file in self.get_versions(reference.kind, reference.name) if file.number == reference.number),
             None,
         )
+
+    def is_shipped(self, reference: FileReference) -> bool:
+        """Return True if a deploy made the referenced secret or config from a local file or directory.
+
+        Such content is part of its service's spec, like an image: only that service's own update changes it. Otherwise
+        a service could get the parts of different archives.
+        """
+        file = self.resolve_reference(reference) or self.get_latest(reference.kind, reference.name)
+        return file is not None and SHIPPED_LABEL in file.labels
 
     def compute_template_version(self, spec: ServiceSpec) -> int:
         """Return the lowest protocol version that expands the templates of the spec, and of its secrets and configs."""

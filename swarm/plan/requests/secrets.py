@@ -17,6 +17,7 @@ from swarm.model.codec.changes import ENTRY_BYTES_MAX, encode_transactions
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import FileNumber, Instant, NodeId
+from swarm.model.labels import SHIPPED_LABEL
 from swarm.model.objects import ClusterFile, Service, make_name_key
 from swarm.model.reports.views import ConfigContent, FileConsumer, FileView, UpdateFileResult
 from swarm.model.rules.metadata import MetadataSize, find_metadata_problem, measure_metadata
@@ -87,6 +88,8 @@ def update_file(view: StoreView, request: UpdateFileParameters, author: NodeId, 
     if unknown:
         text = f"{newest.kind.value} {newest.name} has no label {', '.join(unknown)}"
         raise SwarmError(ErrorCode.INVALID, text)
+    if request.data is not None and SHIPPED_LABEL not in request.labels:
+        _refuse_archive_update(view, newest)
     driver = newest.driver if request.driver is None else request.driver
     if request.driver is None and driver and request.data:
         text = f"secret {newest.name} gets its content from driver {newest.driver}; change it in the driver's backend"
@@ -116,6 +119,14 @@ def update_file(view: StoreView, request: UpdateFileParameters, author: NodeId, 
         group += _revise_consumer(view, service, file, author, now)
     _check_transaction_size(file, group, len(services))
     return group
+
+
+def _refuse_archive_update(view: StoreView, file: ClusterFile) -> None:
+    """Raise PRECONDITION if a service unpacks the secret or config, which other content would keep from starting."""
+    for service in _find_consumers(view, file.kind, file.name):
+        if any(use.part and _refers_to(use, file.kind, file.name) for use in service.spec.task.files):
+            text = f"{file.kind.value} {file.name} is an archive of local files for service {service.spec.name}"
+            raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "edit the local files, and deploy the stack again"})
 
 
 def _revise_consumer(view: StoreView, service: Service, file: ClusterFile, author: NodeId, now: Instant) -> Transaction:
@@ -247,7 +258,8 @@ def _check_transaction_size(file: ClusterFile, transaction: Transaction, service
 def pin_file_versions(view: StoreView, spec: ServiceSpec, subject: str = "") -> ServiceSpec:
     """Return the spec with each secret and config pinned to a version.
 
-    The latest version is used if the spec names no version. A job always gets the latest version.
+    The latest version is used if the spec names no version. A job always gets the latest version, except of
+    shipped files.
 
     Raises NOT_FOUND listing all missing secrets and configs. `subject` is the subject of that error message, and
     defaults to the service. Raises INVALID if a route's `auth` secret has no usable logins.
@@ -257,7 +269,7 @@ def pin_file_versions(view: StoreView, spec: ServiceSpec, subject: str = "") -> 
     pinned: dict[FileReference, FileReference] = {}
     missing: list[FileReference] = []
     for use in list_used_files(spec):
-        is_newest = use.number == LATEST_FILE_NUMBER or is_job(spec)
+        is_newest = use.number == LATEST_FILE_NUMBER or (is_job(spec) and not view.files.is_shipped(use))
         file = view.files.get_latest(use.kind, use.name) if is_newest else view.files.resolve_reference(use)
         if file is None:
             missing.append(use)

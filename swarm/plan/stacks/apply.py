@@ -14,7 +14,7 @@ from attrs import evolve, field
 from swarm.classes import frozen
 from swarm.model.canonical_form import can_keep_tasks
 from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Update
-from swarm.model.cluster_files import replace_file_versions
+from swarm.model.cluster_files import make_reference_key, replace_file_versions
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.labels import STACK_LABEL
@@ -272,12 +272,20 @@ def _build_service_changes(view: StoreView, ctx: StepContext, step: ReleaseStep)
     else:
         # A job runs if its work has changed or its last run has failed, and never for a rollback.
         starts_run = is_unscheduled_job(spec) and not is_restoring
-        starts_run = starts_run and (does_rollback_start_run(service.spec, spec) or needs_retry(view, service))
+        starts_run = starts_run and (
+            does_rollback_start_run(service.spec, spec)
+            or _list_shipped_versions(view, service.spec) != _list_shipped_versions(view, spec)
+            or needs_retry(view, service)
+        )
         changes = service_requests.update_service(
             view, service.id, service.version, spec, author, ctx.now, message, starts_run=starts_run
         )
     marked = [_mark_change(view, ctx, change, service) for change in changes]
     return (*build_version_guards(view, requested), *marked), warnings
+
+
+def _list_shipped_versions(view: StoreView, spec: ServiceSpec) -> set[str]:
+    return {make_reference_key(use) for use in spec.task.files if view.files.is_shipped(use)}
 
 
 def _find_declared_spec(ctx: StepContext, name: str) -> ServiceSpec:
@@ -289,7 +297,7 @@ def _unpin_outdated_files(view: StoreView, stack: str, spec: ServiceSpec) -> Ser
 
     def refresh(use: FileReference) -> FileReference:
         latest = view.files.get_latest(use.kind, use.name)
-        if latest is None or latest.labels.get(STACK_LABEL) != stack:
+        if latest is None or latest.labels.get(STACK_LABEL) != stack or view.files.is_shipped(use):
             return use
         return (
             use

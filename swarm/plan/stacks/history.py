@@ -13,7 +13,7 @@ from attrs import evolve
 from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Update
 from swarm.model.cluster_files import list_used_files
 from swarm.model.ids import NEVER, IdGenerator, Instant, NodeId, is_id
-from swarm.model.labels import STACK_LABEL
+from swarm.model.labels import SHIPPED_LABEL, STACK_LABEL
 from swarm.model.objects import Network, Revision
 from swarm.model.specs.networks import NetworkSpec
 from swarm.model.specs.services import get_image
@@ -264,8 +264,8 @@ def record_entry(view: StoreView, entry: Release, now: Instant, ids: IdGenerator
 
 # --- deletion ------------------------------------------------------------------------------------------------------
 def collect_garbage(view: StoreView, name: str, now: Instant) -> tuple[Transaction, Instant]:
-    """Return the transaction that deletes surplus entries and abandoned parts, and the time at which the next staged
-    part will count as abandoned, or `NEVER`.
+    """Return the transaction that deletes surplus entries, abandoned parts and unused shipped files, and the time at
+    which the next staged part will count as abandoned, or `NEVER`.
     """
     stack, releases = view.stacks.get(name), view.stacks.list_releases(name)
     requested = [release for release in releases if release.kind in (ReleaseKind.DEPLOY, ReleaseKind.ROLLBACK)]
@@ -281,10 +281,27 @@ def collect_garbage(view: StoreView, name: str, now: Instant) -> tuple[Transacti
     }
     changes: list[Change] = [Delete(Kind.RELEASE, release.id) for release in surplus]
     changes += delete_parts(part.id for part in unused if part.id not in staged)
+    # A deploy that is being staged may count on a file that exists already.
+    changes += () if staged or stack is None else _delete_unused_shipped_files(view, name)
     if changes and stack is not None:
         changes.append(Update(stack))  # refuses a concurrent snapshot that would share a deleted part
     due_at = min((Instant(part.created_at + STAGING_TTL_S + 1) for part in staged.values()), default=NEVER)
     return tuple(changes), due_at
+
+
+def _delete_unused_shipped_files(view: StoreView, name: str) -> Iterator[Change]:
+    """Yield the deletion of each shipped secret and config of the stack that no revision or release refers to.
+
+    The reaper keeps the latest version of any file. But nobody created these by name, so nobody would remove them.
+    """
+    for file in view.files.all():
+        is_own = SHIPPED_LABEL in file.labels and file.labels.get(STACK_LABEL) == name
+        if (
+            is_own
+            and not view.files.find_name_consumers(file.kind, file.name)
+            and not any(map(view.files.is_retained, view.files.get_versions(file.kind, file.name)))
+        ):
+            yield Delete(Kind.FILE, file.id, file.version)
 
 
 def delete_stack(view: StoreView, name: str) -> Transaction:

@@ -6,14 +6,14 @@ list requests instead, so that both compute the same steps.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
 from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.cluster_files import list_used_files
 from swarm.model.ids import Instant
-from swarm.model.labels import STACK_LABEL
+from swarm.model.labels import SHIPPED_LABEL, STACK_LABEL
 from swarm.model.objects import ClusterFile, Network, Service, make_name_key
 from swarm.model.reports.views import FileView, VolumeView
 from swarm.model.specs.services import is_job
@@ -73,6 +73,7 @@ def read_inventory(
         if (kind is FileKind.CONFIG or user is None or owns_name(user, name))
         and (latest := view.files.get_latest(kind, name))
     }
+    declared = {spec.name for spec in declaration.services}
     changed_files: set[str] = set()
     stale: dict[str, frozenset[str]] = {}
     for file in declaration.files:
@@ -80,7 +81,7 @@ def read_inventory(
         if key in files:
             if not has_same_content(file, files[key]) or file.labels != files[key].labels:
                 changed_files.add(key)
-            for name in _find_stale_consumers(view, file):
+            for name in _find_stale_consumers(view, file, declared):
                 stale[name] = stale.get(name, frozenset()) | {key}
     unfinished: set[str] = set()
     for service in members:
@@ -88,7 +89,7 @@ def read_inventory(
         if progress.running < progress.desired or is_updating(service):
             unfinished.add(service.spec.name)
         yield
-    undeclared = {service.spec.name for service in members} - {spec.name for spec in declaration.services}
+    undeclared = {service.spec.name for service in members} - declared
     overdue: list[Handover] = []
     for spec in declaration.services if undeclared else ():
         overdue += [it for it in find_overdue_handovers(view, spec) if it.old_writer in undeclared]
@@ -107,8 +108,11 @@ def read_inventory(
     )
 
 
-def _find_stale_consumers(view: StoreView, file: StackFile) -> list[str]:
-    """Return the names of the services whose version of the file differs in content. New content does not rerun a job."""
+def _find_stale_consumers(view: StoreView, file: StackFile, declared: Container[str]) -> list[str]:
+    """Return the names of the services whose version of the file differs in content, and that should get the new one.
+
+    Shipped content goes to exactly the `declared` services. Other content goes to every service that is not a job.
+    """
     key = make_name_key(file.kind, file.name)
     services = find_current_consumers(
         view,
@@ -118,6 +122,8 @@ def _find_stale_consumers(view: StoreView, file: StackFile) -> list[str]:
             for use in list_used_files(spec)
         ),
     )
+    if SHIPPED_LABEL in file.labels:
+        return [service.spec.name for service in services if service.spec.name in declared]
     return [service.spec.name for service in services if not is_job(service.spec)]
 
 

@@ -179,13 +179,14 @@ def _restore_spec(view: StoreView, stack: str, spec: ServiceSpec) -> ServiceSpec
     current = {get_file_key(use): use for use in list_used_files(service.spec)}
 
     def choose_version(use: FileReference) -> FileReference:
-        # Another version number alone would replace the tasks. A job always gets the latest version.
+        # Another version number alone would replace the tasks. A job gets the latest version, unless it is shipped.
         now_used, restored = current.get(get_file_key(use)), view.files.resolve_reference(use)
         if now_used is not None and use.number == LATEST_FILE_NUMBER:
             return evolve(use, number=now_used.number)
         if now_used is None or restored is None:
             return use
-        is_same = is_job(spec) or has_same_content(restored, view.files.resolve_reference(now_used))
+        follows_latest = is_job(spec) and not view.files.is_shipped(use)
+        is_same = follows_latest or has_same_content(restored, view.files.resolve_reference(now_used))
         return evolve(use, number=now_used.number) if is_same else use
 
     return strip_operational_state(replace_file_versions(spec, choose_version), service.spec)
