@@ -186,6 +186,8 @@ class Feature(IntEnum):
     """`NodeDescription.stalled`. An older node reports a slow runtime in the same way as a stopped one."""
     SHIPPED_FILES = 13
     """Local directories and private files that a stack ships as archives. An older node would mount the archive itself."""
+    PROJECT_PATHS = 13
+    """The project path of a volume. An older node creates no subpaths in such a volume, and copies the image's files."""
     HOST_CHECKS = 13
     """Requests that check a node's host for what a task needs, and the stored results for the sources of bind mounts."""
 

@@ -12,10 +12,12 @@ from swarm.commands.common.confirmation import confirm, is_interactive
 from swarm.commands.common.context import Context, exit_with_error
 from swarm.commands.common.losses import omit_shown
 from swarm.commands.common.progress import WaitOptions
+from swarm.commands.compose.path_report import PathReport
 from swarm.commands.secrets import warn_about_trailing_newline
 from swarm.commands.stacks import releases
 from swarm.commands.stacks.images import ResolveImagePolicy, build_images, pin_images, should_build
 from swarm.commands.stacks.overrides import describe_override
+from swarm.commands.stacks.paths import resolve_paths
 from swarm.commands.stacks.sources import are_files_named, load_compose_files, load_environment, load_stack
 from swarm.commands.stacks.unresolved_tags import require_resolved_tags
 from swarm.model.specs import ServiceSpec
@@ -46,6 +48,9 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
         deployed = [view.service.spec for view in context.ask(ListServices())]
         effects = describe_override(stack, sources, environment, deployed)
         confirm(effects, f"Deploy {name} with {sources[1].name}?", is_confirmed=options.plan or options.is_confirmed)
+    resolved = resolve_paths(context, stack, sources[0].directory)
+    stack, report = resolved.stack, resolved.report
+    confirm(report.risks, f"Deploy {name} anyway?", is_confirmed=options.plan or options.is_confirmed)
     if options.build and should_build(context, plan=options.plan):
         build_images(stack, ["-" if file.is_stdin else file.name for file in sources], environment)
     views = context.ask(ListServices())
@@ -74,19 +79,19 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
         shown = releases.confirm_plan(plan, f"Deploy {name} anyway?")
     result = releases.send_deploy(context, request)
     if isinstance(result, releases.ReleasesUnavailable):
-        result = _deploy_stepwise(context, declaration, options, result)
+        result = _deploy_stepwise(context, declaration, options, result, report)
     else:
-        _show_plan(context, declaration, evolve(result, warnings=omit_shown(result.warnings, shown)))
+        _show_plan(context, declaration, evolve(result, warnings=omit_shown(result.warnings, shown)), report)
     if not result.steps and options.resolve is ResolveImagePolicy.AUTO:
         require_resolved_tags(declaration.services, services, plan=options.plan)
     if not options.plan:
         releases.wait_for_deploy(context, name, result, services, wait)
 
 
-def _show_plan(context: Context, declaration: StackDeclaration, result: DeployResult) -> None:
-    releases.show_plan(context, result)
+def _show_plan(context: Context, declaration: StackDeclaration, result: DeployResult, report: PathReport) -> None:
+    releases.show_plan(context, report.add_to(result))
     changed = {(step.kind, step.name) for step in result.steps}
-    files = [file for file in declaration.files if (file.kind.value, file.name) in changed]
+    files = [file for file in declaration.files if (file.kind.value, file.name) in changed - report.shipped.keys()]
     warn_about_final_newlines(declaration.services, files)
 
 
@@ -102,7 +107,11 @@ def warn_about_final_newlines(services: Sequence[ServiceSpec], files: Sequence[S
 
 
 def _deploy_stepwise(
-    context: Context, declaration: StackDeclaration, options: DeployOptions, cause: releases.ReleasesUnavailable
+    context: Context,
+    declaration: StackDeclaration,
+    options: DeployOptions,
+    cause: releases.ReleasesUnavailable,
+    report: PathReport,
 ) -> DeployResult:
     """Deploy without a release. The result lists the changed services as unfinished."""
     from swarm.commands.stacks.stepwise import StepwiseDeploy  # slow to import, because it loads the planners
@@ -114,7 +123,7 @@ def _deploy_stepwise(
         exit_with_error(f"x-backup is not supported: {cause.reason}", hint=f"{cause.remedy}; nothing was changed")
     stepwise = StepwiseDeploy(context, declaration)
     result = stepwise.plan(options.prune)
-    _show_plan(context, declaration, result)
+    _show_plan(context, declaration, result, report)
     if result.steps and not context.quiet and options.plan:
         output.note(f"note: {cause.reason}, so the leader has not validated this plan, and a deploy may be refused")
     elif result.steps and not context.quiet:

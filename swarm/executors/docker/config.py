@@ -34,6 +34,7 @@ from swarm.model.specs import (
 )
 from swarm.model.states import MountType, NetworkMode, PidMode, PublishMode
 from swarm.model.volumes.network_shares import strip_credentials_option
+from swarm.model.volumes.project_paths import get_project_path
 from swarm.plan.networks.stacks import find_stack
 
 Json: TypeAlias = "str | int | float | bool | list[Json] | dict[str, Json] | None"
@@ -377,7 +378,8 @@ def _build_mount(mount: Mount) -> Json:
             for option in mount.options
             if option not in ("nocopy", EXTERNAL_VOLUME_OPTION, ANYWHERE_VOLUME_OPTION)
         ]
-        volume: JsonObject = {"Labels": dict(mount.labels), "NoCopy": "nocopy" in mount.options}
+        is_uncopied = "nocopy" in mount.options or bool(get_project_path(mount))
+        volume: JsonObject = {"Labels": dict(mount.labels), "NoCopy": is_uncopied}
         if mount.driver or mount.driver_options:
             volume["DriverConfig"] = {
                 "Name": mount.driver or "local",

@@ -194,6 +194,8 @@ class Volume:
     """The latest replacements of the volume's data, newest first."""
     lineage: Shown[VolumeLineage | None] = field(default=None, metadata=since(Feature.BACKUP_ORIGINS))
     """None until the data is first replaced by unrelated data, or the volume is removed."""
+    project_path: Shown[str] = field(default="", metadata=since(Feature.PROJECT_PATHS))
+    """The path of a Compose project, such as `./data`, that the volume stands for. It outlives the stack."""
 
     @property
     def id(self) -> str:

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 
+from attrs import evolve
+
 from swarm.classes import frozen
 from swarm.model.changes import Kind, Transaction
 from swarm.model.events import Event
@@ -18,6 +20,7 @@ from swarm.model.objects import Node, Service, Task, Volume
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import find_local_volumes
+from swarm.model.volumes.project_paths import find_volume_path
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
 from swarm.plan.volumes.directories import build_volume_transaction
@@ -108,7 +111,17 @@ def _plan_volume(
     if volume is None:
         return ()
     volume = inherit_backup_policy(view, drop_extra_primaries(view, volume), now)
+    volume = _record_project_path(view, volume)
     return (*build_volume_transaction(stored, volume), *stop_misplaced_tasks(view, volume))
+
+
+def _record_project_path(view: StoreView, volume: Volume) -> Volume:
+    """Return the volume with the project path, if any, for which the services of stacks now mount it."""
+    if volume.is_unlisted or not view.versions.supports(Feature.PROJECT_PATHS):
+        return volume
+    services = filter(None, map(view.service, view.volumes.list_consumer_services(volume.name)))
+    path = find_volume_path([service.spec for service in services], volume.name)
+    return volume if path in (None, volume.project_path) else evolve(volume, project_path=path or "")
 
 
 def _find_volumes(view: StoreView, keys: Iterable[str], quarantined: Collection[str]) -> dict[str, list[LocalVolume]]:

@@ -76,6 +76,12 @@ class LocalSource:
     """The user and group of what is not world-readable, preferring files to directories and other users to root."""
     warnings: tuple[str, ...] = ()
     """Phrases that follow the source's name, about entries that will differ in the container."""
+    is_unshippable_file: bool = False
+    """Whether `problem` is about something other than a directory."""
+
+    @property
+    def is_directory(self) -> bool:
+        return self.kind not in (SourceKind.MISSING, SourceKind.FILE) and not self.is_unshippable_file
 
     @property
     def entries(self) -> tuple[Entry, ...]:

@@ -1,0 +1,184 @@
+"""Words the choices for a stack's project paths, as rows, notes and warnings of its plan. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+
+from attrs import evolve, field
+
+from swarm.classes import frozen
+from swarm.commands.compose.keys import SELINUX_HINT
+from swarm.commands.compose.path_choices import (
+    BindChoice,
+    Choice,
+    ClusterFacts,
+    FilesChoice,
+    LocatePath,
+    VolumeChoice,
+    find_deployed_form,
+    find_stored_volumes,
+    format_import_command,
+)
+from swarm.commands.compose.project_paths import PathKind, ProjectPath, find_subpath, format_setting
+from swarm.commands.compose.shipping import Shipment
+from swarm.commands.compose.stack import Stack
+from swarm.model.reports.releases import DeployResult
+from swarm.model.specs import Mount
+from swarm.model.stacks import ReleaseStep, StepStage, StepVerb
+from swarm.model.states import MountType
+from swarm.model.volumes.project_paths import get_project_path
+from swarm.ports.storage.local_sources import LocalSource, SourceKind
+
+_FILE_NAME_PATTERN = re.compile(
+    r".*(\.(conf|cnf|cfg|ini|ya?ml|json|toml|xml|env|sh|sql|py|php|js|txt|pem|crt|key|sock|sqlite3?)|Caddyfile)"
+)
+"""The names that usually belong to files. Docker Compose creates a directory for them too, if they are missing."""
+
+
+@frozen
+class PathReport:
+    """What a plan says about the project paths. A choice is announced when it is made, and not on every deploy."""
+
+    new_volumes: tuple[ReleaseStep, ...] = ()
+    shipped: Mapping[tuple[str, str], ReleaseStep] = field(factory=dict)
+    """The row that stands for each config and secret of a shipped path, by kind and name."""
+    notes: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
+    risks: tuple[str, ...] = ()
+    """The warnings that a user on a terminal must confirm, because a service may start without its data."""
+
+    def add_to(self, result: DeployResult) -> DeployResult:
+        """Return the result as it is shown. Its steps are no longer those that the cluster applies."""
+        rows = {(step.kind, step.name): step for step in (self.new_volumes if result.steps else ())}
+        steps: list[ReleaseStep] = []
+        for step in result.steps:
+            if (row := self.shipped.get((step.kind, step.name))) is None:
+                steps.append(step)
+            else:
+                rows[row.kind, row.name] = row
+        return evolve(
+            result,
+            steps=(*rows.values(), *steps),
+            warnings=(*self.warnings, *result.warnings),
+            notes=(*self.notes, *result.notes),
+        )
+
+
+def build_report(
+    stack: Stack,
+    facts: ClusterFacts,
+    choices: Mapping[str, Choice],
+    shipments: Mapping[str, Shipment],
+    contents: Mapping[str, LocalSource],
+    locate: LocatePath,
+) -> PathReport:
+    """Return the report on choices without refusals. `contents` has the paths that were examined, by key."""
+    existing = {*facts.volumes, *find_stored_volumes(stack, facts).values()}
+    volumes, shipped = dict[str, ReleaseStep](), dict[tuple[str, str], ReleaseStep]()
+    notes, warnings, risks = list[str](), list[str](), list[str]()
+    for path in stack.paths:
+        deployed, source = find_deployed_form(stack, facts, path), contents.get(path.key)
+        mount = deployed if isinstance(deployed, Mount) else None
+        match choice := choices[path.key]:
+            case VolumeChoice():
+                if choice.volume not in existing:
+                    text = f"for {choice.root}"
+                    volumes[choice.volume] = ReleaseStep(
+                        StepVerb.CREATE, "volume", choice.volume, text, StepStage.RESOURCES
+                    )
+                    risks += _warn_about_data_elsewhere(path, choice, source, locate)
+                notes += _describe_volume(path, choice, mount, source, exists=choice.volume in existing)
+                warnings += _warn_about_missing_file(path, choice, source)
+            case FilesChoice():
+                row = _build_files_row(path, shipments[path.key], is_new=choice.name not in facts.files)
+                shipped |= {(file.kind.value, file.name): row for file in shipments[path.key].files}
+                warnings += [f"{path.where}: {path.key} {text}" for text in choice.source.warnings]
+            case BindChoice():
+                notes += _describe_bind(path, choice, mount, locate)
+                warnings += [f"{path.where}: options z and Z are ignored: {SELINUX_HINT}"] * path.has_selinux_option
+        if deployed is None:
+            warnings += _warn_about_separate_content(stack, path, choices)
+    if volumes:
+        notes.append("the volume for a path starts empty, and belongs to the user of the first container that uses it")
+    return PathReport(tuple(volumes.values()), shipped, tuple(notes), tuple(dict.fromkeys(warnings)), tuple(risks))
+
+
+def _build_files_row(path: ProjectPath, shipment: Shipment, *, is_new: bool) -> ReleaseStep:
+    source, first = shipment.source, shipment.files[0]
+    details = [source.summary] * source.is_directory + ["read-only"] * any(not use.is_read_only for use in path.uses)
+    text = f"from {path.key}" + (f" ({', '.join(details)})" if details else "")
+    kind = "files" if source.is_directory else first.kind.value
+    return ReleaseStep(StepVerb.CREATE if is_new else StepVerb.UPDATE, kind, first.name, text, StepStage.RESOURCES)
+
+
+def _describe_volume(
+    path: ProjectPath, choice: VolumeChoice, mount: Mount | None, source: LocalSource | None, *, exists: bool
+) -> Iterator[str]:
+    if mount is None or not get_project_path(mount) or mount.source != choice.volume:
+        if choice.subpath:
+            yield f"{path.key} is {choice.subpath} in volume {choice.volume}, which holds {choice.root}"
+        elif exists:
+            yield f"{path.key} is the existing volume {choice.volume}"
+    if path.kind is None and source is not None and source.kind is SourceKind.DIRECTORY:
+        yield (
+            f"the files in {path.key} on this machine are not deployed, because it is stored in volume {choice.volume}; "
+            f"to ship them instead, set {format_setting(path.key, PathKind.FILES)}"
+        )
+
+
+def _warn_about_data_elsewhere(
+    path: ProjectPath, choice: VolumeChoice, source: LocalSource | None, locate: LocatePath
+) -> Iterator[str]:
+    """Yield a warning if a new volume takes the place of a directory that has, or may have, data."""
+    if source is not None and source.kind not in (SourceKind.MISSING, SourceKind.EMPTY) and not choice.subpath:
+        yield (
+            f"volume {choice.volume} starts empty, without the content of {path.key}; to keep that, first run "
+            f"`{format_import_command(path, choice.volume)}`"
+        )
+    elif path.kind is None and (location := locate(path.path)) is not None and location.unknown_nodes:
+        yield (
+            f"volume {choice.volume} starts empty, but {', '.join(location.unknown_nodes)} did not respond and may have "
+            f"{path.path}; to use that directory, set {format_setting(path.key, PathKind.BIND)}"
+        )
+
+
+def _warn_about_missing_file(path: ProjectPath, choice: VolumeChoice, source: LocalSource | None) -> Iterator[str]:
+    is_missing = source is not None and source.kind is SourceKind.MISSING
+    if path.kind is None and is_missing and _FILE_NAME_PATTERN.fullmatch(path.key):
+        yield (
+            f"{path.where}: {path.key} does not exist, so it is a directory in volume {choice.volume}; "
+            "if it should be a file, create it and deploy again"
+        )
+
+
+def _describe_bind(path: ProjectPath, choice: BindChoice, mount: Mount | None, locate: LocatePath) -> Iterator[str]:
+    is_deployed = mount is not None and mount.type is MountType.BIND
+    if is_deployed and choice.host_path != path.path:
+        yield f"{path.key} stays a bind mount of {choice.host_path}, as deployed; to change that, write an absolute path"
+    elif not is_deployed and path.kind is None:
+        location = locate(path.path)
+        nodes = f" on {', '.join(location.nodes)}" if location is not None and location.nodes else ""
+        is_unknown = location is not None and bool(location.unknown_nodes) and not nodes
+        yield (
+            f"{path.key} is a bind mount of {choice.host_path}{nodes}"
+            + (", because an older node cannot say whether it has that path" if is_unknown else "")
+            + f"; it is not moved or backed up, unless you set {format_setting(path.key, PathKind.VOLUME)}"
+        )
+
+
+def _warn_about_separate_content(stack: Stack, path: ProjectPath, choices: Mapping[str, Choice]) -> Iterator[str]:
+    """Yield a warning if a new path and one that encloses it, or lies in it, do not show the same files."""
+    for other in stack.paths:
+        for outer, inner in ((path.key, other.key), (other.key, path.key)):
+            kinds = type(choices[outer]), type(choices[inner])
+            if find_subpath(outer, inner) and kinds in _SEPARATE_KINDS:
+                yield f"a service that mounts {outer} does not see {inner} in it, because {_SEPARATE_KINDS[kinds]}"
+
+
+_SEPARATE_KINDS: Mapping[tuple[type, type], str] = {
+    (VolumeChoice, FilesChoice): "that is shipped separately",
+    (VolumeChoice, BindChoice): "that is a bind mount",
+    (BindChoice, VolumeChoice): "that is a volume",
+}
+"""The kinds of an outer and an inner path for which the outer one has other content, each with the reason."""

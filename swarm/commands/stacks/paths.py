@@ -1,0 +1,150 @@
+"""Resolves a stack's project paths against the cluster and this machine, and shows the choices in the plan.
+
+`commands/compose/path_choices.py` makes the decisions.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import cache, partial
+
+from attrs import evolve, field
+
+from swarm.classes import frozen
+from swarm.commands.common import output
+from swarm.commands.common.context import Context, ExitCode
+from swarm.commands.compose.path_choices import (
+    Choice,
+    ClusterFacts,
+    ExamineSource,
+    FilesChoice,
+    Refusal,
+    VolumeChoice,
+    choose_paths,
+    describe_import,
+    find_stored_volumes,
+)
+from swarm.commands.compose.path_mounts import apply_choices
+from swarm.commands.compose.path_report import PathReport, build_report
+from swarm.commands.compose.project_paths import ProjectPath, get_mounts
+from swarm.commands.compose.shipping import Shipment, SourceTooLargeError, find_shipping_problems, ship_source
+from swarm.commands.compose.stack import Stack
+from swarm.commands.stacks.host_paths import fetch_path_locations
+from swarm.model.features import Feature
+from swarm.model.labels import SHIPPED_LABEL, STACK_LABEL
+from swarm.model.reports.host_checks import PathLocation
+from swarm.model.states import FileKind
+from swarm.model.volumes.project_paths import PATH_LABEL
+from swarm.ports.storage.local_sources import LocalSource, examine_source
+from swarm.wire.messages.control import ListNodes, ListServices
+from swarm.wire.messages.secrets import ListFiles
+from swarm.wire.messages.volumes import ListVolumes
+
+
+@frozen
+class ResolvedStack:
+    """A stack that can be deployed, because its project paths have become what was chosen for them."""
+
+    stack: Stack
+    choices: Mapping[str, Choice] = field(factory=dict)
+    """The choices by the paths' keys. None is a refusal."""
+    report: PathReport = PathReport()
+
+
+def resolve_paths(
+    context: Context, stack: Stack, directory: str, read_source: ExamineSource | None = None
+) -> ResolvedStack:
+    """Decide what the stack's project paths become. If any cannot be deployed, print all reasons and exit.
+
+    `directory` is the project's. `read_source` replaces the reading of paths on this machine.
+    """
+    if not stack.paths:
+        return ResolvedStack(stack)
+    facts, contents = _fetch_facts(context, stack), dict[str, LocalSource]()
+
+    def examine(path: ProjectPath, left_out: Collection[str]) -> LocalSource:
+        if path.key not in contents:
+            contents[path.key] = (read_source or partial(_read_local_source, directory))(path, left_out)
+        return contents[path.key]
+
+    @cache
+    def fetch_locations() -> dict[str, PathLocation]:
+        return {it.path: it for it in fetch_path_locations(context, [path.path for path in stack.paths]).locations}
+
+    def locate(path: str) -> PathLocation | None:
+        return fetch_locations().get(path)
+
+    choices, shipments = _pack(stack, facts, choose_paths(stack, facts, examine, locate))
+    _exit_if_refused(list(_list_problems(stack, choices, shipments)))
+    resolved = apply_choices(stack, choices, shipments, find_stored_volumes(stack, facts))
+    return ResolvedStack(resolved, choices, build_report(stack, facts, choices, shipments, contents, locate))
+
+
+def _read_local_source(directory: str, path: ProjectPath, left_out: Collection[str]) -> LocalSource:
+    is_read_only = all(use.is_read_only for use in path.uses)
+    source = examine_source(path.path, directory, left_out=left_out, allows_databases=is_read_only)
+    return evolve(source, is_unshippable_file=bool(source.problem) and not os.path.isdir(path.path))
+
+
+def _fetch_facts(context: Context, stack: Stack) -> ClusterFacts:
+    specs = [view.service.spec for view in context.ask(ListServices())]
+    mounts = [mount for spec in specs for mount in get_mounts(spec)]
+    files = [view for kind in FileKind for view in context.ask(ListFiles(kind))]
+    descriptions = [view.node.description for view in context.ask(ListNodes())]
+    shipped = {
+        view.name for view in files if SHIPPED_LABEL in view.labels and view.labels.get(STACK_LABEL) == stack.name
+    }
+    return ClusterFacts(
+        tuple([spec for spec in specs if spec.labels.get(STACK_LABEL) == stack.name]),
+        {view.volume.name: view.volume.project_path for view in context.ask(ListVolumes())},
+        frozenset(mount.source for mount in mounts if mount.labels.get(STACK_LABEL, stack.name) != stack.name),
+        {view.name: view.name in shipped for view in files},
+        any(it.hostname and it.version < Feature.PROJECT_PATHS for it in descriptions),
+    )
+
+
+def _pack(
+    stack: Stack, facts: ClusterFacts, choices: Mapping[str, Choice]
+) -> tuple[dict[str, Choice], dict[str, Shipment]]:
+    """Return the shipments, and the choices with a refusal for each source that is too large when it is packed."""
+    result, shipments = dict(choices), {}
+    for path in stack.paths:
+        if isinstance(choice := choices[path.key], FilesChoice):
+            try:
+                shipment = ship_source(choice.source, stack.name, choice.name)
+            except SourceTooLargeError as error:
+                result[path.key] = Refusal(str(error), describe_import(stack, facts, path, choice.source))
+            else:  # `stack export` prints the path
+                files = [evolve(file, labels={**file.labels, PATH_LABEL: path.key}) for file in shipment.files]
+                shipments[path.key] = evolve(shipment, files=tuple(files))
+    return result, shipments
+
+
+def _list_problems(
+    stack: Stack, choices: Mapping[str, Choice], shipments: Mapping[str, Shipment]
+) -> Iterator[tuple[str, str]]:
+    """Yield the message and the remedy, if any, of each problem."""
+    mounted: dict[str, list[Shipment]] = {}
+    configured: dict[str, str] = {}
+    for path in stack.paths:
+        match choices[path.key]:
+            case Refusal(reason, remedy):
+                yield f"{path.where}: {path.key} {reason}", remedy
+            case FilesChoice():
+                for use in path.uses:
+                    mounted.setdefault(use.service, []).append(shipments[path.key])
+            case VolumeChoice(volume) if path.copies or path.backups:
+                if (other := configured.setdefault(volume, path.key)) != path.key:
+                    yield f"{other} and {path.key} share volume {volume}", "give only one of them x-backup or x-copies"
+    for service, text in find_shipping_problems(mounted):
+        yield f"service {service}: {text}" if service else text, ""
+
+
+def _exit_if_refused(problems: Sequence[tuple[str, str]]) -> None:
+    for text, remedy in problems:
+        output.note(f"error: {text}")
+        if remedy:
+            output.note(f"hint: {remedy}")
+    if problems:
+        raise SystemExit(int(ExitCode.FAILED))

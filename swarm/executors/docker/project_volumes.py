@@ -1,0 +1,64 @@
+"""Prepares the volumes that stand for a Compose project's paths (`model/volumes/project_paths.py`).
+
+The engine mounts only subpaths that exist, and leaves a volume to root unless it copies the image's files into it. With
+Docker Compose, the user would have created the directory and given it to the container's user. This module does that.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from pathlib import PurePosixPath
+from posixpath import join
+
+from swarm.executors.docker.connection.engine import Engine
+from swarm.executors.docker.inspection import get_container_root_ids
+from swarm.executors.docker.inventory.scanner import DirectoryScanner
+from swarm.executors.docker.volume_owners import fetch_container_user
+from swarm.model.specs import ContainerSpec, Mount
+from swarm.model.states import MountType
+from swarm.model.volumes.project_paths import get_project_path
+from swarm.ports import threads
+from swarm.ports.volumes import project_directories
+
+log = logging.getLogger("swarm.volumes")
+
+
+async def prepare_project_volumes(engine: Engine, container: str, spec: ContainerSpec) -> None:
+    """Create the directories that a created container mounts, and give it those that nobody uses yet."""
+    if not (mounts := list(filter(get_project_path, spec.mounts))):
+        return
+    scanner = DirectoryScanner(is_local=engine.address.startswith("unix://"))
+    root_user, root_group = get_container_root_ids(await engine.call(lambda api: api.info(), is_read=True))
+    unclaimed = []
+    for mount in mounts:
+        if not (root := scanner.get_plain_directory(await engine.find("volume", mount.source) or {})):
+            continue
+        prepare = partial(_prepare_mount, root, mount, spec, root_user)
+        if await threads.run_sync(prepare, abandon_on_cancel=True):
+            unclaimed.append((root, mount.subpath))
+    # The engine mounts the volumes to read the image's accounts, so the subpaths had to come first.
+    if unclaimed and (ids := await fetch_container_user(engine, container)) and ids[0]:
+        for root, subpath in unclaimed:
+            change = partial(project_directories.change_owner, root, subpath, root_user + ids[0], root_group + ids[1])
+            try:
+                await threads.run_sync(change, abandon_on_cancel=True)
+            except OSError as error:
+                log.warning("cannot give %s to the user of task %s: %s", join(root, subpath), container, error.strerror)
+
+
+def _prepare_mount(root: str, mount: Mount, spec: ContainerSpec, root_user: int) -> bool:
+    """Create the directories of a mount. Return True if its directory should belong to the container's user."""
+    try:
+        is_new = project_directories.create_directories(root, mount.subpath)
+        if not mount.read_only:
+            return is_new or project_directories.is_unclaimed(root, mount.subpath, root_user)
+        # The engine cannot create the mount points of other mounts in a read-only one.
+        for inner in spec.mounts:
+            if inner.type is not MountType.BIND and PurePosixPath(inner.target).is_relative_to(mount.target):
+                inner_path = PurePosixPath(mount.subpath) / PurePosixPath(inner.target).relative_to(mount.target)
+                project_directories.create_directories(root, "/".join(inner_path.parts))
+    except OSError as error:
+        # The daemon may not be root, or the subpath may be a link. The engine reports whatever it cannot mount.
+        log.warning("cannot prepare %s: %s", join(root, mount.subpath), error.strerror)
+    return False
