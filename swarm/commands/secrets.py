@@ -21,6 +21,7 @@ from swarm.commands.common.progress import WaitOptions
 from swarm.commands.services.waiting import wait_for_services
 from swarm.model.ids import FileNumber
 from swarm.model.rules.secret_rules import FILE_BYTES_MAX
+from swarm.model.shipped_files import ARCHIVE_MAGIC
 from swarm.model.specs import LATEST_FILE_NUMBER
 from swarm.model.states import FileKind
 from swarm.model.text.quantities import format_size
@@ -206,4 +207,7 @@ def _build_fields(view: FileView) -> Iterable[tuple[str, str]]:
 def print_config(context: Context, name: str, version: int | None) -> None:
     """Print the content of a config, byte for byte."""
     content = context.ask(ReadConfig(name, LATEST_FILE_NUMBER if version is None else FileNumber(version)))
+    if content.data.startswith(ARCHIVE_MAGIC) and output.is_terminal(stderr=False):
+        hint = "run `swarm exec SERVICE -- cat PATH` to read one of them"
+        exit_with_error(f"config {name} is a binary archive of local files", hint=hint)
     output.write_bytes(content.data)

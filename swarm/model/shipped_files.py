@@ -45,7 +45,7 @@ MODE_MASK = 0o755
 TREES_DIRECTORY = ".swarm-shipped"
 """The directory, among a task's files, into which the node unpacks the archives."""
 
-_MAGIC = b"swarm-files-1\n"
+ARCHIVE_MAGIC = b"swarm-files-1\n"
 _HEADER = struct.Struct(">BHHI")
 """An entry's kind, mode, path length and data length. The path and the data follow."""
 _PADDING_BYTES = 1024
@@ -114,7 +114,7 @@ def pack_archive(entries: Iterable[Entry], size_bytes_max: int) -> bytes | None:
         _HEADER.pack(entry.kind, entry.mode, len(entry.path), len(entry.data)) + entry.path + entry.data
         for entry in sorted(entries, key=lambda entry: entry.path)
     )
-    archive, compressor = bytearray(_MAGIC), bz2.BZ2Compressor()
+    archive, compressor = bytearray(ARCHIVE_MAGIC), bz2.BZ2Compressor()
     for start in range(0, len(stream), _COMPRESSION_STEP_BYTES):
         archive += compressor.compress(stream[start : start + _COMPRESSION_STEP_BYTES])
         if len(archive) > size_bytes_max:
@@ -158,9 +158,9 @@ def is_valid_path(path: bytes) -> bool:
 def _read_entries(archive: bytes, budget: UnpackBudget) -> Iterator[Entry]:
     import bz2
 
-    if not archive.startswith(_MAGIC):
+    if not archive.startswith(ARCHIVE_MAGIC):
         raise ArchiveError("it is not an archive that `swarm stack deploy` made")
-    decompressor, unread = bz2.BZ2Decompressor(), [archive[len(_MAGIC) :]]
+    decompressor, unread = bz2.BZ2Decompressor(), [archive[len(ARCHIVE_MAGIC) :]]
 
     def read(size_bytes: int, *, may_end: bool = False) -> bytes:
         try:

@@ -15,6 +15,7 @@ from swarm.classes import frozen
 from swarm.model.labels import SHIPPED_LABEL, STACK_LABEL
 from swarm.model.rules.secret_rules import FILE_BYTES_MAX, FILE_NAME_LENGTH_MAX
 from swarm.model.shipped_files import (
+    ARCHIVE_MAGIC,
     SERVICE_BYTES_MAX,
     SERVICE_ENTRIES_MAX,
     SOURCE_STORED_BYTES_MAX,
@@ -75,7 +76,7 @@ def ship_source(source: LocalSource, stack: str, name: str) -> Shipment:
 
 
 def _is_plain_config(source: LocalSource) -> bool:
-    if source.kind is not SourceKind.FILE or source.private:
+    if source.kind is not SourceKind.FILE or source.private or source.public[0].data.startswith(ARCHIVE_MAGIC):
         return False
     # An ordinary config belongs to root, so a file that only its owner may execute would fail for other users.
     entry = source.public[0]

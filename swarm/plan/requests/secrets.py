@@ -23,6 +23,7 @@ from swarm.model.reports.views import ConfigContent, FileConsumer, FileView, Upd
 from swarm.model.rules.metadata import MetadataSize, find_metadata_problem, measure_metadata
 from swarm.model.rules.secret_rules import TEMPLATE_DRIVER, find_file_problems
 from swarm.model.rules.spec_changes import describe_file_changes
+from swarm.model.shipped_files import ARCHIVE_MAGIC
 from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, ServiceSpec
 from swarm.model.specs.services import is_job
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, FileKind, UpdateState
@@ -273,6 +274,11 @@ def pin_file_versions(view: StoreView, spec: ServiceSpec, subject: str = "") -> 
         file = view.files.get_latest(use.kind, use.name) if is_newest else view.files.resolve_reference(use)
         if file is None:
             missing.append(use)
+        elif not use.part and SHIPPED_LABEL in file.labels and file.data.startswith(ARCHIVE_MAGIC):
+            # An older client drops `part` when it updates a service.
+            text = f"{file.kind.value} {file.name} is an archive of local files, and cannot be mounted as a file"
+            hint = "mount the local path in a Compose file; if this command is older than the cluster, upgrade it"
+            raise SwarmError(ErrorCode.INVALID, text, {"hint": hint})
         else:
             pinned[use] = evolve(use, number=file.number)
     if missing:

@@ -266,4 +266,6 @@ class _Walk:
         else:
             kind = SourceKind.DIRECTORY
         owner = min(self.owners)[2:] if self.owners else None
+        if len({user for is_directory, _, user, _ in self.owners if not is_directory}) > 1:
+            warnings.append("has private files of several users, which get a single owner: mount them separately")
         return LocalSource(kind, "", tuple(self.public), tuple(self.private), owner, tuple(warnings))

@@ -17,8 +17,10 @@ from swarm.model.events import Event
 from swarm.model.ids import TaskId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ClusterFile, Revision, Task, make_reference_key, make_revision_key
+from swarm.model.shipped_files import join_parts
 from swarm.model.specs import GlobalJob, ReplicatedJob
 from swarm.model.store.store import Store
+from swarm.testing.doubles.task_files import list_unpacked_files
 
 ExpectedFiles: TypeAlias = "Mapping[str, bytes]"
 """The content of a task's files, by relative path."""
@@ -55,9 +57,10 @@ class FileRules:
     def _record_revision_files(self, revision: Revision) -> None:
         task = revision.spec.task
         # A restored backup may hold old revisions whose versions are gone.
-        self._named[revision.id] = {
-            use.get_relative_path(task.runtime): self._content.get(make_reference_key(use), b"") for use in task.files
-        }
+        contents = {use: self._content.get(make_reference_key(use), b"") for use in task.files}
+        files = {use.get_relative_path(task.runtime): data for use, data in contents.items() if not use.part}
+        parts = {use: data for use, data in contents.items() if use.part}
+        self._named[revision.id] = files | (list_unpacked_files(join_parts(parts)) if all(parts.values()) else {})
 
     def _record_task_files(self, task: Task) -> None:
         due = self._named.get(make_revision_key(task.service_id, task.revision))

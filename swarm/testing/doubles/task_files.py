@@ -36,13 +36,8 @@ class MemoryTaskFiles:
 
     async def place(self, directory: str, files: Mapping[str, bytes], archives: Archives | None = None) -> None:
         await self._check_writable()
-        self.content[directory] = dict(files) | {
-            f"{root}/{os.fsdecode(entry.path)}".rstrip("/"): entry.data
-            for root, entries in unpack_trees(archives or {}).items()
-            for entry in entries
-            if entry.kind is EntryKind.FILE
-        }
-        self.on_place(_parse_task_id(directory), files)
+        placed = self.content[directory] = {**files, **list_unpacked_files(archives or {})}
+        self.on_place(_parse_task_id(directory), placed)
 
     async def remove(self, task_id: TaskId) -> None:
         await self._check_writable()
@@ -60,6 +55,16 @@ class MemoryTaskFiles:
         await trio.lowlevel.checkpoint()
         if self.refusing:
             raise TaskFilesFailed(self.refusing)
+
+
+def list_unpacked_files(archives: Archives) -> dict[str, bytes]:
+    """Return the content of the regular files in the archives, by their path among the task's files."""
+    return {
+        f"{root}/{os.fsdecode(entry.path)}".rstrip("/"): entry.data
+        for root, entries in unpack_trees(archives).items()
+        for entry in entries
+        if entry.kind is EntryKind.FILE
+    }
 
 
 def _parse_task_id(directory: str) -> TaskId:

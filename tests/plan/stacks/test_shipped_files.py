@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from random import Random
+from typing import Any
 
 import pytest
 from attrs import evolve
@@ -10,14 +12,18 @@ from attrs import evolve
 from swarm.commands.compose.shipping import ship_source
 from swarm.commands.services.secret_uses import apply_file_flags
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.shipped_files import Entry, EntryKind, UnpackBudget, join_parts, unpack_archives
 from swarm.model.stacks import ReleaseResult, StackDeclaration
 from swarm.model.states import FileKind
+from swarm.model.versions import compute_message_version, compute_spec_version
 from swarm.plan.requests.secrets import update_file
 from swarm.plan.stacks.history import RELEASES_KEPT_MAX
 from swarm.ports.storage.local_sources import LocalSource, SourceKind
 from swarm.wire.messages.secrets import UpdateFile
+from swarm.wire.messages.stacks import DeployStack
+from tests.docker_api.fields.test_service import round_trip
 from tests.plan.stacks.world import StackWorld, declare, job, list_steps, service
 
 TWO_PARTS = Random(1).randbytes(1_100_000)
@@ -108,8 +114,22 @@ def test_service_update_keeps_every_part() -> None:
     assert len(task.files) == 3 and apply_file_flags(task, {}) == task
 
 
-def test_archive_with_a_missing_part_is_refused() -> None:
+def test_docker_client_keeps_every_part() -> None:
+    spec = declare_shop(TWO_PARTS).services[1]
+    assert round_trip(spec, Image="web:2").task.files == spec.task.files
+
+
+@pytest.mark.parametrize(
+    "damage", [lambda files: files[1:], lambda files: (evolve(files[0], part=0),)], ids=["missing part", "older client"]
+)
+def test_incomplete_references_are_refused(damage: Callable[[Any], Any]) -> None:
     declaration = declare_shop(TWO_PARTS, services="web")
     spec = declaration.services[0]
-    broken = evolve(spec, task=evolve(spec.task, files=spec.task.files[1:]))
+    broken = evolve(spec, task=evolve(spec.task, files=damage(spec.task.files)))
     assert StackWorld().deploy(evolve(declaration, services=(broken,))).problems
+
+
+def test_older_nodes_and_managers_are_not_given_an_archive() -> None:
+    declaration = declare_shop(b"one")
+    assert compute_spec_version(declaration.services[0]) == Feature.SHIPPED_FILES
+    assert compute_message_version(DeployStack(declaration)) == Feature.SHIPPED_FILES
