@@ -24,6 +24,7 @@ from swarm.runtime.message import Request, Subscribe
 from swarm.runtime.ref import Ref
 from swarm.wire.codec import decode_message, decode_reply, encode_message, get_declaration
 from swarm.wire.messages import relays
+from swarm.wire.messages.compose_imports import FindProjectOnNode, ReadPathOnNode, RunStepOnNode
 from swarm.wire.messages.data_mounts import DeleteAnonymousVolume
 from swarm.wire.messages.doctor import ExamineNode, ProbeConnectivity, ProbeServices
 from swarm.wire.messages.drills import FreezeNode
@@ -84,6 +85,9 @@ class RelayRule:
 RELAY_RULES: Mapping[type, RelayRule] = {
     DeleteAnonymousVolume: RelayRule(is_idempotent=False),
     CheckPaths: RelayRule(is_idempotent=True),
+    FindProjectOnNode: RelayRule(is_idempotent=True),
+    ReadPathOnNode: RelayRule(is_idempotent=True),
+    RunStepOnNode: RelayRule(is_idempotent=True),
     # Older managers relay the remaining requests only in these forms.
     RunExecOnNode: RelayRule(is_idempotent=False, wrap=_keep_request),
     OpenUploadOnNode: RelayRule(is_idempotent=False, wrap=_keep_request),

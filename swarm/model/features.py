@@ -190,6 +190,8 @@ class Feature(IntEnum):
     """The project path of a volume. An older node creates no subpaths in such a volume, and copies the image's files."""
     HOST_CHECKS = 13
     """Requests that check a node's host for what a task needs, and the stored results for the sources of bind mounts."""
+    COMPOSE_IMPORTS = 13
+    """The requests of `swarm import compose`, and the settings that later deploys keep for it."""
 
 
 VERSION = int(max(Feature))

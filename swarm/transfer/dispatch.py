@@ -9,6 +9,7 @@ import trio
 from swarm.http.docker_client import EngineError, EngineUnavailable
 from swarm.ports.storage.image_blobs import BlobDiskFull, BlobError
 from swarm.transfer import messages as api
+from swarm.transfer.compose.projects import ComposeProjects
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.images.blob_exchange import HoldersUnreachable
 from swarm.transfer.images.image_transfer import ImageNotFound, ImageTransfer
@@ -45,6 +46,7 @@ class RequestDispatcher:
         replication: VolumeReplication,
         failover: FailoverHandler,
         snapshots: VolumeSnapshots,
+        projects: ComposeProjects | None = None,
     ) -> None:
         self._images = images
         self._uploads = uploads
@@ -55,6 +57,7 @@ class RequestDispatcher:
         self._replication = replication
         self._failover = failover
         self._snapshots = snapshots
+        self._projects = projects
         self._archives = VolumeArchives(EngineVolumes(engine))
         self._locks = VolumeLocks()
         self._active_count = 0
@@ -77,6 +80,9 @@ class RequestDispatcher:
                 return await catch_volume_errors(self._handle_volume_request, request)
             if isinstance(request, api.SnapshotRequest):
                 return await catch_volume_errors(self._snapshots.handle, request)
+            if isinstance(request, api.ComposeRequest):
+                assert self._projects is not None, "this dispatcher was created without a handler for Compose projects"
+                return await self._projects.handle(request, on_progress)
             return await self._handle_image_request(request, on_progress)
         except ImageNotFound as error:
             return Failure.from_error(FailureKind.IMAGE_NOT_FOUND, error)
@@ -101,7 +107,8 @@ class RequestDispatcher:
             case api.GetImageInventory():
                 return assert_result_type(request, await self._build_inventory())
             case api.ShareImage():
-                return assert_result_type(request, (await images.share(request.image, on_progress)).summarize())
+                shared = await images.share(request.image, on_progress, request.image_id)
+                return assert_result_type(request, shared.summarize())
             case api.FetchImage():
                 return assert_result_type(request, (await images.fetch(request, on_progress)).summarize())
             case api.ExportImage():

@@ -222,6 +222,30 @@ class LocalEngine:
         """Return a container's description, or None if the engine does not have it."""
         return await self._inspect_object(f"/containers/{quote(container, safe='')}/json")
 
+    async def list_containers(self) -> list[dict[str, Any]]:
+        """Return the summaries of all containers, running or not."""
+        return list(await self._call_engine("GET", "/containers/json?all=1"))
+
+    async def set_restart_policy(self, container: str, name: str, attempts_max: int) -> None:
+        """Change a container's restart policy."""
+        body = {"RestartPolicy": {"Name": name, "MaximumRetryCount": attempts_max}}
+        await self._call_engine("POST", f"/containers/{quote(container)}/update", body=body)
+
+    async def start(self, container: str) -> None:
+        """Start a container, unless it is running."""
+        await self._change_state(container, "start")
+
+    async def stop(self, container: str) -> None:
+        """Stop a container with its own signal and grace period, if it is running."""
+        await self._change_state(container, "stop")
+
+    async def _change_state(self, container: str, verb: str) -> None:
+        try:
+            await self._call_engine("POST", f"/containers/{quote(container)}/{verb}")
+        except EngineError as error:
+            if error.status != 304:  # the container already has that state
+                raise
+
     async def pause(self, container: str) -> None:
         """Freeze all processes of a container."""
         await self._call_engine("POST", f"/containers/{quote(container)}/pause", timeout_s=PAUSE_CALL_TIMEOUT_S)
@@ -229,6 +253,16 @@ class LocalEngine:
     async def unpause(self, container: str) -> None:
         """Resume a paused container. Raises `EngineError` if it is not paused."""
         await self._call_engine("POST", f"/containers/{quote(container)}/unpause", timeout_s=PAUSE_CALL_TIMEOUT_S)
+
+    # --- networks --------------------------------------------------------------------------------------------------
+    async def list_networks(self) -> list[dict[str, Any]]:
+        """Return the descriptions of all networks."""
+        return list(await self._call_engine("GET", "/networks"))
+
+    async def replace_network_with_placeholder(self, name: str, labels: dict[str, str]) -> None:
+        """Replace a network with one that has no addresses, that no container can join, and that no prune removes."""
+        await self._call_engine("DELETE", f"/networks/{quote(name, safe='')}", missing_ok=True)
+        await self._call_engine("POST", "/networks/create", body={"Name": name, "ConfigOnly": True, "Labels": labels})
 
     # --- requests --------------------------------------------------------------------------------------------------
     def _stream_progress(self, target: str, login: LoopbackRegistryLogin) -> AsyncGenerator[dict[str, Any], None]:

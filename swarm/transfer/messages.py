@@ -12,6 +12,7 @@ from typing import ClassVar, Generic, TypeAlias, TypeVar
 from attrs import field
 
 from swarm.classes import frozen
+from swarm.model.compose_projects import ComposeProject, HostPath, ImportStep, StepStatus
 from swarm.model.specs import Platform, SharedName
 from swarm.model.volumes.markers import Generation
 
@@ -150,6 +151,8 @@ class ShareImage(TransferRequest[ImageSummary]):
     """Make a local image available to other nodes."""
 
     image: str
+    image_id: str = ""
+    """The image to share under that name. Empty for the one that has the name now."""
 
 
 @frozen
@@ -608,6 +611,39 @@ class CloseArchive(TransferRequest[Done]):
     session_id: str
 
 
+# --- Compose projects ----------------------------------------------------------------------------------------------
+@frozen
+class FoundProjects:
+    """The project that the engine has, if any."""
+
+    projects: tuple[ComposeProject, ...]
+
+
+@frozen
+class InspectProject(TransferRequest[FoundProjects]):
+    """Describe a Compose project of the local engine."""
+
+    name: str
+
+
+@frozen
+class InspectHostPath(TransferRequest[HostPath]):
+    """Measure a path on this node, or read its files."""
+
+    path: str
+    wants_files: bool = False
+
+
+@frozen
+class ChangeProject(TransferRequest[StepStatus]):
+    """Carry out a step of a project's import."""
+
+    is_cancelled_with_caller: ClassVar[bool] = True
+
+    step: ImportStep
+
+
+ComposeRequest: TypeAlias = InspectProject | InspectHostPath | ChangeProject
 ArchiveRequest: TypeAlias = (
     StatVolumePath
     | OpenArchive
@@ -648,7 +684,7 @@ SnapshotRequest: TypeAlias = (
     | UnlinkReplicas
     | DeleteUnneededSnapshots
 )
-AnyTransferRequest: TypeAlias = ImageRequest | VolumeRequest | SnapshotRequest | ArchiveRequest
+AnyTransferRequest: TypeAlias = ImageRequest | VolumeRequest | SnapshotRequest | ArchiveRequest | ComposeRequest
 
 
 def assert_result_type(request: TransferRequest[R], result: R) -> R:

@@ -38,6 +38,8 @@ from swarm.transfer.channel import (
     encode_result,
     open_process_channel,
 )
+from swarm.transfer.compose.files import DiskProjectFiles
+from swarm.transfer.compose.projects import ComposeProjects
 from swarm.transfer.dispatch import RequestDispatcher
 from swarm.transfer.engine import LocalEngine
 from swarm.transfer.images.blob_exchange import BlobExchange
@@ -48,7 +50,7 @@ from swarm.transfer.images.registry import REGISTRY_HTTP_LIMITS, LoopbackRegistr
 from swarm.transfer.images.uploads import ImageUploads
 from swarm.transfer.messages import Failure, FailureKind
 from swarm.transfer.peers import PeerEndpoint
-from swarm.transfer.state_files import BLOBS_DIRECTORY, CATALOG_FILE, REGISTRY_FILE, is_disk_full
+from swarm.transfer.state_files import BLOBS_DIRECTORY, CATALOG_FILE, IMPORTS_DIRECTORY, REGISTRY_FILE, is_disk_full
 from swarm.transfer.volumes.access import EngineVolumes
 from swarm.transfer.volumes.failover import FailoverHandler
 from swarm.transfer.volumes.migration import MIGRATION_URL_PREFIX, VolumeMigration
@@ -159,8 +161,9 @@ async def main(engine_socket: str, directory: Path) -> None:
         snapshots = VolumeSnapshots(EngineVolumes(engine), DiskSnapshotFiles(replication.capture), clock)
         uploads = ImageUploads(images, engine, blobs, catalog, clock)
         layouts = ImageLayouts(images, blobs, catalog)
+        projects = ComposeProjects(engine, DiskProjectFiles(EngineVolumes(engine)), directory / IMPORTS_DIRECTORY)
         dispatcher = RequestDispatcher(
-            images, uploads, layouts, engine, port, migration, replication, FailoverHandler(engine), snapshots
+            images, uploads, layouts, engine, port, migration, replication, FailoverHandler(engine), snapshots, projects
         )
 
         async def route_http_request(request: HttpRequest) -> HandlerResult:

@@ -13,6 +13,8 @@ REMOVED_NODES_FILE = "removed.json"
 PAUSED_CONTAINERS_FILE = "paused.json"
 """Lists the containers that are paused for a snapshot, so that the next process can unpause them if this one is killed."""
 BLOBS_DIRECTORY = "layers"
+IMPORTS_DIRECTORY = "compose-imports"
+"""Holds an `ImportRecord` for each Compose project that is being imported, or has been."""
 
 DISK_FULL_RATIO = 0.85
 """The fraction of used disk space above which cached blobs and unneeded images are deleted without the usual delay."""

@@ -143,7 +143,7 @@ def test_generic_relay_carries_only_what_its_sender_could_send_directly() -> Non
     for declaration in list_declarations():
         if declaration.cls in RELAY_RULES:
             assert declaration.at is At.NODE and PeerRole.MANAGER in declaration.roles
-        is_relayed = declaration.cls is DeleteAnonymousVolume
+        is_relayed = declaration.cls in RELAY_RULES and RELAY_RULES[declaration.cls].wrap is RelayRule(True).wrap
         with pytest.raises(SwarmError, match="cannot be read" if is_relayed else "cannot relay"):
             unwrap_request(RelayRequest(NODE, declaration.tag, b""))
 

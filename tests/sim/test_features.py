@@ -41,13 +41,13 @@ WRITES: Final = frozenset("""
     people.token.create people.token.revoke
     routes.set_maintenance stacks.deploy stacks.remove stacks.rollback
     token.create token.remove volumes.copies volumes.move volumes.promote volumes.prune volumes.remove volumes.update
-    volumes.prune_anonymous
+    volumes.prune_anonymous compose.step
 """.split())  # noqa: SIM905  # fmt: skip
 """Requests that can change the cluster or a machine, at least with some arguments."""
 READS: Final = frozenset("""
     alerts.list alerts.list_webhooks alerts.test_webhooks
     backups.follow_operation backups.list backups.list_targets control.recovery.get restores.get verifications.get
-    certificates.list
+    certificates.list compose.find compose.read
     ca.root control.backup control.cluster.get control.cluster.watch control.events control.foresee control.logs control.names
     control.node.get control.node.list control.node.progress control.service.get control.service.history control.service.list
     control.service.progress control.service.why control.task.get control.task.list doctor.examine drills.report

@@ -19,6 +19,7 @@ from swarm.actors.context import ManagerContext
 from swarm.actors.control import views
 from swarm.actors.control.anonymous_volumes_api import AnonymousVolumesApi
 from swarm.actors.control.cluster.cluster_api import ClusterApi
+from swarm.actors.control.compose_imports_api import ComposeImportsApi
 from swarm.actors.control.losses_api import LossesApi
 from swarm.actors.control.nodes_api import NodesApi
 from swarm.actors.control.one_off_api import OneOffApi
@@ -137,7 +138,16 @@ def _add_losses(result: api.ServiceWriteResult, losses: tuple[DataLoss, ...]) ->
 
 
 class ControlApi(
-    NodesApi, ClusterApi, WhatIfApi, LossesApi, OneOffApi, RoutesApi, VolumesApi, AnonymousVolumesApi, VolumeImportsApi
+    NodesApi,
+    ClusterApi,
+    WhatIfApi,
+    LossesApi,
+    OneOffApi,
+    RoutesApi,
+    VolumesApi,
+    AnonymousVolumesApi,
+    VolumeImportsApi,
+    ComposeImportsApi,
 ):
     """The control API actor. Handles the messages in `swarm/wire/messages/control.py`."""
 

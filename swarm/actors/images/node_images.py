@@ -288,11 +288,11 @@ class NodeImages:
     async def _send_leader_request(self, request: Request[R]) -> R:
         return await self._managers.ask_leader("images", request, timeout_s=LEADER_TIMEOUT_S)
 
-    async def ask_transfer(self, request: TransferRequest[R]) -> R | Failure:
+    async def ask_transfer(self, request: TransferRequest[R], on_progress: OnProgress = ignore_progress) -> R | Failure:
         """Send a request to the transfer process, and make sure that the node advertises the process's port and any
         image that the request has added.
         """
-        result = await self._call_transfer_process(request)
+        result = await self._call_transfer_process(request, on_progress)
         if not self._port or isinstance(request, transfer.ImportImage):
             await self._refresh_served_images()
         return result
@@ -395,11 +395,11 @@ class NodeImages:
         found = _unwrap_transfer_result(result)
         return ImagePlatforms(found.digest, found.platforms)
 
-    async def offer(self, image: str, on_progress: Callable[[str], object]) -> OfferProgress:
+    async def offer(self, image: str, on_progress: Callable[[str], object], image_id: str = "") -> OfferProgress:
         """Make one of the engine's images available to other nodes, and return once the managers have recorded it.
-        Raises `SwarmError`.
+        `image_id` selects an image that may no longer have the name. Raises `SwarmError`.
         """
-        result = await self._call_transfer_process(transfer.ShareImage(image), on_progress)
+        result = await self._call_transfer_process(transfer.ShareImage(image, image_id), on_progress)
         offered = _unwrap_transfer_result(result)
         await self._refresh_served_images()
         asked_until = trio.current_time() + IMAGE_OFFER_TIMEOUT_S

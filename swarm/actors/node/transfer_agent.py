@@ -1,7 +1,7 @@
 """The transfer agent: the actor that handles image and volume transfers on every node with a Docker Engine.
 
-It only hosts `NodeImages`, `NodeVolumes` and `NodeBackupJobs`, which follow the leader, and `NodeArchives`. They share one
-transfer process (`swarm.transfer`).
+It only hosts `NodeImages`, `NodeVolumes` and `NodeBackupJobs`, which follow the leader, `NodeArchives` and
+`NodeComposeImports`. They share one transfer process (`swarm.transfer`).
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from swarm.actors.backups.node_jobs import NodeBackupJobs
 from swarm.actors.context import NodeContext
 from swarm.actors.images.messages import CompleteLocalUpload, OpenLocalUpload, WriteLocalUpload
 from swarm.actors.images.node_images import NodeImages
+from swarm.actors.node.compose_imports import NodeComposeImports
 from swarm.actors.volumes.image_keeper import VolumeImageKeeper
 from swarm.actors.volumes.messages import ServeVolumeArchive
 from swarm.actors.volumes.node_archives import NodeArchives
@@ -23,12 +24,14 @@ from swarm.actors.volumes.node_inventory import NodeInventory
 from swarm.actors.volumes.node_volumes import NodeVolumes
 from swarm.executors.capabilities import PrefetchesImages, RecordsPulledImages, SharesImages
 from swarm.executors.data_mounts import KeepsDataInventory
+from swarm.model.compose_projects import HostPath, StepStatus
 from swarm.model.specs import ImagePlatforms
 from swarm.model.volumes.markers import VolumeDirectory
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import Sink
 from swarm.runtime.turn import StreamTurn, Turn
+from swarm.wire.messages.compose_imports import FindProjectOnNode, ProjectSearch, ReadPathOnNode, RunStepOnNode
 from swarm.wire.messages.data_mounts import DeleteAnonymousVolume
 from swarm.wire.messages.exec import ExecOutput
 from swarm.wire.messages.image_uploads import ImportedImage, OpenUploadOnNode, UploadTicket
@@ -47,12 +50,18 @@ class TransferAgent(Actor):
     """The actor that runs `NodeImages`, `NodeVolumes` and `NodeBackupJobs`, and routes requests to them."""
 
     def __init__(
-        self, images: NodeImages, volumes: NodeVolumes, backups: NodeBackupJobs, archives: NodeArchives
+        self,
+        images: NodeImages,
+        volumes: NodeVolumes,
+        backups: NodeBackupJobs,
+        archives: NodeArchives,
+        imports: NodeComposeImports,
     ) -> None:
         self._images = images
         self._volumes = volumes
         self._backups = backups
         self._archives = archives
+        self._imports = imports
 
     async def on_start(self) -> None:
         """Start supervising the transfer process, and subscribe to the leader's image, volume and backup requests."""
@@ -89,6 +98,18 @@ class TransferAgent(Actor):
     def serve_volume_archive(self, request: ServeVolumeArchive, turn: StreamTurn[ExecOutput]) -> None:
         """Export, import or copy a volume's files. The job cleans up and ends by itself if the reader disconnects."""
         self.job(self._archives.serve, request, turn.sink, name="archive")
+
+    @handles(FindProjectOnNode)
+    def find_compose_project(self, request: FindProjectOnNode, turn: Turn[ProjectSearch]) -> None:
+        self.answer_in_job(turn, self._imports.find_project, request.name)
+
+    @handles(ReadPathOnNode)
+    def read_project_path(self, request: ReadPathOnNode, turn: Turn[HostPath]) -> None:
+        self.answer_in_job(turn, self._imports.read_path, request)
+
+    @handles(RunStepOnNode)
+    def run_import_step(self, request: RunStepOnNode, turn: Turn[StepStatus]) -> None:
+        self.answer_in_job(turn, self._imports.run_step, request, partial(self.job, name="import"))
 
     @handles(OfferImage)
     def offer_image(self, request: OfferImage, turn: StreamTurn[OfferProgress]) -> None:
@@ -148,6 +169,6 @@ def prepare_transfer_agent(
     keeper = VolumeImageKeeper(executor) if isinstance(executor, PrefetchesImages) else None
     inventory = NodeInventory(executor.inventory, managers) if isinstance(executor, KeepsDataInventory) else None
     guard = node.ports.make_prune_guard(executor, node.state)
-    return partial(
-        TransferAgent, images, NodeVolumes(images, managers, directories, keeper, inventory, guard), backups, archives
-    )
+    volumes = NodeVolumes(images, managers, directories, keeper, inventory, guard)
+    imports = NodeComposeImports(images, directories, node.file.refuses)
+    return partial(TransferAgent, images, volumes, backups, archives, imports)

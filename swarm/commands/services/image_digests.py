@@ -374,6 +374,15 @@ def pin_registry_digest(
     return spec if found is None else _record_platforms(_pin_digest(spec, found.digest), found)
 
 
+def pin_digest_if_in_registry(
+    context: Context, spec: ServiceSpec, digest: str, unresponsive_registries: set[str]
+) -> ServiceSpec | None:
+    """Return the spec pinned to a digest, with its platforms. Return None unless the image's registry serves that digest."""
+    pinned = _pin_digest(spec, digest)
+    found = _inspect_registry_image(get_container(pinned), unresponsive_registries, context, on_error=lambda _: None)
+    return None if found is None else _record_platforms(pinned, found)
+
+
 def _inspect_registry_image(
     runtime: ContainerSpec, unresponsive_registries: set[str], context: Context | None, on_error: Callable[[str], None]
 ) -> ImagePlatforms | None:

@@ -12,6 +12,7 @@ from swarm.commands.common.context import ExitCode, exit_with_usage_error
 from swarm.commands.common.input import describe_read_error, read_at_most
 from swarm.commands.compose.source.env_files import parse_env_file
 from swarm.commands.compose.source.files import ENVIRONMENT_FILE, ComposeFile
+from swarm.commands.compose.source.paths import FileReader
 from swarm.commands.compose.source.text import TOTAL_CHARACTERS_MAX, ComposeError, decode_compose_file
 from swarm.commands.compose.stack import Stack, read_stack
 
@@ -37,15 +38,17 @@ def read_process_environment() -> dict[str, str]:
         return dict(os.environ)
 
 
-def load_environment(env_files: Sequence[str]) -> dict[str, str]:
+def load_environment(env_files: Sequence[str], read: FileReader | None = None) -> dict[str, str]:
     """Return the process's environment plus the variables of these env files. As in Docker Compose, a later file
     overrides an earlier one, and the environment overrides all. Exit with a usage error if a file cannot be used.
+
+    `read` replaces this machine's files.
     """
     variables: dict[str, str] = {}
     unset: list[str] = []
     for path in env_files:
         try:
-            text = read_file(path).decode(errors="surrogateescape")
+            text = (read or read_file)(path).decode(errors="surrogateescape")
             variables |= parse_env_file(text, path, {**variables, **read_process_environment()}, unset.append)
         except (OSError, ValueError) as error:
             exit_with_usage_error(f"--env-file {path}: {describe_read_error(error)}")
@@ -111,7 +114,7 @@ def _read_dotenv() -> dict[str, str]:
         return {}
 
 
-def _exit_with_compose_errors(error: ComposeError) -> NoReturn:
+def exit_with_compose_errors(error: ComposeError) -> NoReturn:
     """Print all errors in the files and exit. Nothing has been sent to the cluster at this point."""
     output.warn(error.warnings)
     for problem in error.problems:
@@ -129,6 +132,6 @@ def load_stack(name: str, files: Sequence[ComposeFile], environment: Mapping[str
     try:
         stack = parse_stack(name, files, environment)
     except ComposeError as error:
-        _exit_with_compose_errors(error)
+        exit_with_compose_errors(error)
     output.warn(stack.warnings)
     return stack

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from swarm.commands.common import listing, output
@@ -136,6 +136,13 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions, *, is_conf
             )
     effects = [text for name, objects in inventories.items() for text in _describe_removal(context, name, objects)]
     confirm(effects, f"Remove {', '.join(inventories)}?", is_confirmed=is_confirmed)
+    remove_stacks(context, inventories, wait)
+    context.show(list(inventories), list(inventories))
+
+
+def remove_stacks(context: Context, inventories: Mapping[str, ClusterInventory], wait: WaitOptions) -> None:
+    """Remove the stacks that have these objects, without asking. Exit with an error if that fails."""
+    names = list(inventories)
     # A running release would go on creating objects, so it is canceled before the objects are listed for removal.
     if [name for name in inventories if _remove_releases(context, name, keeps_history=True)]:
         everything = fetch_inventory(context)
@@ -165,8 +172,6 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions, *, is_conf
             f"note: volumes are kept, and the backups of {', '.join(backed_up)} continue; "
             "`swarm volume update NAME --no-backup` stops them and keeps the existing ones"
         )
-    removed_names = list(inventories)
-    context.show(removed_names, removed_names)
 
 
 def _remove_services(context: Context, services: Sequence[Service], wait: WaitOptions, has_other_objects: bool) -> None:

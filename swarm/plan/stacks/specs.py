@@ -13,6 +13,7 @@ from attrs import evolve
 from swarm.model.canonical_form import canonicalize_file_reference, keep_stored_notation
 from swarm.model.cluster_files import list_used_files, make_auth_reference, replace_file_versions
 from swarm.model.image import format_image_name, to_familiar_name
+from swarm.model.imported_settings import keep_imported_settings
 from swarm.model.labels import STACK_IMAGE_LABEL
 from swarm.model.objects import make_name_key
 from swarm.model.published_ports import inherit_port_assignments
@@ -32,6 +33,7 @@ def merge_with_stored_spec(stored: ServiceSpec, desired: ServiceSpec, stale_file
     A secret or config keeps its version unless it is in `stale_files`, because a different version number alone would
     replace the tasks.
     """
+    desired = keep_imported_settings(desired, stored)
     before, after, labels = stored.task.runtime, desired.task.runtime, desired.labels
     desired = keep_file_versions(desired, stored, stale_files)
     task = desired.task

@@ -178,6 +178,10 @@ class SimImageMover:
                 )
             case transfer.RemoveUnusedImage():
                 return transfer.ImageRemoval(await self._delete_image(request.image.id))
+            case transfer.InspectProject():
+                return transfer.FoundProjects(())
+            case transfer.ChangeProject():
+                return Failure(FailureKind.ENGINE_REFUSED, "the engine has no Compose projects")
             case transfer.MarkImagesUsed():
                 return transfer.Done()
         # Ignoring a request would let the daemon believe that it was carried out.

@@ -82,9 +82,11 @@ class ImageTransfer:
         return self._push_lock.locked() or not self._blobs.is_empty
 
     # --- sending ---------------------------------------------------------------------------------------------------
-    async def share(self, name: str, on_progress: OnProgress) -> CatalogEntry:
-        """Make a local image available to other nodes. Raises `ImageNotFound` or `EngineError`."""
-        id = str((await self._inspect_image(name))["Id"])
+    async def share(self, name: str, on_progress: OnProgress, image_id: str = "") -> CatalogEntry:
+        """Make a local image available to other nodes: the one with `image_id`, or else the one with this name. Raises
+        `ImageNotFound` or `EngineError`.
+        """
+        id = str((await self._inspect_image(image_id or name))["Id"])
         return await self.share_image(id, SharedName(add_default_tag(name), self._clock.now()), on_progress)
 
     async def share_image(

@@ -8,8 +8,10 @@ from typing import Any
 import trio
 
 from swarm.executors.exec import ExecSpec
+from swarm.model.compose_projects import ImportAction, ImportStep
 from swarm.runtime.message import Request
 from swarm.testing.faults import pick_manager
+from swarm.wire.messages.compose_imports import FindComposeProject, RunImportStep
 from swarm.wire.messages.control import ExplainService, ListRevisions, ListTasks
 from swarm.wire.messages.data_mounts import ListAnonymousVolumes, PruneAnonymousVolume
 from swarm.wire.messages.doctor import ExamineCluster
@@ -32,7 +34,7 @@ class Inspection(Feature):
     name = "inspection"
 
     def actions(self) -> Sequence[Action]:
-        return (self.read, self.read, self.watch, self.exec, self.prune_named_as_anonymous)
+        return (self.read, self.read, self.watch, self.exec, self.prune_named_as_anonymous, self.import_missing_project)
 
     async def read(self) -> None:
         name, node = self.pick_service().spec.name, self.pick_node().id
@@ -49,6 +51,13 @@ class Inspection(Feature):
         name = self.draw.pick([mount.source for mount in self.store.data_mounts.all()] or ["0" * 64])
         await self.story.ask(PruneAnonymousVolume(name))
         self.world.checkers.fail(f"{name} was pruned as an anonymous volume")
+
+    async def import_missing_project(self) -> None:
+        """Look for a Compose project, and copy its data although there is none. No volume may come of that."""
+        await self.story.ask(FindComposeProject("missing"))
+        step = ImportStep("missing", ImportAction.COPY, self.draw.new(), "/missing", "missing_data")
+        if (await self.story.ask(RunImportStep(self.pick_node().id, step))).is_done:
+            self.world.checkers.fail("the directory of a missing Compose project was copied")
 
     async def watch(self) -> None:
         routes = WatchRoutes(tuple(sorted(self.world.checkers.store.routes.list_services())), WATCH_S / 2)

@@ -1,0 +1,290 @@
+"""Inspects a Compose project in the local engine, and carries out the steps of its import.
+
+The record of an import is written before the change that it describes, and every step may be repeated. A container's
+restart policy is off from before its stop until an undo, so that a reboot cannot bring back a second writer.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Protocol
+from urllib.parse import quote
+
+import cattrs
+import trio
+from attrs import evolve
+
+from swarm.http.docker_client import EngineError, EngineUnavailable
+from swarm.model.compose_projects import (
+    PHASES_BEFORE_ACTION,
+    ComposeProject,
+    HostPath,
+    ImportAction,
+    ImportPhase,
+    ImportRecord,
+    ImportStep,
+    ProjectContainer,
+    SavedContainer,
+    StepStatus,
+)
+from swarm.model.labels import STACK_LABEL
+from swarm.ports.storage import disk
+from swarm.ports.volumes.free_space import read_free_bytes
+from swarm.ports.volumes.storage import (
+    VolumeError,
+)
+from swarm.ports.volumes.tree_copy import TreeCopyError
+from swarm.transfer import messages as api
+from swarm.transfer.compose import descriptions
+from swarm.transfer.messages import Failure, FailureKind
+from swarm.transfer.service import OnProgress
+
+HEALTH_WAIT_S = 120.0
+"""Seconds that a restart waits for a container's first successful health check, before it starts the dependents anyway."""
+HEALTH_POLL_INTERVAL_S = 0.5
+START_ATTEMPTS_MAX = 20
+"""The number of attempts to start a container with ports, which the node releases only after the stack's removal."""
+START_RETRY_DELAY_S = 1.0
+GUARD_TEXT = "this project was imported into swarm: use swarm stack deploy"
+"""The network label of a guard, which Compose prints when it refuses to use that network."""
+
+
+class ProjectEngine(Protocol):
+    """The calls of `LocalEngine` that an import needs."""
+
+    async def get_root_directory(self) -> str: ...
+    async def list_containers(self) -> list[dict[str, Any]]: ...
+    async def inspect_container(self, container: str) -> dict[str, Any] | None: ...
+    async def inspect_image(self, image: str) -> dict[str, Any] | None: ...
+    async def list_volumes(self) -> list[dict[str, Any]]: ...
+    async def list_networks(self) -> list[dict[str, Any]]: ...
+    async def set_restart_policy(self, container: str, name: str, attempts_max: int) -> None: ...
+    async def stop(self, container: str) -> None: ...
+    async def start(self, container: str) -> None: ...
+    async def replace_network_with_placeholder(self, name: str, labels: dict[str, str]) -> None: ...
+
+
+class ProjectFiles(Protocol):
+    """The node's files. Methods raise `OSError` or `TreeCopyError`."""
+
+    async def inspect(self, path: str, wants_files: bool) -> HostPath:
+        """Measure a path, or read its files."""
+        ...
+
+    async def stage_copy(self, step: ImportStep, on_progress: OnProgress) -> None:
+        """Copy a directory next to a volume's data, ready for a promotion, unless this step has done so."""
+        ...
+
+
+class ComposeProjects:
+    """The handler of the `ComposeRequest`s. `directory` holds the records."""
+
+    def __init__(self, engine: ProjectEngine, files: ProjectFiles, directory: Path) -> None:
+        self._engine = engine
+        self._files = files
+        self._directory = directory
+
+    async def handle(self, request: api.ComposeRequest, on_progress: OnProgress) -> object:
+        """Run a request, and return its result or a `Failure`, which is temporary only if the engine did not answer."""
+        try:
+            match request:
+                case api.InspectProject():
+                    return api.FoundProjects(tuple(filter(None, [await self._find_project(request.name)])))
+                case api.InspectHostPath():
+                    return await self._files.inspect(request.path, request.wants_files)
+                case api.ChangeProject():
+                    return StepStatus(True, await self._run_step(request.step, on_progress))
+        except EngineUnavailable as error:
+            return Failure.from_error(FailureKind.TEMPORARY, error)
+        except (EngineError, TreeCopyError, OSError) as error:
+            return Failure.from_error(FailureKind.ENGINE_REFUSED, error)
+
+    # --- inspecting ------------------------------------------------------------------------------------------------
+    async def _find_project(self, name: str) -> ComposeProject | None:
+        project = await self._inspect_project(name)
+        if not project.containers and not (project.record and project.record.is_unfinished):
+            return None
+        names = [str(volume["Name"]) for volume in await self._engine.list_volumes()]
+        free_bytes = None
+        with suppress(OSError):
+            free_bytes = read_free_bytes(Path(await self._engine.get_root_directory(), "volumes"))
+        volumes = tuple(sorted(it for it in names if not descriptions.is_anonymous_name(it)))
+        return evolve(project, volumes=volumes, free_bytes=free_bytes)
+
+    async def _inspect_project(self, name: str) -> ComposeProject:
+        project, containers, others = ComposeProject(name, (), record=self._read_record(name)), [], []
+        for listed in sorted(await self._engine.list_containers(), key=lambda it: it["Created"]):
+            if not descriptions.is_service_container(listed, name):
+                others += [descriptions.parse_other_container(listed)] if _is_running(listed) else []
+            elif found := await self._engine.inspect_container(listed["Id"]):
+                image = await self._engine.inspect_image(found["Image"]) or {}
+                containers.append(descriptions.parse_container(found, image))
+                # The newest container has the files of the latest `docker compose up`.
+                directory, files, env_files = descriptions.parse_project_files(found)
+                project = evolve(project, directory=directory, files=files, env_files=env_files)
+        networks = [
+            descriptions.parse_network(network)
+            for network in await self._engine.list_networks()
+            if (network.get("Labels") or {}).get(descriptions.PROJECT_LABEL) == name
+        ]
+        containers.sort(key=lambda it: it.name)
+        return evolve(project, containers=tuple(containers), others=tuple(others), networks=tuple(networks))
+
+    # --- steps -----------------------------------------------------------------------------------------------------
+    async def _run_step(self, step: ImportStep, on_progress: OnProgress) -> str:
+        project = await self._inspect_project(step.project)
+        if step.action is ImportAction.STOP:
+            await self._stop_project(project, step, on_progress)
+            return ""
+        record = project.record
+        if record is None and step.action is ImportAction.RESTART:
+            return ""  # an earlier reply was lost
+        if record is None or record.attempt != step.attempt or record.phase not in PHASES_BEFORE_ACTION[step.action]:
+            raise VolumeError("another command has taken over the import")
+        if step.action is ImportAction.RESTART:
+            await self._restart_project(project, record, on_progress)
+        elif step.action is ImportAction.BEGIN_UNDO:
+            self._write_record(project.name, evolve(record, phase=ImportPhase.UNDOING))
+        elif names := project.list_restarted_containers():
+            raise VolumeError(f"{', '.join(names)} ran again during the import, so a copy of its data may be outdated")
+        elif step.action is ImportAction.COPY:
+            await self._files.stage_copy(step, on_progress)
+        elif step.action is ImportAction.BEGIN_DEPLOY:
+            self._write_record(project.name, evolve(record, phase=ImportPhase.DEPLOYING))
+        else:
+            self._write_record(project.name, evolve(record, phase=ImportPhase.DONE))
+            return " ".join(await self._guard_against_compose(project))
+        return ""
+
+    async def _stop_project(self, project: ComposeProject, step: ImportStep, on_progress: OnProgress) -> None:
+        earlier = project.record if project.record and project.record.is_unfinished else None
+        if earlier is not None and earlier.attempt != step.attempt:
+            await self._require_no_tasks(project.name)
+        # After an interrupted attempt, only its record has the original restart policies.
+        known = {saved.id: saved for saved in earlier.containers} if earlier else {}
+        containers = [
+            evolve(known.get(it.id) or _save_container(it), was_running=project.was_running(it))
+            for it in project.containers
+        ]
+        volumes = tuple(sorted({*step.volumes, *(earlier.volumes if earlier else ())}))
+        record = ImportRecord(step.attempt, ImportPhase.STOPPING, tuple(containers), volumes)
+        self._write_record(project.name, record)
+        await self._stop_containers(project.containers, on_progress)
+        starts = {it.id: it.started_at for it in (await self._inspect_project(project.name)).containers}
+        containers = [evolve(saved, started_at=starts.get(saved.id, "")) for saved in containers]
+        self._write_record(project.name, evolve(record, phase=ImportPhase.STOPPED, containers=tuple(containers)))
+
+    async def _stop_containers(self, containers: Sequence[ProjectContainer], on_progress: OnProgress) -> None:
+        errors: list[EngineError] = []
+
+        async def stop(container: ProjectContainer) -> None:
+            try:
+                await self._engine.stop(container.id)
+            except EngineError as error:
+                errors.append(error)
+
+        for container in containers:
+            await self._engine.set_restart_policy(container.id, "no", 0)
+        for group in reversed(descriptions.group_by_start_order(containers)):
+            if running := [container.name for container in group if container.is_running]:
+                on_progress(f"stopping {', '.join(running)}")
+            async with trio.open_nursery() as nursery:
+                for container in group:
+                    nursery.start_soon(stop, container)
+            if errors:
+                raise errors[0]
+
+    async def _restart_project(self, project: ComposeProject, record: ImportRecord, on_progress: OnProgress) -> None:
+        await self._require_no_tasks(project.name)
+        saved = {it.id: it for it in record.containers}
+        containers = [container for container in project.containers if container.id in saved]
+        wanted = [container for container in containers if saved[container.id].was_running]
+        if record.phase is ImportPhase.STOPPING:
+            # The engine completes a stop whose caller has died, and would stop a container that seems to be running.
+            with suppress(EngineError):
+                await self._stop_containers(wanted, on_progress)
+        for it in containers:
+            await self._engine.set_restart_policy(it.id, saved[it.id].restart_policy, saved[it.id].restart_attempts_max)
+        errors = []
+        for group in descriptions.group_by_start_order(wanted):
+            on_progress(f"starting {', '.join(container.name for container in group)}")
+            for container in group:
+                try:
+                    await self._start_container(container)
+                except EngineError as error:
+                    errors.append(f"cannot start {container.name}: {error}")
+            await self._wait_for_health([it for it in group if any(it.service in on.dependencies for on in wanted)])
+        if errors:
+            raise VolumeError("; ".join(errors))
+        disk.remove_tree(self._locate_record(project.name))
+        disk.sync_directory(str(self._directory))
+
+    async def _start_container(self, container: ProjectContainer) -> None:
+        for _ in range(START_ATTEMPTS_MAX - 1 if container.ports else 0):
+            with suppress(EngineError):
+                return await self._engine.start(container.id)
+            await trio.sleep(START_RETRY_DELAY_S)
+        return await self._engine.start(container.id)
+
+    async def _wait_for_health(self, containers: Sequence[ProjectContainer]) -> None:
+        with trio.move_on_after(HEALTH_WAIT_S):
+            for container in containers:
+                while _is_starting(await self._engine.inspect_container(container.id)):  # noqa: ASYNC110  # no event
+                    await trio.sleep(HEALTH_POLL_INTERVAL_S)
+
+    async def _require_no_tasks(self, stack: str) -> None:
+        for listed in filter(_is_running, await self._engine.list_containers()):
+            labels = listed.get("Labels") or {}
+            if labels.get(STACK_LABEL) == stack and not descriptions.is_service_container(listed, stack):
+                name = descriptions.parse_other_container(listed).name
+                raise VolumeError(f"container {name} of the stack {stack} is running")
+
+    async def _guard_against_compose(self, project: ComposeProject) -> list[str]:
+        """Replace the project's networks with placeholders, and return the names of those that were replaced.
+
+        Compose refuses a network that it did not create, and the old containers cannot start without theirs. A habitual
+        `docker compose up` therefore fails, instead of starting a second server on the stack's volumes.
+        """
+        others = [
+            it for it in await self._engine.list_containers() if not descriptions.is_service_container(it, project.name)
+        ]
+        shared = {name for listed in others for name in descriptions.list_networks(listed)}
+        guards = []
+        for name in sorted({network.name for network in project.networks} - shared):
+            with suppress(EngineError):  # the import has succeeded, and the command says that there is no guard
+                await self._engine.replace_network_with_placeholder(name, {descriptions.NETWORK_LABEL: GUARD_TEXT})
+                guards.append(name)
+        return guards
+
+    # --- records ---------------------------------------------------------------------------------------------------
+    def _locate_record(self, project: str) -> str:
+        return str(self._directory / f"{quote(project, safe='')}.json")
+
+    def _read_record(self, project: str) -> ImportRecord | None:
+        try:
+            return cattrs.structure(json.loads(disk.read_bytes(self._locate_record(project))), ImportRecord)
+        except FileNotFoundError:
+            return None
+        except (ValueError, cattrs.BaseValidationError):
+            raise VolumeError(f"{self._locate_record(project)}, the record of an import, is damaged") from None
+
+    def _write_record(self, project: str, record: ImportRecord) -> None:
+        disk.make_directory(str(self._directory))
+        disk.sync_parent_directory(str(self._directory))
+        disk.replace_bytes(self._locate_record(project), json.dumps(cattrs.unstructure(record)).encode())
+
+
+def _save_container(container: ProjectContainer) -> SavedContainer:
+    return SavedContainer(container.id, container.is_running, container.restart_policy, container.restart_attempts_max)
+
+
+def _is_running(listed: descriptions.Description) -> bool:
+    return listed.get("State") in ("running", "restarting", "paused")
+
+
+def _is_starting(found: descriptions.Description | None) -> bool:
+    state = (found or {}).get("State") or {}
+    return bool(state.get("Running")) and (state.get("Health") or {}).get("Status") == "starting"
