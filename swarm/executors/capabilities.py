@@ -20,6 +20,7 @@ from swarm.model.specs import NodeDescription
 
 if TYPE_CHECKING:
     from swarm.plan.images.pulled import PullRecord
+    from swarm.plan.networks.own_names import ClientTask
 
 
 @frozen
@@ -49,6 +50,8 @@ class DnsClient:
     """
     stack: str = ""
     """The name of the stack that the container belongs to."""
+    task: ClientTask | None = field(default=None, eq=False)
+    """The container's task, or None for a standalone container or a one-off task, which no service's name leads to."""
 
 
 @runtime_checkable

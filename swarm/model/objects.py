@@ -33,6 +33,7 @@ from swarm.model.cluster_files import make_reference_key as make_reference_key
 from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.failures import TaskFailure
 from swarm.model.features import Feature, Reader, class_since, since, ungated
+from swarm.model.health import FailedProbe
 from swarm.model.ids import NEVER as NEVER
 from swarm.model.ids import (
     NO_NODE,
@@ -150,6 +151,12 @@ class TaskStatus:
         default=None, metadata=ungated("these restarts then use up no attempts")
     )
     """The restarts that the task's node has performed without a leader, or None if there were none."""
+    failed_probe: Shown[FailedProbe | None] = field(default=None, metadata=ungated("progress then omits the output"))
+    """The latest failed probe of a STARTING task, or the probe because of which a FAILED task was stopped."""
+    starting_addresses: Withheld[tuple[TaskAddress, ...]] = field(
+        default=(), metadata=ungated("the task then has no name until it is healthy")
+    )
+    """The addresses of a STARTING task whose health check has failed."""
 
     @property
     def is_unready(self) -> bool:

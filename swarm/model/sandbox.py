@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 from swarm.model import baseline
 from swarm.model.backups.verification import VerificationTask
+from swarm.model.dns_names import get_container_name
 from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,
     EXTERNAL_VOLUME_OPTION,
@@ -75,6 +76,7 @@ def _build_container(spec: ServiceSpec, container: ContainerSpec, copies: Mappin
     hostname = container.hostname or _HOSTNAME
     # A health check may call the task by one of its names.
     names = [hostname, spec.name, *(alias for network in spec.task.networks for alias in network.aliases)]
+    names += filter(None, [get_container_name(spec)])
     return _keep(
         container,
         hostname=hostname,

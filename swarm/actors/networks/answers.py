@@ -3,6 +3,7 @@
 | query | reply |
 |---|---|
 | a name on one of the container's networks | the running tasks' addresses, rotated; no data for other record types |
+| a name that leads a task to itself (`plan/networks/own_names.py`) | the task's own addresses |
 | a fallback name (`plan/networks/precedence.py`) | likewise, unless the upstream resolvers know the name |
 | a reverse lookup of an address on one of those networks | the task's name, or NXDOMAIN |
 | an unknown name in a form that only task names have | NXDOMAIN |
@@ -38,6 +39,7 @@ from swarm.model.addresses.networks_ipv6 import is_ipv6
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import is_id
 from swarm.plan.networks.names import TASKS_DNS_PREFIX, NameTable
+from swarm.plan.networks.own_names import ClientTask
 from swarm.plan.networks.precedence import NameResolution, does_answer_depend_on_client, resolve_dns_name
 from swarm.ports.network.dns_net import DnsRequest
 
@@ -72,10 +74,13 @@ def make_reverse_reply(
 
 
 def resolve_on_networks(
-    names: NameTable, networks: Sequence[NodeNetwork], name: str, stack: str = ""
+    names: NameTable, networks: Sequence[NodeNetwork], name: str, stack: str = "", task: ClientTask | None = None
 ) -> NameResolution | None:
     """Resolve a name for a container of `stack` on these networks. Return None if the name does not exist there."""
-    return resolve_dns_name(stack, [names.find(network.name, name) for network in networks])
+    for network in networks:
+        if task is not None and (own := names.find_own_addresses(network.name, name, task)):
+            return NameResolution(own)
+    return resolve_dns_name(stack, [names.find(network.name, name, task) for network in networks])
 
 
 def make_address_reply(

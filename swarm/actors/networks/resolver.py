@@ -117,7 +117,13 @@ class Resolver:
         question = parse_question(query)
         everywhere = [other.name for other in self._served]
         # Fast path: skip identifying the client if every client would get the same answer.
-        if question is not None and not is_client_dependent(names, everywhere, question.name):
+        if question is not None and not (
+            is_client_dependent(names, everywhere, question.name)
+            or (
+                is_known_name(names, everywhere, question.name)
+                and names.may_depend_on_task(network.name, request.asker, question.name)
+            )
+        ):
             reply = await self._answer_from_networks(request, question, [network], names, UNKNOWN_CLIENT)
             if reply is not None:
                 return reply
@@ -153,7 +159,7 @@ class Resolver:
         if reverse := make_reverse_reply(request, question, networks, names):
             return reverse
         stack = names.guess_stack(networks[0].name, request.asker) if client is None else client.stack
-        resolution = resolve_on_networks(names, networks, question.name, stack)
+        resolution = resolve_on_networks(names, networks, question.name, stack, None if client is None else client.task)
         if resolution is None:
             return None
         if resolution.is_fallback:

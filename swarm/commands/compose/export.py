@@ -22,6 +22,7 @@ from swarm.commands.compose.scaling import export_scaling_keys
 from swarm.commands.compose.stack import MTU_OPTION
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.canonical_form import parse_host_entries, parse_ulimits
+from swarm.model.dns_names import CONTAINER_NAME_LABEL
 from swarm.model.ids import ServiceId, Slot
 from swarm.model.labels import STACK_IMAGE_LABEL as STACK_IMAGE_LABEL
 from swarm.model.labels import STACK_LABEL
@@ -60,6 +61,10 @@ YamlMapping = dict[str, Any]
 
 class _OctalFileMode(int):
     """A file mode, which is written to YAML in octal with a leading zero."""
+
+
+_IMPLIED_LABELS = (STACK_LABEL, STACK_IMAGE_LABEL, CONTAINER_NAME_LABEL)
+"""The service labels that deploying the file adds."""
 
 
 class _NoAliasDumper(yaml.SafeDumper):
@@ -246,6 +251,7 @@ def _export_service(stack: str, spec: ServiceSpec) -> YamlMapping:
     driver = task.log_driver
     service: YamlMapping = {
         "image": container.image,
+        "container_name": spec.labels.get(CONTAINER_NAME_LABEL),
         "entrypoint": [""] if container.command == NO_ENTRYPOINT else container.command,
         "command": container.args,
         "environment": container.env,
@@ -404,7 +410,7 @@ def _export_deploy(spec: ServiceSpec) -> YamlMapping:
         {
             **mode,
             "endpoint_mode": None if spec.endpoint_mode is EndpointMode.AUTO else str(spec.endpoint_mode),
-            "labels": {key: value for key, value in spec.labels.items() if key not in (STACK_LABEL, STACK_IMAGE_LABEL)},
+            "labels": {key: value for key, value in spec.labels.items() if key not in _IMPLIED_LABELS},
             "placement": _drop_empty(
                 {
                     "constraints": placement.constraints,

@@ -134,6 +134,8 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             build="`swarm stack deploy --build` builds first, and the [nodes distribute the images](images.md); "
             "without `image` the name is `STACK-SERVICE`, as in Docker Compose",
             **dict.fromkeys(("cpu_quota", "cpu_period"), "the quota divided by the period is used as `cpus`"),
+            container_name="a [DNS name](service-discovery.md#name-conflicts) on the service's networks; each container "
+            "is still named after its task",
             volumes_from="copies the [named volumes and bind mounts](#volumes-of-another-service) of a service in the file",
             links="the service starts after the linked services, but does not restart with them; an alias is ignored; "
             "both cause a warning",
@@ -143,7 +145,6 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         ),
         **_mark_keys(
             SupportLevel.IGNORED,
-            container_name="each task has its own name, and other services resolve this service by its key",
             expose="services on the same network reach all of each other's ports",
             domainname="put the fully qualified name in `hostname`",
             device_cgroup_rules="tasks may use only what `devices` lists, unless they are `privileged`",

@@ -13,6 +13,7 @@ from swarm.commands.compose import attachments
 from swarm.commands.compose.scope import ComposeScope, qualify_name
 from swarm.commands.compose.source.text import SourceText
 from swarm.commands.compose.values import ComposeSection, ComposeValue
+from swarm.model.dns_names import CONTAINER_NAME_LABEL, is_host_name
 from swarm.model.rules.validate import find_name_problem
 from swarm.model.specs import ContainerSpec, NetworkAttachment
 from swarm.model.stacks import ExternalObject
@@ -35,6 +36,17 @@ def get_container_name(service: ComposeValue) -> str:
     """Return a service's `container_name`, or an empty string if it has none."""
     value = service.value.get(SourceText("container_name")) if isinstance(service.value, dict) else None
     return value if isinstance(value, str) else ""
+
+
+def parse_container_name(fields: ComposeSection, key: str, networking: ServiceNetworking) -> dict[str, str]:
+    """Return the service label that makes `container_name` a DNS name, or no label if the service does not need one."""
+    name = get_container_name(fields.place)
+    if not name or not networking.uses or name.casefold() == key.casefold():
+        return {}
+    if not is_host_name(name):
+        fields["container_name"].warn(f"it is not a valid DNS name: reach the service as {key}")
+        return {}
+    return {CONTAINER_NAME_LABEL: str(name)}
 
 
 def find_undeclared_network(service: ComposeValue, declared: Container[str]) -> ExternalObject | None:

@@ -82,6 +82,7 @@ def _parse_spec(element: ComposeValue, key: str, scope: ComposeScope) -> Service
     )
     labels = deploy_fields["labels"].read_mapping()
     labels.pop(ROUTES_LABEL, None)
+    labels |= network_mode.parse_container_name(fields, key, networks)
     schedule = cron.parse_schedule(fields, labels, deploy_fields["labels"])
     if schedule is not None:
         mode = compute_scheduled_mode(mode, labels)

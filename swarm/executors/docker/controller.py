@@ -51,6 +51,7 @@ from swarm.executors.docker.hidden_mounts import parse_container_mounts
 from swarm.executors.docker.inspection import (
     CREATED_STATE,
     EXITED_STATES,
+    assess_start,
     describe_failed_probe,
     describe_start_failure,
     get_custom_hostname,
@@ -74,9 +75,11 @@ from swarm.executors.docker.removal import treat_refusals_as_temporary
 from swarm.executors.docker.sidecars import make_sidecar_target
 from swarm.executors.docker.written_directories import DirectoryReader
 from swarm.executors.exec import ExecProcess, ExecSpec, FileCopySpec, FileStat
+from swarm.executors.health import HealthCheckFailed, ProbeListener
 from swarm.executors.race import race
 from swarm.executors.restart import check_machine_stays_up
 from swarm.model.backups.verification import VolumeSurvey
+from swarm.model.health import FailedProbe, ProbeStage, compute_default_start_period_s, describe_failed_start
 from swarm.model.objects import PortStatus, TaskAddress
 from swarm.model.one_off import EXEC_FAILURE_EXIT_CODES
 from swarm.model.specs import ContainerSpec
@@ -88,8 +91,8 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 HEALTH_POLL_INTERVAL_S = 2.0
-"""Seconds between inspections of a container that the engine reports as unhealthy. Polling is needed because a
-container that was paused stays unhealthy until a probe succeeds, and failed probes emit no events.
+"""Seconds between inspections of a container that is not healthy yet, or that the engine reports as unhealthy. Failed
+probes emit no events, and a container that was paused stays unhealthy until a probe succeeds.
 """
 KILL_WAIT_TIMEOUT_S = 30.0
 """Seconds to wait for the engine to report the exit of a killed container."""
@@ -146,6 +149,7 @@ class DockerController:
         """
         self._signaled_run = ""
         """The start time of the container's run to which this controller has sent a signal, if there is one."""
+        self._probe_listener: ProbeListener | None = None
 
     # --- starting --------------------------------------------------------------------------------------------------
     @_redact_errors
@@ -175,6 +179,10 @@ class DockerController:
                 await self._start_container(container_to_start)
             await self._services.networks.align_mtus(self._workload.networks)
         return await self._wait_until_started()
+
+    def report_probes_to(self, listener: ProbeListener) -> None:
+        """See `ReportsProbes`."""
+        self._probe_listener = listener
 
     @_redact_errors
     async def is_running(self) -> bool:
@@ -415,7 +423,10 @@ class DockerController:
 
     async def _observe_container(self) -> ContainerObservation:
         changed = self._services.changes.subscribe(self._workload.task_id)
-        self._last_observation = ContainerObservation(changed, await self._inspect())
+        self._last_observation = ContainerObservation(changed, container_info := await self._inspect())
+        # After a change, the container may have exited, and another one may have its addresses.
+        if container_info is not None and not changed.is_set():
+            self._services.dns_clients.remember(container_info)
         return self._last_observation
 
     async def _inspect(self) -> dict[str, Any] | None:
@@ -439,7 +450,7 @@ class DockerController:
             container_info = seen.found
             if container_info is None:
                 raise ExecutorError(f"container {self._name} was removed outside of swarm before it was healthy")
-            await self._stop_if_unhealthy(container_info, is_starting=True)
+            await self._check_start(container_info)
             if container_info["State"]["Status"] in EXITED_STATES:
                 exit = await self._explain_exit(self._get_exit_status(container_info), container_info)
                 if exit.code == 0 and not exit.is_interrupted:
@@ -447,23 +458,33 @@ class DockerController:
                 raise TaskExited(f"the container exited with code {exit.code} before it was healthy", exit)
             if get_health_state(container_info).get("Status") == "healthy":
                 return
-            await self._wait_for_health_change(seen)
+            await self._wait_for_health_change(seen, is_starting=True)
 
-    async def _wait_for_health_change(self, observation: ContainerObservation) -> None:
-        """Wait until the container's health may have changed since `observation`. This method also polls, because
-        failing probes emit no events after a container has been paused.
-        """
-        is_polling = observation.found is not None and is_marked_unhealthy(observation.found)
+    async def _check_start(self, container_info: dict[str, Any]) -> None:
+        """Report the latest failed probe of a starting container. If its time is up, stop it and raise `HealthCheckFailed`."""
+        spec = self._workload.spec
+        probe = assess_start(container_info, compute_default_start_period_s(spec, self._workload.restarts))
+        if probe is None:
+            return
+        probe = evolve(probe, result=self._redact(probe.result))
+        if probe.stage >= ProbeStage.FAILED:
+            raise HealthCheckFailed(describe_failed_start(probe, spec), await self.shutdown(), probe)
+        if self._probe_listener is not None and is_running(container_info):
+            await self._probe_listener(probe, list_container_addresses(container_info, self._workload.networks))
+
+    async def _wait_for_health_change(self, observation: ContainerObservation, *, is_starting: bool = False) -> None:
+        """Wait until the container's health may have changed since `observation`. See `HEALTH_POLL_INTERVAL_S`."""
+        is_polling = is_starting or (observation.found is not None and is_marked_unhealthy(observation.found))
         with trio.move_on_after(HEALTH_POLL_INTERVAL_S if is_polling else math.inf):
             await observation.changed.wait()
             return
         self._last_observation = None
 
-    async def _stop_if_unhealthy(self, container_info: dict[str, Any], *, is_starting: bool = False) -> None:
-        """If the inspected container is unhealthy, stop it and raise `TaskExited` with the probe's output."""
-        if is_unhealthy(container_info, is_starting=is_starting):
-            exit = await self.shutdown()
-            raise TaskExited(f"the health check failed: {describe_failed_probe(container_info)}", exit)
+    async def _stop_if_unhealthy(self, container_info: dict[str, Any]) -> None:
+        """If a container that has been healthy is unhealthy, stop it and raise `HealthCheckFailed`."""
+        if is_unhealthy(container_info):
+            probe = FailedProbe(self._redact(describe_failed_probe(container_info)), ProbeStage.FAILED)
+            raise HealthCheckFailed(f"the health check failed: {probe.result}", await self.shutdown(), probe)
 
     def _build_running_status(self, container_info: dict[str, Any] | None) -> Running:
         if container_info is None:

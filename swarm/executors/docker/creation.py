@@ -15,6 +15,7 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.executors.base import ExecutorError, LogOptions, TemporaryError, Workload
 from swarm.executors.capabilities import SharedImage
+from swarm.executors.docker.cluster_networks.dns_clients import DnsClientCache
 from swarm.executors.docker.cluster_networks.hosts_file import build_hosts_file, needs_hosts_file
 from swarm.executors.docker.cluster_networks.networks import DockerNetworks
 from swarm.executors.docker.cluster_networks.static_addresses import StaticAddressStarter
@@ -102,6 +103,11 @@ class ControllerDependencies:
     writer_gate: WriterGate = field(init=False)
     history: EventHistory = field(init=False)
     static_addresses: StaticAddressStarter = field(init=False)
+    dns_clients: DnsClientCache = field(kw_only=True)
+
+    @dns_clients.default
+    def _create_dns_client_cache(self) -> DnsClientCache:
+        return DnsClientCache(self.engine)
 
     @static_addresses.default
     def _create_static_address_starter(self) -> StaticAddressStarter:

@@ -139,6 +139,7 @@ class DockerExecutor(LeaseGuardMixin):
             labels={LABEL_NODE_STATE: state, **({LABEL_CLUSTER_ID: cluster_id} if cluster_id else {})},
             state=state,
             inventory=self.inventory,
+            dns_clients=self._dns_clients,
             api_socket=api_socket,
             prune_guard_file=prune_guard_file,
         )

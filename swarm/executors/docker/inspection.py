@@ -9,6 +9,7 @@ from pathlib import PurePosixPath
 from typing import Any
 
 from swarm.executors.base import OUT_OF_MEMORY, Exit
+from swarm.model.health import FailedProbe, ProbeStage, format_probe_output
 from swarm.model.objects import PortStatus
 from swarm.model.specs import Mount
 
@@ -160,9 +161,36 @@ def describe_failed_probe(found: dict[str, Any]) -> str:
     if not log:
         return "no output"
     later = max(0, health["FailingStreak"] - get_health_retries(found))
-    probe = log[max(0, len(log) - 1 - later)]
-    output = str(probe.get("Output", "")).strip()
-    return f"exit code {probe.get('ExitCode')}" + (f", {output[:200]}" if output else "")
+    return _describe_probe(log[max(0, len(log) - 1 - later)])
+
+
+def _describe_probe(probe: Mapping[str, Any]) -> str:
+    output = format_probe_output(str(probe.get("Output", "")))
+    return f"exit code {probe.get('ExitCode')}" + (f", {output}" if output else "")
+
+
+def assess_start(found: dict[str, Any], default_period_s: float) -> FailedProbe | None:
+    """Return the latest failed probe of an inspected container that has not been healthy yet, or None if there is none.
+
+    `default_period_s` applies if neither the spec nor the image sets a start period. All times are the engine's, so the
+    result survives a restart of the daemon.
+    """
+    health = get_health_state(found)
+    started_at = datetime.fromisoformat(found["State"]["StartedAt"])
+    # The log of a restarted container begins with the probes of its previous run.
+    log = [probe for probe in health.get("Log") or () if datetime.fromisoformat(probe["Start"]) >= started_at]
+    if not log or log[-1].get("ExitCode") == 0:
+        return None
+    has_own_period = bool((found["Config"].get("Healthcheck") or {}).get("StartPeriod"))
+    period_s = 0.0 if has_own_period else default_period_s
+    if not is_unhealthy(found, is_starting=True):
+        stage = ProbeStage.OVERDUE if has_own_period and health["FailingStreak"] else ProbeStage.EARLY
+    elif not period_s:
+        return FailedProbe(describe_failed_probe(found), ProbeStage.FAILED)
+    else:
+        is_over = (datetime.fromisoformat(log[-1]["Start"]) - started_at).total_seconds() >= period_s
+        stage = ProbeStage.TIMED_OUT if is_over else ProbeStage.OVERDUE
+    return FailedProbe(_describe_probe(log[-1]), stage, period_s)
 
 
 def parse_bound_ports(found: dict[str, Any]) -> list[PortStatus]:

@@ -28,6 +28,7 @@ from swarm.executors.base import (
 )
 from swarm.executors.exec import ExecSpec, FileCopySpec, FileStat
 from swarm.executors.files import UNCHANGED_ID, apply_file_permissions, grant_directory_access
+from swarm.executors.health import HealthCheckFailed, ProbeListener
 from swarm.executors.port_forward import LOOPBACK_ADDRESSES, connect_to_task
 from swarm.executors.process.disk_state import TaskDiskState
 from swarm.executors.process.health import HealthProbe, has_health_command, resolve_health_timing
@@ -40,6 +41,7 @@ from swarm.executors.process.process_tag import compute_process_tag
 from swarm.executors.process.record import HALTED_EXIT, TaskRecord
 from swarm.executors.process.shim import RECORD_FD, ShimParameters, is_before_exec
 from swarm.executors.restart import check_machine_stays_up
+from swarm.model.health import FailedProbe, ProbeStage, describe_failed_start
 from swarm.model.objects import TaskAddress
 from swarm.model.specs import STOP_GRACE_S, ProcessSpec
 from swarm.ports import probes
@@ -87,6 +89,7 @@ class ProcessController:
         self._exec_runner = neighbourhood
         self._attached: ProcessStreams | None = None
         """The streams of a one-off task's client. They do not outlive the daemon, and neither does such a task."""
+        self._probe_listener: ProbeListener | None = None
         self._stop_signal = parse_stop_signal(spec.stop_signal)
         self._grace_s = STOP_GRACE_S if spec.stop_grace_s is None else max(0.0, spec.stop_grace_s)
 
@@ -114,12 +117,22 @@ class ProcessController:
             raise CommandError(text, (await self._disk_state.wait_for_exit()).code)
         self._on_started()
         if (watch := self._make_health_probe()) is not None:
-            await self._stop_if_unhealthy(await watch.wait_until_healthy())
+            if output := await watch.wait_until_healthy(self._report_failed_probe):
+                probe = FailedProbe(output, ProbeStage.FAILED)
+                raise HealthCheckFailed(describe_failed_start(probe, self._workload.spec), await self.shutdown(), probe)
             exit = None if self._disk_state.find_live_shell() is not None else await self._disk_state.wait_for_exit()
             if exit is not None and exit.code != 0:  # a job may finish before its first health check
                 raise TaskExited(f"the process exited with code {exit.code} before it was healthy", exit)
         pid = record.child.pid if record.child is not None else 0
         return Running(pid=pid, handle=self._disk_state.layout.directory, note=note)
+
+    def report_probes_to(self, listener: ProbeListener) -> None:
+        """See `ReportsProbes`."""
+        self._probe_listener = listener
+
+    async def _report_failed_probe(self, output: str) -> None:
+        if self._probe_listener is not None:
+            await self._probe_listener(FailedProbe(output), ())
 
     async def is_running(self) -> bool:
         """Return whether the task is running now. See `SupportsRestart`."""
@@ -226,8 +239,8 @@ class ProcessController:
     async def _stop_if_unhealthy(self, failure_output: str) -> None:
         """Stop the task and raise `TaskExited` if `failure_output`, the output of a failed health check, is not empty."""
         if failure_output:
-            exit = await self.shutdown()
-            raise TaskExited(f"the health check failed: {failure_output}", exit)
+            probe = FailedProbe(failure_output, ProbeStage.FAILED)
+            raise HealthCheckFailed(f"the health check failed: {failure_output}", await self.shutdown(), probe)
 
     def _spawn_supervising_shell(self) -> str:
         """Start the supervising shell unless it is already running, and return a note for the user about unenforced limits.

@@ -15,6 +15,7 @@ import trio
 from swarm.classes import frozen
 from swarm.executors.process.disk_state import TaskDiskState
 from swarm.executors.race import race
+from swarm.model.health import format_probe_output
 from swarm.model.specs import HealthCheck
 from swarm.ports.probes import ProbeResult
 from swarm.ports.system import processes
@@ -72,14 +73,16 @@ class HealthProbe:
     ask: Callable[[float], Awaitable[ProbeResult]]
     """A function that runs the check command once, given its timeout in seconds."""
 
-    async def wait_until_healthy(self) -> str:
+    async def wait_until_healthy(self, report: Callable[[str], Awaitable[None]] | None = None) -> str:
         """Wait until the task is healthy or has exited, and return an empty string. On timeout, return the output of
-        the last check.
+        the last check. `report` is called with the output of each earlier check that fails.
         """
         deadline = trio.current_time() + self.rhythm.startup_timeout_s
         while (result := await self._run_check()) is not None and result.code != 0:
             if trio.current_time() >= deadline:
                 return self._describe_failure(result)
+            if report is not None:
+                await report(self._describe_failure(result))
             await self._wait_for_exit(self.rhythm.start_interval_s)
         return ""
 
@@ -110,9 +113,10 @@ class HealthProbe:
         return shell is None
 
     def _describe_failure(self, result: ProbeResult) -> str:
+        output = format_probe_output(result.output)
         if result.code is None:
-            return result.output or f"the command took longer than {self.rhythm.timeout_s:g} s"
-        return result.output or f"exit code {result.code}"
+            return output or f"the command took longer than {self.rhythm.timeout_s:g} s"
+        return output or f"exit code {result.code}"
 
 
 Watch = HealthProbe

@@ -6,13 +6,13 @@ import re
 from collections.abc import Iterator
 from ipaddress import ip_address
 
+from swarm.model.dns_names import ALIAS_LENGTH_MAX as ALIAS_LENGTH_MAX  # released here
+from swarm.model.dns_names import is_host_name as is_host_name  # released here
 from swarm.model.objects import make_network_key
 from swarm.model.specs import ContainerSpec, NetworkAttachment, TaskSpec
 from swarm.model.states import NetworkMode
 from swarm.model.text.quote import quote_input, truncate_input
 
-ALIAS_LENGTH_MAX = 253
-"""The maximum length of a full DNS name (RFC 1035, section 2.3.4). Each of its labels may have 63 characters."""
 NETWORKS_PER_TASK_MAX = 16
 """The maximum number of networks per task. Each adds an interface to the container, and a bridge and tunnel to its node."""
 ALIASES_MAX = 16
@@ -24,7 +24,6 @@ NAME_SERVERS_MAX = 3
 
 _RESOLVER_OPTION_PATTERN = re.compile(r"[a-z0-9-]+(?::[0-9]+)?\Z")
 """The pattern of a resolver option. See resolv.conf(5)."""
-_DNS_LABEL_PATTERN = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_-]{0,61}[a-zA-Z0-9])?\Z")
 
 
 def is_ip_address(text: str) -> bool:
@@ -72,11 +71,6 @@ def find_network_attachment_problems(task: TaskSpec) -> Iterator[str]:
             yield f"network {truncate_input(attachment.name)} is listed twice"
         seen.add(make_network_key(attachment.name))
         yield from _check_aliases(attachment)
-
-
-def is_host_name(text: str) -> bool:
-    """Return True if the text is a valid DNS name without a trailing dot."""
-    return len(text) <= ALIAS_LENGTH_MAX and all(map(_DNS_LABEL_PATTERN.match, text.split(".")))
 
 
 def _check_aliases(attachment: NetworkAttachment) -> Iterator[str]:

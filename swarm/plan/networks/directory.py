@@ -20,11 +20,13 @@ from attrs import define, evolve, field
 
 from swarm.model.addresses.published_ports import TUNNEL_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN, compute_node_network, compute_node_number_max
+from swarm.model.dns_names import get_container_name
+from swarm.model.health import ProbeStage
 from swarm.model.ids import NO_NODE, NodeId, ServiceId, TaskId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network, Node, Service, Task, TaskAddress, make_revision_key
 from swarm.model.specs import NetworkAttachment, ServiceSpec
-from swarm.model.states import NodeState
+from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import compute_network_version
 from swarm.plan.networks.endpoints import StrandedTasks, is_discoverable
@@ -407,7 +409,18 @@ def _build_service_entries(view: StoreView, service: Service) -> OwnedEntries:
         lines.append((key, entry))
         if number := service.numbers.get(key):
             lines.append((key, evolve(entry, id=service.id, number=number)))
+        if name := get_container_name(spec):
+            lines.append((key, _build_container_name_entry(service, entry, name)))
     return tuple(lines)
+
+
+def _build_container_name_entry(service: Service, entry: NetworkEndpoint, name: str) -> NetworkEndpoint:
+    """Return the entry that carries a service's container name. A confined service offers the name to other stacks only
+    where it could offer an alias.
+    """
+    is_own_name = "_" not in name or belongs_to_stacks(name, entry.owners)
+    is_offered = service.spec.confinement is None or (bool(entry.owners) and is_own_name)
+    return evolve(entry, id=f"{service.id}/name", container_name=name, is_container_name_offered=is_offered)
 
 
 def _build_service_endpoint(
@@ -457,7 +470,26 @@ def _build_task_entries(view: StoreView, task: Task, stranded: StrandedTasks) ->
         task_address = addresses.get(key)
         if task_address is not None and task_address.address:
             lines.append((key, _build_task_endpoint(view, task, spec, use, task_address)))
+        elif node is not None and (starting := _build_starting_entry(view, task, node, spec, use)) is not None:
+            lines.append((key, starting))
     return tuple(lines)
+
+
+def _build_starting_entry(
+    view: StoreView, task: Task, node: Node, spec: ServiceSpec, attachment: NetworkAttachment
+) -> NetworkEndpoint | None:
+    """Return the entry of a task that is failing its first health check, or None for any other task."""
+    status, network = task.status, attachment.name.casefold()
+    address = next((it for it in status.starting_addresses if it.network.casefold() == network), None)
+    is_starting = task.is_live and status.state is TaskState.STARTING and node.status.state is not NodeState.DOWN
+    if address is None or status.failed_probe is None or not is_starting or task.one_off is not None:
+        return None
+    return evolve(
+        _build_service_endpoint(view, task.id, spec, attachment),
+        slot=task.slot,
+        starting_addresses=address.addresses,
+        is_overdue=status.failed_probe.stage is ProbeStage.OVERDUE,
+    )
 
 
 def _build_task_endpoint(

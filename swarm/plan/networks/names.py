@@ -3,6 +3,11 @@
 `tasks.db` resolves to all running tasks of the service `db`, and `db.2` to its slot 2. `db` and its aliases resolve to
 the service's virtual IP if it has one that this node serves, and otherwise to all of its running tasks. Each task also
 has its own name and the names of its container. Any name may be qualified with the network name, as in `db.backend`.
+A service's container name is one more alias.
+
+Two kinds of client get other answers. A task may get its own addresses (`own_names.py`). And a task that is overdue with
+its first health check may be waiting for a service that is waiting for it, so it also gets the starting tasks of a service
+that has no running one.
 
 Several services may claim the same name; `precedence.py` decides between them. Nodes receive entries rather than names,
 so a task costs one entry however many names it has. Lookups never contact another node.
@@ -10,7 +15,8 @@ so a task costs one entry however many names it has. Lookups never contact anoth
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterator
+from ipaddress import IPv4Address, IPv4Network
 
 from attrs import field
 
@@ -20,6 +26,7 @@ from swarm.model.addresses.subnets import NodeNetwork, get_virtual_address
 from swarm.model.features import ungated
 from swarm.model.ids import NO_NODE, NodeId, NodeNumber, Slot
 from swarm.model.specs import TunnelKey
+from swarm.plan.networks.own_names import ClientTask, leads_to_itself
 from swarm.plan.networks.precedence import NameClaim, NameClaims, resolve_dns_name
 from swarm.plan.networks.stacks import belongs_to_stacks, infer_stack
 
@@ -69,6 +76,14 @@ class NetworkEndpoint:
     """The sorted names of the stacks that the author of a confined service may deploy. Set only if the network belongs
     to one of those stacks.
     """
+    container_name: str = field(default="", metadata=ungated("the name then does not resolve"))
+    """The service's case-folded container name. Only one of the service's entries carries it."""
+    is_container_name_offered: bool = field(default=False, metadata=ungated("the name then does not resolve"))
+    """Whether containers of other stacks may resolve the container name."""
+    starting_addresses: tuple[str, ...] = field(default=(), metadata=ungated("the entry then stands for its service"))
+    """The addresses of a task that is failing its first health check. Such an entry has no `address`."""
+    is_overdue: bool = field(default=False, metadata=ungated("the task then resolves only running tasks"))
+    """Whether a starting task has reached `ProbeStage.OVERDUE`."""
 
     @property
     def task_name(self) -> str:
@@ -93,6 +108,11 @@ class NetworkEndpoint:
         if not self.aliases and not self.restricted_aliases:
             return (self.service.casefold(),)
         return tuple(dict.fromkeys(map(str.casefold, (self.service, *self.aliases, *self.restricted_aliases))))
+
+    def make_container_name_claim(self, order: int, *, is_qualified: bool) -> NameClaim:
+        """Return this entry's claim to its container name."""
+        is_fallback = self.is_container_name_offered and "." not in self.container_name and not is_qualified
+        return NameClaim(self.stack.casefold(), order, is_stack_local=True, is_restricted=True, is_fallback=is_fallback)
 
     def make_claim(self, name: str, order: int, *, is_host: bool = False, is_qualified: bool = False) -> NameClaim:
         """Return this entry's claim to a DNS name that is derived from `name`.
@@ -179,10 +199,18 @@ class _NameInterpretation:
 
     name: str
     """The service name, alias or host name that the query derives from."""
-    entries: Iterable[NetworkEndpoint]
+    entries: Collection[NetworkEndpoint]
     served: frozenset[str] = frozenset()
     """The virtual IPs that may be returned in place of the tasks' addresses."""
     is_host: bool = False
+    container_name_entry: NetworkEndpoint | None = None
+    """The entry that carries the name, if it is a container name."""
+
+
+def _list_starting_services(entries: Collection[NetworkEndpoint]) -> Collection[str]:
+    """Return the case-folded names of the services that have a starting task among the entries, but no running one."""
+    starting = {entry.service.casefold() for entry in entries if entry.starting_addresses}
+    return starting - {entry.service.casefold() for entry in entries if entry.address}
 
 
 class NetworkState:
@@ -197,6 +225,9 @@ class NetworkState:
         """The entries for each service name or alias, by entry ID."""
         self._hosts: dict[str, dict[str, NetworkEndpoint]] = {}
         """The entries for each container name, including standalone containers."""
+        self._by_container_name: dict[str, dict[str, NetworkEndpoint]] = {}
+        self._withdrawn: dict[str, str] = {}
+        """The ID of the last task to be withdrawn from each of this node's addresses. It is stopping, not starting."""
         self._by_address: dict[str, NetworkEndpoint] = {}
         """The task entry for each IP address."""
         self._claims_cache: dict[str, NameClaims] = {}
@@ -264,13 +295,23 @@ class NetworkState:
         for address in entry.addresses:
             if self._by_address[address] is entry:  # otherwise the address has been reused by another task
                 del self._by_address[address]
+        if entry.address and self._is_local(entry.address):
+            self._withdrawn[entry.address] = id
         return service
+
+    def _is_local(self, address: str) -> bool:
+        try:
+            return IPv4Address(address) in IPv4Network(self.place.range)
+        except ValueError:
+            return False
 
     def _iter_index_keys(self, entry: NetworkEndpoint) -> Iterator[tuple[dict[str, dict[str, NetworkEndpoint]], str]]:
         """Yield an `(index, name)` pair for each name under which the entry is indexed."""
         yield from ((self._by_service_name, name) for name in entry.list_base_names())
         hosts = dict.fromkeys(map(str.casefold, (*entry.hosts, *entry.restricted_hosts)))
         yield from ((self._hosts, name) for name in hosts)
+        if entry.container_name:
+            yield self._by_container_name, entry.container_name
 
     def get_other_peers(self, node_id: NodeId) -> frozenset[NetworkPeer]:
         """Return all nodes that have an address, except `node_id`. The same set object is returned until one of those
@@ -284,11 +325,14 @@ class NetworkState:
         """Return the node's entry, or a placeholder without an address if the node is unknown."""
         return self._peers.get(node_id, NetworkPeer(node_id, ""))
 
-    def find(self, name: str) -> NameClaims:
+    def find(self, name: str, client: ClientTask | None = None) -> NameClaims:
         """Return all claims to a name, ignoring case. The result is empty if there is no such name."""
         key = name.casefold()
+        if client is not None and (own := self._entries.get(client.id)) is not None and own.is_overdue:
+            return self._collect_claims(key, includes_starting=True)
         claims = self._claims_cache.get(key)
-        if claims is None and "." not in key and key not in self._by_service_name and key not in self._hosts:
+        indexes = (self._by_service_name, self._hosts, self._by_container_name)
+        if claims is None and "." not in key and not any(key in index for index in indexes):
             return {}  # fast path: each query checks all of the node's networks
         if claims is None:
             claims = self._collect_claims(key)
@@ -296,7 +340,40 @@ class NetworkState:
                 self._claims_cache[key] = claims
         return claims
 
-    def _collect_claims(self, name: str) -> NameClaims:
+    def find_own_addresses(self, name: str, client: ClientTask) -> tuple[str, ...]:
+        """Return the client's own addresses on this network if the name leads it to itself, and otherwise none."""
+        addresses, name = client.addresses.get(self.place.number, ()), name.casefold()
+        entries = self._by_service_name.get(client.service, {}).values()
+        own = [entry for entry in entries if entry.has_service_name(client.service)]
+        short = name.removesuffix(f".{self.place.name.casefold()}")
+        if not addresses or not own:
+            return ()
+        names = {name for entry in own for name in (*entry.list_base_names(), entry.container_name)}
+        is_task_name = short == client.hostname or short in {f"{name}.{client.slot}" for name in names}
+        if not is_task_name and short not in names:
+            return ()
+        sharing = [it for it in self._by_service_name.get(short, {}).values() if it.stack == own[0].stack]
+        is_shared = any(not entry.has_service_name(client.service) for entry in sharing)
+        entry = self._entries.get(client.id)
+        is_own = leads_to_itself(
+            client,
+            name,
+            is_starting=not (entry and entry.address) and self._withdrawn.get(addresses[0]) != client.id,
+            has_peers=any(entry.address for entry in (*own, *sharing)),
+            lists_peers=not is_task_name and (is_shared or client.service not in self._virtual),
+        )
+        return addresses if is_own else ()
+
+    def may_depend_on_task(self, address: str, name: str) -> bool:
+        """Return False if the client at this address is a running task or container, and the name is not one of its own."""
+        entry, name = self._by_address.get(address), name.casefold()
+        if entry is None:
+            return True
+        short = name.removesuffix(f".{self.place.name.casefold()}")
+        names = (*entry.list_base_names(), *entry.hosts, *entry.restricted_hosts)
+        return short in names or short.rpartition(".")[0] in names
+
+    def _collect_claims(self, name: str, *, includes_starting: bool = False) -> NameClaims:
         network = self.place.name.casefold()
         short = name.removesuffix(f".{network}")
         meanings = [(meaning, False) for meaning in self._list_interpretations(name)]
@@ -304,9 +381,15 @@ class NetworkState:
             meanings += [(meaning, "_" not in network) for meaning in self._list_interpretations(short)]
         claims: dict[NameClaim, dict[str, None]] = {}
         for order, (meaning, is_qualified) in enumerate(meanings):
+            only_starting = _list_starting_services(meaning.entries) if includes_starting else ()
             for entry in meaning.entries:
-                claim = entry.make_claim(meaning.name, order, is_host=meaning.is_host, is_qualified=is_qualified)
-                claims.setdefault(claim, {}).update(dict.fromkeys(self._select_addresses(entry, meaning.served)))
+                if meaning.container_name_entry is not None:
+                    claim = meaning.container_name_entry.make_container_name_claim(order, is_qualified=is_qualified)
+                else:
+                    claim = entry.make_claim(meaning.name, order, is_host=meaning.is_host, is_qualified=is_qualified)
+                is_direct = entry.service.casefold() in only_starting
+                addresses = entry.starting_addresses if is_direct else self._select_addresses(entry, meaning.served)
+                claims.setdefault(claim, {}).update(dict.fromkeys(addresses))
         return {claim: tuple(addresses) for claim, addresses in claims.items()}
 
     def _list_interpretations(self, name: str) -> Iterator[_NameInterpretation]:
@@ -323,12 +406,16 @@ class NetworkState:
                 [
                     entry
                     for entry in self._by_service_name[service].values()
-                    if not entry.address or str(entry.slot) == last
+                    if not (entry.address or entry.starting_addresses) or str(entry.slot) == last
                 ],
             )
         task = self._entries.get(last)
         if task is not None and task.task_name.casefold() == name:
             yield _NameInterpretation(task.service.casefold(), (task,))
+        for named in self._by_container_name.get(name, {}).values():
+            service = named.service.casefold()
+            entries = [it for it in self._by_service_name[service].values() if it.has_service_name(service)]
+            yield _NameInterpretation(name, entries, self._served, container_name_entry=named)
 
     def guess_stack(self, address: str) -> str:
         """Return the likely stack of the container with this address, or "" if it is unknown.
@@ -379,10 +466,20 @@ class NameTable:
         self.on_update: Callable[[NameTableUpdate], None] | None = None
         """The function to call after each modification."""
 
-    def find(self, network: str, name: str) -> NameClaims:
+    def find(self, network: str, name: str, client: ClientTask | None = None) -> NameClaims:
         """Return all claims to a name on a network. Both names are case-insensitive."""
         state = self._networks.get(network.casefold())
-        return {} if state is None else state.find(name)
+        return {} if state is None else state.find(name, client)
+
+    def find_own_addresses(self, network: str, name: str, client: ClientTask) -> tuple[str, ...]:
+        """Return the client's own addresses on the network if the name leads it to itself, and otherwise none."""
+        state = self._networks.get(network.casefold())
+        return () if state is None else state.find_own_addresses(name, client)
+
+    def may_depend_on_task(self, network: str, address: str, name: str) -> bool:
+        """Return whether the answer for a name may depend on which task has this address on the network."""
+        state = self._networks.get(network.casefold())
+        return state is not None and state.may_depend_on_task(address, name)
 
     def reverse_lookup(self, network: str, address: str) -> str:
         """Return the fully qualified name of the task with this address, or "" if there is none."""

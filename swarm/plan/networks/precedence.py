@@ -12,6 +12,8 @@ The first matching rule wins, across all of the container's networks:
 4. As a fallback, a confined service's single-label alias or host name, on a network of that service's author. The
    resolver uses it only if no external host has the name. If several authors claim the name, none of them gets it.
 
+A container name always follows rule 1. Other stacks get it only by rule 4, and only if no other stack has it too.
+
 The aliases and host names of a confined service are visible only to its own stack. On a network that belongs to the
 service's author, they are also visible to the author's other stacks.
 """
@@ -104,8 +106,9 @@ def _resolve_fallback(networks: Sequence[NameClaims]) -> NameResolution | None:
     offered = {claim for claims in networks for claim in claims if claim.is_fallback}
     if not offered:
         return None
-    # Choosing among several authors would let one of them receive the other's traffic.
-    is_ambiguous = len({claim.owners for claim in offered}) > 1
+    offered = {claim for claim in offered if claim.owners} or offered  # aliases come before container names
+    # Choosing among several authors, or between staging and production, would let one receive the other's traffic.
+    is_ambiguous = len({claim.owners or claim.stack for claim in offered}) > 1
     addresses = (
         None if is_ambiguous else select_addresses("", [_group_by_stack(claims, offered) for claims in networks])
     )

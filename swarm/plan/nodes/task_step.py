@@ -12,6 +12,7 @@ from enum import StrEnum
 from attrs import evolve
 
 from swarm.classes import frozen
+from swarm.model.health import PROBE_REPORT_INTERVAL_S, FailedProbe
 from swarm.model.ids import Instant
 from swarm.model.objects import PortStatus, TaskAddress, TaskStatus
 from swarm.model.states import TaskState
@@ -94,14 +95,7 @@ def advance_status(status: TaskStatus, new_state: TaskState, now: Instant) -> Ta
     assert new_state >= status.state, f"a task's state must not go back from {status.state.name} to {new_state.name}"
     return _set_timestamp_if_changed(
         status,
-        evolve(
-            status,
-            state=new_state,
-            message=_STATUS_MESSAGES.get(new_state, ""),
-            error="",
-            writer_conflict=None,
-            is_volume_error=False,
-        ),
+        evolve(_clear_waits(status), state=new_state, message=_STATUS_MESSAGES.get(new_state, ""), error=""),
         now,
     )
 
@@ -202,6 +196,18 @@ def mark_waiting_for_writer(status: TaskStatus, text: str, conflict: WriterConfl
     )
 
 
+def mark_probe_failed(
+    status: TaskStatus, probe: FailedProbe, addresses: tuple[TaskAddress, ...], now: Instant
+) -> TaskStatus:
+    """Return the status of a starting task after a failed probe. New output alone is recorded only now and then."""
+    last = status.failed_probe
+    is_same_stage = last is not None and last.stage is probe.stage
+    is_recent = 0 <= now - status.at < PROBE_REPORT_INTERVAL_S
+    if status.state is not TaskState.STARTING or (is_same_stage and is_recent):
+        return status
+    return _set_timestamp_if_changed(status, evolve(status, failed_probe=probe, starting_addresses=addresses), now)
+
+
 def clear_retry_error(status: TaskStatus, now: Instant) -> TaskStatus:
     """Return the status after a successful retry, with the error set by `mark_retrying` cleared. The state is unchanged."""
     return _set_timestamp_if_changed(status, evolve(status, error="", writer_conflict=None, is_volume_error=False), now)
@@ -210,9 +216,12 @@ def clear_retry_error(status: TaskStatus, now: Instant) -> TaskStatus:
 def _make_failure_status(status: TaskStatus, error: str) -> TaskStatus:
     if status.state < TaskState.STARTING:
         return evolve(status, state=TaskState.REJECTED, message="cannot run here", error=error)
-    return evolve(
-        status, state=TaskState.FAILED, message="failed", error=error, writer_conflict=None, is_volume_error=False
-    )
+    return evolve(_clear_waits(status), state=TaskState.FAILED, message="failed", error=error)
+
+
+def _clear_waits(status: TaskStatus) -> TaskStatus:
+    """Return the status without the details of what the task was waiting for."""
+    return evolve(status, writer_conflict=None, is_volume_error=False, failed_probe=None, starting_addresses=())
 
 
 def _set_timestamp_if_changed(old_status: TaskStatus, new_status: TaskStatus, now: Instant) -> TaskStatus:

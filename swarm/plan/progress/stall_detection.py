@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 from attrs import define, field
 
+from swarm.model.health import ProbeStage
 from swarm.model.objects import NEVER, Task
 from swarm.model.states import TaskOrigin, TaskState
 from swarm.plan.scheduler.filters import Filter, find_node_failure
@@ -86,6 +87,8 @@ def describe_stall(slot_name: str, first_task: Task, count: int) -> str:
         return f"{slot_name}{others} cannot start: {first_task.status.error}"
     if first_task.wait_text:
         return f"{slot_name}{others} is {first_task.wait_text}; the dependency is not making progress"
+    if _has_timed_out(first_task):
+        return f"{slot_name}{others} {describe_termination(first_task)}"
     is_done = first_task.status.state is TaskState.COMPLETE
     job = ": to run a program that exits on its own, create a job with `--mode replicated-job`" if is_done else ""
     return f"{slot_name}{others} {describe_termination(first_task)} repeatedly{job}"
@@ -143,7 +146,14 @@ def _find_crash_loop_task(ctx: ServiceContext, tasks: Sequence[Task]) -> Task | 
         ends = max(ends, tasks[-1].restarts)
     attempts_max = ctx.spec.task.restart.max_attempts + 1
     is_often = ends >= max(CRASH_LOOP_EXITS, attempts_max) or refusals >= max(CRASH_LOOP_START_FAILURES, attempts_max)
-    return (last or tasks[-1]) if is_often else None
+    # One such failure has taken minutes, and the next attempt gets twice as long.
+    is_slow = last is not None and _has_timed_out(last) and not tasks[-1].status.was_ready
+    return (last or tasks[-1]) if is_often or is_slow else None
+
+
+def _has_timed_out(task: Task) -> bool:
+    """Return True if the task has failed its health check throughout the default start period."""
+    return task.status.failed_probe is not None and task.status.failed_probe.stage is ProbeStage.TIMED_OUT
 
 
 def _has_stayed_up(ctx: ServiceContext, task: Task) -> bool:

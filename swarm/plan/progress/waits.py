@@ -64,15 +64,17 @@ def _describe_startup_delay(ctx: ServiceContext, task: Task) -> str:
     """Explain why an assigned task is not running yet: an error that its node keeps retrying, or a slow startup step."""
     if task.status.state < TaskState.RUNNING and task.status.error:
         return task.status.error
-    return describe_startup_step(task, ctx.spec) if task.status.applied_at + SLOW_STARTUP_STEP_S <= ctx.now else ""
+    is_slow = task.status.failed_probe is not None or task.status.applied_at + SLOW_STARTUP_STEP_S <= ctx.now
+    return describe_startup_step(task, ctx.spec) if is_slow else ""
 
 
 def describe_startup_step(task: Task, spec: ServiceSpec) -> str:
     """Describe the startup step that a task is in, or return an empty string if there is nothing to report.
 
-    For a container, the text mentions a health check only as a possibility, because only the engine knows whether the
-    image defines one.
+    Until a probe has failed, only the engine knows whether a container's image defines a health check.
     """
+    if task.status.state is TaskState.STARTING and task.status.failed_probe is not None:
+        return task.status.failed_probe.describe_wait()
     if not isinstance(spec.task.runtime, ContainerSpec):
         is_checked = isinstance(spec.task.runtime, ProcessSpec) and spec.task.runtime.health is not None
         return (
@@ -83,7 +85,7 @@ def describe_startup_step(task: Task, spec: ServiceSpec) -> str:
             joined = "joining the network and " if spec.task.networks else ""
             return f"{joined}pulling the image if it is not on the node"
         case TaskState.STARTING if task.status.writer_conflict is None:
-            return "waiting for the health check, if any, to pass"
+            return "waiting for the health check to run, if there is one"
     return ""
 
 

@@ -50,8 +50,11 @@ class Tables:
 
     names: dict[str, dict[str, tuple[str, ...]]] = field(factory=dict)
 
-    def find(self, network: str, name: str) -> NameClaims:
+    def find(self, network: str, name: str, client: object = None) -> NameClaims:
         return {NameClaim(): self.names[network][name]} if name in self.names[network] else {}
+
+    def may_depend_on_task(self, network: str, address: str, name: str) -> bool:
+        return False
 
     def guess_stack(self, network: str, address: str) -> str:
         return ""

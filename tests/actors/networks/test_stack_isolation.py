@@ -20,6 +20,8 @@ from swarm.executors.capabilities import DnsClient
 from swarm.executors.docker.cluster_networks.dns_clients import parse_dns_client
 from swarm.executors.docker.config import build_container_config
 from swarm.model.changes import Create
+from swarm.model.dns_names import CONTAINER_NAME_LABEL
+from swarm.model.health import FailedProbe
 from swarm.model.ids import NodeNumber, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network, Node, NodeStatus, Revision, Service, Task, TaskAddress, TaskStatus
@@ -29,6 +31,7 @@ from swarm.model.states import NodeState, TaskState
 from swarm.model.store.store import Store
 from swarm.plan.networks.directory import NetworkDirectory
 from swarm.plan.networks.names import NameTable
+from swarm.plan.networks.own_names import ClientTask
 from swarm.plan.networks.precedence import resolve_dns_name
 from swarm.ports.entropy import SeededEntropy
 from swarm.testing.doubles.dns_client import AAAA, A, DnsReply, make_query, parse_reply
@@ -46,7 +49,7 @@ SHOP, BLOG = Confinement("shop"), Confinement("blog")
 
 @frozen
 class Member:
-    """A service with one task."""
+    """A service with one task. Members with the same name are replicas."""
 
     name: str
     host: int
@@ -59,6 +62,8 @@ class Member:
     address_ipv6: str = ""
     is_running: bool = True
     numbers: dict[str, int] = field(factory=dict)
+    container_name: str = ""
+    probe: FailedProbe | None = None
 
     @property
     def task_id(self) -> TaskId:
@@ -79,16 +84,19 @@ def build_table(*members: Member) -> NameTable:
     for it in (*members, Member("anchor", 250, dict.fromkeys(NETWORKS, ()), is_running=False)):
         uses = tuple(NetworkAttachment(network, aliases) for network, aliases in it.aliases.items())
         task = TaskSpec(ContainerSpec("busybox"), networks=uses)
-        spec = ServiceSpec(
-            it.name, task, labels={STACK_LABEL: it.stack} if it.stack else {}, confinement=it.confinement
-        )
+        labels = {STACK_LABEL: it.stack, CONTAINER_NAME_LABEL: it.container_name}
+        labels = {key: value for key, value in labels.items() if value}
+        spec = ServiceSpec(it.name, task, labels=labels, confinement=it.confinement)
         service, revision = Service(ServiceId(it.name), spec, numbers=it.numbers), RevisionNumber(1)
         addresses = tuple(
             TaskAddress(name, f"10.{NETWORKS[name].number}.7.{it.host}", it.address_ipv6) for name in it.aliases
         )
         state = TaskState.RUNNING if it.is_running else TaskState.STARTING
         status = TaskStatus(state, handle=f"{it.host:012x}", addresses=addresses, hostname=it.hostname)
-        objects += [service, Revision(service.id, revision, spec)]
+        if it.probe is not None:
+            status = TaskStatus(TaskState.STARTING, failed_probe=it.probe, starting_addresses=addresses)
+        if not any(isinstance(other, Service) and other.id == service.id for other in objects):
+            objects += [service, Revision(service.id, revision, spec)]
         objects.append(Task(it.task_id, service.id, revision, Slot(1), NODE, status=status))
     store, directory, table = Store(), NetworkDirectory(), NameTable()
     assert store.apply([list(map(Create, objects))], Version(1))[0] == [None]
@@ -103,13 +111,17 @@ def build_table(*members: Member) -> NameTable:
 class Client:
     """A container that asks the gateway of its first network. With `stack=None`, the engine does not identify it."""
 
-    def __init__(self, table: NameTable, stack: str | None, *networks: str, host: int = 200) -> None:
+    def __init__(
+        self, table: NameTable, stack: str | None, *networks: str, host: int = 200, task: ClientTask | None = None
+    ) -> None:
         self.net = MemoryDnsNet(
             {"192.0.2.53": make_upstream("pay.example.com", "wiki.corp.example")}, ("corp.example",)
         )
         self._table, self._first = table, NETWORKS[networks[0]]
         self._asker = (
-            None if stack is None else DnsClient(frozenset(NETWORKS[it].number for it in networks), stack=stack)
+            None
+            if stack is None
+            else DnsClient(frozenset(NETWORKS[it].number for it in networks), stack=stack, task=task)
         )
         self._address = f"10.{self._first.number}.7.{host}"
 

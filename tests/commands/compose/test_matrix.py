@@ -80,7 +80,7 @@ VALUES: dict[str, str] = {
         dns: 192.0.2.53, dns_search: [a.example], dns_opt: ['timeout:1'], pid: host, oom_score_adj: 9,
         devices: [/dev/fuse], privileged: true, ipc: host, uts: host, userns_mode: host, cgroup: host, runtime: runsc, gpus: all,
         extends: other, build: ., depends_on: [other], links: [other], x-at-most-one: true, x-time-limit: 1m,
-        volumes_from: [other], x-routes: ['a.example:80']
+        volumes_from: [other], x-routes: ['a.example:80'], container_name: box
     }""",
     "services.NAME.x-routes[]": """{
         host: b.example, path: /api, port: 81, protocol: h2c, share: 10, auth: undeclared, allow: [10.0.0.0/8], tls: off,

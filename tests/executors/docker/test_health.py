@@ -10,6 +10,10 @@ from attrs import evolve
 
 from swarm.executors.base import TaskExited, Workload
 from swarm.executors.docker.engine_events import RECONCILE_PERIOD_S
+from swarm.executors.health import HealthCheckFailed, ReportsProbes
+from swarm.model import health
+from swarm.model.health import FailedProbe, ProbeStage
+from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import HealthCheck
 from tests.executors.docker.world import DockerHarness, inspect, prepared_controller, sh
 
@@ -153,3 +157,38 @@ async def test_pause_does_not_end_the_start_period(
         with nullcontext() if becomes_healthy else pytest.raises(TaskExited, match="health check failed"):
             await controller.start()
         assert trio.current_time() - began > 3
+
+
+def make_stack_workload(harness: DockerHarness, script: str, check: HealthCheck) -> Workload:
+    return harness.container(sh(harness, script, health=check), labels={STACK_LABEL: "shop"})
+
+
+async def test_slow_start_of_a_stack_service_is_reported_and_survives(harness: DockerHarness) -> None:
+    check = probe("test -e /ready || { echo migrating; false; }")
+    workload = make_stack_workload(harness, "trap 'touch /ready' USR1; while :; do sleep 0.1; done", check)
+    overdue = []
+
+    async def finish_once_overdue(failed: FailedProbe, addresses: object) -> None:
+        if failed.stage is ProbeStage.OVERDUE:
+            overdue.append(failed)
+            await trio.to_thread.run_sync(harness.engine.api.kill, workload.name, "USR1")
+
+    async with prepared_controller(harness, workload) as controller:
+        assert isinstance(controller, ReportsProbes)
+        controller.report_probes_to(finish_once_overdue)
+        assert (await controller.start()).pid > 0
+    assert overdue[0] == FailedProbe("exit code 1, migrating", ProbeStage.OVERDUE, health.DEFAULT_START_PERIOD_S)
+
+
+async def test_stack_service_that_is_never_healthy_is_stopped(
+    harness: DockerHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(health, "DEFAULT_START_PERIOD_S", 0.5)
+    workload = evolve(make_stack_workload(harness, "sleep 60", probe("echo no luck; exit 1")), restarts=1)
+    async with prepared_controller(harness, workload) as controller:
+        with pytest.raises(
+            HealthCheckFailed, match=r"no luck; the task was never healthy in 1s.*start_period"
+        ) as ended:
+            await controller.start()
+        assert ended.value.probe.stage is ProbeStage.TIMED_OUT
+        assert (await inspect(harness, workload))["State"]["Status"] == "exited"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
+from swarm.model.health import FailedProbe, ProbeStage
 from swarm.model.ids import Instant, NodeId, ServiceId
 from swarm.model.reports.progress import ServiceProgress
 from swarm.model.specs import (
@@ -431,3 +432,20 @@ def test_error_is_reported_while_the_node_retries() -> None:
     (task,) = world.tasks()
     world.report(task.id, TaskState.PREPARING, error="no room for more processes")
     assert get_progress(world).blocked == ("preparing on a: no room for more processes",)
+
+
+def test_failing_probe_is_shown_and_one_timed_out_start_is_a_stall() -> None:
+    world = World("a")
+    world.create(evolve(spec(), task=evolve(spec().task, runtime=ContainerSpec("app:1"))))
+    world.settle()
+    world.place()
+    (task,) = world.tasks()
+    probe = FailedProbe("exit code 1, refused", ProbeStage.OVERDUE, 300)
+    world.report(task.id, TaskState.STARTING, failed_probe=probe)
+    assert not get_progress(world).hopeless
+    assert get_progress(world).blocked[0].endswith("it gets 5m): exit code 1, refused")
+    timed_out = evolve(probe, stage=ProbeStage.TIMED_OUT)
+    world.report(task.id, TaskState.FAILED, error="never healthy", exit_code=137, failed_probe=timed_out)
+    world.settle()
+    world.place()
+    assert "never healthy" in get_progress(world).hopeless

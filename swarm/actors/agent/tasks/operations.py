@@ -38,6 +38,7 @@ from swarm.executors.base import (
     Workload,
 )
 from swarm.executors.guarded import force_stop_task
+from swarm.executors.health import HealthCheckFailed, ProbeListener, ReportsProbes
 from swarm.executors.leased import LeasedController
 from swarm.executors.race import race
 from swarm.executors.restart import SupportsRestart
@@ -99,8 +100,15 @@ class SupervisorDependencies:
 class TaskOperations:
     """The operations on one task. The supervisor runs one operation at a time, and may cancel it."""
 
-    def __init__(self, workload: Workload, ports: SupervisorDependencies, session: OneOffSession | None = None) -> None:
+    def __init__(
+        self,
+        workload: Workload,
+        ports: SupervisorDependencies,
+        session: OneOffSession | None = None,
+        probe_listener: ProbeListener | None = None,
+    ) -> None:
         self._workload = workload
+        self._probe_listener = probe_listener
         self._session = session
         self._ports = ports
         self.executor = ports.executors.get(workload.spec.task.runtime_kind)
@@ -121,7 +129,11 @@ class TaskOperations:
         if self.executor is None:
             kind = self._workload.spec.task.runtime_kind
             raise ExecutorError(f"this node cannot run {kind} tasks: no executor for that runtime is available")
-        return self.executor.controller(workload)
+        controller = self.executor.controller(workload)
+        inner = controller.inner if isinstance(controller, LeasedController) else controller
+        if self._probe_listener is not None and isinstance(inner, ReportsProbes):
+            inner.report_probes_to(self._probe_listener)
+        return controller
 
     async def run(
         self, step: TaskStep | None, last_error: str, fatal_error: str, addresses: Sequence[TaskAddress] = ()
@@ -330,6 +342,8 @@ def compute_next_status(old_status: TaskStatus, step: TaskStep, outcome: Operati
             return mark_interrupted(old_status, exit.code, exit.detail, now)
         case StartFailed(exit=exit, report=report):
             return mark_failed(evolve(old_status, start_report=report), str(outcome), now, exit.code)
+        case HealthCheckFailed(exit=exit, probe=probe):
+            return evolve(mark_failed(old_status, str(outcome), now, exit.code), failed_probe=probe)
         case TaskExited(exit=exit):
             return mark_failed(old_status, str(outcome), now, exit.code)
         case ExecutorError():

@@ -34,9 +34,10 @@ from swarm.backoff import compute_backoff_delay_s
 from swarm.classes import frozen
 from swarm.executors.base import ExecutorError, Running, TemporaryError, Workload
 from swarm.executors.writer_waits import WaitsForWriter
+from swarm.model.health import FailedProbe
 from swarm.model.ids import TaskId
 from swarm.model.labels import parse_stop_delay_s
-from swarm.model.objects import TaskStatus
+from swarm.model.objects import TaskAddress, TaskStatus
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult, PrefetchState
 from swarm.model.published_ports import list_mesh_ports
 from swarm.model.readiness import Readiness
@@ -52,6 +53,7 @@ from swarm.plan.nodes.task_step import (
     clear_retry_error,
     excuse_failure,
     mark_failed,
+    mark_probe_failed,
     mark_restarted,
     mark_retrying,
     mark_waiting_for_writer,
@@ -176,7 +178,9 @@ class TaskActor(Actor):
         self._ports = ports
         self._session = session
         self._restarter = restarter
-        self._operations = TaskOperations(workload, ports, session)
+        self._operations = TaskOperations(
+            workload, ports, session, partial(self.call_in_turn, self._record_failed_probe)
+        )
         self._crashes = crashes
         self._is_being_removed = is_being_removed
         self._is_interrupted = False
@@ -349,6 +353,10 @@ class TaskActor(Actor):
             self._retries = 0
             self.status = clear_retry_error(self.status, self._ports.clock.now())
             await self._report_status_if_changed()
+
+    async def _record_failed_probe(self, probe: FailedProbe, addresses: tuple[TaskAddress, ...]) -> None:
+        self.status = mark_probe_failed(self.status, probe, addresses, self._ports.clock.now())
+        await self._report_status_if_changed()
 
     async def _finish_removal(self, outcome: OperationOutcome) -> None:
         if isinstance(outcome, ExecutorError):

@@ -16,10 +16,15 @@ from attrs import evolve
 from swarm.classes import frozen
 from swarm.executors.base import ExecutorError
 from swarm.executors.capabilities import DnsClient
-from swarm.executors.docker.config import LABEL_STACK
+from swarm.executors.docker.config import LABEL_SERVICE_NAME, LABEL_STACK, LABEL_TASK_ID, LABEL_TASK_NAME
 from swarm.executors.docker.connection.engine import Engine
+from swarm.executors.docker.inspection import has_health_check, is_running
+from swarm.executors.docker.sidecars import CONTAINER_MODE_PREFIX
 from swarm.model.addresses.subnets import BRIDGE_NAME_PREFIX, format_bridge_name
+from swarm.model.ids import TaskId
 from swarm.model.labels import STACK_LABEL
+from swarm.model.one_off import ONE_OFF_NAME_SUFFIX
+from swarm.plan.networks.own_names import ClientTask, list_checked_names
 
 DNS_CLIENT_CACHE_TTL_S = 60.0
 NEGATIVE_CACHE_TTL_S = 1.0
@@ -48,6 +53,8 @@ class DnsClientCache:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._cache: dict[tuple[int, str], _CachedDnsClient] = {}
+        self._sidecar_names: dict[str, frozenset[str]] = {}
+        """The names in the health checks of sidecars, by the ID of the container whose address they share."""
         self._lookup_lock = trio.Lock()
         """A lock that serializes lookups, so that containers that send many DNS queries do not starve tasks of access
         to the engine.
@@ -69,7 +76,27 @@ class DnsClientCache:
                         self._cache[number, address] = entry
         if entry is None and (stale := self._cache.get((number, address))) is not None and stale.asker is not None:
             entry = self._cache[number, address] = evolve(stale, until=trio.current_time() + STALE_CACHE_TTL_S)
-        return None if entry is None else entry.asker
+        return None if entry is None else self._add_sidecar_names(entry)
+
+    def _add_sidecar_names(self, entry: _CachedDnsClient) -> DnsClient | None:
+        client, names = entry.asker, self._sidecar_names.get(entry.container)
+        if client is None or client.task is None or not names:
+            return client
+        return evolve(client, task=evolve(client.task, checked_names=client.task.checked_names | names))
+
+    def remember(self, found: dict[str, Any]) -> None:
+        """Record a running container with a health check, so that its probes get the right answers even if the engine
+        is too slow to identify it later.
+        """
+        if not is_running(found) or not has_health_check(found):
+            return
+        mode = str(found["HostConfig"].get("NetworkMode", ""))
+        if mode.startswith(CONTAINER_MODE_PREFIX):
+            target = mode.removeprefix(CONTAINER_MODE_PREFIX)
+            self._sidecar_names[target] = self._sidecar_names.get(target, frozenset()) | _list_checked_names(found)
+        elif (client := parse_dns_client(found)).task is not None:
+            entry = _CachedDnsClient(client, found["Id"], trio.current_time() + DNS_CLIENT_CACHE_TTL_S)
+            self._cache.update({(number, it[0]): entry for number, it in client.task.addresses.items()})
 
     def _get_cached_client(self, network_number: int, address: str) -> _CachedDnsClient | None:
         entry = self._cache.get((network_number, address))
@@ -104,6 +131,7 @@ class DnsClientCache:
 
     def forget_container(self, container: str) -> None:
         """Evict an exited container from the cache, since its addresses may be reassigned at any time."""
+        self._sidecar_names.pop(container, None)
         for key in [key for key, entry in self._cache.items() if entry.container == container]:
             del self._cache[key]
 
@@ -116,12 +144,35 @@ class DnsClientCache:
 
 
 def parse_dns_client(found: dict[str, Any]) -> DnsClient:
-    names = found["NetworkSettings"]["Networks"]
-    numbers = (name.removeprefix(BRIDGE_NAME_PREFIX) for name in names if name.startswith(BRIDGE_NAME_PREFIX))
+    endpoints = {
+        int(number): endpoint
+        for name, endpoint in (found["NetworkSettings"].get("Networks") or {}).items()
+        if name.startswith(BRIDGE_NAME_PREFIX) and (number := name.removeprefix(BRIDGE_NAME_PREFIX)).isdecimal()
+    }
     host, labels = found["HostConfig"], found["Config"].get("Labels") or {}
     return DnsClient(
-        frozenset(int(number) for number in numbers if number.isdecimal()),
+        frozenset(endpoints),
         tuple(host.get("Dns") or ()),
         tuple(host.get("DnsSearch") or ()),
         labels.get(LABEL_STACK) or labels.get(STACK_LABEL, ""),
+        _parse_client_task(found, endpoints),
     )
+
+
+def _parse_client_task(found: dict[str, Any], endpoints: dict[int, dict[str, Any]]) -> ClientTask | None:
+    labels = found["Config"].get("Labels") or {}
+    slot = labels.get(LABEL_TASK_NAME, "").rpartition(".")[0].rpartition(".")[2]
+    addresses = {
+        number: tuple(filter(None, (endpoint["IPAddress"], endpoint.get("GlobalIPv6Address"))))
+        for number, endpoint in endpoints.items()
+        if endpoint.get("IPAddress")
+    }
+    if slot in ("", ONE_OFF_NAME_SUFFIX) or not addresses:
+        return None
+    service, hostname = labels.get(LABEL_SERVICE_NAME, ""), found["Config"].get("Hostname") or ""
+    id = TaskId(labels.get(LABEL_TASK_ID, ""))
+    return ClientTask(id, service.casefold(), slot, hostname.casefold(), addresses, _list_checked_names(found))
+
+
+def _list_checked_names(found: dict[str, Any]) -> frozenset[str]:
+    return list_checked_names(found["Config"]["Healthcheck"]["Test"]) if has_health_check(found) else frozenset()

@@ -1,0 +1,86 @@
+"""Describes the failed probes of a health check, and decides how long a task may take to pass its first one. Pure.
+
+Docker Compose never stops an unhealthy container, so most Compose files have no `start_period`. A stack's container
+without one therefore gets a default. It applies to every start, because an update may run a migration and a reboot may
+need a recovery. It doubles with each restart, so that a start that is slower still is not cut off at the same point
+forever.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+from swarm.classes import frozen
+from swarm.model.labels import STACK_LABEL
+from swarm.model.specs import ServiceSpec
+from swarm.model.text.durations import format_exact_duration
+from swarm.model.visibility import Redacted, Shown
+
+DEFAULT_START_PERIOD_S = 300.0
+"""Seconds that a stack's container has to pass its health check, unless the check has a start period of its own."""
+START_PERIOD_DOUBLINGS_MAX = 3
+"""The number of restarts after which the default start period stops growing, so that a hung task is still replaced."""
+PROBE_OUTPUT_LENGTH_MAX = 200
+"""The maximum number of characters of a probe's output that are stored with a task."""
+PROBE_REPORT_INTERVAL_S = 10.0
+"""The minimum time between two reports that differ only in their output. Each report is a write to the Raft log."""
+_OUTPUT_HEAD_LENGTH = 60
+_ELLIPSIS = " ... "
+
+
+class ProbeStage(IntEnum):
+    """How far a task's health check has come toward stopping the task."""
+
+    EARLY = 0
+    """The task is starting, and the check's own settings allow for the failure."""
+    OVERDUE = 1
+    """The task is starting, and its start period is over. Without a start period, its retries are used up."""
+    FAILED = 2
+    """The task was stopped."""
+    TIMED_OUT = 3
+    """The task was stopped after it had failed throughout the default start period."""
+
+
+@frozen(weakref_slot=False)
+class FailedProbe:
+    """The latest failure of a task's health check."""
+
+    result: Redacted[str]
+    """The exit code and the output, from `format_probe_output`. Every user may read it, as they may read the logs."""
+    stage: Shown[ProbeStage] = ProbeStage.EARLY
+    default_period_s: Shown[float] = 0.0
+    """The default start period that applies to the task, or 0 if none does."""
+
+    def describe_wait(self) -> str:
+        """Describe what a starting task is waiting for."""
+        period = self.default_period_s
+        limit = f" (without a `start_period`, it gets {format_exact_duration(period)})" if period else ""
+        return f"the health check has not passed yet{limit}: {self.result}"
+
+
+def compute_default_start_period_s(spec: ServiceSpec, restarts: int) -> float:
+    """Return the start period for a container whose health check has none. `restarts` counts its slot's restarts."""
+    return DEFAULT_START_PERIOD_S * (1 << min(restarts, START_PERIOD_DOUBLINGS_MAX)) if is_from_stack(spec) else 0.0
+
+
+def is_from_stack(spec: ServiceSpec) -> bool:
+    return STACK_LABEL in spec.labels
+
+
+def format_probe_output(output: str) -> str:
+    """Return a probe's output as one line of printable characters. Of a long one, keep the beginning and the end."""
+    line = "".join(char if char.isprintable() else ascii(char)[1:-1] for char in " ".join(output.split()))
+    if len(line) <= PROBE_OUTPUT_LENGTH_MAX:
+        return line
+    tail_length = PROBE_OUTPUT_LENGTH_MAX - _OUTPUT_HEAD_LENGTH - len(_ELLIPSIS)
+    return line[:_OUTPUT_HEAD_LENGTH] + _ELLIPSIS + line[-tail_length:]
+
+
+def describe_failed_start(probe: FailedProbe, spec: ServiceSpec) -> str:
+    """Return the error of a task that was stopped before it had ever passed its health check."""
+    setting = "`healthcheck.start_period`" if is_from_stack(spec) else "--health-start-period"
+    period = f" in {format_exact_duration(probe.default_period_s)}" if probe.default_period_s else ""
+    return (
+        f"the health check failed: {probe.result}; the task was never healthy{period}: "
+        f"if it needs more time to start, set a longer {setting}"
+    )
