@@ -14,7 +14,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
-from hashlib import sha256
 
 from attrs import define, field
 
@@ -42,8 +41,6 @@ LINKS_FOLLOWED_MAX = 40
 """The number of links after which a path counts as a loop, as in Linux."""
 MODE_MASK = 0o755
 """The mode bits that are shipped. The mount is read-only, and the other write bits vary with the umask."""
-TREES_DIRECTORY = ".swarm-shipped"
-"""The directory, among a task's files, into which the node unpacks the archives."""
 
 ARCHIVE_MAGIC = b"swarm-files-1\n"
 _HEADER = struct.Struct(">BHHI")
@@ -81,14 +78,6 @@ class UnpackBudget:
 
     entries: int = SERVICE_ENTRIES_MAX
     size_bytes: int = SERVICE_BYTES_MAX
-
-
-def get_tree_path(target: str) -> str:
-    """Return the path, relative to a task's files, of the tree that is mounted at `target`.
-
-    Trees lie side by side even if their targets are nested, so that no path leads through another tree's links.
-    """
-    return f"{TREES_DIRECTORY}/{sha256(target.encode(errors='surrogatepass')).hexdigest()[:32]}"
 
 
 def list_mounted_files(references: Iterable[FileReference]) -> list[FileReference]:

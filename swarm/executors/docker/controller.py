@@ -72,6 +72,7 @@ from swarm.executors.docker.port_forward import connect_to_container
 from swarm.executors.docker.redaction import redact_share_credentials
 from swarm.executors.docker.removal import remove_container as remove_container  # released here
 from swarm.executors.docker.removal import treat_refusals_as_temporary
+from swarm.executors.docker.shipped_mounts import prepare_shipped_mounts
 from swarm.executors.docker.sidecars import make_sidecar_target
 from swarm.executors.docker.written_directories import DirectoryReader
 from swarm.executors.exec import ExecProcess, ExecSpec, FileCopySpec, FileStat
@@ -171,6 +172,7 @@ class DockerController:
                 await self._own.set_file_permissions()  # the files are recreated after a reboot
                 container_to_start = container_info["Id"]
         if container_to_start:
+            await prepare_shipped_mounts(self._engine, self._workload)
             await self._services.networks.prepare_for_container(self._workload.networks, self._spec.dns_options)
             await self._services.stack_bridges.ensure(get_stack_network_name(self._workload))
             async with self._services.writer_gate.admit(self._workload, self._spec, container_to_start) as created:

@@ -98,7 +98,9 @@ def _check_path_conflicts(task: TaskSpec, mounts: list[str]) -> Iterator[str]:
     anything inside a shipped directory.
     """
     references = list_mounted_files(task.files)
-    path_by_reference = {reference: "/" + reference.get_relative_path(task.runtime) for reference in references}
+    path_by_reference = {
+        use: use.container_path if use.part else "/" + use.get_relative_path(task.runtime) for use in references
+    }
     paths = sorted((*path_by_reference.values(), *mounts))
     used_paths = set(mounts)
     for reference in references:

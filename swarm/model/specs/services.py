@@ -74,6 +74,20 @@ it with the actual number.
 CONTAINER_SECRETS_DIR = "/run/secrets"
 
 
+TREES_DIRECTORY = ".swarm-shipped"
+"""The directory, among a task's files, into which the node unpacks shipped files."""
+
+
+def get_tree_path(target: str) -> str:
+    """Return the path, relative to a task's files, of the tree that is mounted at `target`.
+
+    Trees lie side by side even if their targets are nested, so that no path leads through another tree's links.
+    """
+    from hashlib import sha256  # slow to import, and commands do not need it
+
+    return f"{TREES_DIRECTORY}/{sha256(target.encode(errors='surrogatepass')).hexdigest()[:32]}"
+
+
 @frozen(weakref_slot=False)
 class FileReference:
     """A reference to a secret or config that each task receives as a read-only file."""
@@ -99,8 +113,11 @@ class FileReference:
     def get_relative_path(self, runtime: RuntimeSpec) -> str:
         """Return the file's path relative to the directory that holds the task's files on its node.
 
-        This is `container_path` for a container, and otherwise `secrets/TARGET` or `configs/TARGET`.
+        This is `container_path` for a container, and otherwise `secrets/TARGET` or `configs/TARGET`. For the part
+        of an archive, it is the file or directory that was unpacked.
         """
+        if self.part:
+            return get_tree_path(self.container_path)
         if isinstance(runtime, ContainerSpec):
             return self.container_path[1:]
         return f"{self.kind.value}s/{self.target or self.name}"

@@ -24,7 +24,8 @@ from typing import Protocol, TypeAlias, TypeVar
 import trio
 
 from swarm.model.ids import NodeId, TaskId
-from swarm.model.shipped_files import TREES_DIRECTORY, ArchiveError, Entry, UnpackBudget, get_tree_path, unpack_archives
+from swarm.model.shipped_files import ArchiveError, Entry, UnpackBudget, unpack_archives
+from swarm.model.specs.services import TREES_DIRECTORY, get_tree_path
 from swarm.ports import threads
 from swarm.ports.storage.directory_stack import remove_entry
 from swarm.ports.storage.disk import write_new_file

@@ -19,15 +19,14 @@ from swarm.model.rules.secret_rules import find_file_problems
 from swarm.model.shipped_files import (
     DEPTH_MAX,
     SOURCE_BYTES_MAX,
-    TREES_DIRECTORY,
     Entry,
     EntryKind,
     UnpackBudget,
-    get_tree_path,
     join_parts,
     pack_archive,
     unpack_archives,
 )
+from swarm.model.specs.services import TREES_DIRECTORY, get_tree_path
 from swarm.model.states import FileKind
 from swarm.ports.storage import local_sources
 from swarm.ports.storage.local_sources import LocalSource, SourceKind, examine_source
