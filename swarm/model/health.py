@@ -24,6 +24,8 @@ PROBE_OUTPUT_LENGTH_MAX = 200
 """The maximum number of characters of a probe's output that are stored with a task."""
 PROBE_REPORT_INTERVAL_S = 10.0
 """The minimum time between two reports that differ only in their output. Each report is a write to the Raft log."""
+_FAILURE_PREFIX = "the health check failed: "
+"""The text that precedes a probe's output in a task's error, in this release and in earlier ones."""
 _OUTPUT_HEAD_LENGTH = 60
 _ELLIPSIS = " ... "
 
@@ -76,11 +78,22 @@ def format_probe_output(output: str) -> str:
     return line[:_OUTPUT_HEAD_LENGTH] + _ELLIPSIS + line[-tail_length:]
 
 
+def describe_failure(probe: FailedProbe) -> str:
+    """Return the error of a task that was stopped because of its health check."""
+    return _FAILURE_PREFIX + probe.result
+
+
+def omit_probe_output(text: str) -> str:
+    """Cut a text off where it quotes a probe, whose output may contain secrets. This is for readers without a login."""
+    head, prefix, _ = text.partition(_FAILURE_PREFIX)
+    return f"{head}{prefix}see `swarm svc why`{')' * (head.count('(') - head.count(')'))}" if prefix else text
+
+
 def describe_failed_start(probe: FailedProbe, spec: ServiceSpec) -> str:
     """Return the error of a task that was stopped before it had ever passed its health check."""
     setting = "`healthcheck.start_period`" if is_from_stack(spec) else "--health-start-period"
     period = f" in {format_exact_duration(probe.default_period_s)}" if probe.default_period_s else ""
     return (
-        f"the health check failed: {probe.result}; the task was never healthy{period}: "
+        f"{describe_failure(probe)}; the task was never healthy{period}: "
         f"if it needs more time to start, set a longer {setting}"
     )

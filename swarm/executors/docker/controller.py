@@ -80,7 +80,13 @@ from swarm.executors.health import HealthCheckFailed, ProbeListener
 from swarm.executors.race import race
 from swarm.executors.restart import check_machine_stays_up
 from swarm.model.backups.verification import VolumeSurvey
-from swarm.model.health import FailedProbe, ProbeStage, compute_default_start_period_s, describe_failed_start
+from swarm.model.health import (
+    FailedProbe,
+    ProbeStage,
+    compute_default_start_period_s,
+    describe_failed_start,
+    describe_failure,
+)
 from swarm.model.objects import PortStatus, TaskAddress
 from swarm.model.one_off import EXEC_FAILURE_EXIT_CODES
 from swarm.model.specs import ContainerSpec
@@ -486,7 +492,7 @@ class DockerController:
         """If a container that has been healthy is unhealthy, stop it and raise `HealthCheckFailed`."""
         if is_unhealthy(container_info):
             probe = FailedProbe(self._redact(describe_failed_probe(container_info)), ProbeStage.FAILED)
-            raise HealthCheckFailed(f"the health check failed: {probe.result}", await self.shutdown(), probe)
+            raise HealthCheckFailed(describe_failure(probe), await self.shutdown(), probe)
 
     def _build_running_status(self, container_info: dict[str, Any] | None) -> Running:
         if container_info is None:

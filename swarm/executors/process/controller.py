@@ -41,7 +41,7 @@ from swarm.executors.process.process_tag import compute_process_tag
 from swarm.executors.process.record import HALTED_EXIT, TaskRecord
 from swarm.executors.process.shim import RECORD_FD, ShimParameters, is_before_exec
 from swarm.executors.restart import check_machine_stays_up
-from swarm.model.health import FailedProbe, ProbeStage, describe_failed_start
+from swarm.model.health import FailedProbe, ProbeStage, describe_failed_start, describe_failure
 from swarm.model.objects import TaskAddress
 from swarm.model.specs import STOP_GRACE_S, ProcessSpec
 from swarm.ports import probes
@@ -240,7 +240,7 @@ class ProcessController:
         """Stop the task and raise `TaskExited` if `failure_output`, the output of a failed health check, is not empty."""
         if failure_output:
             probe = FailedProbe(failure_output, ProbeStage.FAILED)
-            raise HealthCheckFailed(f"the health check failed: {failure_output}", await self.shutdown(), probe)
+            raise HealthCheckFailed(describe_failure(probe), await self.shutdown(), probe)
 
     def _spawn_supervising_shell(self) -> str:
         """Start the supervising shell unless it is already running, and return a note for the user about unenforced limits.

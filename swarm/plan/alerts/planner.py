@@ -20,6 +20,7 @@ from swarm.model.alerts import Alert, AlertKind
 from swarm.model.changes import Change, Create, Delete, Kind, Update
 from swarm.model.events import Event
 from swarm.model.features import Feature
+from swarm.model.health import omit_probe_output
 from swarm.model.hidden import redact_mount_passwords
 from swarm.model.ids import IdGenerator, Instant
 from swarm.model.objects import Task
@@ -148,7 +149,7 @@ def _fire_alert(
         return
     name = sanitize_alert_text(format_object_name(view, rule.subject.type, id), ALERT_NAME_BYTES_MAX)
     # The text leaves the cluster without passing the filter for users' replies.
-    text = sanitize_alert_text(redact_mount_passwords(problem.text))
+    text = sanitize_alert_text(omit_probe_output(redact_mount_passwords(problem.text)))
     subject = rule.subject.type.value if view.versions.supports(Feature.CONDITIONS) else ""
     yield Create(
         Alert(ids.new(), rule.kind, id, name, text, now, next(numbers), occurrence=problem.occurrence, subject=subject)

@@ -178,7 +178,8 @@ def _describe_abandoned_slots(view: StoreView, slots: Iterable[ServiceSlot]) -> 
         if _is_replacement_stuck(view, slot):
             yield f"{_format_service_name(view, slot[0])}.{slot[1]} is down: {_explain_replacement(view, slot)}"
         for task in _list_slot_tasks(view, slot)[-1:]:
-            if task.reason is not None and task.reason.code is ReasonCode.NOT_RESTARTED:
+            has_failed = task.status.state is not TaskState.COMPLETE
+            if has_failed and task.reason is not None and task.reason.code is ReasonCode.NOT_RESTARTED:
                 yield f"{_format_service_name(view, slot[0])}.{slot[1]} is down: its replacement {task.reason.text}"
 
 

@@ -7,7 +7,10 @@ import pytest
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.source.text import ComposeError
 from swarm.commands.compose.stack import Stack, read_stack
+from swarm.model.dns_names import get_container_name
 from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.plan.services.job_triggers import has_different_work
+from swarm.model.canonical_form import can_keep_tasks
 
 
 def stack(app: str, vpn: str = "container_name: tunnel", rest: str = "") -> Stack:
@@ -63,3 +66,15 @@ def test_invalid_network_mode_is_rejected(text: str, problem: str) -> None:
     with pytest.raises(ComposeError) as refused:
         stack(text, rest="networks: {a: }")
     assert any(problem in one for one in refused.value.problems)
+
+
+def test_container_name_changes_no_task() -> None:
+    plain, named = (parse_app_service(text)[0] for text in ("", "container_name: Shop_App"))
+    assert get_container_name(named) == "shop_app"
+    assert can_keep_tasks(plain, named) and not has_different_work(plain, named)
+
+
+@pytest.mark.parametrize("name", ["app_", "a..b", "x" * 64])
+def test_container_name_that_is_no_dns_name_only_warns(name: str) -> None:
+    assert parse_app_service(f"container_name: {name}")[0] == parse_app_service("")[0]
+    assert any("not a valid DNS name" in warning for warning in stack(f"container_name: {name}").warnings)

@@ -11,6 +11,7 @@ from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.events import Event
 from swarm.model.features import Feature
+from swarm.model.health import FailedProbe, describe_failure
 from swarm.model.ids import Instant, NodeId, RaftId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ManagerStatus, Node, Service, Task, TaskStatus
@@ -235,6 +236,15 @@ def test_mount_password_in_a_task_error_is_not_stored_in_the_alert() -> None:
     world.report(world.running()[0].id, TaskState.FAILED, error=error)
     world.pass_time(61)
     assert get_last_text(world) == f"service web has no running task: {error.replace('canary', '***')}"
+
+
+def test_probe_output_is_not_stored_in_the_alert() -> None:
+    world = make_world()
+    world.create(spec(restart=ONCE))
+    world.run()
+    world.report(world.running()[0].id, TaskState.FAILED, error=describe_failure(FailedProbe("password=canary")))
+    world.pass_time(61)
+    assert "health check failed" in get_last_text(world) and "canary" not in get_last_text(world)
 
 
 def test_long_text_is_cut_between_words() -> None:

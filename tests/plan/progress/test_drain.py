@@ -8,8 +8,8 @@ from attrs import evolve
 from swarm.model.changes import Advance, Create, Delete, Kind, Update
 from swarm.model.ids import NodeId
 from swarm.model.placement_reasons import ReasonCode, TaskReason
-from swarm.model.specs import EXTERNAL_VOLUME_OPTION, Dependency, Placement
-from swarm.model.states import Availability, TaskState
+from swarm.model.specs import EXTERNAL_VOLUME_OPTION, Dependency, Placement, RestartPolicy
+from swarm.model.states import Availability, RestartCondition, TaskState
 from swarm.plan.progress.drain import compute_drain_progress, find_interrupted_slots
 from tests.plan.volumes.replication_world import ReplicationWorld
 from tests.plan.volumes.test_left_behind import W1, make_cluster
@@ -142,3 +142,19 @@ def test_forced_drain_does_not_wait_for_a_dependency_of_the_replacement() -> Non
     world.commit(Create(evolve(new, node_id=NodeId("w2"), status=status, desired=TaskState.RUNNING, waits_for="db")))
     progress = compute_drain_progress(world.store, W1)
     assert progress.converged and "waiting for db" in progress.left_behind[0]
+
+
+@pytest.mark.parametrize(("state", "is_down"), [(TaskState.COMPLETE, False), (TaskState.FAILED, True)])
+def test_replacement_that_completes_is_not_called_down(state: TaskState, is_down: bool) -> None:
+    world = World("w1 w2")
+    world.set_node("w2", availability=Availability.PAUSE)
+    world.create(spec(restart=RestartPolicy(RestartCondition.ON_FAILURE, max_attempts=1)))
+    world.run()
+    (old,) = world.running()
+    world.set_node("w2", availability=Availability.ACTIVE)
+    start_drain(world)
+    while world.running():
+        world.report(world.running()[0].id, state)
+        world.pass_time(10)
+    progress = compute_drain_progress(world.store, old.node_id, [(old.service_id, old.slot)])
+    assert progress.converged and bool(progress.left_behind) is is_down
