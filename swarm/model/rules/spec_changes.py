@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import attrs
 
 from swarm.model.canonical_form import canonicalize_file_reference, canonicalize_route, canonicalize_spec
+from swarm.model.dns_names import CONTAINER_NAME_LABEL
 from swarm.model.image import abbreviate_image
 from swarm.model.ingress.access import get_scope
 from swarm.model.specs import ContainerSpec, Route, ServiceSpec, TaskSpec
@@ -42,11 +43,18 @@ def describe_spec_changes(before: ServiceSpec, after: ServiceSpec) -> list[str]:
         if name not in _ITEMIZED_FIELDS
     ]
     changes += describe_route_changes(before.routes, after.routes)
+    old_name, new_name = (spec.labels.get(CONTAINER_NAME_LABEL) for spec in (before, after))
+    if old_name != new_name:
+        changes.append(f"container name {new_name or 'removed'}")
     return changes + [
         name
-        for name in _list_changed_fields(canonical_before, canonical_after)
+        for name in _list_changed_fields(*map(_strip_container_name, (canonical_before, canonical_after)))
         if name not in ("task", "mode", "routes")
     ]
+
+
+def _strip_container_name(spec: ServiceSpec) -> ServiceSpec:
+    return attrs.evolve(spec, labels={key: value for key, value in spec.labels.items() if key != CONTAINER_NAME_LABEL})
 
 
 def _list_changed_fields(before: attrs.AttrsInstance, after: attrs.AttrsInstance) -> list[str]:

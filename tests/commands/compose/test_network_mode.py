@@ -7,10 +7,11 @@ import pytest
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.source.text import ComposeError
 from swarm.commands.compose.stack import Stack, read_stack
+from swarm.model.canonical_form import can_keep_tasks
 from swarm.model.dns_names import get_container_name
+from swarm.model.rules.spec_changes import describe_spec_changes
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.plan.services.job_triggers import has_different_work
-from swarm.model.canonical_form import can_keep_tasks
 
 
 def stack(app: str, vpn: str = "container_name: tunnel", rest: str = "") -> Stack:
@@ -72,6 +73,7 @@ def test_container_name_changes_no_task() -> None:
     plain, named = (parse_app_service(text)[0] for text in ("", "container_name: Shop_App"))
     assert get_container_name(named) == "shop_app"
     assert can_keep_tasks(plain, named) and not has_different_work(plain, named)
+    assert describe_spec_changes(plain, named) == ["container name Shop_App"]
 
 
 @pytest.mark.parametrize("name", ["app_", "a..b", "x" * 64])
