@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from attrs import evolve
 
@@ -15,12 +15,14 @@ from swarm.commands.compose.source.coercion import resolve_number
 from swarm.commands.compose.source.paths import find_base
 from swarm.commands.compose.source.text import SourceText, get_base
 from swarm.commands.compose.values import ComposeValue, parse_integer
+from swarm.model.ingress.suggestions import is_loopback_web_port, suggest_route
 from swarm.model.rules.secret_rules import FILE_MODE_MAX
 from swarm.model.specs import (
     BIND_CREATE_SOURCE,
     BIND_NONRECURSIVE,
     BIND_PROPAGATIONS,
     EXTERNAL_VOLUME_OPTION,
+    ContainerSpec,
     FileReference,
     Mount,
     NetworkAttachment,
@@ -38,12 +40,15 @@ rule on every node that runs a task.
 """
 
 
-def parse_ports(element: ComposeValue) -> tuple[Port, ...]:
-    """Parse the published ports. A port without a mode is published on every node."""
-    return tuple([port for item in element.items() for port in _parse_port_entry(item)])
+def parse_ports(element: ComposeValue, stack: str, routable: ContainerSpec | None) -> tuple[Port, ...]:
+    """Parse the published ports. A port without a mode is published on every node.
+
+    `routable` is the service's container if the service has no routes, so that a warning can suggest one.
+    """
+    return tuple([port for item in element.items() for port in _parse_port_entry(item, stack, routable)])
 
 
-def _parse_port_entry(item: ComposeValue) -> Iterator[Port]:
+def _parse_port_entry(item: ComposeValue, stack: str, routable: ContainerSpec | None) -> Iterator[Port]:
     if isinstance(item.value, dict):
         fields = item.fields("services.NAME.ports[]")
         target, published = fields["target"].read_quantity(str, ""), fields["published"].read_quantity(str, "")
@@ -69,14 +74,22 @@ def _parse_port_entry(item: ComposeValue) -> Iterator[Port]:
             item.refuse(f"{len(openings)} published ports do not match {len(targets)} container ports")
         return
     if mode is PublishMode.INGRESS and at_address:
-        item.warn(
-            f"the port is published at {at_address} only on the nodes that run a task, because the routing mesh "
-            "cannot bind to a specific address"
-        )
+        _warn_about_address(item, [Port(it, protocol=protocol, address=at_address) for it in targets], stack, routable)
     is_open = mode is PublishMode.INGRESS and not at_address
     for index, number in enumerate(targets):
         number_open = openings[index] if published else 0
         yield Port(number, number_open, protocol, PublishMode.HOST, name, at_address, is_mode_open=is_open)
+
+
+def _warn_about_address(item: ComposeValue, ports: Sequence[Port], stack: str, routable: ContainerSpec | None) -> None:
+    for port in ports[:1]:
+        text = (
+            f"the port is published at {port.address} only on the nodes that run a task, because the routing mesh "
+            "cannot bind to a specific address"
+        )
+        if routable is not None and len(ports) == 1 and is_loopback_web_port(routable, port):
+            text += f"; to serve it over HTTPS from every node, replace it with {suggest_route(stack, ports)}"
+        item.warn(text)
 
 
 def _parse_port_range(item: ComposeValue, text: str) -> list[int]:

@@ -19,6 +19,7 @@ from swarm.commands.compose.source.env_files import parse_env_file, parse_raw_en
 from swarm.commands.compose.source.text import SourceText, Value
 from swarm.commands.compose.source.variables import NOT_UTF8_MESSAGE, is_valid_utf8
 from swarm.commands.compose.values import ComposeDiagnostics, ComposeSection, ComposeValue, parse_integer
+from swarm.commands.compose.wording import UNSET_VARIABLES_IN_ENV_FILE, VARIABLES_WITHOUT_VALUE, replace_flags_with_keys
 from swarm.model.cron.swarm_cronjob import JOB_RUN_RESTART_POLICY, compute_scheduled_mode, to_job_mode
 from swarm.model.gpus import is_cdi_name
 from swarm.model.labels import ROUTES_LABEL, STACK_LABEL
@@ -49,7 +50,7 @@ def build_service_spec(element: ComposeValue, key: str, scope: ComposeScope) -> 
         cause = find_error_cause(element, partial(_still_has_problem, problem, element, key, scope))
         # An error that is already recorded here left a placeholder value, which may be what caused this problem.
         if not cause.is_refused:
-            cause.refuse(problem)
+            cause.refuse(replace_flags_with_keys(problem))
     return spec
 
 
@@ -89,8 +90,9 @@ def _parse_spec(element: ComposeValue, key: str, scope: ComposeScope) -> Service
     # A service that is scheduled, or whose completion others wait for, runs as a job.
     is_awaited = key in scope.completed or schedule is not None
     is_once = is_awaited and "restart" not in fields and "restart_policy" not in deploy_fields
+    container = _parse_container(fields, key, scope)
     task = TaskSpec(
-        runtime=networks.apply_to(_parse_container(fields, key, scope)),
+        runtime=networks.apply_to(container),
         resources=deploy.parse_resources(fields, deploy_fields["resources"].fields(deploy.RESOURCES_SECTION)),
         restart=JOB_RUN_RESTART_POLICY
         if is_once
@@ -111,7 +113,7 @@ def _parse_spec(element: ComposeValue, key: str, scope: ComposeScope) -> Service
         rollback=None
         if is_awaited
         else deploy.parse_update_config(deploy_fields["rollback_config"], "rollback_config"),
-        ports=attachments.parse_ports(fields["ports"]),
+        ports=attachments.parse_ports(fields["ports"], scope.stack, None if routes.ROUTES_KEY in fields else container),
         endpoint_mode=deploy.parse_endpoint_mode(deploy_fields["endpoint_mode"]),
         after=order.parse_dependencies(fields["depends_on"], key, scope),
         schedule=schedule,
@@ -221,9 +223,7 @@ def _parse_environment(fields: ComposeSection, scope: ComposeScope) -> tuple[str
         files |= _read_env_file(path, is_required, is_raw, scope, variables, files)
     merged: dict[str, str | None] = {**files, **inline}
     for name in [name for name, value in merged.items() if value is None]:
-        fields["environment"].warn(
-            f"{name} has no value here or in your environment: the variable is unset in the containers, even if the image sets it"
-        )
+        fields.place.findings.warn_about_name(fields["environment"], VARIABLES_WITHOUT_VALUE, name)
     for name in [name for name, value in merged.items() if value and not is_valid_utf8(value)]:
         fields["environment"].refuse(f"the value of {name} is {NOT_UTF8_MESSAGE}")
     return tuple([name if value is None else f"{name}={value}" for name, value in merged.items()])
@@ -262,9 +262,8 @@ def _read_env_file(
         text = read_file_content(element, name, scope.read).decode(errors="surrogateescape")
         if is_raw:
             return parse_raw_env_file(text, name, scope.environment)
-        return parse_env_file(
-            text, name, variables, lambda unset: element.warn(f"variable {unset} is not set"), earlier_variables
-        )
+        warn = partial(element.findings.warn_about_name, element, UNSET_VARIABLES_IN_ENV_FILE)
+        return parse_env_file(text, name, variables, warn, earlier_variables)
     except ValueError as error:
         element.refuse(str(error))
         return {}

@@ -31,6 +31,7 @@ from swarm.commands.compose.volumes import (
     parse_replication,
 )
 from swarm.commands.compose.volumes_from import inherit_volumes
+from swarm.commands.compose.wording import LEFT_OUT_SERVICES
 from swarm.model.addresses import networks_ipv6
 from swarm.model.addresses.subnets import SUBNET_PREFIX_LENGTH_MAX, NetworkSpec, find_subnet_problem
 from swarm.model.labels import STACK_LABEL
@@ -186,7 +187,7 @@ def read_stack(
         ),
         warnings=(
             *unset,
-            *[f"service {key} is left out: COMPOSE_PROFILES names none of its profiles" for key in left_out],
+            *LEFT_OUT_SERVICES.describe(left_out),
             *findings.warnings,
         ),
         left_out=tuple([qualify_name(name, key) for key in left_out]),

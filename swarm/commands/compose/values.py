@@ -7,7 +7,7 @@ any, the result is discarded.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from difflib import get_close_matches
 from enum import StrEnum
 from typing import TypeVar
@@ -19,10 +19,13 @@ from swarm.commands.compose.keys import SECTIONS, ComposeKeyTable, SupportLevel
 from swarm.commands.compose.source.coercion import coerce_like_compose, resolve_number
 from swarm.commands.compose.source.dialect import name_invisible_character
 from swarm.commands.compose.source.text import SourceText, Value, find_location, shorten_message
+from swarm.commands.compose.wording import NAMES_LISTED_MAX, CountedWarning, list_briefly
 
 T = TypeVar("T")
 E = TypeVar("E", bound=StrEnum)
 
+LINES_LISTED_MAX = 8
+"""The number of further lines that a repeated warning lists. The others are counted."""
 _BOOLEANS_BY_TEXT = {
     **dict.fromkeys(("true", "yes", "on", "y"), True),
     **dict.fromkeys(("false", "no", "off", "n"), False),
@@ -38,23 +41,35 @@ class ComposeDiagnostics:
     """The values that have a problem."""
     _warned: dict[tuple[str, str, str], list[ComposeValue]] = field(factory=dict)
     """The locations of each warning, by file, key and message."""
+    _named: dict[CountedWarning, dict[str, list[ComposeValue]]] = field(factory=dict)
+    """The locations of each counted warning, by the name that it is about."""
 
     def warn(self, element: ComposeValue, text: str) -> None:
         """Record a warning. If several services cause the same warning, it is reported once, with a list of their lines."""
         key = element.path.rpartition(".")[2].partition("[")[0]
         self._warned.setdefault((element.line.rpartition(":")[0], key, text), []).append(element)
 
+    def warn_about_name(self, element: ComposeValue, warning: CountedWarning, name: str) -> None:
+        """Record a warning about one name. If it applies to many names, it is reported once, with their number."""
+        self._named.setdefault(warning, {}).setdefault(name, []).append(element)
+
     @property
     def warnings(self) -> list[str]:
-        messages = []
-        for (_, _, text), elements in self._warned.items():
-            others = dict.fromkeys(
-                element.line.rpartition(":")[2] for element in elements if element.line != elements[0].line
-            )
-            messages.append(
-                elements[0].format_message(text) + (f" (also in line {', '.join(others)})" if others else "")
-            )
+        messages = [_format_repeated(elements, text) for (_, _, text), elements in self._warned.items()]
+        for warning, places in self._named.items():
+            groups = [*places.values()]
+            if len(groups) > NAMES_LISTED_MAX:
+                groups = [[element for group in groups for element in group]]
+            messages += map(_format_repeated, groups, warning.describe([*places]))
         return messages
+
+
+def _format_repeated(elements: Sequence[ComposeValue], text: str) -> str:
+    """Return a warning with its first location, followed by the other lines to which it applies."""
+    first = elements[0]
+    file = f"{first.line.rpartition(':')[0]}:"
+    others = [*dict.fromkeys(element.line.removeprefix(file) for element in elements if element.line != first.line)]
+    return first.format_message(text) + (f" (also in line {list_briefly(others, LINES_LISTED_MAX)})" if others else "")
 
 
 @frozen

@@ -70,6 +70,8 @@ class Requirement:
     is_writable: bool = False
     is_stack: bool = False
     """Whether `name` is the name of a stack. A service can have the same name and belong to another stack."""
+    is_conflict: bool = False
+    """Whether the value needs the privilege only because something else uses it, so that another value needs none."""
 
     @property
     def is_root_equivalent(self) -> bool:

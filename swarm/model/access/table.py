@@ -103,9 +103,11 @@ def _check_shared_network(isolation: Isolation, mode: str, context: AccessContex
 
 
 def _check_port(port: Port, number: int, context: AccessContext) -> Iterator[Requirement]:
-    if number in values.RESERVED_PORTS or context.is_port_taken(port):
-        text = f"port {number}/{port.protocol.value}, which is used by the nodes or by another stack"
-        yield Requirement("--publish (ports)", text, Privilege.PORTS, detail=(port.mode, port.address))
+    is_reserved = number in values.RESERVED_PORTS
+    if is_reserved or context.is_port_taken(port):
+        text = f"port {number}/{port.protocol.value}"
+        detail = (port.mode, port.address)
+        yield Requirement("--publish (ports)", text, Privilege.PORTS, detail=detail, is_conflict=not is_reserved)
 
 
 def _check_route_auth(route: Route, name: str, context: AccessContext) -> Iterator[Requirement]:

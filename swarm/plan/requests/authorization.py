@@ -14,6 +14,7 @@ from swarm.model.cluster_files import list_used_files
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import NodeId, ServiceId
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ClusterFile, Revision, Service, Task, Volume, make_name_key
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import Stack
@@ -179,7 +180,7 @@ def _check_quota(view: StoreView, user: User, spec: ServiceSpec, old_spec: Servi
     if missing_limits := find_missing_limits(view, user, spec, old_spec):
         text = f"{user.name} has a quota for {' and '.join(missing_limits)}, so service {spec.name} must set a resource limit"
         flags = " ".join(f"--limit-{resource} AMOUNT" for resource in missing_limits)
-        hint = f"add {flags}, or deploy.resources.limits in a Compose file; {quota_hint}"
+        hint = f"add {'deploy.resources.limits' if STACK_LABEL in spec.labels else flags}; {quota_hint}"
         raise SwarmError(ErrorCode.DENIED, text, {"hint": hint})
     if excess := [*describe_quota_excess(view, user, spec, old_spec)]:
         text = f"with service {spec.name}, the stacks of {user.name} would use {'; '.join(excess)}"

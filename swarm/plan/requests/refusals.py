@@ -53,11 +53,15 @@ def _describe_requirement(requirement: Requirement) -> str:
     is_setting = requirement.option.startswith("--") or requirement.option.endswith(STACK_LABEL)
     is_named = requirement.option in requirement.text or not is_setting
     field = "" if is_named else f" in {requirement.option}"
+    if requirement.is_conflict:
+        return f"{requirement.text}{field}: another stack or the cluster already uses it"
     needs = "" if requirement.privilege is None else f": it needs host privileges ({requirement.privilege.value})"
     return f"{requirement.text}{field}{needs}"
 
 
 def _suggest_remedies(user: User, requirement: Requirement, service: str) -> list[str]:
+    if requirement.is_conflict:
+        return ["publish another port"]
     hints = []
     if requirement.privilege is None and is_granted(user, requirement.name):
         claimant = user.find_foreign_claimant(requirement.name, is_stack=requirement.is_stack)

@@ -16,6 +16,7 @@ from swarm.model.changes import Create, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import ServiceId
 from swarm.model.ingress.access import get_scope
+from swarm.model.ingress.suggestions import list_proxy_ports, suggest_route
 from swarm.model.ingress.syntax import ACCESS_KEYS
 from swarm.model.objects import Service
 from swarm.model.published_ports import list_hidden_ports
@@ -72,10 +73,20 @@ def admit_routes(
     for change in transaction:
         if isinstance(change, Create | Update) and isinstance(service := change.object, Service):
             for problem in find_route_port_conflicts(view, service.id, service.spec):
-                raise SwarmError(ErrorCode.EXISTS, problem)
+                raise SwarmError(ErrorCode.EXISTS, problem, _suggest_route_instead(view, service.spec))
             if service.spec.routes:
                 _check_routes(view, service, deployer, departing)
     return record_route_claims(view, transaction, None if deployer is None else partial(owns_name, deployer))
+
+
+def _suggest_route_instead(view: StoreView, spec: ServiceSpec) -> dict[str, str]:
+    """Return the hint for a stack's service that publishes a port of the proxies, or no hint for any other service."""
+    stack, ports = find_stack(spec), list_proxy_ports(spec, get_proxy_ports(get_ingress_settings(view)))
+    if not stack or not ports:
+        return {}
+    if spec.routes:
+        return {"hint": "remove these ports: the service's routes already serve HTTP and HTTPS"}
+    return {"hint": f"the cluster serves HTTP and HTTPS itself: replace these ports with {suggest_route(stack, ports)}"}
 
 
 def _check_routes(view: StoreView, service: Service, deployer: User | None, departing: DepartingRoutes) -> None:

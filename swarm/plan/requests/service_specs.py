@@ -6,6 +6,7 @@ from attrs import evolve
 
 from swarm.model.canonical_form import can_keep_tasks, keep_stored_notation
 from swarm.model.features import Feature
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import UpdateOrder
@@ -57,9 +58,12 @@ def _warn_about_old_default_order(spec: ServiceSpec, stored: ServiceSpec | None)
         return ()
     if spec.update is not None and spec.update.order is UpdateOrder.START_FIRST:
         return ()
+    setting = (
+        "`order: start-first` in `deploy.update_config`" if STACK_LABEL in spec.labels else "--update-order start-first"
+    )
     return (
         f"each task of {spec.name} stops before its replacement starts, so a version that fails takes the site down; "
-        "use --update-order start-first, or `order: start-first` in `deploy.update_config`",
+        f"use {setting}",
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from swarm.model.ingress.suggestions import list_proxy_ports, suggest_route
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import make_network_key
 from swarm.model.stacks import StackDeclaration
@@ -115,13 +116,22 @@ def _find_service_changes(declaration: StackDeclaration, inventory: Inventory) -
 
 
 def list_notes(declaration: StackDeclaration, inventory: Inventory, prune: bool) -> Iterator[str]:
-    """Yield a note for each difference between the declaration and the cluster that a deploy leaves in place."""
+    """Yield a note for each difference between the declaration and the cluster that a deploy leaves in place, and
+    for each service that begins to publish a port that routes need.
+    """
     labels = {network.id: network.labels for network in inventory.networks}
     for network in declaration.networks:
         if labels.get(make_network_key(network.name), network.labels) != network.labels:
             yield f"network {network.name} keeps its original labels, because network labels cannot be changed"
     for service in () if prune else find_obsolete_services(declaration, inventory):
         yield f"service {service.spec.name} is no longer in the file; --prune removes it"
+    noted = {it.spec.name for it in inventory.services if list_proxy_ports(it.spec, inventory.proxy_ports)}
+    for spec in declaration.services:
+        if spec.name not in noted and (ports := list_proxy_ports(spec, inventory.proxy_ports)):
+            yield (
+                f"the cluster can have no routes while service {spec.name} publishes port {ports[0].published}; to have "
+                f"the cluster serve HTTP and HTTPS, replace these ports with {suggest_route(declaration.name, ports)}"
+            )
 
 
 def find_empty_volume_warnings(declaration: StackDeclaration, inventory: Inventory) -> Iterator[str]:

@@ -37,7 +37,7 @@ def test_autoscale_and_at_most_one_are_parsed_and_exported() -> None:
         ("x-autoscale: {metrics: [cpu=70%]}", "the replica bounds are missing: add replicas: 2..10"),
         ("x-autoscale: {replicas: 2-10, metrics: [cpu=70%]}", "'2-10' is not MIN..MAX"),
         ("x-autoscale: {replicas: 2..10, metrics: [load=7]}", "does not start with a known metric"),
-        ("x-autoscale: {replicas: 2..10}", "add one, as in `--autoscale-on cpu=70%`"),
+        ("x-autoscale: {replicas: 2..10}", "add one, as in `x-autoscale.metrics: cpu=70%`"),
         (f"{RULES}, deploy: {{replicas: 11}}", "the replica count is 11"),
         ("x-autoscale: {replicas: 2..10, metric: [cpu=70%]}", "did you mean metrics?"),
     ],

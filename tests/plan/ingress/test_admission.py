@@ -9,6 +9,7 @@ from attrs import evolve
 
 from swarm.model.certificates import HostCertificate
 from swarm.model.changes import Create, Transaction
+from swarm.model.errors import SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import NodeId, RaftId
 from swarm.model.labels import STACK_LABEL
@@ -290,6 +291,32 @@ def test_routes_and_published_ports_exclude_each_other(mode: PublishMode, is_rou
         assert world.refuse("web", "a.test:80").startswith("routes need port 443, which service traefik publishes: ")
         assert "routes need port 443" in world.refuse("traefik", "a.test:80", ports=ports)
         world.put("traefik", "a.test:80")
+
+
+@pytest.mark.parametrize("by", [OPERATOR, BOB])
+def test_stack_that_publishes_a_proxy_port_gets_the_route_to_write(world: RouteWorld, by: str) -> None:
+    with pytest.raises(SwarmError) as caught:
+        world.decide("blog_web", ports=(Port(8443, 443), Port(8000, 80)), by=by)
+    assert "`x-routes: [blog.example.com:8000]`" in caught.value.details["hint"]
+    world.put("blog_web", "blog.example.com:8000", by=by)
+
+
+def test_first_deploy_of_a_proxy_port_notes_the_route_to_write() -> None:
+    world = RouteWorld()
+    declaration = StackDeclaration("blog", services=(make_spec("blog_web", ports=(Port(443, 443), Port(8000, 80))),))
+    [note] = world.deploy(declaration).notes
+    assert "`x-routes: [blog.example.com:8000]`" in note
+    world.pass_time(60)
+    assert not world.deploy(declaration).notes
+
+
+def test_clash_with_a_loopback_port_of_another_stack_is_no_missing_privilege(world: RouteWorld) -> None:
+    ports = (Port(3000, 3000, mode=PublishMode.HOST, address="127.0.0.1"),)
+    world.put("wiki_web", ports=ports, by=ANNA)
+    with pytest.raises(SwarmError) as caught:
+        world.decide("blog_web", ports=ports, by=BOB)
+    assert "already uses it" in caught.value.text and "privileges" not in caught.value.text
+    assert caught.value.details["hint"] == "publish another port"
 
 
 def test_ingress_ports_cannot_move_to_a_port_in_use(world: RouteWorld) -> None:

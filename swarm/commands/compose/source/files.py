@@ -19,6 +19,7 @@ from swarm.commands.compose.source.paths import FileReader, make_absolute, resol
 from swarm.commands.compose.source.syntax import parse_documents
 from swarm.commands.compose.source.text import ComposeError, SourceText, Value, decode_compose_file, find_location
 from swarm.commands.compose.source.variables import interpolate_tree
+from swarm.commands.compose.wording import UNSET_VARIABLES
 
 ENVIRONMENT_FILE = ".env"
 """The default env file, next to the first Compose file. Variables in the user's environment take precedence."""
@@ -62,10 +63,7 @@ def load_compose_files(
     tree: Value = None
     for source in sources:
         tree = loader.merge_file(tree, source, environment, ())
-    warnings = [
-        f"variable {name} is not set; defaulting to an empty string (for a literal dollar sign, write $$)"
-        for name in unset
-    ]
+    warnings = UNSET_VARIABLES.describe([*unset])
     if problems:
         raise ComposeError(problems, warnings)
     return tree, environment, warnings
