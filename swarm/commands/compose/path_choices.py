@@ -36,6 +36,7 @@ from swarm.commands.compose.stack import Stack
 from swarm.model.reports.host_checks import PathLocation
 from swarm.model.specs import BIND_CREATE_SOURCE, Mount, ServiceSpec
 from swarm.model.states import MountType
+from swarm.model.volumes.mounts import is_writable_data_mount
 from swarm.model.volumes.project_paths import get_project_path
 from swarm.ports.storage.local_sources import LocalSource, SourceKind
 
@@ -140,17 +141,17 @@ def find_deployed_form(stack: Stack, facts: ClusterFacts, path: ProjectPath) -> 
         mounts = [mount for spec in specs for mount in get_mounts(spec)]
         volumes = (it for it in mounts if (root := get_project_path(it)) and find_subpath(root, path.key) == it.subpath)
         shipped = (use.name for it in specs for use in it.task.files if use.name in names and facts.files.get(use.name))
-        if form := next(volumes, None) or _find_deployed_bind(stack, path, mounts) or next(shipped, None):
+        if form := next(volumes, None) or _find_deployed_bind(stack, path, specs) or next(shipped, None):
             return form
     return None
 
 
-def _find_deployed_bind(stack: Stack, path: ProjectPath, mounts: Sequence[Mount]) -> Mount | None:
+def _find_deployed_bind(stack: Stack, path: ProjectPath, specs: Sequence[ServiceSpec]) -> Mount | None:
     """Return the bind mount that stands for a path, even if it was deployed from another checkout.
 
     Earlier releases did not record the checkout, so such a mount is recognized by the end of its source.
     """
-    binds = [mount for mount in mounts if mount.type is MountType.BIND]
+    binds = [mount for spec in specs for mount in get_mounts(spec) if mount.type is MountType.BIND]
     if same := next((mount for mount in binds if mount.source == path.path), None):
         return same
     in_file = {mount.source for spec in stack.services for mount in get_mounts(spec)}
@@ -159,9 +160,11 @@ def _find_deployed_bind(stack: Stack, path: ProjectPath, mounts: Sequence[Mount]
     targets = {normpath(use.target) for use in path.uses}
     if at_target := next((mount for mount in alike if normpath(mount.target) in targets), None):
         return at_target
-    # The target has changed too, unless the mount belongs to another path with such an ending.
-    others = [it for it in map(_get_ending, (it.key for it in stack.paths if it is not path)) if len(it) >= len(ending)]
-    return next((mount for mount in alike if ending and not mount.source.endswith(tuple(others))), None)
+    # The same service may mount its data elsewhere now, unless the mount belongs to another path with such an ending.
+    users = {use.service for use in path.uses}
+    own = [mount for spec in specs if spec.name in users for mount in get_mounts(spec) if is_writable_data_mount(mount)]
+    others = tuple(it for other in stack.paths if other is not path if len(it := _get_ending(other.key)) >= len(ending))
+    return next((mount for mount in alike if ending and mount in own and not mount.source.endswith(others)), None)
 
 
 def _get_ending(key: str) -> str:
@@ -185,7 +188,6 @@ class _Chooser:
         deployed = find_deployed_form(self.stack, self.facts, path)
         mount = deployed if isinstance(deployed, Mount) else None
         if path.kind is PathKind.VOLUME:
-            self._read(path)  # the plan warns about content that a new volume lacks
             return self._check_volume(path, self._find_volume(path, mount) or self._make_volume(path))
         if path.kind is PathKind.FILES:
             return self._ship(path)
@@ -254,6 +256,8 @@ class _Chooser:
         return name in self.facts.volumes or name in self.stored_volumes.values()
 
     def _check_volume(self, path: ProjectPath, choice: VolumeChoice) -> Choice:
+        if self._read(path).kind is SourceKind.FILE and not choice.subpath:
+            return Refusal("is a file, but a volume is a directory", "mount its directory instead")
         is_named = any(other.volume == choice.volume for other in self.stack.paths)
         if choice.volume not in self.stack.declared_volumes or is_named:
             return choice
@@ -278,7 +282,7 @@ class _Chooser:
         if (location := self.locate(path.path)) is None:
             return None
         enclosing, works = self._find_enclosing(path), self._may_be_on_node(location)
-        if works or any(use.creates_source for use in path.uses):
+        if works or any(BIND_CREATE_SOURCE in use.options for use in path.uses):
             is_elsewhere = isinstance(enclosing, BindChoice) and enclosing.host_path != path.path
             if not is_elsewhere or self._read(path).kind not in _WITHOUT_CONTENT:
                 return BindChoice(path.path)

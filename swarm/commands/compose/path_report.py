@@ -24,7 +24,7 @@ from swarm.commands.compose.project_paths import PathKind, ProjectPath, find_sub
 from swarm.commands.compose.shipping import Shipment
 from swarm.commands.compose.stack import Stack
 from swarm.model.reports.releases import DeployResult
-from swarm.model.specs import Mount
+from swarm.model.specs import BIND_CREATE_SOURCE, Mount
 from swarm.model.stacks import ReleaseStep, StepStage, StepVerb
 from swarm.model.states import MountType
 from swarm.model.volumes.project_paths import get_project_path
@@ -97,6 +97,10 @@ def build_report(
             case BindChoice():
                 notes += _describe_bind(path, choice, mount, locate)
                 warnings += [f"{path.where}: options z and Z are ignored: {SELINUX_HINT}"] * path.has_selinux_option
+        if not isinstance(choice, BindChoice) and (
+            ignored := sorted({option for use in path.uses for option in use.options} - {BIND_CREATE_SOURCE})
+        ):
+            warnings.append(f"{path.where}: option {ignored[0]} is ignored, because {path.key} is not a bind mount")
         if deployed is None:
             warnings += _warn_about_separate_content(stack, path, choices)
     if volumes:
@@ -155,7 +159,10 @@ def _warn_about_missing_file(path: ProjectPath, choice: VolumeChoice, source: Lo
 def _describe_bind(path: ProjectPath, choice: BindChoice, mount: Mount | None, locate: LocatePath) -> Iterator[str]:
     is_deployed = mount is not None and mount.type is MountType.BIND
     if is_deployed and choice.host_path != path.path:
-        yield f"{path.key} stays a bind mount of {choice.host_path}, as deployed; to change that, write an absolute path"
+        yield (
+            f"{path.key} stays a bind mount of {choice.host_path}, as deployed; to change that, write an absolute path, "
+            f"or set {format_setting(path.key, PathKind.FILES)} or `{PathKind.VOLUME}`"
+        )
     elif not is_deployed and path.kind is None:
         location = locate(path.path)
         nodes = f" on {', '.join(location.nodes)}" if location is not None and location.nodes else ""
@@ -163,7 +170,7 @@ def _describe_bind(path: ProjectPath, choice: BindChoice, mount: Mount | None, l
         yield (
             f"{path.key} is a bind mount of {choice.host_path}{nodes}"
             + (", because an older node cannot say whether it has that path" if is_unknown else "")
-            + f"; it is not moved or backed up, unless you set {format_setting(path.key, PathKind.VOLUME)}"
+            + f"; to let tasks leave the node, set {format_setting(path.key, PathKind.FILES)} or `{PathKind.VOLUME}`"
         )
 
 

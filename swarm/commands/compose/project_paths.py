@@ -21,7 +21,7 @@ from swarm.commands.compose.source.text import PathBase, SourceText
 from swarm.commands.compose.values import ComposeValue
 from swarm.commands.compose.volumes import REPLICATION_KEY, parse_replication
 from swarm.model.rules.containers import find_volume_name_problem
-from swarm.model.specs import BIND_CREATE_SOURCE, ContainerSpec, Mount, ServiceSpec
+from swarm.model.specs import ContainerSpec, Mount, ServiceSpec
 from swarm.model.stacks import VolumeBackup
 from swarm.model.states import MountType
 from swarm.model.volumes.project_paths import PATH_LABEL
@@ -52,8 +52,8 @@ class PathUse:
     service: str
     target: str
     is_read_only: bool = False
-    creates_source: bool = False
-    """Whether the mount sets `create_host_path`."""
+    options: tuple[str, ...] = ()
+    """The options of the bind mount."""
 
 
 @frozen
@@ -81,7 +81,7 @@ class ProjectPath:
 def make_path_key(path: str, base: PathBase, directory: str, environment: Mapping[str, str]) -> str:
     """Return the key of an absolute path that was derived from `base`. `directory` is the project's."""
     start, prefix = (make_absolute("~", directory, environment), "~") if base is PathBase.HOME else (directory, ".")
-    return _normalize_key(f"{prefix}/{relpath(path, start)}")
+    return normalize_key(f"{prefix}/{relpath(path, start)}")
 
 
 def find_subpath(parent_key: str, key: str) -> str | None:
@@ -120,12 +120,12 @@ def read_path_aliases(element: ComposeValue, directory: str, environment: Mappin
     aliases = {}
     for text, entry in element.value.items() if isinstance(element.value, dict) else ():
         path = entry.get(SourceText("path")) if isinstance(entry, dict) else None
-        if isinstance(path, str) and (key := _normalize_key(text)):
+        if isinstance(path, str) and (key := normalize_key(text)):
             aliases[make_absolute(path, directory, environment)] = key
     return aliases
 
 
-def _normalize_key(text: str) -> str:
+def normalize_key(text: str) -> str:
     """Return a key as the user has written it in its normal form, or an empty string if it is an absolute path."""
     if text.startswith("/") or not text:
         return ""
@@ -145,11 +145,11 @@ def collect_paths(
     uses: dict[str, list[PathUse]] = {}
     for spec in specs:
         for mount in filter(is_project_mount, get_mounts(spec)):
-            use = PathUse(spec.name, mount.target, mount.read_only, BIND_CREATE_SOURCE in mount.options)
+            use = PathUse(spec.name, mount.target, mount.read_only, mount.options)
             uses.setdefault(mount.labels[PATH_LABEL], []).append(use)
     paths = {key: evolve(found[key], uses=tuple(uses[key])) for key in uses}
     for text, element in settings.entries().items():
-        if not (key := _normalize_key(text)):
+        if not (key := normalize_key(text)):
             element.refuse("an absolute path is always a bind mount: write a path such as ./data or ~/data")
         elif key in paths:
             paths[key] = _apply_settings(paths[key], element)

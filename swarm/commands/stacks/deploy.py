@@ -23,6 +23,7 @@ from swarm.commands.stacks.unresolved_tags import require_resolved_tags
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import FailurePolicy, StackDeclaration, StackFile
 from swarm.model.states import FileKind
+from swarm.model.volumes.project_paths import PATH_LABEL
 from swarm.wire.messages.control import ListServices
 from swarm.wire.messages.stacks import DeployResult, DeployStack
 
@@ -121,6 +122,10 @@ def _deploy_stepwise(
         exit_with_error(f"--on-failure rollback needs releases, but {cause.reason}", hint=hint)
     if declaration.backups and cause.is_outdated:
         exit_with_error(f"x-backup is not supported: {cause.reason}", hint=f"{cause.remedy}; nothing was changed")
+    archived = {use.name for spec in declaration.services for use in spec.task.files if use.part}
+    if archived and cause.is_outdated:
+        paths = ", ".join(dict.fromkeys(file.labels[PATH_LABEL] for file in declaration.files if file.name in archived))
+        exit_with_error(f"cannot ship {paths}: {cause.reason}", hint=f"{cause.remedy}; nothing was changed")
     stepwise = StepwiseDeploy(context, declaration)
     result = stepwise.plan(options.prune)
     _show_plan(context, declaration, result, report)

@@ -8,7 +8,7 @@ from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, fai
 from swarm.model.error_causes import ErrorCause, has_cause
 from swarm.model.reports.host_checks import PathLocation, PathLocations
 from swarm.model.users import UserRole
-from swarm.runtime.errors import SwarmError
+from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.host_checks import LocatePaths
 from swarm.wire.messages.users import WhoAmI
 
@@ -28,6 +28,7 @@ def fetch_path_locations(context: Context, paths: Sequence[str]) -> PathLocation
         if user.access is not UserRole.ADMIN and not (user.access is UserRole.DEPLOYER and user.has_power):
             return PathLocations(may_bind=False)
     except SwarmError as error:
-        if not has_cause(error, ErrorCause.UNKNOWN_MESSAGE):  # a version without users has only admins
+        # The local socket has no user, and grants full access. A version without users has only admins.
+        if error.code is not ErrorCode.DENIED and not has_cause(error, ErrorCause.UNKNOWN_MESSAGE):
             fail(error)
     return PathLocations(True, tuple([PathLocation(path, unknown_nodes=(OLDER_NODES,)) for path in paths]))

@@ -7,6 +7,7 @@ for local development, such as a debug flag or a database's published port.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from posixpath import normpath
 
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.source.text import ComposeError
@@ -14,6 +15,7 @@ from swarm.commands.compose.stack import Stack
 from swarm.commands.services.image_digests import get_container
 from swarm.commands.stacks.sources import parse_stack
 from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.model.volumes.project_paths import get_project_path
 
 
 def describe_override(
@@ -33,6 +35,8 @@ def describe_override(
     for spec in stack.services:
         others = [_list_settings(specs[spec.name]) for specs in (plain, stored) if spec.name in specs]
         new = [label for label, value in _list_settings(spec) if all((label, value) not in it for it in others)]
+        if spec.name in stored:
+            new = [label for label in new if label not in _list_deployed_paths(stack, stored[spec.name])]
         if not others:
             effects.append(f"adds {spec.name}")
         elif new and spec.name in plain:
@@ -43,6 +47,13 @@ def describe_override(
         f"{override.name} is usually meant for development, and {' and '.join(effects)}; "
         f"to leave it out, deploy with -f {default.name}"
     ]
+
+
+def _list_deployed_paths(stack: Stack, deployed: ServiceSpec) -> list[str]:
+    """Return the labels of the project paths that a deployed service has as volumes or as shipped files."""
+    targets = {normpath(mount.target) for mount in get_container(deployed).mounts if get_project_path(mount)}
+    targets |= {use.container_path for use in deployed.task.files}
+    return [f"mount {use.target}" for path in stack.paths for use in path.uses if normpath(use.target) in targets]
 
 
 def _list_settings(spec: ServiceSpec) -> list[tuple[str, object]]:

@@ -13,6 +13,8 @@ from swarm.commands.common.listing import Listing
 from swarm.commands.common.losses import fetch_effects, fetch_preview
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.compose.export import build_compose_file, dump_compose_yaml, list_omitted_settings
+from swarm.commands.compose.path_export import add_path_aliases, restore_shipped_paths
+from swarm.commands.compose.project_paths import PATHS_KEY, PathKind, get_mounts
 from swarm.commands.compose.source.files import load_compose_files as read_files
 from swarm.commands.compose.source.paths import resolve_paths
 from swarm.commands.compose.source.printer import STACK_NAME_PLACEHOLDER, escape_variables, to_yaml
@@ -31,6 +33,7 @@ from swarm.commands.stacks.sources import (
 )
 from swarm.model.objects import Service
 from swarm.model.states import FileKind
+from swarm.model.volumes.project_paths import PATH_LABEL
 from swarm.plan.stacks.steps import group_by_start_order
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import ListTasks, RemoveService
@@ -50,7 +53,7 @@ def print_config(context: Context, files: Sequence[str], env_files: Sequence[str
     sources = load_compose_files(files, environment)
     stack, variables = load_stack("stack", sources, environment), environment or read_process_environment()
     merged = read_files(STACK_NAME_PLACEHOLDER, sources, variables, read_file, reads_dotenv=not env_files)[0]
-    tree = escape_variables(resolve_paths(merged, sources[0].directory, variables))
+    tree = escape_variables(add_path_aliases(resolve_paths(merged, sources[0].directory, variables), stack.paths))
     context.show(
         _to_json_value(tree),
         [spec.name.removeprefix("stack_") for spec in stack.services],
@@ -101,7 +104,8 @@ def list_stack_tasks(context: Context, name: str, all: bool, now: float) -> None
 def export(context: Context, name: str) -> None:
     """Print a stack as a Compose file."""
     inventory, networks = _fetch_stack_objects(context, name), context.ask(ListNetworks())
-    services = [view.service.spec for view in inventory.services]
+    shipped = {(view.kind, view.name): view.labels[PATH_LABEL] for view in inventory.files if PATH_LABEL in view.labels}
+    services = [restore_shipped_paths(view.service.spec, shipped) for view in inventory.services]
     volumes = [view.volume for view in context.ask(ListVolumes())]
     rules = {volume.name: volume.copies.rule for volume in volumes}
     backups = {volume.name: volume.backup for volume in volumes if volume.backup is not None}
@@ -109,6 +113,9 @@ def export(context: Context, name: str) -> None:
         tree = build_compose_file(name, services, [view.network for view in networks], rules, backups)
     except ValueError as error:
         exit_with_error(str(error))
+    if paths := sorted({mount.source for spec in services for mount in get_mounts(spec)} & {*shipped.values()}):
+        tree[PATHS_KEY] = dict.fromkeys(paths, PathKind.FILES.value)
+        output.note(f"note: the file does not include the contents of {', '.join(paths)}: deploy it next to them")
     for kind in FileKind:
         if names := ", ".join(tree.get(f"{kind}s", ())):
             output.note(

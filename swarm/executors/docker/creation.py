@@ -41,6 +41,7 @@ from swarm.executors.docker.inventory.inventory import DockerInventory
 from swarm.executors.docker.listings import ContainerLister
 from swarm.executors.docker.log_limits import LogLimiter
 from swarm.executors.docker.output import LogBuffer
+from swarm.executors.docker.project_volumes import prepare_project_volumes
 from swarm.executors.docker.prune_guard import add_prune_guards, create_guarded
 from swarm.executors.docker.rehearsal import RehearsalGuard, confine_config
 from swarm.executors.docker.sidecars import SidecarTarget
@@ -158,6 +159,7 @@ class TaskContainer:
         if all(container["Labels"][LABEL_TASK_ID] != self._workload.task_id for container in listed):
             await self._provision_container(listed)
         await self._attach_extra_networks()
+        await prepare_project_volumes(self._engine, self.name, self._spec)
         await initialize_volume_directories(self._engine, self._workload)
 
     async def start(self, container_id: str) -> None:

@@ -139,7 +139,7 @@ def test_bind_mount_stays_with_create_host_path_or_an_older_node() -> None:
 
 
 @pytest.mark.parametrize("may_bind", [True, False])
-@pytest.mark.parametrize("service_and_target", [("db", "/d"), ("renamed", "/d"), ("renamed", "/moved")])
+@pytest.mark.parametrize("service_and_target", [("db", "/d"), ("renamed", "/d"), ("db", "/moved")])
 @pytest.mark.parametrize(("kind", "is_on_node"), [(MISSING, False), (EMPTY, True), (DIRECTORY, False)])
 def test_deployed_bind_mount_keeps_its_source_in_another_checkout(
     may_bind: bool, service_and_target: tuple[str, str], kind: SourceKind, is_on_node: bool
@@ -149,6 +149,14 @@ def test_deployed_bind_mount_keeps_its_source_in_another_checkout(
     before = cluster.deploy_text(text % ("db", "/d"))
     cluster.may_bind, cluster.host_paths = may_bind, ["/ci/data"] * is_on_node
     assert cluster.deploy_text(text % service_and_target, {"./data": kind}, "/ci") == before
+
+
+def test_unrelated_host_path_with_the_same_ending_is_not_taken_over() -> None:
+    for old, service in (("/var/log", "a"), ("/srv/log", "b")):
+        cluster = Cluster(may_bind=True)
+        cluster.deploy_text(f"services: {{{service}: {{image: x, volumes: ['{old}:/host']}}}}")
+        choices = cluster.deploy_text("services: {a: {image: x, volumes: ['./log:/log']}}")
+        assert choices == {"./log": VolumeChoice("shop_log", "./log")}
 
 
 def test_bind_mount_follows_a_checkout_that_a_node_has() -> None:
@@ -181,6 +189,10 @@ def test_file_that_was_missing_is_shipped_once_it_exists() -> None:
     cluster = Cluster()
     cluster.deploy(["./nginx.conf"])
     assert isinstance(cluster.deploy(["./nginx.conf"], {"./nginx.conf": FILE})["./nginx.conf"], FilesChoice)
+
+
+def test_file_cannot_be_made_a_volume() -> None:
+    assert isinstance(Cluster().deploy(["./a"], {"./a": FILE}, "x-paths: {./a: volume}")["./a"], Refusal)
 
 
 def test_declared_volume_and_path_of_the_same_name_stay_apart() -> None:

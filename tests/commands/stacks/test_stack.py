@@ -27,6 +27,7 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import (
     CreateService,
     GetService,
+    ListNodes,
     ListServices,
     RemoveService,
     ServiceProgress,
@@ -34,6 +35,7 @@ from swarm.wire.messages.control import (
     ServiceWriteResult,
     UpdateService,
 )
+from swarm.wire.messages.host_checks import LocatePaths
 from swarm.wire.messages.images import LookUpImage
 from swarm.wire.messages.losses import PreviewServiceRemoval
 from swarm.wire.messages.networks import CreateNetwork, CreateNetworkResult, ListNetworks, NetworkView, RemoveNetworks
@@ -47,6 +49,7 @@ from swarm.wire.messages.secrets import (
     UpdateFileResult,
 )
 from swarm.wire.messages.stacks import DeployStack, ListReleases, RemoveStack
+from swarm.wire.messages.users import WhoAmI
 from swarm.wire.messages.volumes import ListVolumes, VolumeView
 
 FILE = """
@@ -75,6 +78,13 @@ class Cluster(Context):
         match request:
             case DeployStack() | RemoveStack() | ListReleases() | PreviewServiceRemoval():
                 raise SwarmError(ErrorCode.INVALID, "no message 'stacks.deploy' is known here (swarm 0.1.0)")
+            case LocatePaths():
+                raise SwarmError(ErrorCode.INVALID, "no message 'stacks.locate_paths' is known here (swarm 0.1.0)")
+            case WhoAmI():
+                raise SwarmError(ErrorCode.DENIED, "people.whoami from the local socket is refused")
+            case ListNodes():
+                description = SimpleNamespace(hostname="m", version=1)
+                return (SimpleNamespace(node=SimpleNamespace(description=description)),)
             case ListServices():
                 return tuple([ServiceView(it, 1, 1) for it in self.services.values()])
             case ListVolumes():
@@ -546,6 +556,17 @@ def test_error_is_preceded_by_the_unset_variable_warning(cluster: Cluster, capsy
     assert said.startswith(
         "warning: variable SHOP_TAG is not set; defaulting to an empty string (for a literal dollar sign, write $$)\n"
     )
+
+
+def test_older_cluster_keeps_relative_bind_mounts_and_gets_no_archives(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    text = "services: {web: {image: nginx, volumes: [./site:/site]}}\n"
+    Path("site").mkdir()
+    Path("site/index.html").write_text("page")
+    assert deploy(cluster, text, capsys) == ["create network s_default", "create service s_web"]
+    assert "cannot ship ./site: " in deploy_expecting_rejection(cluster, text + "x-paths: {./site: files}", capsys)
+    assert deploy(cluster, text + "x-paths: {./site: volume}", capsys)[0] == "create volume s_site for ./site"
 
 
 def test_stack_config_prints_the_resolved_file(

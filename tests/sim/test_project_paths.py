@@ -1,0 +1,125 @@
+"""Deploys a project with relative mounts from real directories, with the real command line on a simulated cluster."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from swarm.ports.entropy import SeededEntropy
+from swarm.testing.sim.images import EngineHooks, make_sharing_executors
+from swarm.testing.volumes import SimVolumes
+from swarm.testing.world import World
+from tests.sim.command_line import CommandLine
+from tests.sim.scenario_helpers import assert_no_violations
+
+FILE = """
+services:
+  db: {image: db, volumes: ["./postgres:/data"]}
+  web: {image: web, volumes: ["./nginx.conf:/etc/nginx.conf:ro", "./conf:/etc/conf"]}
+"""
+
+
+class Operator:
+    def __init__(self, world: World, shell: CommandLine, project: Path) -> None:
+        self.world, self.shell, self.project = world, shell, project
+
+    def run(self, line: str, code: int = 0, stdin: str = "") -> str:
+        """Return the command's output, with single spaces between the columns of tables."""
+        result, text = self.shell.run(line.split(), stdin)
+        assert result == code, text
+        self.shell.call(trio.sleep, 10)
+        return re.sub(r"(?<=\S)  +", " ", text).strip()
+
+    def deploy(self, text: str = FILE, flags: str = "", code: int = 0) -> str:
+        (self.project / "compose.yaml").write_text(text)
+        return self.run(f"stack deploy photos -f {self.project}/compose.yaml --resolve-image=never {flags}", code)
+
+    def write(self, path: str, text: str) -> None:
+        (self.project / path).parent.mkdir(mode=0o755, parents=True, exist_ok=True)
+        (self.project / path).write_text(text)
+        (self.project / path).chmod(0o644)
+
+
+def operate(tmp_path: Path, story: Callable[[Operator], None]) -> None:
+    async def scenario(world: World) -> None:
+        shell, hooks = CommandLine(world), EngineHooks()
+        world.executors = make_sharing_executors(world, hooks)
+        world.on_machine = SimVolumes(world, hooks, SeededEntropy(world.seed)).attach_disk
+        await world.boot(managers=1, workers=1)
+        operator = Operator(world, shell, tmp_path / "anna")
+        for node in world.nodes.values():
+            node.machine.tasks.missing_paths = {
+                f"{tmp_path}/{checkout}/{name}"
+                for checkout in ("anna", "ci")
+                for name in ("postgres", "nginx.conf", "conf")
+            }
+        operator.write("nginx.conf", "worker_processes 1;")
+        operator.write("conf/a.conf", "a")
+        await shell.host(partial(story, operator))
+
+    assert_no_violations("1", scenario)
+
+
+def test_plan_shows_the_choices_and_another_checkout_changes_nothing(tmp_path: Path) -> None:
+    def story(it: Operator) -> None:
+        for flags in ("--plan", ""):
+            assert it.deploy(flags=flags).splitlines()[1:4] == [
+                "create volume photos_postgres for ./postgres",
+                "create config photos_nginx.conf from ./nginx.conf",
+                "create files photos_conf from ./conf (1 file, 1 B, read-only)",
+            ]
+        it.project = shutil.copytree(it.project, tmp_path / "ci")
+        assert it.deploy() == "nothing to change"
+        printed = it.run(f"stack config -f {it.project}/compose.yaml")
+        assert it.run("stack deploy photos -f - --resolve-image=never", stdin=printed) == "nothing to change"
+        note, _, exported = it.run("stack export photos").partition("\n")
+        assert "./conf, ./nginx.conf" in note and it.deploy(exported) == "nothing to change"
+
+    operate(tmp_path, story)
+
+
+def test_override_file_is_not_reported_again_once_its_paths_are_deployed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def story(it: Operator) -> None:
+        it.write("compose.yaml", "services: {db: {image: db}, web: {image: web}}")
+        it.write("compose.override.yaml", FILE)
+        monkeypatch.chdir(it.project)
+        outputs = [it.run("stack deploy photos --resolve-image=never") for _ in range(2)]
+        assert ["meant for development" in text for text in outputs] == [True, False]
+
+    operate(tmp_path, story)
+
+
+def test_files_roll_back_and_do_not_vanish(tmp_path: Path) -> None:
+    def story(it: Operator) -> None:
+        it.deploy()
+        it.write("conf/a.conf", "b")
+        assert "update files photos_conf from ./conf" in it.deploy()
+        it.run("stack rollback photos")
+        it.write("conf/a.conf", "a")
+        assert "service" not in it.deploy(flags="--plan")
+        shutil.rmtree(it.project / "conf")
+        assert "./conf is deployed with files, but does not exist here" in it.deploy(code=1)
+
+    operate(tmp_path, story)
+
+
+def test_volume_outlives_the_stack_and_leaving_it_is_a_loss(tmp_path: Path) -> None:
+    def story(it: Operator) -> None:
+        it.deploy()
+        it.run("stack rm photos")
+        it.write("postgres/leftover", "x")
+        for node in it.world.nodes.values():
+            node.machine.tasks.missing_paths = set()
+        assert "./postgres is the existing volume photos_postgres" in it.deploy()
+        warning = "service photos_db would start without the data at /data"
+        assert warning in it.deploy(FILE + "x-paths: {./postgres: files}", "--plan")
+
+    operate(tmp_path, story)
