@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol, runtime_checkable
 
-from swarm.model.reports.host_checks import PathFacts
+from swarm.model.reports.host_checks import HostFinding, PathFacts, TaskCheck
 
 
 @runtime_checkable
@@ -14,4 +14,8 @@ class ChecksHost(Protocol):
 
     async def check_paths(self, paths: Sequence[str]) -> PathFacts:
         """Return which of these absolute paths can be the source of a bind mount."""
+        ...
+
+    async def check_tasks(self, checks: Sequence[TaskCheck]) -> tuple[HostFinding, ...]:
+        """Return the reasons why tasks of these services would be rejected."""
         ...

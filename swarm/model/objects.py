@@ -485,6 +485,10 @@ class Node:
     `plan/nodes/fencing.py`.
     """
     volume_report: Shown[VolumeReportState] = VolumeReportState.NONE
+    missing_paths: Withheld[tuple[str, ...]] = field(default=(), metadata=since(Feature.HOST_CHECKS))
+    """The paths that services need and that the node lacked when it was last asked. See `plan/nodes/host_paths.py`."""
+    present_paths: Withheld[tuple[str, ...]] = field(default=(), metadata=since(Feature.HOST_CHECKS))
+    """The directories that the node had, among those that services would otherwise create empty."""
 
 
 def _check_subnet(network: object, field: object, subnet: str) -> None:

@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
+from attrs import evolve
 
+from swarm.model.reports.blockers import BlockerPolicy
 from swarm.model.reports.host_checks import PathLocation, PathLocations
+from swarm.model.specs import BIND_CREATE_SOURCE
+from swarm.model.states import TaskState
+from swarm.model.store.node_names import format_node_name
 from swarm.model.users import UserRole
 from swarm.testing.sim.containers import simulated_containers
 from swarm.testing.world import World
+from swarm.wire.messages.control import CreateService, RemoveService
 from swarm.wire.messages.host_checks import CheckPaths, LocatePaths
+from swarm.wire.messages.stacks import DeployStack
+from tests.plan.blockers.test_blockers import BIND, mounting
+from tests.plan.stacks.world import declare
 from tests.sim.scenario_helpers import assert_no_violations
-from tests.sim.test_reply_canaries import ask_as_admin, log_in
+from tests.sim.test_reply_canaries import ask_as_admin, get_service, log_in
 
 
 def remove_path(world: World, path: str, *names: str) -> None:
@@ -53,3 +63,60 @@ def test_no_node_is_asked_for_a_user_who_may_not_bind() -> None:
             assert (CheckPaths(("/etc",)) in sent) == is_admin
 
     assert_no_violations("deployer", story)
+
+
+async def boot_without_path(world: World, *names: str) -> None:
+    world.executors = simulated_containers
+    await world.boot(1, 2)
+    await trio.sleep(10)
+    remove_path(world, BIND.source, *names)
+
+
+def list_tasks(world: World) -> list[tuple[str, TaskState]]:
+    """Return the node and state of every task that the service has had."""
+    store = world.checkers.store
+    tasks = store.tasks_of_service(get_service(world, "shop_web").id)
+    return [(task.node_id and format_node_name(store, task.node_id), task.status.state) for task in tasks]
+
+
+@pytest.mark.parametrize("holder", ["m1", "w1", "w2"])
+@pytest.mark.parametrize(("is_stack", "creates"), [(True, False), (False, False), (True, True)])
+def test_first_task_goes_to_the_node_that_has_the_source(holder: str, is_stack: bool, creates: bool) -> None:
+    spec = mounting(evolve(BIND, options=(BIND_CREATE_SOURCE,) * creates))
+
+    async def story(world: World) -> None:
+        await boot_without_path(world, *{"m1", "w1", "w2"} - {holder})
+        await ask_as_admin(world, DeployStack(declare(spec)) if is_stack else CreateService(spec))
+        await trio.sleep(15)
+        assert list_tasks(world) == [(holder, TaskState.RUNNING)]
+        assert get_service(world, "shop_web").spec.task == spec.task
+
+    assert_no_violations("holder", story)
+
+
+def test_blocked_deploy_changes_nothing_and_a_detached_one_starts_once_the_path_exists() -> None:
+    async def story(world: World) -> None:
+        await boot_without_path(world, "m1", "w1", "w2")
+        request = DeployStack(declare(mounting(BIND)), on_blockers=BlockerPolicy.REFUSE)
+        refused = await ask_as_admin(world, request)
+        await trio.sleep(5)
+        assert [it.key for it in refused.blockers] == ["volumes"] and not refused.release
+        assert not world.checkers.store.services() and not world.checkers.store.stacks.all()
+
+        detached = await ask_as_admin(world, evolve(request, on_blockers=BlockerPolicy.REPORT))
+        await trio.sleep(40)
+        assert detached.blockers == refused.blockers and list_tasks(world) == [("", TaskState.PENDING)]
+        unchanged = await ask_as_admin(world, request)
+        assert [it.stops_deploy for it in unchanged.blockers] == [False]
+
+        await world.crash("m1")
+        world.start("m1")
+        world.nodes["w2"].machine.tasks.missing_paths.clear()
+        await trio.sleep(60)
+        assert list_tasks(world) == [("w2", TaskState.RUNNING)]
+
+        await ask_as_admin(world, RemoveService(get_service(world, "shop_web").id))
+        await trio.sleep(60)
+        assert not any(node.missing_paths for node in world.checkers.store.nodes())
+
+    assert_no_violations("blocked", story)

@@ -20,6 +20,7 @@ from swarm.actors.control import views
 from swarm.actors.control.anonymous_volumes_api import AnonymousVolumesApi
 from swarm.actors.control.cluster.cluster_api import ClusterApi
 from swarm.actors.control.compose_imports_api import ComposeImportsApi
+from swarm.actors.control.host_checks import locate_new_paths
 from swarm.actors.control.losses_api import LossesApi
 from swarm.actors.control.nodes_api import NodesApi
 from swarm.actors.control.one_off_api import OneOffApi
@@ -184,7 +185,7 @@ class ControlApi(
         if request.plan_only:
             self._handle_dry_run(turn, request)
         else:
-            self._serve_write(turn, decide)
+            self._serve_write(turn, decide, partial(self._locate_paths, turn, request.spec))
 
     @handles(api.UpdateService)
     def update_service(self, request: api.UpdateService, turn: Turn[api.ServiceWriteResult]) -> None:
@@ -203,7 +204,10 @@ class ControlApi(
         if request.plan_only:
             self._handle_dry_run(turn, request)
         else:
-            self._serve_write(turn, decide)
+            self._serve_write(turn, decide, partial(self._locate_paths, turn, request.spec))
+
+    async def _locate_paths(self, turn: Turn[api.ServiceWriteResult], spec: ServiceSpec) -> None:
+        await locate_new_paths(self._manager, find_user(self._local_view(), self._get_author(turn)), spec)
 
     def _handle_dry_run(
         self, turn: Turn[api.ServiceWriteResult], request: api.CreateService | api.UpdateService

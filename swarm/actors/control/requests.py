@@ -81,13 +81,22 @@ class OperatorApiActor(Actor):
 
         self.answer_in_job(turn, read)
 
-    def _serve_write(self, turn: Turn[R], decide: Callable[[StoreView], tuple[Transaction, ReplyBuilder[R]]]) -> None:
-        """Commit the transaction that `decide` builds from the latest view, then reply from a view that includes it."""
+    def _serve_write(
+        self,
+        turn: Turn[R],
+        decide: Callable[[StoreView], tuple[Transaction, ReplyBuilder[R]]],
+        prepare: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        """Commit the transaction that `decide` builds from the latest view, then reply from a view that includes it.
+        `prepare` runs first.
+        """
 
         async def decide_async(view: StoreView) -> tuple[Transaction, ReplyBuilder[R]]:
             return decide(view)
 
         async def write() -> R:
+            if prepare is not None:
+                await prepare()
             answer = await self._commit_with_retry(decide_async, self._get_author(turn))
             return answer(self._local_view())
 

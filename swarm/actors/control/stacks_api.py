@@ -15,9 +15,10 @@ from attrs import define, evolve, field
 
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.api import find_user
-from swarm.actors.control.host_checks import fetch_path_facts
+from swarm.actors.control.host_checks import fetch_path_facts, fetch_source_facts, store_path_facts
 from swarm.actors.control.requests import COMMIT_TIMEOUT_S, WRITE_ATTEMPTS_MAX, OperatorApiActor
 from swarm.actors.control.slices import run_in_slices
+from swarm.actors.control.stack_blockers import add_blockers
 from swarm.actors.control.streams.progress import stream_progress
 from swarm.actors.control.user_permissions import authorize_message
 from swarm.actors.control.user_replies import restore_hidden_fields
@@ -26,6 +27,7 @@ from swarm.executors import template
 from swarm.model.changes import Create, Kind, Transaction
 from swarm.model.events import Event
 from swarm.model.objects import Service
+from swarm.model.reports.blockers import BlockerPolicy
 from swarm.model.reports.host_checks import CHECKED_PATHS_MAX, PathLocations
 from swarm.model.specs import ServiceSpec
 from swarm.model.stack_fragments import join_fragments, measure_declaration
@@ -93,7 +95,7 @@ class StacksApi(OperatorApiActor):
             return validation.propose_deploy(scratch, draft, declaration, request.prune, checks, self._manager.entropy)
 
         draft = Release(declaration.name, 0, ReleaseKind.DEPLOY, author, on_failure=request.on_failure)
-        self.answer_in_job(turn, self._start_release, draft, request, propose)
+        self.answer_in_job(turn, self._start_release, draft, evolve(request, declaration=declaration), propose)
 
     @handles(api.RollbackStack)
     def roll_back(self, request: api.RollbackStack, turn: Turn[api.DeployResult]) -> None:
@@ -128,6 +130,8 @@ class StacksApi(OperatorApiActor):
             seen = view.stacks.get(name), view.stacks.get_latest_release(name)  # the stack records each applied step
             scratch = await run_in_slices(validation.copy_store(view, name, draft.author))
             proposal = await run_in_slices(propose(scratch, evolve(draft, created_at=now)))
+            if isinstance(request, api.DeployStack) and not proposal.result.problems:
+                proposal = await self._check_hosts(request, draft.author, scratch, proposal)
             if request.plan_only:
                 return evolve(proposal.result, release=0)
             view = self._local_view()
@@ -140,6 +144,23 @@ class StacksApi(OperatorApiActor):
             elif await self._commit_staged(validation.start_release(view, proposal, ids)):
                 return proposal.result
         raise SwarmError(ErrorCode.OUT_OF_DATE, f"stack {name} keeps being changed by others; try again later")
+
+    async def _check_hosts(
+        self, request: api.DeployStack, author: str, scratch: Store, proposal: validation.Proposal
+    ) -> validation.Proposal:
+        """Add the blockers to a valid proposal, and withdraw its release if they stop it. Otherwise store where its
+        bind mounts are, so that its first tasks go there.
+        """
+        result, specs = proposal.result, request.declaration.services
+        may_ask = host_paths.may_bind(find_user(scratch, author))
+        facts = await fetch_source_facts(self._manager, specs) if may_ask else {}
+        if request.on_blockers is not BlockerPolicy.IGNORE:
+            result = await add_blockers(self._manager, scratch, request, result, facts)
+        if request.on_blockers is BlockerPolicy.REFUSE and any(blocker.stops_deploy for blocker in result.blockers):
+            return validation.Proposal(evolve(result, release=0))
+        if not request.plan_only:
+            await store_path_facts(self._manager, facts, specs)
+        return evolve(proposal, result=result)
 
     async def _commit_staged(self, transactions: tuple[Transaction, ...]) -> bool:
         """Commit the staged parts and then the switch. Return False if the stack has changed in the meantime."""

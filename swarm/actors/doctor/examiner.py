@@ -23,7 +23,7 @@ from swarm.executors.capabilities import SupportsDiagnostics
 from swarm.executors.host_checks import ChecksHost
 from swarm.model.addresses.published_ports import MESH_MTU, get_mesh_address, has_mesh_address
 from swarm.model.ids import Instant, NodeId, NodeNumber, is_id
-from swarm.model.reports.host_checks import PathFacts
+from swarm.model.reports.host_checks import HostFinding, PathFacts
 from swarm.plan.doctor.facts import (
     ConnectivityFacts,
     MachineFacts,
@@ -45,7 +45,7 @@ from swarm.wire.messages.doctor import (
     ProbeServices,
     ReportManagerLocked,
 )
-from swarm.wire.messages.host_checks import CheckPaths
+from swarm.wire.messages.host_checks import CheckPaths, CheckTasks
 from swarm.wire.messages.node import NodeStatusView
 
 R = TypeVar("R")
@@ -215,6 +215,13 @@ class Examiner(Actor):
 
         async def check() -> PathFacts:
             return PathFacts() if self._host_checker is None else await self._host_checker.check_paths(request.paths)
+
+        self.answer_in_job(turn, check)
+
+    @handles(CheckTasks)
+    def check_tasks(self, request: CheckTasks, turn: Turn[tuple[HostFinding, ...]]) -> None:
+        async def check() -> tuple[HostFinding, ...]:
+            return () if self._host_checker is None else await self._host_checker.check_tasks(request.checks)
 
         self.answer_in_job(turn, check)
 

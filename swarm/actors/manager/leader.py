@@ -18,6 +18,7 @@ from swarm.actors.backups.restore_api import RestoreApi
 from swarm.actors.certificates.api import CertificateApi
 from swarm.actors.certificates.leader import make_certificate_issuer
 from swarm.actors.context import ManagerContext
+from swarm.actors.control.host_path_tracker import HostPathTracker
 from swarm.actors.control.logs.broker import LogBroker
 from swarm.actors.control.logs.failures import FailureRecorder
 from swarm.actors.dispatcher.dispatcher import Dispatcher
@@ -110,6 +111,7 @@ LEADER_ACTORS: tuple[LeaderActorDefinition, ...] = (
     LeaderActorDefinition("volume-moves", lambda manager, term: VolumeMoveCoordinator(manager), on_wire=True),
     LeaderActorDefinition("driver-volumes", lambda manager, term: CsiController(manager), on_wire=True),
     LeaderActorDefinition(BACKUP_JOBS_ACTOR_NAME, lambda manager, term: BackupCoordinator(manager), on_wire=True),
+    LeaderActorDefinition("host-paths", HostPathTracker),
     LeaderActorDefinition("roles", RoleManager),
     LeaderActorDefinition("scaling", Scaler, on_wire=True),
     LeaderActorDefinition("rebalancer", Rebalancer, on_wire=True),

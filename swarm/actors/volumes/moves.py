@@ -8,6 +8,7 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.actors.context import ManagerContext
+from swarm.actors.control.messages import ReadUnmarkedVolumes
 from swarm.actors.dispatcher.permissions import truncate_status_text
 from swarm.actors.store.messages import Committed, WatchStore
 from swarm.actors.volumes.followed import HEARTBEAT_INTERVAL_S, STORE_WATCH_WINDOW, WorkPublisherActor
@@ -66,6 +67,10 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
         is_relevant = any(event.kind is Kind.VOLUME for event in message.events) or (is_waiting and has_upgraded)
         if message.is_initial or self._has_requests or is_relevant:
             self._send_requests(message.view)
+
+    @handles(ReadUnmarkedVolumes)
+    def read_unmarked_volumes(self, request: ReadUnmarkedVolumes, turn: Turn[UnmarkedVolumes]) -> UnmarkedVolumes:
+        return self._unmarked
 
     @handles(api.FollowVolumeRequests)
     def follow(self, request: api.FollowVolumeRequests, turn: StreamTurn[api.VolumeRequests]) -> None:

@@ -23,6 +23,7 @@ from swarm.commands.common.progress import (
     stream,
     try_wait_for,
 )
+from swarm.commands.compose.blame import ServiceLocator
 from swarm.commands.ingress.rollback_warnings import fetch_access_warnings
 from swarm.commands.ingress.waiting import wait_for_routes
 from swarm.commands.services.waiting import (
@@ -35,6 +36,7 @@ from swarm.commands.services.waiting import (
 from swarm.model.error_causes import ErrorCause, has_cause
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
+from swarm.model.reports.blockers import Blocker
 from swarm.model.stack_fragments import batch_declaration
 from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult, ReleaseStep, StepVerb
 from swarm.model.text.quantities import pluralize
@@ -119,14 +121,20 @@ def _is_unsupported(error: SwarmError) -> bool:
     return has_cause(error, ErrorCause.UNKNOWN_MESSAGE) or has_cause(error, ErrorCause.OLDER_MANAGER)
 
 
-def show_plan(context: Context, result: DeployResult) -> None:
-    """Print the steps of a deploy or rollback. If it has problems, print all of them instead, and exit."""
+def show_plan(
+    context: Context, result: DeployResult, locator: ServiceLocator | None = None, *, is_dry_run: bool = False
+) -> None:
+    """Print the blockers and then the steps of a deploy or rollback. If it has problems, print all of them instead,
+    and exit.
+    """
     if result.problems:
         for problem in result.problems:
-            output.note(f"error: {problem.text}")
+            place = _format_place(locator, problem.service, problem.key, problem.entry)
+            output.note(f"error: {place}{problem.text}")
         for hint in dict.fromkeys(problem.hint for problem in result.problems if problem.hint):
             output.note(f"hint: {hint}")
         raise SystemExit(int(ExitCode.FAILED))
+    print_blockers(result.blockers, locator, "error" if is_dry_run else "warning")
     steps = result.steps
 
     def print_steps_as_text() -> None:
@@ -136,19 +144,43 @@ def show_plan(context: Context, result: DeployResult) -> None:
         else:
             output.print_lines(["nothing to change"])
 
-    context.show(_build_plan_documents(result), [step.name for step in steps], print_steps_as_text)
+    context.show(_build_plan_documents(result, locator), [step.name for step in steps], print_steps_as_text)
     output.flush_stdout()
     output.warn(result.warnings)
     for note in result.notes:
         output.note(f"note: {note}")
 
 
-def _build_plan_documents(result: DeployResult) -> list[dict[str, Any]]:
-    """Return the steps, with their losses if any. The last step also has the losses that no single step causes."""
+def print_blockers(blockers: Sequence[Blocker], locator: ServiceLocator | None, level: str) -> None:
+    """Print each blocker after its file and line, followed by its remedy."""
+    for blocker in blockers:
+        output.note(f"{level}: {_format_place(locator, blocker.service, blocker.key, blocker.entry)}{blocker.text}")
+        if blocker.remedy:
+            output.note(f"hint: {blocker.remedy}")
+
+
+def _format_place(locator: ServiceLocator | None, service: str, key: str, entry: str) -> str:
+    """Return a prefix such as `compose.yaml:7: services.web.volumes[0]: `, or an empty string."""
+    element = locator.locate(service, key, entry) if locator is not None and service else None
+    return "" if element is None else f"{element.line}: {element.path}: "
+
+
+def _build_plan_documents(result: DeployResult, locator: ServiceLocator | None) -> list[dict[str, Any]]:
+    """Return the steps, with their losses and blockers if any. The last step also has the losses that no single step
+    causes. An unchanged service that has blockers gets a `wait` step.
+    """
     documents: list[dict[str, Any]] = list(map(_to_step_document, result.steps))
     by_name = {document["name"]: document for document in documents}
     for loss in result.losses if documents else ():
         by_name.get(loss.name, documents[-1]).setdefault("losses", []).append(loss)
+    services = {document["name"]: document for document in documents if document["kind"] == "service"}
+    for blocker in result.blockers:
+        if (name := blocker.service) not in services:
+            services[name] = {"verb": StepVerb.WAIT.value, "kind": "service", "name": name, "text": ""}
+            documents.append(services[name])
+        element = None if locator is None else locator.locate(name, blocker.key, blocker.entry)
+        place = {"line": element.line if element else "", "key": element.path if element else blocker.key}
+        services[name].setdefault("blockers", []).append({**place, "text": blocker.text, "remedy": blocker.remedy})
     return documents
 
 
@@ -355,7 +387,8 @@ def _exit_with_release_error(context: Context, progress: ReleaseProgress) -> NoR
     if any(step.name == service and not step.progress.failed for step in progress.services):
         if advice := "" if release.failed_task else fetch_placement_advice(context, service):
             hints.append(f"to place it: {advice}")
-        hints.append(f"the cluster keeps trying; see `swarm svc why {service}`, or wait longer with --timeout 10m")
+        waiting = "" if advice else ", or wait longer with --timeout 10m"
+        hints.append(f"the cluster keeps trying; see `swarm svc why {service}`{waiting}")
     hints.append(_suggest_next_step(release))
     exit_with_error(release.error, hint="\n".join(hints))
 

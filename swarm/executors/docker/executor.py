@@ -65,7 +65,7 @@ from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.gpus import CDI_DRIVER, GPU_RESOURCE_KIND, NVIDIA, sort_vendors
 from swarm.model.ids import ClusterId, NodeId, TaskId
 from swarm.model.node_offers import add_plugin_status
-from swarm.model.reports.host_checks import PathFacts
+from swarm.model.reports.host_checks import HostFinding, PathFacts, TaskCheck
 from swarm.model.specs import NANO_CPUS_PER_CORE, ContainerSpec, GenericResource, NodeDescription, Platform
 from swarm.ports import threads
 from swarm.ports.network import sockets
@@ -144,7 +144,9 @@ class DockerExecutor(LeaseGuardMixin):
             prune_guard_file=prune_guard_file,
         )
         self._device_scanner = DeviceScanner()
-        self._host_checker = HostChecker(engine)
+        self._host_checker = HostChecker(
+            engine, cluster_id or "", lambda: self._images.cluster, replaces_socket=bool(api_socket)
+        )
         self.data_directory = ""
         """The engine's data directory, as of the last call to `describe`."""
         self._nursery: trio.Nursery | None = None
@@ -319,6 +321,10 @@ class DockerExecutor(LeaseGuardMixin):
     async def check_paths(self, paths: Sequence[str]) -> PathFacts:
         """Return which paths the engine can mount. See `ChecksHost`."""
         return await self._host_checker.check_paths(paths)
+
+    async def check_tasks(self, checks: Sequence[TaskCheck]) -> tuple[HostFinding, ...]:
+        """Return the reasons why these tasks would be rejected. See `ChecksHost`."""
+        return await self._host_checker.check_tasks(checks)
 
     async def consumption(self, workloads: Collection[Workload]) -> Mapping[TaskId, TaskResourceUsage]:
         """Return the resource usage of these tasks. See `Measuring`."""

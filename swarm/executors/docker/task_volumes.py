@@ -53,12 +53,7 @@ async def create_task_volumes(
     `workload` provides the secrets that hold share credentials. Raises `ExecutorError` if an external volume is
     missing, or if a volume exists with different options. With `guards`, new volumes get the prune guard.
     """
-    if any(mount.subpath for mount in spec.mounts):
-        version: str = await engine.call(lambda api: api.api_version, is_read=True)
-        if tuple(map(int, version.split("."))) < SUBPATH_API_VERSION_MIN:
-            raise ExecutorError(
-                "this node's engine cannot mount a volume subpath, which requires Docker Engine 26 or newer"
-            )
+    await check_subpath_support(engine, spec)
     for mount in spec.mounts:
         name = mount.source
         if (
@@ -89,6 +84,16 @@ async def create_task_volumes(
         )
         if problem := describe_option_mismatch(mount, volume):
             raise ExecutorError(problem)
+
+
+async def check_subpath_support(engine: Engine, spec: ContainerSpec) -> None:
+    """Raise `ExecutorError` if the container mounts a part of a volume, and the engine would mount all of it."""
+    if any(mount.subpath for mount in spec.mounts):
+        version: str = await engine.call(lambda api: api.api_version, is_read=True)
+        if tuple(map(int, version.split("."))) < SUBPATH_API_VERSION_MIN:
+            raise ExecutorError(
+                "this node's engine cannot mount a volume subpath, which requires Docker Engine 26 or newer"
+            )
 
 
 def _create_volume(api: APIClient, mount: Mount) -> Mapping[str, Any]:

@@ -5,7 +5,10 @@ These classes are serialized as is, so new fields must be added at the end and h
 
 from __future__ import annotations
 
+from enum import StrEnum
+
 from swarm.classes import frozen
+from swarm.model.specs import Port, ServiceSpec
 from swarm.model.visibility import Shown
 
 CHECKED_PATHS_MAX = 1000
@@ -37,3 +40,42 @@ class PathLocations:
     may_bind: Shown[bool]
     locations: Shown[tuple[PathLocation, ...]] = ()
     """One entry for each path of the request, in order. Empty unless `may_bind` is set."""
+
+
+@frozen
+class TaskCheck:
+    """A question to a node: would it reject a task of this service?"""
+
+    spec: ServiceSpec
+    checks_image: bool = True
+    ports: tuple[Port, ...] = ()
+    """The published ports that must be free."""
+    volumes: tuple[str, ...] = ()
+    """The external volumes that must exist."""
+
+
+class FindingKind(StrEnum):
+    """The reasons why a node would reject a task."""
+
+    IMAGE = "image"
+    PORT = "port"
+    PROJECT_PORT = "project-port"
+    """A port that a container of the Docker Compose project with the stack's name holds."""
+    VOLUME = "volume"
+    SETTINGS = "settings"
+
+
+@frozen
+class HostFinding:
+    """One reason why a node would reject a task. A check that had no clear result produces none."""
+
+    service: str
+    kind: FindingKind
+    subject: str = ""
+    """The image, the volume, or the port as in `80/tcp`."""
+    text: str = ""
+    """The error of the engine or the registry, or the container that holds the port."""
+    command: str = ""
+    """The shell command that stops that container."""
+    may_clear: bool = False
+    """Whether the cause may be temporary."""

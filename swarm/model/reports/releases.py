@@ -10,6 +10,7 @@ from typing import Annotated
 from swarm.classes import frozen
 from swarm.model.ids import TaskId
 from swarm.model.objects import Service
+from swarm.model.reports.blockers import Blocker
 from swarm.model.reports.losses import DataLoss
 from swarm.model.reports.progress import ServiceProgress
 from swarm.model.stacks import Release, ReleaseStep
@@ -24,6 +25,11 @@ class StackProblem:
     """The `ErrorCode` value with which a single request would have failed."""
     text: Redacted[str]
     hint: Redacted[str] = ""
+    service: Shown[str] = ""
+    """The service whose step was refused, if any."""
+    key: Shown[str] = ""
+    entry: Redacted[str] = ""
+    """The place of the cause in the service's Compose definition, if it is known. See `Blocker`."""
 
 
 @frozen
@@ -44,6 +50,8 @@ class DeployResult:
     """
     losses: Shown[tuple[DataLoss, ...]] = ()
     """The data that the change leaves behind, hides or deletes. `warnings` repeats the texts, for older clients."""
+    blockers: Shown[tuple[Blocker, ...]] = ()
+    """The reasons why services of a valid stack could not start. See `BlockerPolicy`."""
 
 
 @frozen

@@ -102,7 +102,10 @@ def _check_fit(
         is_wanted = node.spec.availability is Availability.ACTIVE and demand.need.matcher.matches(node)
         return NodeFit.RECONNECTING if is_wanted else NodeFit.UNSUITABLE
     # A node gets its addresses moments after the first network is created.
-    if find_static_failure(demand.need, node) not in (None, Filter.ADDRESSES):
+    failed = find_static_failure(demand.need, node)
+    if failed is Filter.PATHS:  # a disk may be unmounted, which is no reason to take an equal path on another node
+        return NodeFit.NO_ROOM
+    if failed not in (None, Filter.ADDRESSES):
         return NodeFit.UNSUITABLE
     capacity, replicas = NodeCapacity(0, node, usage), usage.active_by_service.get(service_id, 0)
     if find_capacity_failure(demand, capacity, replicas) is None:

@@ -45,6 +45,7 @@ from swarm.plan.scheduler.filters import (
     format_platforms,
     list_failed_filters,
     list_missing_devices,
+    list_missing_paths,
     list_missing_plugins,
     list_refused_privileges,
 )
@@ -273,6 +274,8 @@ def _suggest_remedy(
             return _suggest_device_remedy(list_missing_devices(demand.need, node.description), host), 10
         case Filter.GPUS:
             return _suggest_gpu_remedy(demand.need, spec, node)
+        case Filter.PATHS:
+            return f"create {', '.join(list_missing_paths(demand.need, node))} on node {host}", 3
         case Filter.RESOURCES:
             return _suggest_resource_remedy(demand, spec, capacity)
         case Filter.HOST_PORTS:

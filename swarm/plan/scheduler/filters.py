@@ -49,10 +49,11 @@ class Filter(IntEnum):
     REFUSED = 11
     DEVICES = 12
     GPUS = 13
-    STALLED = 14
-    RESOURCES = 15
-    HOST_PORTS = 16
-    MAX_REPLICAS = 17
+    PATHS = 14
+    STALLED = 15
+    RESOURCES = 16
+    HOST_PORTS = 17
+    MAX_REPLICAS = 18
 
     @property
     def label(self) -> str:
@@ -78,6 +79,7 @@ _FILTER_SUMMARY_TEMPLATES: Mapping[Filter, str] = {
     Filter.REFUSED: "host privileges refused by {nodes}",
     Filter.DEVICES: "device missing on {nodes}",
     Filter.GPUS: "{gpu} missing on {nodes}",
+    Filter.PATHS: "bind source path or device does not exist on {nodes}",
     Filter.STALLED: "{runtime} not responding on {nodes}",
     Filter.RESOURCES: "not enough {resources} on {nodes}",
     Filter.HOST_PORTS: "host port taken on {nodes}",
@@ -114,6 +116,7 @@ def has_scheduling_change(before: Node, after: Node) -> bool:
         or before.description != after.description
         or before.role is not after.role
         or before.status.address != after.status.address
+        or before.missing_paths != after.missing_paths
     )
 
 
@@ -150,6 +153,8 @@ def find_static_failure(requirements: NodeRequirements, node: Node) -> Filter | 
         return Filter.DEVICES
     if requirements.gpu is not None and not has_required_gpus(requirements, description):
         return Filter.GPUS
+    if requirements.paths and list_missing_paths(requirements, node):
+        return Filter.PATHS
     return None
 
 
@@ -174,6 +179,11 @@ def list_missing_devices(requirements: NodeRequirements, description: NodeDescri
     if description.version < Feature.REFUSED_PRIVILEGES:
         return []
     return [name for name in requirements.devices if name not in (*description.devices, *description.cdi_devices)]
+
+
+def list_missing_paths(requirements: NodeRequirements, node: Node) -> list[str]:
+    """Return the required paths that the node has reported as missing."""
+    return [path for path in requirements.paths if path in node.missing_paths]
 
 
 def has_required_gpus(requirements: NodeRequirements, description: NodeDescription) -> bool:
@@ -268,6 +278,7 @@ def list_failed_filters(demand: PlacementDemand, capacity: NodeCapacity, replica
         Filter.REFUSED: not list_refused_privileges(need, node),
         Filter.DEVICES: not list_missing_devices(need, description),
         Filter.GPUS: has_required_gpus(need, description),
+        Filter.PATHS: not list_missing_paths(need, node),
         Filter.STALLED: need.runtime not in description.stalled,
         Filter.RESOURCES: has_resources(need, capacity),
         Filter.HOST_PORTS: has_free_ports(demand.ports, capacity),
@@ -390,6 +401,8 @@ def describe_filter_failure(
             return f"has no {', '.join(list_missing_devices(need, node.description))}"
         case Filter.GPUS:
             return _describe_gpu_failure(need, node.description)
+        case Filter.PATHS:
+            return f"has no {', '.join(list_missing_paths(need, node))}"
         case Filter.STALLED:
             return f"is waiting for {need.runtime} to respond"
         case Filter.RESOURCES:

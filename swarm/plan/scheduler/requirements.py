@@ -12,6 +12,7 @@ from typing import TypeAlias
 
 from swarm.classes import frozen
 from swarm.model.gpus import CDI_DRIVER, GPU_RESOURCE_KIND, GpuRequirement, find_requested_vendor, list_device_ids
+from swarm.model.host_paths import list_required_paths
 from swarm.model.host_privileges import (
     count_reserved_gpus,
     find_refusable_privileges,
@@ -97,6 +98,8 @@ class NodeRequirements:
     """Whether `platforms` comes from the image rather than from the service's placement."""
     stay: VolumeAffinity | None = None
     """The task's node affinity, if its volumes tie it to specific nodes."""
+    paths: tuple[str, ...] = ()
+    """The sources of bind mounts, and the other paths, that the node must not lack."""
 
 
 @frozen
@@ -146,6 +149,7 @@ def compute_requirements_key(
         else (
             find_refusable_privileges(spec),
             list_required_devices(spec),
+            list_required_paths(spec),
             count_reserved_gpus(spec),
             _build_gpu_requirement(spec, gpus),
         ),
@@ -192,6 +196,7 @@ def build_requirements(
         is_published=bool(list_mesh_ports(spec)),
         powers=find_refusable_privileges(spec),
         devices=list_required_devices(spec),
+        paths=list_required_paths(spec),
         gpu=_build_gpu_requirement(spec, gpus),
     )
 

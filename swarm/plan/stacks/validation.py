@@ -275,7 +275,12 @@ def _rehearse_steps(
     As in the planner, a step that fails is tried again after the others, since one of them may free a port or quota.
     """
     steps = ctx.release.steps
-    problems = [StackProblem(ErrorCode.INVALID.value, conflict.text) for conflict in conflicts]
+    problems = [
+        StackProblem(
+            ErrorCode.INVALID.value, conflict.text, service=conflict.name if conflict.kind == "service" else ""
+        )
+        for conflict in conflicts
+    ]
     warnings: list[str] = []
     blocked = {(conflict.kind, conflict.name) for conflict in conflicts}
     done = {
@@ -301,7 +306,9 @@ def _rehearse_steps(
             # A service that lacks a network or file whose problem is already listed would only repeat that problem.
             if failure.code is not ErrorCode.NOT_FOUND or all(kind == "service" for kind, _ in blocked):
                 text = failure.text if step.name in failure.text else f"{step.kind} {step.name}: {failure.text}"
-                problems.append(StackProblem(failure.code.value, text, failure.details.get("hint", "")))
+                hint, key, entry = (failure.details.get(name, "") for name in ("hint", "compose_key", "compose_entry"))
+                service = step.name if step.kind == "service" else ""
+                problems.append(StackProblem(failure.code.value, text, hint, service, key, entry))
         blocked |= {(steps[index].kind, steps[index].name) for index in errors}
         done.update(errors)
     return problems, warnings

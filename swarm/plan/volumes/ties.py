@@ -18,6 +18,7 @@ from itertools import chain
 from posixpath import normpath
 
 from swarm.classes import frozen
+from swarm.model.host_paths import list_preferred_paths
 from swarm.model.ids import Instant, NodeId, ServiceId, Slot, TaskId
 from swarm.model.objects import Task
 from swarm.model.placement.constraints import ConstraintError, compile_constraints
@@ -96,7 +97,8 @@ class TieFinder:
         shared = sorted(self._find_shared_ties(slot, may_require=not own), key=lambda tie: -tie.strength)
         if shared and shared[0].strength is TieStrength.REQUIRED:
             return shared[:1]
-        return [*shared, *own] if self._is_job else [*own, *shared]  # a dump job goes where its service has gone
+        ties = [*shared, *own] if self._is_job else [*own, *shared]  # a dump job goes where its service has gone
+        return [*ties, *self._find_existing_directories()] if self._is_single else ties
 
     def list_own_ties(self, slot: Slot) -> list[NodeTie]:
         """Return a tie for each piece of state that the slot itself has used."""
@@ -238,6 +240,14 @@ class TieFinder:
                 is_required = may_require and record.is_database and self._binds.get(source, True)
                 strength = TieStrength.REQUIRED if is_required else TieStrength.PREFERRED
                 yield NodeTie(peers[record], state, strength, record, is_own=False)
+
+    def _find_existing_directories(self) -> Iterator[NodeTie]:
+        """Yield the nodes that have a directory which the engine of another node would create empty."""
+        for path in list_preferred_paths(self._spec):
+            nodes = [node for node in self._view.nodes() if self._is_allowed(node.id)]
+            if any(path in node.missing_paths for node in nodes):
+                state = LocalState(LocalStateKind.BIND_MOUNT, path)
+                yield from (NodeTie(node.id, state, is_own=False) for node in nodes if path in node.present_paths)
 
     def _locate_peer_data(self, record: DataMount) -> NodeId | None:
         """Return the node that has another service's directory, or None if this service's constraints exclude it."""

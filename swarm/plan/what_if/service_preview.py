@@ -72,7 +72,7 @@ def preview_service_change(
     rehearsal = DryRun(store, [planner() for planner in PREVIEW_PLANNERS], now, ids)
     service_id = _apply_spec(rehearsal, existing, new_spec, ids)
     _limit_update_steps(rehearsal, service_id, len(before))
-    yield from _simulate_until_converged(rehearsal, service_id)
+    yield from simulate_until_converged(rehearsal, [service_id], store.tasks_of_service(service_id))
     after = [task for task in store.tasks_of_service(service_id) if task.is_live]
     return (yield from _diff_tasks(store, before, after))
 
@@ -109,17 +109,19 @@ def _limit_update_steps(dry_run: DryRun, service_id: ServiceId, slot_count: int)
     dry_run.commit([(Update(evolve(service, spec=evolve(service.spec, update=faster))),)])
 
 
-def _simulate_until_converged(dry_run: DryRun, service_id: ServiceId) -> Iterator[None]:
-    """Simulate until the service has converged: no task is changing state, no update is in progress and no delay is
-    pending.
+def simulate_until_converged(
+    dry_run: DryRun, service_ids: Sequence[ServiceId], tasks: Iterable[Task]
+) -> Iterator[None]:
+    """Simulate until the services have converged: no task is changing state, no update is in progress and no delay is
+    pending. `tasks` are the existing tasks that the simulated agents advance.
     """
-    agents = SimulatedAgents(dry_run, dry_run.store.tasks_of_service(service_id))
+    agents = SimulatedAgents(dry_run, tasks)
     for _ in range(SIMULATION_ROUNDS_MAX):
         yield from dry_run.settle_in_slices()
         if (yield from agents.advance_tasks()):
             continue
         wake = dry_run.get_next_wakeup()
-        if wake is None or _has_converged(dry_run.store, service_id):
+        if wake is None or all(_has_converged(dry_run.store, id) for id in service_ids):
             return
         dry_run.now = max(dry_run.now, wake)
 

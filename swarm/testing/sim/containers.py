@@ -17,7 +17,7 @@ from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.backups.verification import VolumeSurvey
 from swarm.model.ids import TaskId
 from swarm.model.objects import TaskAddress
-from swarm.model.reports.host_checks import PathFacts
+from swarm.model.reports.host_checks import HostFinding, PathFacts, TaskCheck
 from swarm.model.specs import BIND_CREATE_SOURCE, ContainerSpec, NodeDescription
 from swarm.testing.doubles.bridges import SimulatedBridge
 from swarm.testing.executor import SimulatedController, SimulatedExecutor, SimulatedMachine, has_health_check
@@ -113,6 +113,11 @@ class SimulatedContainers(SimulatedExecutor):
             return PathFacts()
         missing = tuple([path for path in paths if path in self._machine.missing_paths])
         return PathFacts(tuple([path for path in paths if path not in missing]), missing)
+
+    async def check_tasks(self, checks: Sequence[TaskCheck]) -> tuple[HostFinding, ...]:
+        """Find nothing, because only its script can make a simulated task fail. See `ChecksHost`."""
+        await trio.lowlevel.checkpoint()
+        return ()
 
     async def connect(self, place: NodeNetwork, peers: frozenset[str]) -> None:
         """Create the bridge if necessary, and connect it to these hosts."""

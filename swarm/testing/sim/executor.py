@@ -64,7 +64,7 @@ class SimExecutor:
         if isinstance(inner, Measuring):
             self.consumption, self.answer = inner.consumption, inner.answer
         if isinstance(inner, ChecksHost):
-            self.check_paths = inner.check_paths
+            self.check_paths, self.check_tasks = inner.check_paths, inner.check_tasks
         if isinstance(inner, Leasing):
             self.since_boot, self.lease, self.end_lease = inner.since_boot, self._lease, inner.end_lease
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm.classes import frozen
-from swarm.model.reports.host_checks import PathFacts, PathLocations
+from swarm.model.reports.host_checks import HostFinding, PathFacts, PathLocations, TaskCheck
 from swarm.model.users import UserRole
 from swarm.runtime.message import Request
 from swarm.wire.audit_rules import AuditScope, audited
@@ -27,3 +27,11 @@ class CheckPaths(Request[PathFacts]):
     """Check which of these absolute paths the receiving node's engine can mount."""
 
     paths: tuple[str, ...]
+
+
+@wire_message("examiner.check_tasks", to="examiner", at=At.NODE, roles=MANAGERS, lane=Lane.BULK)
+@frozen
+class CheckTasks(Request[tuple[HostFinding, ...]]):
+    """Find the reasons why the receiving node would reject tasks. Nothing is pulled or created."""
+
+    checks: tuple[TaskCheck, ...]

@@ -11,6 +11,7 @@ from attrs import asdict
 
 from swarm.classes import frozen
 from swarm.model.objects import Service
+from swarm.model.reports.blockers import BlockerPolicy
 from swarm.model.reports.releases import DeployResult as DeployResult
 from swarm.model.reports.releases import ReleaseProgress as ReleaseProgress
 from swarm.model.reports.releases import StackProblem as StackProblem
@@ -54,6 +55,9 @@ class DeployStack(Request[DeployResult]):
     """Whether the client knows about routes. An older client ignores `x-routes`, so if this is False, a declaration
     without any routes is rejected if one of its services currently has routes.
     """
+    on_blockers: Unrestricted[BlockerPolicy] = BlockerPolicy.IGNORE
+    resolved_images: Unrestricted[tuple[str, ...]] = ()
+    """The images that the client has just found or is going to upload, which no node needs to look for."""
 
 
 @frozen

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.host_checks import HostChecker
-from swarm.model.reports.host_checks import PathFacts
+from swarm.model.reports.host_checks import PathFacts, TaskCheck
+from swarm.model.specs import ContainerSpec, Isolation, Port, ServiceSpec, TaskSpec
 from swarm.ports.volumes import directory_probe
 from tests.executors.docker.world import DockerHarness
 
@@ -27,3 +30,24 @@ async def test_engine_decides_which_paths_exist(
 async def test_no_path_is_missing_while_the_engine_is_down(tmp_path: Path) -> None:
     checker = HostChecker(Engine({"DOCKER_HOST": f"unix://{tmp_path}/engine.sock"}))
     assert await checker.check_paths([str(tmp_path), f"{tmp_path}/absent"]) == PathFacts((str(tmp_path),))
+
+
+@pytest.mark.needs("engine")
+async def test_engine_names_what_it_would_refuse(harness: DockerHarness) -> None:
+    def check(name: str, *, port: int = 0, volume: str = "", **settings: Any) -> TaskCheck:
+        spec = ServiceSpec(name, TaskSpec(ContainerSpec(**{"image": harness.image, **settings})))
+        return TaskCheck(
+            spec, ports=(Port(80, port, address="127.0.0.1"),) * bool(port), volumes=(volume,) * bool(volume)
+        )
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as silent:
+        silent.bind(("127.0.0.1", 0))  # it refuses connections, as a registry that is down does
+        checks = [
+            check("fine", cap_add=("CAP_NET_ADMIN",), hosts=("10.0.0.1 db",)),
+            check("image", image=f"127.0.0.1:{silent.getsockname()[1]}/absent:1"),
+            check("port", port=listener.getsockname()[1]),
+            check("settings", isolation=Isolation(runtime="absent")),
+            check("volume", volume=f"absent-{harness.ids.new()}"),
+        ]
+        findings = await harness.executor().check_tasks(checks)
+    assert [(it.service, it.kind) for it in findings] == [(it.spec.name, it.spec.name) for it in checks[1:]]

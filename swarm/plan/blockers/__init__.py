@@ -1,0 +1,1 @@
+"""Finds the reasons why a valid stack could not start, before anything is changed."""
