@@ -247,7 +247,9 @@ class _TopLevelParser:
             subnets = [_parse_subnet(item.fields("networks.NAME.ipam.config[]")["subnet"]) for item in ipam]
             has_ipv6 = fields["enable_ipv6"].read_bool()
             subnet_text, subnet_ipv6 = _split_subnets_by_ip_family(subnets, fields["ipam"])
-            if subnet_ipv6 and not has_ipv6:
+            if subnet_ipv6 and not has_ipv6 and "enable_ipv6" in fields:
+                subnet_ipv6 = ""  # The file switches IPv6 off, usually with a variable.
+            elif subnet_ipv6 and not has_ipv6:
                 fields["ipam"].refuse(f"subnet {subnet_ipv6} needs `enable_ipv6: true`")
             name, labels = fields["name"].text() or qualify_name(self.stack, key), self._parse_labels(fields)
             networks[key] = NetworkSpec(

@@ -138,3 +138,13 @@ def test_a_web_port_gets_one_line_that_can_replace_it(ports: str, target: int) -
 )
 def test_other_ports_get_no_route(settings: str, image: str) -> None:
     assert list_suggestions(settings, image) == []
+
+
+def test_an_ipv6_subnet_is_no_error_if_the_file_switches_ipv6_off() -> None:
+    network = "{enable_ipv6: false, ipam: {config: [{subnet: 172.22.1.0/24}, {subnet: 'fd00::/64'}]}}"
+    assert (
+        stack_of(f"{{services: {{web: {{image: x}}}}, networks: {{default: {network}}}}}").networks
+        == stack_of(
+            "{services: {web: {image: x}}, networks: {default: {ipam: {config: [{subnet: 172.22.1.0/24}]}}}}"
+        ).networks
+    )
