@@ -39,7 +39,7 @@ from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import ListTasks, RemoveService
 from swarm.wire.messages.losses import PreviewServiceRemoval
 from swarm.wire.messages.networks import ListNetworks, RemoveNetworks
-from swarm.wire.messages.secrets import RemoveFiles
+from swarm.wire.messages.secrets import ListFiles, RemoveFiles
 from swarm.wire.messages.stacks import ListReleases, RemoveStack
 from swarm.wire.messages.volumes import ListVolumes
 
@@ -168,8 +168,7 @@ def remove_stacks(context: Context, inventories: Mapping[str, ClusterInventory],
     report_ended_backups(context, covered)
     for inventory in inventories.values():
         for kind in FileKind:
-            if names_of_kind := tuple([view.name for view in inventory.files if view.kind is kind]):
-                context.ask(RemoveFiles(kind, names_of_kind))
+            _remove_files(context, kind, {view.name for view in inventory.files if view.kind is kind})
         if inventory.networks:
             context.ask(RemoveNetworks(tuple([view.network.name for view in inventory.networks])))
     for name in inventories:
@@ -179,6 +178,19 @@ def remove_stacks(context: Context, inventories: Mapping[str, ClusterInventory],
             f"note: volumes are kept, and the backups of {', '.join(backed_up)} continue; "
             "`swarm volume update NAME --no-backup` stops them and keeps the existing ones"
         )
+
+
+def _remove_files(context: Context, kind: FileKind, names: set[str]) -> None:
+    """Remove secrets or configs, unless they are gone. The leader deletes shipped files once no service mounts them."""
+    while names:
+        try:
+            context.ask_or_raise(RemoveFiles(kind, tuple(sorted(names))), DAEMON_REQUEST_TIMEOUT_S)
+            return
+        except SwarmError as error:
+            remaining = names & {view.name for view in context.ask(ListFiles(kind))}
+            if remaining == names:
+                fail(error)
+            names = remaining
 
 
 def _remove_services(context: Context, services: Sequence[Service], wait: WaitOptions, has_other_objects: bool) -> None:
