@@ -79,7 +79,7 @@ COMMAND_SECTIONS: Mapping[str, Mapping[str, LazyCommand]] = {
         "ca": LazyCommand("cluster", "Display and rotate the root CA.", group="root"),
         "unlock": LazyCommand("cluster", "Unlock this machine's manager after a restart."),
         "unlock-key": LazyCommand("cluster", "Display or rotate the key that unlocks managers."),
-        "import": LazyCommand("importing", "Import services from another cluster.", group="app"),
+        "import": LazyCommand("importing", "Import services from Docker Swarm or Docker Compose.", group="app"),
     },
     "Users and remote access": {
         "login": LazyCommand("users", "Log in to a cluster from a machine that is not a node."),

@@ -20,16 +20,20 @@ from typer.main import get_command
 
 from swarm.cli import app
 from swarm.commands.cluster import rebalance
+from swarm.commands.compose.stack import Stack
 from swarm.commands.diagnostics import drill
 from swarm.commands.docker import import_services
 from swarm.commands.images import images
 from swarm.commands.local import log, recover, replay
 from swarm.commands.stacks import stack
+from swarm.commands.takeover import command as takeover
+from swarm.commands.takeover.data import DataPlan
 from swarm.commands.volumes import archives
 from swarm.executors.docker import image_pulls
 from swarm.executors.docker.connection.engine import Engine
 from swarm.model.backups.operations import BackupOperation, OperationPhase
 from swarm.model.backups.recovery import RecoveryItem, RecoveryState
+from swarm.model.compose_projects import ComposeProject
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, ImagePlatforms, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
@@ -90,6 +94,7 @@ image prune
 image push x --detach
 image receive --detach
 image rm x
+import compose x --plan
 import docker --host unix:///absent
 log
 network create x
@@ -246,6 +251,10 @@ def local_samples(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
         (import_services.SourceSwarm, "read", lambda _: None),
         (import_services, "convert_services", lambda _: []),
         (import_services._Importer, "run", lambda *_: [sample(import_services.ImportResult)]),
+        (takeover, "find_project", lambda *_: ComposeProject(NAME, ())),
+        (takeover, "_has_stack", lambda *_: False),
+        (takeover, "plan_import", lambda *_: DataPlan(Stack(NAME, (), (), ()), [NAME])),
+        (takeover, "validate_deploy", lambda *_: DeployResult()),
         (archives, "_upload", lambda *_, **__: None),
         (drill, "_list_port_probes", lambda *_: [port]),
         (drill.MonitoredPort, "try_request", lambda _: True),

@@ -86,8 +86,17 @@ class ImageTransfer:
         """Make a local image available to other nodes: the one with `image_id`, or else the one with this name. Raises
         `ImageNotFound` or `EngineError`.
         """
-        id = str((await self._inspect_image(image_id or name))["Id"])
-        return await self.share_image(id, SharedName(add_default_tag(name), self._clock.now()), on_progress)
+        description = await self._inspect_image(image_id or name)
+        id, shared_name = str(description["Id"]), SharedName(add_default_tag(name), self._clock.now())
+        if not image_id or description.get("RepoTags"):
+            return await self.share_image(id, shared_name, on_progress)
+        # The engine refuses to remove an image's last tag while a container uses the image, so the tag of the push must
+        # not be the only one until the image has its immutable name.
+        tag = f"held-{id.rpartition(':')[2]}"
+        await self._engine.tag(id, self._repository, tag)
+        entry = await self.share_image(id, shared_name, on_progress)
+        await self._engine.untag(f"{self._repository}:{tag}")
+        return entry
 
     async def share_image(
         self, image_id: str, name: SharedName, on_progress: OnProgress = ignore_progress

@@ -1,0 +1,264 @@
+"""Carries out `swarm import compose`, and continues or undoes an import that was interrupted.
+
+    plan, share images -> stop -> copy and adopt -> deploy -> finish
+                            \\--------\\----------------\\-> remove the stack -> start the project again
+
+Everything that can be checked is checked before the stop. The node's record (`ImportRecord`) changes before each
+transition, and decides what a later command does:
+
+    the record says       the next command
+    stopping, stopped     starts over, with new copies
+    deploying             waits for the stack, and never copies: the volumes may have newer data by now
+    undoing               completes the undo, and then starts over
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+
+from swarm.commands.common import output
+from swarm.commands.common.confirmation import ScriptPolicy, confirm
+from swarm.commands.common.context import Context, ExitCode, exit_with_error
+from swarm.commands.common.losses import fetch_preview
+from swarm.commands.common.progress import WaitOptions
+from swarm.commands.stacks import releases
+from swarm.commands.stacks.inventory import fetch_inventory
+from swarm.commands.stacks.stack import remove_stacks
+from swarm.commands.takeover.data import DataPlan, DirectoryCopy
+from swarm.commands.takeover.images import pin_running_images
+from swarm.commands.takeover.node import ProjectNode, find_project
+from swarm.commands.takeover.planning import ImportOptions, plan_import, show_plan, validate_deploy
+from swarm.commands.volumes.directories import wait_for_promotions
+from swarm.model.compose_projects import ComposeProject, ImportAction, ImportPhase, ImportRecord, ImportStep
+from swarm.model.text.quantities import format_size
+from swarm.ports.entropy import SystemEntropy
+from swarm.wire.messages.stacks import DeployResult, DeployStack, ListReleases
+from swarm.wire.messages.volumes import ListVolumes, RemoveVolumes, UpdateVolume
+
+PROMOTION_TIMEOUT_S = 300.0
+"""Seconds to wait for the node to mark the volumes, which takes a moment unless the node has failed."""
+
+
+def import_project(context: Context, name: str, options: ImportOptions, wait: WaitOptions) -> None:
+    """Replace the Compose project `name` with a stack of that name."""
+    node = ProjectNode(
+        context.copy_with_message("imported from Docker Compose"), find_project(context, name, options.node)
+    )
+    record = node.project.record
+    phase = None if record is None else record.phase
+    if options.undo:
+        _undo_on_request(node, options)
+    elif record is not None and phase is ImportPhase.UNDOING:
+        output.note(f"note: an earlier import of {name} was being undone; that is completed first")
+        if not options.plan:
+            _undo(node, record)
+            import_project(context, name, options, wait)
+    elif not _has_stack(context, name):
+        _import(node, options, wait)
+    elif record is not None and phase is ImportPhase.DEPLOYING:
+        _resume_deploy(node, record, options, wait)
+    elif phase is ImportPhase.DONE and not any(container.is_running for container in node.project.containers):
+        context.show([], [], lambda: output.print_lines([f"{name} has already been imported"]))
+    else:
+        hint = f"if the project is to replace it, run `swarm stack rm {name}`, which keeps its volumes"
+        exit_with_error(f"there already is a stack {name}", hint=hint)
+
+
+def _has_stack(context: Context, name: str) -> bool:
+    has_objects = next(fetch_inventory(context).filter_by_stack(name).labels, None) is not None
+    history = fetch_preview(context, ListReleases(name))
+    return has_objects or bool(history)
+
+
+# --- importing -----------------------------------------------------------------------------------------------------
+def _import(node: ProjectNode, options: ImportOptions, wait: WaitOptions) -> None:
+    context, project = node.context, node.project
+    if project.record is not None and project.record.is_unfinished:
+        output.note(
+            f"note: an earlier import has stopped {project.name}; this one starts over, and "
+            f"`{_format_command(node)} --undo` would start the project again"
+        )
+    plan = plan_import(node, options)
+    show_plan(node, plan, validate_deploy(context, plan.stack), options)
+    if options.plan:
+        return
+    question = f"Stop {project.name} on {project.hostname} and deploy it as a stack?"
+    confirm([], question, is_confirmed=options.is_confirmed, in_script=ScriptPolicy.REFUSE)
+    stack = pin_running_images(node, plan.stack)
+    _require_valid(validate_deploy(context, stack), context)
+    _require_unchanged(node)
+    known = {view.volume.name for view in context.ask(ListVolumes())}
+    step = partial(ImportStep, project.name, attempt=SystemEntropy().new())
+    stop = step(ImportAction.STOP, volumes=tuple([name for name in plan.volumes if name not in known]))
+    with _undo_on_failure(node, stop.attempt):
+        node.run_step(stop, f"the stop of {project.name}")
+        for copy in plan.copies:
+            copying = step(ImportAction.COPY, source=copy.source, target=copy.volume)
+            node.run_step(copying, f"the copy of {copy.origin}", partial(_describe_copy, copy))
+        for name in plan.adopted:
+            context.ask(UpdateVolume(name, (project.node_id,)))
+        if plan.volumes:
+            wait_for_promotions(
+                context, plan.volumes, WaitOptions(False, PROMOTION_TIMEOUT_S, wait.quiet), "the import"
+            )
+        node.run_step(step(ImportAction.BEGIN_DEPLOY), f"node {project.hostname}")
+        request = DeployStack(stack.to_declaration(), timeout_s=wait.timeout_s or 0.0, supports_routes=True)
+        result = _require_valid(releases.send_deploy(context, request), context)
+        releases.wait_for_release(context, project.name, result, (), wait.start_timer())
+    _finish(node, stop.attempt, plan)
+    # A certificate can take long, and is no reason to abandon the data that the stack has written by then.
+    releases.wait_for_stack_routes(context, project.name, result, (), wait.start_timer())
+
+
+def _describe_copy(copy: DirectoryCopy, progress: str) -> str:
+    return f"{copy.origin}: {progress} of {format_size(copy.size_bytes)}"
+
+
+def _require_valid(result: DeployResult | releases.ReleasesUnavailable, context: Context) -> DeployResult:
+    if isinstance(result, releases.ReleasesUnavailable):
+        exit_with_error(f"cannot deploy the stack: {result.reason}", hint=result.remedy)
+    if result.problems:
+        releases.show_plan(context, result)  # prints them and exits
+    return result
+
+
+def _require_unchanged(node: ProjectNode) -> None:
+    """Exit with an error if the plan was made for other containers. A prompt may have been open for hours."""
+    before, now = node.project, node.refresh_project()
+
+    def identify(project: ComposeProject) -> object:
+        return [it.id for it in project.containers], project.record and project.record.attempt
+
+    if now is None or identify(now) != identify(before) or _has_stack(node.context, before.name):
+        exit_with_error(f"{before.name} has changed since the plan was made", hint="run the command again")
+
+
+def _resume_deploy(node: ProjectNode, record: ImportRecord, options: ImportOptions, wait: WaitOptions) -> None:
+    """Finish an import whose stack was deployed. A failure undoes nothing, because the stack may have served for days."""
+    context, name, command = node.context, node.project.name, _format_command(node)
+    if names := node.project.list_restarted_containers():
+        exit_with_error(
+            f"an earlier import has deployed the stack {name}, but {', '.join(names)} has run again since",
+            hint=f"run `{command} --undo` to remove the stack and keep the project, and then import it again",
+        )
+    output.note(f"note: an earlier import has deployed the stack {name}; it is finished once the stack is running")
+    if options.plan:
+        return
+    history = fetch_preview(context, ListReleases(name)) or ()
+    services = tuple([view.service for view in fetch_inventory(context).filter_by_stack(name).services])
+    result = DeployResult(release=history[0].release.number if history else 0, unfinished=services)
+    try:
+        releases.wait_for_release(context, name, result, services, wait.start_timer())
+    except SystemExit:
+        output.note(f"hint: once a deploy has succeeded, run `{command}` again; or go back with `{command} --undo`")
+        raise
+    _finish(node, record.attempt, None)
+
+
+def _finish(node: ProjectNode, attempt: str, plan: DataPlan | None) -> None:
+    project = node.project
+    name = project.name
+    try:
+        guards = node.run_step(ImportStep(name, ImportAction.FINISH, attempt), f"node {project.hostname}").split()
+    except (SystemExit, KeyboardInterrupt):
+        output.note(f"hint: the stack {name} is running; run `{_format_command(node)}` again to finish the import")
+        raise
+    if node.context.quiet:
+        return
+    output.note(f"{name} now runs as a stack; update it with `swarm stack deploy {name}`")
+    if plan is not None and plan.copies:
+        output.note(
+            f"note: the originals are kept, but no longer updated: {', '.join(it.source for it in plan.copies)}"
+        )
+    output.note(
+        f"note: the old containers on {project.hostname} are stopped, and do not restart; remove them with "
+        f"`docker compose -p {name} down`, never with -v"
+    )
+    if guards:
+        output.note(f"note: `docker compose up` fails there until you run `docker network rm {' '.join(guards)}`")
+    if not guards or len(guards) < len(project.networks):
+        output.warn([f"do not run `docker compose up` for {name} again: it would start a second copy of its services"])
+
+
+# --- undoing -------------------------------------------------------------------------------------------------------
+@contextmanager
+def _undo_on_failure(node: ProjectNode, attempt: str) -> Iterator[None]:
+    """Start the project again if the block fails. Ctrl-C does so too, unless the stack is already starting."""
+    try:
+        yield
+    except (SystemExit, KeyboardInterrupt, Exception) as error:  # even a bug must not leave the project stopped
+        is_interrupted = isinstance(error, KeyboardInterrupt) or isinstance(error.__context__, KeyboardInterrupt)
+        with _explain_unfinished_import(node):
+            project = node.refresh_project()
+            record = None if project is None else project.record
+            if record is None or record.attempt != attempt:
+                # The stop may be about to begin. The node runs the restart after it, and refuses it if another command
+                # has taken over.
+                record = ImportRecord(attempt, ImportPhase.STOPPING)
+            if is_interrupted and record.phase is ImportPhase.DEPLOYING:
+                raise SystemExit(int(ExitCode.NOT_CONVERGED)) from None
+            output.note(f"{node.project.name}: undoing the import")
+            _undo(node, record)
+        if isinstance(error, SystemExit):
+            raise SystemExit(int(ExitCode.INTERRUPTED if is_interrupted else ExitCode.FAILED)) from None
+        raise
+
+
+@contextmanager
+def _explain_unfinished_import(node: ProjectNode) -> Iterator[None]:
+    try:
+        yield
+    except (SystemExit, KeyboardInterrupt):
+        command = _format_command(node)
+        output.note(
+            f"hint: the import of {node.project.name} is unfinished, and the project may be stopped; run `{command}` "
+            f"to continue, or `{command} --undo` to start the project again"
+        )
+        raise
+
+
+def _undo_on_request(node: ProjectNode, options: ImportOptions) -> None:
+    name, record = node.project.name, node.project.record
+    if record is None:
+        exit_with_error(f"there is no unfinished import of {name} to undo")
+    if not record.is_unfinished:
+        exit_with_error(
+            f"the import of {name} has finished, so its volumes have newer data than the project's directories",
+            hint=f"to return to Compose anyway, fetch that data with `swarm volume export`, run `swarm stack rm {name}`, "
+            f"remove the networks that `docker network ls --filter name={name}` lists, and run "
+            "`docker compose up -d --force-recreate`",
+        )
+    effects = [f"The containers of {name} on {node.project.hostname} start again."]
+    if record.phase in (ImportPhase.DEPLOYING, ImportPhase.UNDOING):
+        effects.append(
+            f"The stack {name} is removed. What it has written to copied directories stays in their volumes."
+        )
+    confirm(
+        effects, "Undo the import?", is_confirmed=options.plan or options.is_confirmed, in_script=ScriptPolicy.REFUSE
+    )
+    if not options.plan:
+        with _explain_unfinished_import(node):
+            _undo(node, record)
+
+
+def _undo(node: ProjectNode, record: ImportRecord) -> None:
+    """Remove the stack, wait until its tasks have ended, and only then start the project again."""
+    context, name = node.context, node.project.name
+    step = partial(ImportStep, name, attempt=record.attempt)
+    if record.phase in (ImportPhase.DEPLOYING, ImportPhase.UNDOING):
+        node.run_step(step(ImportAction.BEGIN_UNDO), f"node {node.project.hostname}")
+        remove_stacks(context, {name: fetch_inventory(context).filter_by_stack(name)}, WaitOptions(quiet=context.quiet))
+    elif _has_stack(context, name):
+        hint = f"run `swarm stack rm {name}` first, which keeps its volumes"
+        exit_with_error(f"the stack {name} was deployed by another command, and may use the project's data", hint=hint)
+    unused = [view.volume.name for view in context.ask(ListVolumes()) if not view.services]
+    if added := tuple([volume for volume in unused if volume in record.volumes]):
+        context.ask(RemoveVolumes(added))  # this deletes no files
+    node.run_step(step(ImportAction.RESTART), f"the restart of {name}")
+    output.note(f"{name} runs under Docker Compose again, as before")
+
+
+def _format_command(node: ProjectNode) -> str:
+    return f"swarm import compose {node.project.name}"

@@ -1,0 +1,280 @@
+"""Decides how a project's data gets into the stack's volumes. Pure.
+
+The file's mounts and the containers' are matched by service and mount point, so an edited file may move any directory
+into a volume:
+
+    the container has     the stack has          the import
+    a volume              the same volume        adopts it in place
+    a directory           any other volume       copies it
+    an anonymous volume   nothing, or the same   copies it into a named volume that later deploys keep, unless it is empty
+    a bind mount          the same bind mount    leaves it, and keeps the service on the node
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from ipaddress import ip_network
+from posixpath import normpath
+
+from attrs import define, evolve, field
+
+from swarm.classes import frozen
+from swarm.commands.compose.path_report import PathReport
+from swarm.commands.compose.project_paths import PathKind, get_mounts, name_path
+from swarm.commands.compose.stack import Stack
+from swarm.commands.takeover.drift import list_containers
+from swarm.model.compose_projects import ComposeProject, HostPath, HostPathKind, ProjectContainer, ProjectMount
+from swarm.model.directory_content import DirectoryContent
+from swarm.model.imported_settings import (
+    IMPORTED_VOLUME_LABEL,
+    add_imported_volumes,
+    constrain_to_node,
+    describe_node_dependency,
+    is_anonymous,
+)
+from swarm.model.labels import STACK_LABEL
+from swarm.model.reports.views import VolumeView
+from swarm.model.specs import Mount, Replicated, ReplicatedJob, ServiceSpec
+from swarm.model.states import MountType
+from swarm.model.text.quantities import format_size
+from swarm.model.volumes.mounts import find_local_volumes
+
+
+@frozen
+class DirectoryCopy:
+    """A directory of the node that becomes the data of a volume."""
+
+    source: str
+    volume: str
+    size_bytes: int = 0
+    origin: str = ""
+    """The source, as the user knows it."""
+
+
+@define
+class DataPlan:
+    """The final stack, and what must happen to the project's data before it is deployed."""
+
+    stack: Stack
+    adopted: list[str] = field(factory=list)
+    copies: list[DirectoryCopy] = field(factory=list)
+    problems: list[str] = field(factory=list)
+    changes: list[str] = field(factory=list)
+    """The differences that the user must accept, as in `drift.find_changes`."""
+    remarks: list[str] = field(factory=list)
+    report: PathReport = field(factory=PathReport)
+
+    @property
+    def volumes(self) -> list[str]:
+        return [*self.adopted, *(copy.volume for copy in self.copies)]
+
+
+def list_paths_to_survey(stack: Stack, project: ComposeProject) -> set[str]:
+    """Return the node's paths that `plan_data` needs to know."""
+    paths = set()
+    for spec in stack.services:
+        for _, old, new in _match_mounts(project, spec):
+            if old.is_anonymous or (new is not None and _needs_copy(spec, old, new)):
+                paths |= {old.path, _find_copy_root(old, new) if new else ""}
+    return paths - {""}
+
+
+def plan_data(
+    stack: Stack, project: ComposeProject, found: Mapping[str, HostPath], known: Sequence[VolumeView]
+) -> DataPlan:
+    """Return the plan for a stack whose project paths are resolved. `known` are the cluster's volumes."""
+    plan, names = DataPlan(stack), dict[str, str]()
+    specs = [_name_anonymous_volumes(plan, project, spec, found, names) for spec in stack.services]
+    shipped = {
+        (use.service, normpath(use.target)) for it in stack.paths if it.kind is PathKind.FILES for use in it.uses
+    }
+    for spec in specs:
+        for container, old, new in _match_mounts(project, spec):
+            if (spec.name, old.target) not in shipped:
+                _plan_mount(plan, spec, container, old, new, found)
+    # A volume whose service has no container, such as one that was removed after it had run, may have data too.
+    named = {name for spec in specs for name in find_local_volumes(spec)}
+    plan.adopted += sorted(named.intersection(project.volumes).difference(plan.volumes))
+    plan.stack = evolve(stack, services=tuple([_keep_on_node(plan, project, spec) for spec in specs]))
+    _check_volume_names(plan, project, known)
+    plan.problems += [*_find_other_writers(plan, project), *_find_node_problems(plan, project)]
+    plan.remarks += _list_network_remarks(project)
+    return plan
+
+
+# --- mounts --------------------------------------------------------------------------------------------------------
+def _match_mounts(
+    project: ComposeProject, spec: ServiceSpec
+) -> Iterator[tuple[ProjectContainer, ProjectMount, Mount | None]]:
+    """Yield each mount of the service's containers, with the stack's mount at the same place."""
+    by_target = {normpath(mount.target): mount for mount in get_mounts(spec)}
+    for container in list_containers(project, spec):
+        for mount in container.mounts:
+            yield container, mount, by_target.get(mount.target)
+
+
+def _is_tracked(spec: ServiceSpec, mount: Mount) -> bool:
+    return mount.type is MountType.VOLUME and mount.source in find_local_volumes(spec)
+
+
+def _needs_copy(spec: ServiceSpec, old: ProjectMount, new: Mount) -> bool:
+    return _is_tracked(spec, new) and new.source != old.volume
+
+
+def _find_copy_root(old: ProjectMount, new: Mount) -> str:
+    """Return the directory that the whole volume corresponds to, or an empty string if there is none."""
+    suffix = f"/{normpath(new.subpath)}" if new.subpath else ""
+    return old.path.removesuffix(suffix) if old.path.endswith(suffix) else ""
+
+
+def _name_anonymous_volumes(
+    plan: DataPlan, project: ComposeProject, spec: ServiceSpec, found: Mapping[str, HostPath], names: dict[str, str]
+) -> ServiceSpec:
+    """Return the spec with a named volume for each anonymous one that has files. `names` collects the new names, so
+    that services that share a volume through `volumes_from` still do.
+    """
+    count = len(list_containers(project, spec))
+    is_single = count == 1 and (isinstance(spec.mode, ReplicatedJob) or spec.mode == Replicated(1))
+    mounts = []
+    for container, old, new in _match_mounts(project, spec):
+        if not old.is_anonymous or not (new is None or is_anonymous(new)):
+            continue
+        content, where = found[old.path].content, f"the anonymous volume at {old.target} of {container.name}"
+        if content is DirectoryContent.EMPTY:
+            continue
+        if is_single:
+            key = "./" + re.sub("/+", "_", f"{container.service}{old.target}")
+            name = names.setdefault(old.volume, name_path(project.name, key, with_digest=True))
+            labels = {STACK_LABEL: project.name, IMPORTED_VOLUME_LABEL: "true"}
+            mounts.append(Mount(old.target, name, read_only=not old.is_writable, labels=labels))
+        else:
+            plan.changes.append(f"{where} holds {content.description}, but replicas start with empty volumes")
+    return add_imported_volumes(spec, mounts)
+
+
+def _plan_mount(
+    plan: DataPlan,
+    spec: ServiceSpec,
+    container: ProjectContainer,
+    old: ProjectMount,
+    new: Mount | None,
+    found: Mapping[str, HostPath],
+) -> None:
+    origin = f"volume {old.volume}" if old.volume and not old.is_anonymous else old.path
+    origin = f"the anonymous volume at {old.target} of {container.name}" if old.is_anonymous else origin
+    if new is not None and _needs_copy(spec, old, new):
+        _plan_copy(plan, old, new, origin, found)
+    elif new is not None and new.source == (old.volume or old.path):
+        if _is_tracked(spec, new) and new.source not in plan.adopted:
+            plan.adopted.append(new.source)
+    elif new is not None and new.type is MountType.BIND and normpath(new.source) == old.path:
+        pass
+    elif old.is_anonymous and (new is None or is_anonymous(new) or found[old.path].content is DirectoryContent.EMPTY):
+        pass  # see `_name_anonymous_volumes`
+    elif old.is_writable or new is not None:
+        instead = f"{new.source or new.type.value} instead of" if new else "nothing in place of"
+        plan.changes.append(f"the file mounts {instead} {origin} at {old.target} of {spec.name}")
+
+
+def _plan_copy(plan: DataPlan, old: ProjectMount, new: Mount, origin: str, found: Mapping[str, HostPath]) -> None:
+    root = _find_copy_root(old, new)
+    earlier = next((copy for copy in plan.copies if copy.volume == new.source), None)
+    if not root or (root != old.path and found[old.path].is_link):
+        plan.problems.append(f"{origin} is not the directory {new.subpath} within the data of volume {new.source}")
+    elif found[root].kind is not HostPathKind.DIRECTORY:
+        plan.problems.append(f"cannot copy {origin} into volume {new.source}: {root} is not a directory on the node")
+    elif old.is_anonymous and found[root].content is DirectoryContent.EMPTY:
+        pass  # the engine fills a new volume in the same way
+    elif earlier is None:
+        plan.copies.append(
+            DirectoryCopy(root, new.source, found[root].size_bytes, origin if root == old.path else root)
+        )
+    elif earlier.source != root:
+        plan.problems.append(f"volume {new.source} cannot hold both {earlier.origin} and {origin}")
+
+
+def _keep_on_node(plan: DataPlan, project: ComposeProject, spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec, constrained to the project's node if it needs that node and no volume takes it there."""
+    reason = describe_node_dependency(spec)
+    if not reason or not find_local_volumes(spec).isdisjoint(plan.volumes):
+        return spec
+    if not isinstance(spec.mode, Replicated | ReplicatedJob):
+        return spec
+    if (constrained := constrain_to_node(spec, project.hostname)) != spec:
+        plan.remarks.append(f"{spec.name} runs only on {project.hostname} for as long as {reason}")
+    return constrained
+
+
+# --- checks --------------------------------------------------------------------------------------------------------
+def _check_volume_names(plan: DataPlan, project: ComposeProject, known: Sequence[VolumeView]) -> None:
+    """Record a problem for each volume that the cluster already uses for other data."""
+    copied, ours = {copy.volume for copy in plan.copies}, project.record.volumes if project.record else ()
+    is_unfinished = project.record is not None and project.record.is_unfinished
+    for view in known:
+        name, nodes = view.volume.name, view.volume.nodes
+        if name not in plan.volumes:
+            continue
+        is_here = set(nodes) <= {project.node_id}
+        if view.services:
+            plan.problems.append(f"volume {name} is used by {', '.join(view.services)}; give it another `name:`")
+        elif not is_here or (name in copied and nodes and not (is_unfinished and name in ours)):
+            plan.problems.append(
+                f"the cluster already has a volume {name} on {', '.join(view.homes)}; if the project's data is to "
+                f"take its place, run `swarm volume rm {name}`, which deletes no files"
+            )
+    mounted = {mount.volume for container in project.containers for mount in container.mounts}
+    for copy in plan.copies:
+        if copy.volume in mounted or copy.volume in plan.adopted:
+            plan.problems.append(f"volume {copy.volume} has data of its own, so it cannot receive {copy.origin}")
+        elif copy.volume in project.volumes:
+            plan.remarks.append(
+                f"{project.hostname} already has a volume {copy.volume}, perhaps from an earlier attempt; its data is "
+                f"not used, and is kept as {copy.volume}.lost-DATE"
+            )
+
+
+def _find_other_writers(plan: DataPlan, project: ComposeProject) -> Iterator[str]:
+    """Yield a problem for each container outside of the project that uses its data, and that the import would leave."""
+    for other in project.others:
+        for mount in other.mounts:
+            copies = (it for it in plan.copies if _is_within(mount.path, [it.source]) or mount.volume == it.volume)
+            if (copy := next(copies, None)) is not None and mount.is_writable:
+                yield f"container {other.name} also writes to {mount.path}; stop it with `docker stop {other.name}`"
+            elif copy is not None:
+                plan.remarks.append(f"container {other.name} reads {mount.path}, which the stack will not update")
+            elif mount.is_writable and mount.volume in plan.adopted:
+                yield f"container {other.name} also writes to volume {mount.volume}; stop it with `docker stop {other.name}`"
+
+
+def _is_within(path: str, directories: Collection[str]) -> bool:
+    return any(f"{path}/".startswith(f"{directory}/") for directory in directories)
+
+
+def _find_node_problems(plan: DataPlan, project: ComposeProject) -> Iterator[str]:
+    if project.obstacle:
+        yield project.obstacle
+    for container in project.containers:
+        if container.is_paused:
+            yield f"container {container.name} is paused; run `docker unpause {container.name}`"
+    size_bytes = sum(copy.size_bytes for copy in plan.copies)
+    if project.free_bytes is not None and size_bytes > project.free_bytes:
+        yield (
+            f"the copies need {format_size(size_bytes)}, but the volumes' disk on {project.hostname} has room for "
+            f"{format_size(project.free_bytes)}; free some space, or keep a directory in place with `x-paths: {{./PATH: bind}}`"
+        )
+    taken = [(network.name, ip_network(it, strict=False)) for network in project.networks for it in network.subnets]
+    for wanted in plan.stack.networks:
+        for subnet in filter(None, (wanted.subnet, wanted.subnet_ipv6)):
+            if holder := next((name for name, it in taken if it.overlaps(ip_network(subnet, strict=False))), ""):
+                yield (
+                    f"network {wanted.name} needs the subnet {subnet}, which Compose's network {holder} keeps in case "
+                    "the import fails; remove `ipam` from the file"
+                )
+
+
+def _list_network_remarks(project: ComposeProject) -> Iterator[str]:
+    names = {network.name for network in project.networks}
+    for other in project.others:
+        if shared := sorted(names.intersection(other.networks)):
+            yield f"container {other.name} is on the network {shared[0]}, where it will no longer reach the services"

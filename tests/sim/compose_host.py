@@ -1,0 +1,185 @@
+"""Simulates a Docker Compose project on one host, behind the real `ComposeProjects`.
+
+The project has a database in `./db` and a web server with the named volume `media`. Each start of the database changes its
+data. The scenario fails if a task and a container of the project ever run together, or if a task starts on an old copy.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from pathlib import Path
+
+import trio
+
+from swarm.http.docker_client import EngineError
+from swarm.model.compose_projects import HostFile, HostPath, HostPathKind
+from swarm.model.directory_content import DirectoryContent
+from swarm.model.labels import STACK_LABEL
+from swarm.ports.entropy import SeededEntropy
+from swarm.ports.volumes import staging
+from swarm.ports.volumes.storage import IMPORT_STAGING_PREFIX, PARTIAL_STAGING_PREFIX, VolumeError
+from swarm.testing.checks.volumes import DataLossCause, DataLossPermit
+from swarm.testing.sim.images import EngineHooks, build_image, make_sharing_executors
+from swarm.testing.tasks import TaskScript
+from swarm.testing.volumes import SimVolumes
+from swarm.transfer import messages as transfer
+from swarm.transfer.compose.descriptions import PROJECT_LABEL, SERVICE_LABEL
+from swarm.transfer.compose.projects import ComposeProjects
+from swarm.transfer.service import ignore_progress
+
+FILE = """
+services:
+  db: {image: db, restart: always, volumes: ["./db:/data"]}
+  web: {image: web, restart: "on-failure:3", depends_on: [db], volumes: ["media:/media"]}
+  seed: {image: web, profiles: [setup]}
+volumes: {media: }
+"""
+DIRECTORY = "/srv/shop"
+ORIGINAL = {"db": (True, "always", 0), "web": (True, "on-failure", 3), "seed": (False, "no", 0)}
+RETIRED = dict.fromkeys(ORIGINAL, (False, "no", 0))
+MOUNTS = {
+    "db": [{"Type": "bind", "Source": f"{DIRECTORY}/db", "Destination": "/data"}],
+    "web": [{"Type": "volume", "Name": "shop_media", "Source": "/volumes/shop_media", "Destination": "/media"}],
+}
+STOP_S, COPY_S = 2.0, 3.0
+
+
+class ComposeHost:
+    """The engine and the files of the hosts in `hosts`. Create it before the world boots."""
+
+    def __init__(self, world, records: Path, hosts=("w1",)):
+        self.world, self.records, self.hosts = world, records, hosts
+        self.containers = dict(ORIGINAL)
+        """Whether each service's container runs, its restart policy, and the policy's number of attempts."""
+        self.starts = dict.fromkeys(ORIGINAL, 1)
+        self.copies = []
+        """Each copied directory, with the number of times that the database had started."""
+        self.copy_error = ""
+        self.is_web_broken = False
+        hooks = EngineHooks()
+        world.executors = make_sharing_executors(world, hooks)
+        self.volumes = SimVolumes(world, hooks, SeededEntropy(world.seed))
+        world.on_machine = self.volumes.attach_disk
+        world.script = self._make_script
+        hooks.orders.update(dict.fromkeys(transfer.ComposeRequest.__args__, self._handle))
+        hooks.on_start.append(self._check_task_start)
+
+    def install(self):
+        machine = self.world.nodes[self.hosts[0]].machine
+        for number, name in enumerate(("db", "web"), 1):
+            build_image(machine, name, f"sha256:{str(number) * 64}")
+        self.disk.create_volume("shop_media", {})
+
+    @property
+    def disk(self):
+        return self.volumes.find_disk(self.world.nodes[self.hosts[0]].machine.node_id)
+
+    def list_tasks(self):
+        return [work.name for node in self.world.nodes.values() for work in node.machine.tasks.list_running()]
+
+    def _make_script(self, workload):
+        if self.is_web_broken and workload.spec.name == "shop_web":
+            return TaskScript(runs_s=0.1, exit_code=1)
+        return TaskScript(stop_s=STOP_S)
+
+    async def _handle(self, machine, request):
+        if machine.name not in self.hosts:
+            return transfer.FoundProjects(())
+        return await ComposeProjects(self, self, self.records).handle(request, ignore_progress)
+
+    def _check_task_start(self, machine, task):
+        if any(is_running or policy != "no" for is_running, policy, _ in self.containers.values()):
+            self.world.checkers.fail(f"{task.workload.name} started although the project is {self.containers}")
+        if task.workload.spec.name == "shop_db":
+            versions = [version for tree, version in self.copies if tree is self.disk.find_mounted("shop_db")]
+            if machine.name != self.hosts[0] or versions != [self.starts["db"]]:
+                self.world.checkers.fail(f"the database started on {machine.name} without the project's newest data")
+
+    # --- ProjectEngine ---------------------------------------------------------------------------------------------
+    async def get_root_directory(self):
+        return "/simulated"
+
+    async def list_containers(self):
+        own = [
+            {"Id": name, "Created": 1, "State": "running" if state[0] else "exited", "Labels": _build_labels(name)}
+            for name, state in self.containers.items()
+        ]
+        tasks = self.world.nodes[self.hosts[0]].machine.tasks.list_running()
+        return own + [
+            {"Id": it.name, "Created": 2, "State": "running", "Labels": {STACK_LABEL: "shop"}} for it in tasks
+        ]
+
+    async def inspect_container(self, name):
+        is_running, policy, attempts = self.containers[name]
+        return {
+            "Id": name,
+            "Name": f"/shop-{name}-1",
+            "Image": name,
+            "Created": "2026-01-01T00:00:00.123456789Z",
+            "Config": {"Image": "db" if name == "db" else "web", "Labels": _build_labels(name)},
+            "State": {"Running": is_running, "StartedAt": str(self.starts[name])},
+            "HostConfig": {"RestartPolicy": {"Name": policy, "MaximumRetryCount": attempts}},
+            "Mounts": MOUNTS.get(name, []),
+        }
+
+    async def inspect_image(self, image):
+        return {}
+
+    async def list_volumes(self):
+        return [{"Name": volume.name} for volume in self.disk.list_volumes()]
+
+    async def list_networks(self):
+        return []
+
+    async def set_restart_policy(self, name, policy, attempts_max):
+        self.containers[name] = self.containers[name][0], policy, attempts_max
+
+    async def stop(self, name):
+        if name == "db" and self.containers["web"][0]:
+            self.world.checkers.fail("the database was stopped before the web server")
+        await trio.sleep(STOP_S)
+        self.containers[name] = False, *self.containers[name][1:]
+
+    async def start(self, name):
+        if name not in self.containers:
+            raise EngineError("no such container")
+        if tasks := self.list_tasks():
+            self.world.checkers.fail(f"{name} started beside {tasks}")
+        if name == "web" and not self.containers["db"][0]:
+            self.world.checkers.fail("the web server was started before the database")
+        self.starts[name] += not self.containers[name][0]
+        self.containers[name] = True, *self.containers[name][1:]
+
+    # --- ProjectFiles ----------------------------------------------------------------------------------------------
+    async def inspect(self, path, wants_files):
+        if path == f"{DIRECTORY}/compose.yaml":
+            return HostPath(HostPathKind.FILE, files=(HostFile(b".", 0o100644, FILE.encode()),))
+        if path == f"{DIRECTORY}/db":
+            return HostPath(HostPathKind.DIRECTORY, 1 << 20, DirectoryContent.POSTGRESQL)
+        return HostPath(HostPathKind.MISSING)
+
+    async def stage_copy(self, step, on_progress):
+        id, volume, disk = IMPORT_STAGING_PREFIX + step.copy_id, step.target, self.disk
+        if staging.is_staged(disk, id, [volume]):
+            return
+        staging.prepare_staging(disk, id, [volume])
+        await trio.sleep(COPY_S)
+        if self.copy_error:
+            raise VolumeError(self.copy_error)
+        disk.create_directory(volume, name := f"{PARTIAL_STAGING_PREFIX}{id}/{volume}")
+        self.copies.append((disk.find_directory(volume, name), self.starts["db"]))
+        staging.commit_staging(disk, id, {volume: volume})
+        # The copy does not have what the stack of a failed attempt has written.
+        permit = DataLossPermit(DataLossCause.PROMOTE, lambda writes: not writes, inf)
+        self.volumes.rules.get_history(volume).permits.append(permit)
+
+
+def _build_labels(service):
+    return {
+        PROJECT_LABEL: "shop",
+        SERVICE_LABEL: service,
+        "com.docker.compose.oneoff": "False",
+        "com.docker.compose.depends_on": "db:service_started:false" if service == "web" else "",
+        f"{PROJECT_LABEL}.working_dir": DIRECTORY,
+        f"{PROJECT_LABEL}.config_files": f"{DIRECTORY}/compose.yaml",
+    }

@@ -1,0 +1,244 @@
+"""Tests `swarm import compose` with the real command line on a simulated cluster, and interrupts it at each step.
+
+`compose_host.py` checks throughout that there are never two writers, and that no task starts on an outdated copy.
+"""
+
+from contextlib import contextmanager, suppress
+from functools import partial
+from unittest.mock import patch
+
+import pytest
+import trio
+
+from swarm.actors.context import NodeContext
+from swarm.actors.node import lifecycle
+from swarm.commands.common.context import Context
+from swarm.model.compose_projects import ImportAction
+from swarm.model.features import VERSION
+from swarm.testing.world import run_world
+from swarm.wire.messages.compose_imports import RunImportStep
+from swarm.wire.messages.control import RemoveService
+from swarm.wire.messages.stacks import DeployStack
+from swarm.wire.messages.volumes import RemoveVolumes, UpdateVolume
+from tests.sim.command_line import CommandLine
+from tests.sim.compose_host import FILE, ORIGINAL, RETIRED, ComposeHost
+
+IMPORT = "import compose shop --yes --timeout 40s"
+
+
+class Killed(BaseException):
+    """Ends a command as SIGKILL does, without running its handlers."""
+
+
+class Operator:
+    def __init__(self, host, shell):
+        self.host, self.shell, self.world = host, shell, host.world
+
+    def run(self, line, code=0, stdin=""):
+        actual, text = self.shell.run(line.split(), stdin)
+        assert actual == code, text
+        return text
+
+    @contextmanager
+    def after(self, moment, act):
+        """Call `act` once the reply to the first request of this kind has arrived."""
+        original, seen = Context.ask_or_raise, []
+
+        def ask(context, request, timeout_s):
+            reply = original(context, request, timeout_s)
+            kind = request.step.action if isinstance(request, RunImportStep) else type(request)
+            if kind == moment and not seen and not getattr(request, "plan_only", False):
+                seen.append(request)
+                act()
+            return reply
+
+        with patch.object(Context, "ask_or_raise", ask):
+            yield
+        assert seen, f"the command never reached {moment}"
+
+    def kill_import(self, moment):
+        with self.after(moment, partial(raise_error, Killed)), suppress(Killed):
+            self.shell.run(IMPORT.split())
+
+    def crash(self, name):
+        name = name or self.world.leader.name
+        self.shell.call(self.world.crash, name)
+        self.shell.call(trio.sleep, 3)
+        self.shell.evaluate(partial(self.world.start, name))
+
+    def assert_imported(self):
+        assert self.host.containers == RETIRED
+        assert sorted(name.split(".")[0] for name in self.host.list_tasks()) == ["shop_db", "shop_web"]
+        assert "already been imported" in self.run(IMPORT)
+
+    def assert_untouched(self):
+        assert self.host.containers == ORIGINAL and not self.host.list_tasks()
+        assert "shop" not in self.run("stack ls") + self.run("volume ls")
+
+
+def raise_error(error):
+    raise error
+
+
+@pytest.fixture
+def operate(tmp_path):
+    def operate(act, managers=1, hosts=("w1",)):
+        async def scenario(world):
+            host, shell = ComposeHost(world, tmp_path / "records", hosts), CommandLine(world)
+            await world.boot(managers, 1)
+            host.install()
+            await trio.sleep(15)
+            await shell.host(partial(act, Operator(host, shell)))
+
+        assert run_world("1", scenario).violations == []
+
+    return operate
+
+
+def test_plan_changes_nothing_and_a_later_deploy_keeps_the_import(operate):
+    def act(operator):
+        plan = [line.split()[:3] for line in operator.run("import compose shop --plan").splitlines()]
+        assert ["adopt", "volume", "shop_media"] in plan and ["copy", "volume", "shop_db"] in plan
+        assert "--yes" in operator.run("import compose shop", 2)
+        operator.assert_untouched()
+        operator.run(IMPORT)
+        operator.assert_imported()
+        assert "nothing to change" in operator.run("stack deploy shop -f - --resolve-image never", stdin=FILE)
+        assert "has finished" in operator.run(f"{IMPORT} --undo", 1)
+
+    operate(act)
+
+
+@pytest.mark.parametrize("failure", [{"is_web_broken": True}, {"copy_error": "the disk is full"}])
+def test_failure_restores_the_project_and_the_next_attempt_copies_again(operate, failure):
+    def act(operator):
+        with patch.multiple(operator.host, **failure):
+            assert "under Docker Compose again" in operator.run(IMPORT, 1)
+        operator.assert_untouched()
+        operator.run(IMPORT)
+        operator.assert_imported()
+
+    operate(act)
+
+
+FORWARD = [ImportAction.STOP, ImportAction.COPY, UpdateVolume, ImportAction.BEGIN_DEPLOY, DeployStack]
+BACKWARD = [ImportAction.BEGIN_UNDO, RemoveService, RemoveVolumes, ImportAction.RESTART]
+
+
+@pytest.mark.parametrize("moment", [*FORWARD, ImportAction.FINISH])
+def test_second_run_continues_a_killed_import(operate, moment):
+    def act(operator):
+        operator.kill_import(moment)
+        operator.run(IMPORT)
+        operator.assert_imported()
+
+    operate(act)
+
+
+@pytest.mark.parametrize("moment", FORWARD)
+def test_killed_import_can_be_undone(operate, moment):
+    def act(operator):
+        operator.kill_import(moment)
+        operator.run(f"{IMPORT} --undo")
+        operator.assert_untouched()
+
+    operate(act)
+
+
+@pytest.mark.parametrize("moment", BACKWARD)
+def test_second_run_completes_a_killed_undo_first(operate, moment):
+    def act(operator):
+        with patch.object(operator.host, "is_web_broken", True):
+            operator.kill_import(moment)
+        operator.run(IMPORT)
+        operator.assert_imported()
+
+    operate(act)
+
+
+def test_second_run_never_copies_over_a_stack_that_has_run(operate):
+    def act(operator):
+        operator.kill_import(DeployStack)
+        operator.shell.call(trio.sleep, 30)
+        tasks = operator.host.list_tasks()
+        operator.run(IMPORT)
+        assert len(operator.host.copies) == 1 and operator.host.list_tasks() == tasks
+
+    operate(act)
+
+
+@pytest.mark.parametrize("moment", [ImportAction.STOP, ImportAction.COPY])
+def test_ctrl_c_before_the_deploy_starts_the_project_again(operate, moment):
+    def act(operator):
+        with operator.after(moment, partial(raise_error, KeyboardInterrupt)):
+            operator.run(IMPORT, 130)
+        operator.assert_untouched()
+
+    operate(act)
+
+
+def test_ctrl_c_during_the_deploy_says_how_to_go_on(operate):
+    def act(operator):
+        with operator.after(DeployStack, partial(raise_error, KeyboardInterrupt)):
+            assert "`swarm import compose shop --undo`" in operator.run(IMPORT, 3)
+        operator.run(IMPORT)
+        operator.assert_imported()
+
+    operate(act)
+
+
+@pytest.mark.parametrize("victim", ["w1", ""], ids=["node", "leader"])
+@pytest.mark.parametrize("moment", [ImportAction.STOP, ImportAction.COPY, UpdateVolume, DeployStack])
+def test_import_survives_a_daemon_crash(operate, moment, victim):
+    def act(operator):
+        with operator.after(moment, partial(operator.crash, victim)):
+            operator.run("import compose shop --yes")
+        operator.assert_imported()
+
+    operate(act, managers=3)
+
+
+def test_project_that_is_started_during_the_copy_is_not_deployed(operate):
+    def act(operator):
+        with operator.after(ImportAction.COPY, partial(operator.shell.call, operator.host.start, "db")):
+            assert "ran again during the import" in operator.run(IMPORT, 1)
+        operator.assert_untouched()
+
+    operate(act)
+
+
+def test_two_projects_of_one_name_need_a_choice(operate):
+    def act(operator):
+        assert "--node" in operator.run(IMPORT, 1)
+        assert "no node has" in operator.run("import compose other", 1)
+        operator.run(f"{IMPORT} --node w1")
+        assert operator.host.containers == RETIRED
+
+    operate(act, hosts=("w1", "m1"))
+
+
+@pytest.mark.parametrize(
+    ("obstacle", "remedy"),
+    [
+        ("node pause w1", "--availability active"),
+        ("volume update shop_db --home m1", "swarm volume rm shop_db"),
+        ("node update w1 --refuse binds", "refuses access to its files"),
+        ("network create shop_other --label com.docker.stack.namespace=shop", "swarm stack rm shop"),
+    ],
+)
+def test_obstacle_is_found_before_the_project_stops(operate, obstacle, remedy):
+    def act(operator):
+        operator.run(obstacle)
+        assert remedy in operator.run(IMPORT, 1)
+        assert operator.host.containers == ORIGINAL and operator.host.starts["db"] == 1
+
+    operate(act)
+
+
+def test_older_managers_are_named(operate, monkeypatch):
+    monkeypatch.setattr(lifecycle, "NodeContext", partial(NodeContext, version=VERSION - 1))
+
+    def act(operator):
+        assert "must be upgraded" in operator.run(IMPORT, 1)
+
+    operate(act)
