@@ -94,6 +94,7 @@ def canonicalize_spec(spec: ServiceSpec) -> ServiceSpec:
         routes=_sort_unique(map(canonicalize_route, spec.routes), lambda route: (route.host, route.path)),
         confinement=None,  # set by the leader, so not part of what the user specifies
         image_platforms=None,  # follows from the image
+        may_complete=spec.may_complete or None,
         autoscale=spec.autoscale
         and evolve(
             spec.autoscale,

@@ -182,6 +182,8 @@ class Feature(IntEnum):
     """Changes of a backup target's password. An older leader would forget the former passwords."""
     BUCKET_LOOKUP = 13
     """The `S3_BUCKET_LOOKUP` variable of a backup target. An older node refuses to use such a target."""
+    ONE_SHOT_SERVICES = 13
+    """Compose services without a restart policy that complete. An older leader would restart them."""
     STALLED_RUNTIMES = 13
     """`NodeDescription.stalled`. An older node reports a slow runtime in the same way as a stopped one."""
     SHIPPED_FILES = 13

@@ -20,3 +20,5 @@ class InPlaceRestarts:
     """The times of the latest failures that used an attempt, by the node's clock. Empty unless the policy has a window."""
     running_at: Shown[Instant] = NEVER
     """The time at which the latest restart succeeded, by the node's clock, or `NEVER` if it has not."""
+    was_stable: Shown[bool] = False
+    """Whether the task was stable before one of these restarts. Set only if its service could otherwise complete."""

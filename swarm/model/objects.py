@@ -231,11 +231,18 @@ class Task:
     """The image that the task's node is asked to pull before the task is replaced."""
     one_off: Shown[OneOff | None] = field(default=None, metadata=since(Feature.ONE_OFF_TASKS))
     """Set if `swarm run` started the task. Such a task is not a replica: `slot` only selects its volumes."""
+    follows_stable_task: Shown[bool] = field(default=False, metadata=since(Feature.ONE_SHOT_SERVICES))
+    """Whether the service had been stable when the task was created. Set only if it could otherwise complete."""
 
     @property
     def is_live(self) -> bool:
         """Whether the task is meant to run, or to run to completion."""
         return self.desired <= TaskState.COMPLETE
+
+    @property
+    def has_completed(self) -> bool:
+        """Whether the task of a service that is not a job has exited with code 0, and is not restarted."""
+        return self.status.state is TaskState.COMPLETE and self.has_reason(ReasonCode.NOT_RESTARTED)
 
     @property
     def restart_attempts(self) -> int:

@@ -111,6 +111,7 @@ def prepare_requested_spec(
         if isinstance(request, api.UpdateService) and not request.supports_route_options:
             restored = restore_route_options(restored, current_service.spec)
             restored = restore_automatic_order(restored, current_service.spec)
+            restored = evolve(restored, may_complete=current_service.spec.may_complete)
     elif get_registry_auth(requested_spec) in (
         HIDDEN_REGISTRY_AUTH,
         UNCHANGED_REGISTRY_AUTH,

@@ -154,6 +154,15 @@ def parse_restart_policy(restart_value: ComposeValue, element: ComposeValue) -> 
     )
 
 
+def parse_may_complete(
+    restart_value: ComposeValue, element: ComposeValue, policy: RestartPolicy, mode: ServiceMode
+) -> bool | None:
+    """Return `ServiceSpec.may_complete`. `policy` is the parsed restart policy."""
+    if policy.condition is not RestartCondition.ANY or isinstance(mode, ReplicatedJob | GlobalJob):
+        return None
+    return element.value is None and not restart_value.text()
+
+
 def parse_placement(fields: ComposeSection, placement: ComposeSection) -> Placement:
     """Parse the placement rules, which determine the nodes on which tasks may run."""
     platform = fields["platform"]

@@ -47,6 +47,7 @@ from swarm.model.specs import (
     ReplicatedJob,
     ResourceRequirements,
     Resources,
+    RestartPolicy,
     ServiceSpec,
     StartCondition,
     UpdateConfig,
@@ -421,7 +422,7 @@ def _export_deploy(spec: ServiceSpec) -> YamlMapping:
             "resources": _drop_empty({"limits": _drop_empty(limits), "reservations": _drop_empty(reservations)}),
             "restart_policy": _drop_empty(
                 {
-                    "condition": str(restart.condition),
+                    "condition": None if spec.may_complete and restart == RestartPolicy() else str(restart.condition),
                     "delay": None if restart.has_backoff else _format_duration(restart.delay_s),
                     "max_attempts": restart.max_attempts or None,
                     "window": _format_duration(restart.window_s or None),

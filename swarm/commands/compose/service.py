@@ -121,6 +121,9 @@ def _parse_spec(element: ComposeValue, key: str, scope: ComposeScope) -> Service
         autoscale=scaling.parse_autoscale(fields[scaling.AUTOSCALE_KEY]),
         at_most_one=fields[scaling.AT_MOST_ONE_KEY].read_bool(),
         routes=routes.parse_routes(fields, deploy_fields, scope),
+        may_complete=None
+        if is_awaited
+        else deploy.parse_may_complete(fields["restart"], deploy_fields["restart_policy"], task.restart, mode),
     )
     return spec if "replicas" in deploy_fields or "scale" in fields else clamp_replicas(spec)
 

@@ -221,6 +221,7 @@ def _apply_service_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
         after=apply_after_flags(flags, spec.after),
         schedule=apply_schedule_flags(flags, spec.schedule),
         time_limit_s=apply_value_flag(flags, "time_limit", parse_time_limit_s, spec.time_limit_s),
+        may_complete=False if spec.may_complete and "restart_condition" in flags else spec.may_complete,
     )
     return apply_scaling_flags(apply_route_flags(changed, flags), flags)
 

@@ -181,7 +181,8 @@ def format_service_progress(name: str, progress: ServiceProgress, is_removal: bo
         return ", ".join([f"{name}: {progress.text}", *progress.blocked[:2]])
     counts = f"{progress.running}/{progress.desired}" if progress.desired else ""
     if progress.converged and counts:
-        return f"{name}: {progress.text}" + (" and stable" if progress.mode in ("replicated", "global") else "")
+        is_running = progress.mode in ("replicated", "global") and not progress.completed
+        return f"{name}: {progress.text}" + (" and stable" if is_running else "")
     has_counts = not counts or progress.text.startswith(f"{progress.running} ")
     has_error = progress.last_error in progress.text  # Always true for an empty error.
     failure = "" if has_error else f"the last task {progress.last_error}"

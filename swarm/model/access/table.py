@@ -238,7 +238,7 @@ _VOLUME_OPTIONS_RULE = FieldRule(FieldRuleKind.LISTED_VALUES, _check_volume_opti
 
 SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
     ServiceSpec: {
-        **allow_fields("replace_after_s time_limit_s endpoint_mode at_most_one"),
+        **allow_fields("replace_after_s time_limit_s endpoint_mode at_most_one may_complete"),
         **dict.fromkeys(
             ("task", "mode", "update", "rollback", "ports", "after", "schedule", "autoscale", "routes"),
             NESTED_FIELDS_RULE,

@@ -51,6 +51,8 @@ class ServiceProgress:
     """The time at which the newest running task started, by the leader's clock, or 0 if unknown."""
     failed_job: Shown[str] = ""
     """The name of a job that the service is waiting for and that has failed."""
+    completed: Shown[int] = 0
+    """The number of slots in `running` whose task has completed, if the service is not a job."""
 
 
 @frozen

@@ -68,6 +68,8 @@ def _format_field_name(field: str) -> str:
     """Return a field's display name, based on its flag: "stop grace" for `stop_grace_s`, "forced" for `force_update`."""
     if field in ("update", "rollback"):  # the bare names would suggest that an update or rollback happened
         return f"{field} rules"
+    if field == "may_complete":
+        return "restart policy"
     if field == "after":
         return "start order"
     return "forced" if field == "force_update" else field.removesuffix("_s").replace("_", " ")

@@ -358,6 +358,14 @@ class ServiceSpec:
     """The platforms that the registry listed when the client resolved the image. They apply only while the tasks' image
     has the same digest, and never count as a change to the service.
     """
+    may_complete: Shown[bool | None] = field(
+        default=None, metadata=since(Feature.ONE_SHOT_SERVICES, needs=Reader.STORE)
+    )
+    """Whether the service has completed if it exits with code 0 before it was ever stable, although its restart condition
+    is `any`. True if its Compose file sets no restart policy, and False if the file sets that condition.
+
+    None has the effect of False. Earlier releases stored it for both kinds of file.
+    """
 
     def format_task_suffix(self, slot: int, node: str) -> str:
         """Return the suffix of a task's name. This is the slot number, which starts at 0 for jobs, or the node for a

@@ -19,6 +19,7 @@ from swarm.plan.conditions import (  # noqa: F401
     certificates,
     jobs,
     nodes,
+    one_shot,
     rehearsals,
     routes,
     services,

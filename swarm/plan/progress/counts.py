@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from swarm.classes import frozen
 from swarm.model.ids import Instant
 from swarm.model.objects import Service, Task
-from swarm.model.placement_reasons import ReasonCode
+from swarm.model.one_shot import count_completed_slots
 from swarm.model.specs import Global, Replicated, ReplicatedJob
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
@@ -37,10 +37,10 @@ def count_service_tasks(view: StoreView, service: Service) -> ServiceCounts:
     if isinstance(mode, Replicated):
         running = _count_running_tasks(view, tasks)
         # The second pass is needed only if the service has fewer running tasks than desired.
-        return ServiceCounts(running, mode.replicas, _count_finished_slots(tasks) if running < mode.replicas else 0)
+        return ServiceCounts(running, mode.replicas, count_completed_slots(tasks) if running < mode.replicas else 0)
     if isinstance(mode, Global):
         desired = sum(1 for task in tasks if task.desired <= TaskState.RUNNING)
-        return ServiceCounts(_count_running_tasks(view, tasks), desired, _count_finished_slots(tasks))
+        return ServiceCounts(_count_running_tasks(view, tasks), desired, count_completed_slots(tasks))
     run_tasks = [task for task in tasks if task.job_iteration == service.job_iteration]
     completed = sum(1 for task in run_tasks if task.status.state is TaskState.COMPLETE)
     if service.job_iteration not in service.active_iterations:
@@ -66,19 +66,6 @@ def is_failing_repeatedly(view: StoreView, service: Service, now: Instant) -> bo
         and now - task.status.applied_at < REPEATED_FAILURE_WINDOW_S
     )
     return any(times > 1 for times in failed.values())
-
-
-def _count_finished_slots(tasks: Iterable[Task]) -> int:
-    """Count the slots, or the nodes of a global service, whose newest task completed and is not restarted.
-
-    `tasks` must be in creation order within each slot.
-    """
-    newest = {task.slot or task.node_id: task for task in tasks if task.desired is not TaskState.REMOVE}
-    return sum(
-        1
-        for task in newest.values()
-        if task.status.state is TaskState.COMPLETE and task.has_reason(ReasonCode.NOT_RESTARTED)
-    )
 
 
 def _count_running_tasks(view: StoreView, tasks: Iterable[Task]) -> int:

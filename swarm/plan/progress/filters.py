@@ -29,7 +29,7 @@ The period is short because a rejection resolves by itself only if its cause is 
 
 class StableConvergenceFilter:
     """A progress filter that reports a service as converged only after its tasks have stayed up for a stability period.
-    Completed jobs and stopped services are reported as converged immediately.
+    Completed jobs, and completed or stopped services are reported as converged immediately.
 
     The stability period starts when the newest task started. Tasks that an update has already monitored, or that remain
     after scaling down, are therefore not watched again. If a task fails during the wait, its replacements must stay up
@@ -59,7 +59,7 @@ class StableConvergenceFilter:
         if not progress.converged:
             self._since = None
             return progress
-        if progress.mode.endswith("-job") or not progress.desired:
+        if progress.mode.endswith("-job") or progress.completed == progress.desired:
             return progress  # nothing is running that could still fail
         if self._since is None:
             self._since = now_s

@@ -15,7 +15,10 @@ from typing import TypeAlias
 from attrs import evolve
 
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId, TaskId
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service, Task
+from swarm.model.one_shot import format_one_shot_advice, looks_like_server
+from swarm.model.placement_reasons import ReasonCode
 from swarm.model.released_facts import get_dependency_failure
 from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.reports.progress import ServiceProgress
@@ -142,6 +145,8 @@ def _examine_service(
     if hopeless and hopeless[0].status.state.is_terminal:
         count.failure = hopeless[0]
     stall = describe_stall(format_slot_name(ctx, hopeless[0]), hopeless[0], len(hopeless)) if hopeless else ""
+    if hopeless and hopeless[0].status.state is TaskState.COMPLETE:
+        stall += f": {format_one_shot_advice(service.spec)}"
     if not stall and update_wait and blocker.waits_for and not count.prospects.coming and not count.stopping:
         stall = f"the update is waiting for {update_wait}; the dependency is not making progress"
     failed_job = view.get_service_by_name(blocker.failed_job) if blocker.failed_job else None
@@ -155,7 +160,7 @@ def _examine_service(
         failed=bool(verdict),
         text=verdict or _format_status(service, ctx.is_job, count),
         blocked=tuple(count.waits)[:BLOCKED_REASONS_MAX],
-        last_error=describe_termination(count.failure) if count.failure else "",
+        last_error=_describe_failure(service.spec, count.failure) if count.failure else "",
         stopping=count.stopping,
         failed_task=shown.id if shown else TaskId(""),
         can_return=can_roll_back(view, service) or (bool(update_wait) and _has_rollback_target(service)),
@@ -164,7 +169,16 @@ def _examine_service(
         and all(has_failed_to_start(task) or is_held_at_gate(task) or task.is_unreachable for task in hopeless),
         began_at=count.began_max,
         failed_job=blocker.failed_job,
+        completed=count.completed,
     )
+
+
+def _describe_failure(spec: ServiceSpec, task: Task) -> str:
+    """Describe how the task ended. A slow one-shot service takes minutes to stall, so it gets its advice here."""
+    is_rerun = task.status.state is TaskState.COMPLETE and task.has_reason(ReasonCode.RESTARTED)
+    if is_rerun and STACK_LABEL in spec.labels and not looks_like_server(spec):
+        return f"exited with code 0 and was restarted ({format_one_shot_advice(spec)})"
+    return describe_termination(task)
 
 
 def _get_update_wait(service: Service, counts: SlotCounts) -> str:
@@ -319,6 +333,10 @@ def _format_status(service: Service, is_job_service: bool, counts: SlotCounts) -
             others.append("monitoring the new tasks for failures")
     elif counts.outdated:
         done = "updated"  # the spec has changed, but the orchestrator has not started the update yet
+    elif counts.completed == counts.served > 0:
+        done = "completed"
+    elif counts.completed:
+        done += " or completed"
     if counts.surplus:
         others.append(f"{counts.surplus} extra")
     if counts.stopping:

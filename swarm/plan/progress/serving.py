@@ -12,6 +12,7 @@ from swarm.model.objects import NEVER, Task
 from swarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob
 from swarm.model.states import TaskState
 from swarm.plan.progress.stall_detection import StallDetector
+from swarm.plan.services.completion import has_succeeded
 from swarm.plan.services.context import NodeCondition, ServiceContext
 from swarm.plan.services.eligible import NodeEligibility, get_node_eligibility
 from swarm.plan.services.jobs import SlotProgress, filter_current_run, get_slot_progress
@@ -34,6 +35,8 @@ class SlotCounts:
     """The latest start time among the running tasks that count toward `served`."""
     served: int = 0
     """The number of slots that are running an up-to-date task or have finished successfully."""
+    completed: int = 0
+    """The number of `served` slots of a one-shot service that have finished."""
     outdated: int = 0
     """The number of replicas that still run only their old task, because the update has not reached them."""
     lost: int = 0
@@ -130,10 +133,13 @@ def _count_slot(ctx: ServiceContext, slot: Slot, counts: SlotCounts) -> None:
         ):
             counts.lost += 1  # an old task is still running, but its replacement has already failed
     elif (finished := find_finished_task(ctx, slot)) is not None:
-        if finished.status.state is TaskState.COMPLETE:
-            counts.served += 1
-        else:
+        if not has_succeeded(ctx, finished):
             counts.lost += 1
+        elif ctx.is_clean(finished):
+            counts.served += 1
+            counts.completed += 1
+        else:
+            counts.outdated += 1
 
 
 def _is_running_up_to_date(ctx: ServiceContext, task: Task) -> bool:

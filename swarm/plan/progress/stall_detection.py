@@ -89,9 +89,7 @@ def describe_stall(slot_name: str, first_task: Task, count: int) -> str:
         return f"{slot_name}{others} is {first_task.wait_text}; the dependency is not making progress"
     if _has_timed_out(first_task):
         return f"{slot_name}{others} {describe_termination(first_task)}"
-    is_done = first_task.status.state is TaskState.COMPLETE
-    job = ": to run a program that exits on its own, create a job with `--mode replicated-job`" if is_done else ""
-    return f"{slot_name}{others} {describe_termination(first_task)} repeatedly{job}"
+    return f"{slot_name}{others} {describe_termination(first_task)} repeatedly"
 
 
 def is_unschedulable(task: Task) -> bool:

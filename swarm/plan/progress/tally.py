@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from attrs import define, field
 
 from swarm.model.events import Event
-from swarm.model.ids import NodeId, ServiceId, Version
+from swarm.model.ids import NodeId, ServiceId, TaskId, Version
 from swarm.model.objects import Node, Service, Task
 from swarm.model.specs import Replicated
 from swarm.model.states import NodeState, TaskState, UpdateState
@@ -43,11 +43,13 @@ class ServiceTally:
     """The number of tasks that are meant to be running."""
     failures: int = 0
     """The number of tasks that have failed since the tally was built."""
+    completed: dict[int, TaskId] = field(factory=dict)
+    """The newest task of each slot, if it has completed and is not restarted."""
 
     @property
     def desired(self) -> int:
         """The number of tasks that should be running at the same time."""
-        return self.wanted if self.replicas is None else self.replicas
+        return self.wanted if self.replicas is None else max(0, self.replicas - len(self.completed))
 
 
 @define
@@ -78,6 +80,7 @@ class TaskTally:
             tasks = view.tasks_of_service(id)
             for task in tasks:
                 self._adjust_counts(task, 1)
+                self._track_completion(None, task)
             self._drop_removed_service_if_empty(id)
             budget -= 1 + len(tasks)
             if budget <= 0:
@@ -133,10 +136,18 @@ class TaskTally:
             self._adjust_counts(old_task, -1)
         if isinstance(new_task, Task):
             self._adjust_counts(new_task, 1)
+            self._track_completion(old_task, new_task)
             has_failed = isinstance(old_task, Task) and old_task.status.state in FAILURE_STATES
             self.services[new_task.service_id].failures += new_task.status.state in FAILURE_STATES and not has_failed
         elif isinstance(old_task, Task) and not self.services[old_task.service_id].name:
             self._drop_removed_service_if_empty(old_task.service_id)
+
+    def _track_completion(self, old_task: object, task: Task) -> None:
+        completed = self.services[task.service_id].completed
+        if task.has_completed and task.slot and not (isinstance(old_task, Task) and old_task.has_completed):
+            completed[task.slot] = task.id
+        elif completed and (old_task is None or (completed.get(task.slot) == task.id and not task.has_completed)):
+            completed.pop(task.slot, None)  # the slot has a new task, or is being removed
 
     def _adjust_counts(self, task: Task, delta: int) -> None:
         tally = self.services.get(task.service_id)

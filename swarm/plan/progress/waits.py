@@ -9,10 +9,11 @@ from swarm.model.image import format_image_name
 from swarm.model.objects import Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
-from swarm.model.states import NodeState, RestartCondition, TaskState, UpdateState
+from swarm.model.states import NodeState, TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.serving import SlotCounts
+from swarm.plan.services.completion import has_succeeded
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.services.prefetch import find_unanswered_request
 from swarm.plan.services.restart import describe_restart_delay, get_end_time
@@ -89,13 +90,15 @@ def describe_startup_step(task: Task, spec: ServiceSpec) -> str:
     return ""
 
 
-def collect_wait_reasons(ctx: ServiceContext, counts: SlotCounts) -> Iterator[None]:
-    """Record in `counts` the tasks that are still stopping, the reasons for waiting, and the latest failure.
+def _has_failed(ctx: ServiceContext, task: Task) -> bool:
+    """Return True if the task has failed, or has exited with code 0 although it is meant to keep running."""
+    if task.status.state is TaskState.COMPLETE:
+        return not ctx.is_job and not has_succeeded(ctx, task)
+    return task.status.state in (TaskState.FAILED, TaskState.REJECTED)
 
-    For a service that always restarts, a task that completed also counts as a failure.
-    """
-    runs_on = not ctx.is_job and ctx.spec.task.restart.condition is RestartCondition.ANY
-    failures = (TaskState.FAILED, TaskState.REJECTED, *([TaskState.COMPLETE] if runs_on else []))
+
+def collect_wait_reasons(ctx: ServiceContext, counts: SlotCounts) -> Iterator[None]:
+    """Record in `counts` the tasks that are still stopping, the reasons for waiting, and the latest failure."""
     since = ctx.service.revision
     status = ctx.service.update_status
     if ctx.service.previous is None and status is not None and status.state in _ROLLBACK_STATES:
@@ -107,7 +110,7 @@ def collect_wait_reasons(ctx: ServiceContext, counts: SlotCounts) -> Iterator[No
                 counts.waits[f"stopping on {stall}"] = None
         _record_wait_reason(ctx, task, counts.waits)
         is_overdue = task.status.readiness is not None and task.status.readiness.is_overdue
-        failed = task.revision >= since and (task.status.state in failures or is_overdue)
+        failed = task.revision >= since and (_has_failed(ctx, task) or is_overdue)
         if failed and (counts.failure is None or get_end_time(task) > get_end_time(counts.failure)):
             counts.failure = task
         yield

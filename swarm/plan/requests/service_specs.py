@@ -49,7 +49,7 @@ def normalize_service_spec(
         warnings += check_writers(view, spec, stored)
     if is_order_open(requested_spec.update):
         warnings += _warn_about_old_default_order(spec, stored)
-    return drop_unusable_image_platforms(view, spec), warnings + endpoint_warnings
+    return drop_unusable_hints(view, spec), warnings + endpoint_warnings
 
 
 def _warn_about_old_default_order(spec: ServiceSpec, stored: ServiceSpec | None) -> tuple[str, ...]:
@@ -65,6 +65,13 @@ def _warn_about_old_default_order(spec: ServiceSpec, stored: ServiceSpec | None)
         f"each task of {spec.name} stops before its replacement starts, so a version that fails takes the site down; "
         f"use {setting}",
     )
+
+
+def drop_unusable_hints(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec without what the client has added by itself, if the cluster cannot use it."""
+    if spec.may_complete is not None and not view.versions.supports(Feature.ONE_SHOT_SERVICES):
+        spec = evolve(spec, may_complete=None)
+    return drop_unusable_image_platforms(view, spec)
 
 
 def drop_unusable_image_platforms(view: StoreView, spec: ServiceSpec) -> ServiceSpec:

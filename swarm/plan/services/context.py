@@ -312,8 +312,8 @@ class ServiceContext:
         """Return True if the task matches the service's current spec, regardless of its revision number.
 
         A change of placement alone is ignored as long as the task's node satisfies the new constraints. A change of
-        registry credentials is ignored for a task that has already pulled its image and has not terminated. Naming
-        NVIDIA as the GPU driver is ignored for a task that already has NVIDIA's GPUs.
+        registry credentials is ignored for a task that has already pulled its image, unless it has terminated without
+        completing. Naming NVIDIA as the GPU driver is ignored for a task that already has NVIDIA's GPUs.
         """
         if task.revision == self.service.revision:
             return True
@@ -341,7 +341,9 @@ class ServiceContext:
             if _adds_only_nvidia_driver(old_spec.task, new.task):
                 return self._has_nvidia_gpus
             if strip_registry_auth(old_spec.task) == strip_registry_auth(new.task):
-                return lambda task: task.is_live and TaskState.READY <= task.status.state <= TaskState.RUNNING
+                return lambda task: (
+                    task.has_completed or (task.is_live and TaskState.READY <= task.status.state <= TaskState.RUNNING)
+                )
         return lambda task: False
 
     def _has_nvidia_gpus(self, task: Task) -> bool:

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable
 
 from swarm.model.in_place_restarts import InPlaceRestarts
 from swarm.model.objects import Task
+from swarm.model.one_shot import may_be_one_shot
 from swarm.model.specs import GlobalJob, ReplicatedJob, ServiceSpec
 from swarm.model.states import TaskState
 from swarm.model.volumes.markers import DirectoryRole, VolumeDirectory
@@ -20,6 +21,8 @@ from swarm.plan.services.restart import (
     compute_restart_count,
     compute_restart_delay_s,
     evaluate_task_end,
+    resolve_restart_policy,
+    was_stable,
 )
 
 FAILURE_TIMES_MAX = 1000
@@ -44,20 +47,22 @@ def plan_in_place_restart(ended_task: Task, spec: ServiceSpec, earlier_tasks: It
     `ended_task` has the terminal status that the node has not reported. `earlier_tasks` are the slot's other tasks on
     this node.
     """
-    policy, status = spec.task.restart, ended_task.status
+    policy, status = resolve_restart_policy(ended_task, spec), ended_task.status
     if not may_restart_in_place(ended_task, spec):
         return None
     if not evaluate_task_end(ended_task, policy, (ended_task, *earlier_tasks), ended_task.revision).restart:
         return None
     before = status.in_place_restarts or InPlaceRestarts(0, ended_task.restarts)
+    is_stable = may_be_one_shot(spec) and was_stable(ended_task, spec, status.at)
     if status.state in NODE_LOSS_STATES:  # a stop from outside uses no attempt
-        return InPlaceRestarts(before.count + 1, before.attempts, 0.0, before.failed_at)
+        return InPlaceRestarts(before.count + 1, before.attempts, 0.0, before.failed_at, was_stable=is_stable)
     kept = min(policy.max_attempts, FAILURE_TIMES_MAX) if policy.window_s > 0 else 0
     return InPlaceRestarts(
         before.count + 1,
         compute_restart_count(ended_task, ended_task.revision, policy),
         compute_restart_delay_s(ended_task, policy),
         (*before.failed_at, status.at)[-kept:] if kept else (),
+        was_stable=is_stable,
     )
 
 

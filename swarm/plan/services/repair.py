@@ -37,6 +37,7 @@ from swarm.plan.services.restart import (
     compute_restart_delay_s,
     describe_termination,
     evaluate_task_end,
+    resolve_restart_policy,
 )
 from swarm.plan.services.slots import Slot
 from swarm.plan.services.successor import (
@@ -52,7 +53,7 @@ from swarm.plan.services.takeover import drop_unproven_tasks, may_take_over, wit
 
 FAILURE_STATES = (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
 """The terminal task states that count as failures during an update. A task that terminated because its node left or was
-lost does not count.
+lost does not count, and neither does a one-shot task that has done its work (`completion.py`).
 """
 
 
@@ -175,7 +176,7 @@ def _is_spec_changing(ctx: ServiceContext, task: Task) -> bool:
 
 def restart_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair) -> bool:
     """Replace a terminated task if its restart policy allows, otherwise give up on its slot. Return True if it is replaced."""
-    policy = ctx.spec_of(task).task.restart
+    policy = resolve_restart_policy(task, ctx.spec_of(task))
     lost = task.status.state in NODE_LOSS_STATES
     revision = choose_replacement_revision(ctx, task)
     decision = evaluate_task_end(task, policy, slot.tasks, revision, is_job_task=ctx.is_job)

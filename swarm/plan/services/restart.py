@@ -10,10 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from attrs import evolve
+
 from swarm.classes import frozen
 from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.objects import Task
+from swarm.model.one_shot import may_be_one_shot
 from swarm.model.readiness import compute_request_drain_s
+from swarm.model.reports.progress import compute_stable_period_s
 from swarm.model.specs import ContainerSpec, ProcessSpec, RestartPolicy, ServiceSpec
 from swarm.model.states import RestartCondition, TaskOrigin, TaskState
 
@@ -33,6 +37,8 @@ such as a database, 20 s to start.
 """
 STABLE_UPTIME_S = 30.0
 """Seconds of uptime after which a task is considered stable, which resets the restart backoff."""
+NODE_CLOCK_TOLERANCE_S = 1.0
+"""Seconds by which a node may date a task's exit before the leader has dated its start."""
 NODE_LOSS_STATES = (TaskState.SHUTDOWN, TaskState.ORPHANED)
 """The terminal states that a task reaches because of its node rather than its own failure. The node either left the
 cluster and stopped the task (SHUTDOWN), or was lost (ORPHANED).
@@ -47,6 +53,31 @@ class RestartDecision:
 
     restart: bool
     text: str = ""
+
+
+def resolve_restart_policy(task: Task, spec: ServiceSpec) -> RestartPolicy:
+    """Return the policy that applies to a terminated task with this spec. See `completion.py` for one-shot services."""
+    is_complete = task.status.state is TaskState.COMPLETE
+    if is_complete and may_be_one_shot(spec) and not was_stable(task, spec, get_end_time(task)):
+        return evolve(spec.task.restart, condition=RestartCondition.ON_FAILURE)
+    return spec.task.restart
+
+
+def was_stable(task: Task, spec: ServiceSpec, now: Instant) -> bool:
+    """Return True if the task, or a task that it follows, has run for its monitor period without a break."""
+    status, in_place = task.status, task.status.in_place_restarts
+    if task.follows_stable_task or (in_place is not None and in_place.was_stable):
+        return True
+    if status.state is TaskState.RUNNING:
+        started_at, ended_at = status.running_at or get_end_time(task), now
+    else:
+        started_at, ended_at = status.running_at, get_end_time(task)
+        # An exit is committed late if there is no leader, so the node's time is used unless its clock is clearly off.
+        if started_at - NODE_CLOCK_TOLERANCE_S <= status.at < ended_at:
+            ended_at = status.at
+    if in_place is not None:
+        started_at, ended_at = in_place.running_at, status.at if status.state.is_terminal else now
+    return bool(started_at) and ended_at - started_at >= compute_stable_period_s(spec, None)
 
 
 def evaluate_task_end(

@@ -21,7 +21,7 @@ from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.states import TaskState
 from swarm.plan.services.context import NodeCondition, ServiceContext
 from swarm.plan.services.keys import NODE_KEY_PREFIX, SlotId, list_slot_tasks, make_slot_key
-from swarm.plan.services.restart import evaluate_restart
+from swarm.plan.services.restart import evaluate_restart, resolve_restart_policy
 from swarm.plan.slices import Slices
 from swarm.plan.volumes.directories import find_data_node
 from swarm.plan.volumes.local_state import list_local_state
@@ -88,7 +88,10 @@ def find_finished_task(ctx: ServiceContext, slot: Slot) -> Task | None:
     is_rejected = newest.status.state is TaskState.REJECTED
     if newest.has_reason(ReasonCode.CONSTRAINT) and not is_rejected and not has_task_ever_run(newest):
         return None  # it was sent to its volume's node before it started, so its successor is no restart
-    verdict = evaluate_restart(newest, ctx.spec_of(newest).task.restart, slot.tasks, newest.revision)
+    spec = ctx.spec_of(newest)
+    if spec.may_complete and not ctx.spec.may_complete and ctx.is_clean(newest):
+        spec = ctx.spec  # `restart: always` was added, which alone replaces no task
+    verdict = evaluate_restart(newest, resolve_restart_policy(newest, spec), slot.tasks, newest.revision)
     return None if verdict.restart else newest
 
 

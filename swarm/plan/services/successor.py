@@ -10,6 +10,7 @@ from swarm.model.changes import Advance, Change, Create
 from swarm.model.ids import Instant, RevisionNumber, TaskId
 from swarm.model.ids import Slot as Number
 from swarm.model.objects import NEVER, Task
+from swarm.model.one_shot import may_be_one_shot
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.prefetch import PrefetchRequest
 from swarm.model.readiness import list_routed_ports
@@ -18,6 +19,7 @@ from swarm.model.store.references import find_missing_references
 from swarm.model.update_order import can_overlap
 from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.nodes.leases import get_strictest_spec
+from swarm.plan.services.completion import has_been_stable
 from swarm.plan.services.context import ServiceContext, make_task_reason
 from swarm.plan.services.handover import find_incumbent
 from swarm.plan.services.keys import list_slot_tasks
@@ -99,6 +101,7 @@ def make_task_creation_change(
         start_after=start_after,
         waits_for=", ".join([needed.service for needed in spec.after]),
         prefetch=None if number == service.revision else _find_prefetch_request(ctx, slot),
+        follows_stable_task=may_be_one_shot(spec) and has_been_stable(ctx, slot),
     )
     return Create(task)
 

@@ -39,6 +39,7 @@ from swarm.plan.ingress.last_rules import record_last_rules
 from swarm.plan.ingress.revocations import keep_revocations
 from swarm.plan.ingress.rollback import keep_contested_hosts
 from swarm.plan.scheduler.by_tie import must_outlast_placement
+from swarm.plan.services.completion import is_successful_step
 from swarm.plan.services.context import ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.keys import SlotId
 from swarm.plan.services.order import (
@@ -293,6 +294,7 @@ def _find_failed_update_tasks(ctx: ServiceContext, ended_tasks: list[Task], conf
         and ctx.is_clean(task)
         and task.status.state in FAILURE_STATES
         and _compute_ready_time_s(task) <= config.monitor_s
+        and not is_successful_step(ctx, task)
     ]
 
 

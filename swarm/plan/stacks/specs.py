@@ -10,7 +10,7 @@ from collections.abc import Collection
 
 from attrs import evolve
 
-from swarm.model.canonical_form import canonicalize_file_reference, keep_stored_notation
+from swarm.model.canonical_form import can_keep_tasks, canonicalize_file_reference, keep_stored_notation
 from swarm.model.cluster_files import list_used_files, make_auth_reference, replace_file_versions
 from swarm.model.image import format_image_name, to_familiar_name
 from swarm.model.imported_settings import keep_imported_settings
@@ -57,7 +57,10 @@ def merge_with_stored_spec(stored: ServiceSpec, desired: ServiceSpec, stale_file
         endpoint_mode=mode,
         at_most_one=is_alone,
     )
-    return keep_operational_state(resolve_update_order(merged, stored), stored)
+    merged = keep_operational_state(resolve_update_order(merged, stored), stored)
+    # An earlier release did not record that the file has no restart policy, which must not look like a change now.
+    is_unrecorded = stored.may_complete is None and can_keep_tasks(stored, merged)
+    return evolve(merged, may_complete=None) if is_unrecorded else merged
 
 
 def keep_file_versions(desired: ServiceSpec, stored: ServiceSpec, stale_files: Collection[str] = ()) -> ServiceSpec:

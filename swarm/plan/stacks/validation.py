@@ -32,7 +32,7 @@ from swarm.plan.losses.backups import list_backup_losses
 from swarm.plan.losses.mounts import list_mount_losses
 from swarm.plan.requests.authorization import find_author
 from swarm.plan.requests.routes import warn_about_rules_on_paths
-from swarm.plan.requests.service_specs import drop_unusable_image_platforms
+from swarm.plan.requests.service_specs import drop_unusable_hints
 from swarm.plan.requests.services import TemplateCheck, format_revision_note
 from swarm.plan.requests.stack_registration import has_labeled_objects
 from swarm.plan.requests.transactions import find_commit_error
@@ -143,7 +143,7 @@ def propose_deploy(
         return restored
 
     resolved = resolve_declaration(declaration, inventory, restore_or_report)
-    resolved = evolve(resolved, services=tuple(drop_unusable_image_platforms(scratch, it) for it in resolved.services))
+    resolved = evolve(resolved, services=tuple(drop_unusable_hints(scratch, it) for it in resolved.services))
     orphans = {service.spec.name for service in find_obsolete_services(resolved, inventory)}
     for spec in resolved.services if orphans and not prune else ():
         if text := describe_rename_conflict(scratch, spec, orphans):

@@ -23,7 +23,14 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import NEVER, Node, Revision, Service, Task, TaskStatus
 from swarm.model.specs import Dependency, ServiceSpec
 from swarm.model.specs.services import is_job
-from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, RestartCondition, TaskState, UpdateState
+from swarm.model.states import (
+    ACTIVE_UPDATE_STATES,
+    PAUSED_UPDATE_STATES,
+    RestartCondition,
+    TaskOrigin,
+    TaskState,
+    UpdateState,
+)
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
@@ -171,18 +178,19 @@ def _get_node_presence(node: Node) -> object:
 def _update_waiting_tasks(service: Service, memory: StartOrderMemory, checker: DependencyChecker) -> Iterable[Change]:
     """Yield the changes for the service's waiting tasks and update, and subscribe the service to their dependencies."""
     view = checker.view
-    blockers: dict[RevisionNumber, StartBlocker] = {}
+    blockers: dict[tuple[RevisionNumber, TaskOrigin], StartBlocker] = {}
     dependencies: list[Dependency] = []
     for task in view.tasks_of_service(service.id):
         if not task.waits_for or not task.is_live or task.status.state.is_terminal:
             continue
-        if task.revision not in blockers:
+        key = task.revision, task.origin
+        if key not in blockers:
             # Changing a job's dependencies starts no new run, so the change must apply to the tasks that are waiting.
             spec = service.spec if is_job(service.spec) else view.spec_of(task) or service.spec
-            blocker = checker.find_service_blocker(service, spec)
-            blockers[task.revision] = blocker if _fails_with_dependency(spec) else evolve(blocker, failure="")
+            blocker = checker.find_service_blocker(service, spec, task.origin)
+            blockers[key] = blocker if _fails_with_dependency(spec) else evolve(blocker, failure="")
             dependencies += spec.after
-        if change := _advance_waiting_task(task, blockers[task.revision], checker.now):
+        if change := _advance_waiting_task(task, blockers[key], checker.now):
             yield change
     status = service.update_status
     is_active = status is not None and status.state in ACTIVE_UPDATE_STATES

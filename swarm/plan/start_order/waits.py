@@ -4,6 +4,9 @@ view.
 A task counts as running only while its node is responding and can reach the task's runtime. After a power failure, the
 store still shows the tasks of all nodes as running. A status from before this leader was elected, or from before the
 task's node came back, is therefore trusted only once the nodes have had time to report.
+
+A `started` dependency only orders a start. Once a service has passed it, its next tasks wait only while the dependency is
+recovering, and for a limited time. That keeps the order after a power failure, and keeps no service down.
 """
 
 from __future__ import annotations
@@ -15,11 +18,12 @@ from attrs import define, field
 from swarm.classes import frozen
 from swarm.model.canonical_form import can_keep_tasks
 from swarm.model.cron.runs import JobRun, RunState
-from swarm.model.ids import Instant
+from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.objects import NEVER, Service, Task
+from swarm.model.one_shot import count_completed_slots, looks_like_server
 from swarm.model.specs import Dependency, Replicated, ServiceSpec, StartCondition
 from swarm.model.specs.services import is_job
-from swarm.model.states import NodeState
+from swarm.model.states import NodeState, TaskOrigin, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.cron.run_status import evaluate_run
 from swarm.plan.nodes.liveness import DISCOVERY_PERIOD_MIN_S, LEADER_DISCOVERY_PERIODS
@@ -33,6 +37,12 @@ NEW_LEADER_GRACE_S = LEADER_DISCOVERY_PERIODS * DISCOVERY_PERIOD_MIN_S + NODE_RE
 """Seconds that all nodes are given to report after a leader change. Nodes that do not reconnect in time are no longer
 READY by then.
 """
+RECOVERY_WAIT_S = 300.0
+"""Seconds from the start of a dependency's outage for which a service that has run before waits for it. After a power
+failure, the dependency's node may take minutes to boot, and a database to recover.
+"""
+RECOVERY_WAIT_AFTER_CRASH_S = 15.0
+"""The same limit for a task that replaces a crashed one. It covers one restart of a dependency that crashed as well."""
 UNMET_DEPENDENCIES_LISTED_MAX = 20
 """The maximum number of unmet dependencies that a task lists. Each task stores its own copy of the text."""
 
@@ -52,6 +62,19 @@ class StartBlocker:
 NO_START_BLOCKER = StartBlocker()
 
 
+@frozen
+class _Exemptions:
+    """The dependencies that a service has passed before, and that therefore no longer apply in full."""
+
+    has_passed_jobs: bool = False
+    """Whether a job that has been run again counts as completed. The job's own dependencies still apply."""
+    recovery_wait_s: float | None = None
+    """The limit on waiting for a `started` dependency, or None if there is none."""
+
+
+_NO_EXEMPTIONS = _Exemptions()
+
+
 @define
 class DependencyChecker:
     """An evaluator of services' start dependencies at one point in time."""
@@ -61,24 +84,50 @@ class DependencyChecker:
     led_since: Instant = NEVER
     """The time at which this manager became the leader."""
     again_at: Instant | None = None
-    """The earliest time at which one of the checked tasks will count as running just because time has passed. The
-    dependencies should be checked again then.
+    """The earliest time at which one of the checked tasks will count as running, or a wait will expire, just because
+    time has passed. The dependencies should be checked again then.
     """
     jobs: CompletedJobs = field(factory=CompletedJobs)
     """The cache of completed jobs. A caller that reuses it across views must invalidate it when a service, task or node
     changes.
     """
 
-    def find_service_blocker(self, service: Service, spec: ServiceSpec) -> StartBlocker:
+    def find_service_blocker(
+        self, service: Service, spec: ServiceSpec, origin: TaskOrigin | None = None
+    ) -> StartBlocker:
         """Return the reason why the service's tasks with this spec may not start yet, or `NO_START_BLOCKER`.
+
+        `origin` is that of a waiting task. Without it, the answer is for an update, which waits for a `started`
+        dependency however long that takes, because the old tasks keep running.
 
         Once the jobs that a long-running service waits for have completed for a spec, they stay completed for it. The
         old version of an application can therefore restart while the next migration is running or has failed.
         """
         blocker = self.find_blocker(spec)
-        if blocker == NO_START_BLOCKER or is_job(spec) or not self._has_passed_jobs(service, spec):
+        if blocker == NO_START_BLOCKER or is_job(spec):
             return blocker
-        return self.find_blocker(spec, has_passed_jobs=True)
+        wait_s = None
+        if origin is not None and self._has_started_before(service, spec):
+            wait_s = RECOVERY_WAIT_AFTER_CRASH_S if origin is TaskOrigin.RESTART else RECOVERY_WAIT_S
+        exemptions = _Exemptions(self._has_passed_jobs(service, spec), wait_s)
+        return blocker if exemptions == _NO_EXEMPTIONS else self.find_blocker(spec, exemptions)
+
+    def _has_started_before(self, service: Service, spec: ServiceSpec) -> bool:
+        """Return True if a task has been allowed to start after the same services, or with an equivalent spec."""
+        names = {needed.service for needed in spec.after}
+        revisions = {
+            revision.number
+            for revision in self.view.revisions_of(service.id)
+            if names <= {needed.service for needed in revision.spec.after}
+            # A new dependency replaces no task, so the task that has ended may be older than the dependency.
+            or (can_keep_tasks(revision.spec, spec) and self._has_run(service, revision.number))
+        }
+        return any(task.revision in revisions and not task.waits_for for task in self.view.tasks_of_service(service.id))
+
+    def _has_run(self, service: Service, revision: RevisionNumber) -> bool:
+        return any(
+            task.revision == revision and task.status.was_ready for task in self.view.tasks_of_service(service.id)
+        )
 
     def _has_passed_jobs(self, service: Service, spec: ServiceSpec) -> bool:
         """Return True if a task with an equivalent spec has been allowed to start after the jobs that `spec` waits for."""
@@ -94,11 +143,9 @@ class DependencyChecker:
         }
         return any(task.revision in revisions and not task.waits_for for task in self.view.tasks_of_service(service.id))
 
-    def find_blocker(self, spec: ServiceSpec, *, has_passed_jobs: bool = False) -> StartBlocker:
-        """Return the reason why tasks with this spec may not start yet, or `NO_START_BLOCKER`. With `has_passed_jobs`,
-        a job that has been run again counts as completed, but its own dependencies still apply.
-        """
-        unmet = self._find_unmet_dependencies(spec, has_passed_jobs=has_passed_jobs)
+    def find_blocker(self, spec: ServiceSpec, exemptions: _Exemptions = _NO_EXEMPTIONS) -> StartBlocker:
+        """Return the reason why tasks with this spec may not start yet, or `NO_START_BLOCKER`."""
+        unmet = self._find_unmet_dependencies(spec, exemptions)
         blockers = [blocker for blocker in unmet.values() if blocker != NO_START_BLOCKER]
         failed = next((blocker for blocker in blockers if blocker.failure), NO_START_BLOCKER)
         texts = list(dict.fromkeys(blocker.waits_for for blocker in blockers))
@@ -112,7 +159,7 @@ class DependencyChecker:
         return [needed for needed in spec.after if needed in unmet]
 
     def _find_unmet_dependencies(
-        self, spec: ServiceSpec, *, has_passed_jobs: bool = False
+        self, spec: ServiceSpec, exemptions: _Exemptions = _NO_EXEMPTIONS
     ) -> dict[Dependency, StartBlocker]:
         """Return the direct and inherited dependencies that are not met, in depth-first order.
 
@@ -129,7 +176,7 @@ class DependencyChecker:
             needed = pending.pop()
             if needed in results:
                 continue
-            outcome = self._check_dependency(needed, has_passed_jobs)
+            outcome = self._check_dependency(needed, exemptions)
             if isinstance(outcome, StartBlocker):
                 results[needed] = outcome
                 continue
@@ -146,21 +193,22 @@ class DependencyChecker:
             heirs = set(inherited_by.get(pending.pop(), ())) - unmet
             unmet |= heirs
             pending += heirs
-        if not has_passed_jobs:  # that exemption applies to one spec only, so its results must not be cached
+        if exemptions == _NO_EXEMPTIONS:  # an exemption applies to one spec only, so its results must not be cached
             self.jobs.satisfied.update(name for needed, name in completed.items() if needed not in unmet)
         return {needed: result for needed, result in results.items() if needed in unmet}
 
-    def _check_dependency(self, dependency: Dependency, has_passed_jobs: bool) -> StartBlocker | Service:
+    def _check_dependency(self, dependency: Dependency, exemptions: _Exemptions) -> StartBlocker | Service:
         """Check one dependency, and return its `StartBlocker`.
 
         If the dependency is a completed job whose own dependencies still have to be checked, return the job's `Service`
         instead.
         """
         service = self.view.get_service_by_name(dependency.service)
+        wait_s = exemptions.recovery_wait_s if dependency.condition is StartCondition.STARTED else None
         if service is None:
             return (
                 StartBlocker(f"{dependency.service}: there is no such service")
-                if dependency.is_required
+                if dependency.is_required and wait_s is None
                 else NO_START_BLOCKER
             )
         name = service.spec.name
@@ -170,15 +218,48 @@ class DependencyChecker:
                 return NO_START_BLOCKER
             return (
                 service
-                if has_passed_jobs and service.job_iteration
+                if exemptions.has_passed_jobs and service.job_iteration
                 else self._check_job_run_completed(service) or service
             )
         required = max(1, self._count_desired_tasks(service))
         running = self._count_healthy_tasks(self.view.tasks_of_service(service.id))
         if dependency.condition is StartCondition.STARTED:
-            return StartBlocker(f"{name}: 0 of {required} running") if not running else NO_START_BLOCKER
+            is_met = running or self._count_completed_tasks(service)
+            is_waived = not is_met and wait_s is not None and not self._is_recovering(service, wait_s)
+            return NO_START_BLOCKER if is_met or is_waived else StartBlocker(f"{name}: 0 of {required} running")
         required = dependency.healthy or required
+        if running < required and not looks_like_server(service.spec):
+            running += self._count_completed_tasks(service)  # they will never run again
         return StartBlocker(f"{name}: {running} of {required} healthy") if running < required else NO_START_BLOCKER
+
+    def _count_completed_tasks(self, service: Service) -> int:
+        tasks = self.view.tasks_of_service(service.id)
+        if not is_job(service.spec):
+            return count_completed_slots(tasks)
+        return sum(it.job_iteration == service.job_iteration and it.status.state is TaskState.COMPLETE for it in tasks)
+
+    def _is_recovering(self, service: Service, wait_s: float) -> bool:
+        """Return True if a service without a running task went down less than `wait_s` ago, and may come back."""
+        for task in self.view.tasks_of_service(service.id):
+            is_looping = task.origin is TaskOrigin.RESTART and task.restarts > 1
+            if not task.is_live or (is_looping and not task.is_up):
+                continue
+            node = self.view.node(task.node_id)
+            if task.status.state.is_terminal:  # the orchestrator is about to replace it
+                down_since = task.status.applied_at
+            elif task.is_up and node is not None:  # its node is away, or has yet to confirm that the task runs
+                is_down = node.status.state is NodeState.DOWN
+                down_since = node.status.since if is_down else max(node.status.since, self.led_since)
+            else:
+                down_since = task.created_at
+            # A time in the distant future comes from an earlier leader's clock, and must not extend the wait.
+            if abs(self.now - down_since) < wait_s:
+                self._check_again_at(Instant(down_since + wait_s + 1e-3))
+                return True
+        return False
+
+    def _check_again_at(self, instant: Instant) -> None:
+        self.again_at = instant if self.again_at is None else min(self.again_at, instant)
 
     def _check_job_run_completed(self, service: Service) -> StartBlocker | None:
         """Return why the job's current run has not completed, or None if it has."""
@@ -238,5 +319,5 @@ class DependencyChecker:
         )
         if counts_at <= self.now:
             return True
-        self.again_at = counts_at if self.again_at is None else min(self.again_at, counts_at)
+        self._check_again_at(counts_at)
         return False

@@ -43,6 +43,7 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.ref import Caller
 from swarm.testing.checks.audit import check_audit_records
 from swarm.testing.checks.capacity import describe_overcommit, exceeds_max_replicas
+from swarm.testing.checks.completion import check_completion
 from swarm.testing.checks.convergence import WaitExemption
 from swarm.testing.checks.files import FileRules
 from swarm.testing.checks.jobs import JobRules
@@ -262,6 +263,8 @@ class Checkers:
             if is_step_or_node_transition(event):
                 self._committed_at[stored_object.id] = trio.current_time()
             if objection := self._early_stops.check_event(self.store, event, term, self.raft.read_leader_clock(term)):
+                self.fail(objection)
+            for objection in check_completion(self.store, event):
                 self.fail(objection)
             for rules in (self.files, self.jobs, self.releases):
                 for objection in rules.check_event(self.store, event):

@@ -98,11 +98,16 @@ def find_service_problem(store: Store, service: Service, excuses: Collection[Wai
         return _find_job_problem(store, service, waiting, len(under_way), eligible_nodes - paused)
     running = [task for task in tasks if task.status.state is TaskState.RUNNING]
     summary = f"{len(running)} tasks running, {len(waiting)} waiting for capacity, {len(tasks)} live"
+    newest = {task.slot or task.node_id: task for task in store.tasks_of_service(service.id)}.values()
+    completed = [task for task in newest if task.has_completed]
     if isinstance(service.spec.mode, Replicated):
-        slots = {task.slot for task in tasks}
+        slots = {task.slot for task in (*tasks, *completed)}
         if len(slots) != service.spec.mode.replicas:
             return f"{summary} in {len(slots)} slots; expected {service.spec.mode.replicas} slots"
-    elif (actual_nodes := {task.node_id for task in tasks} - paused) != eligible_nodes - paused:
+    elif (
+        actual_nodes := ({task.node_id for task in tasks} | ({it.node_id for it in completed} & eligible_nodes))
+        - paused
+    ) != eligible_nodes - paused:
         return f"{summary} on nodes {sorted(actual_nodes)}; expected nodes {sorted(eligible_nodes - paused)}"
     if len(running) + len(waiting) != len(tasks):
         return summary

@@ -275,7 +275,7 @@ def test_service_is_redeployed_once_when_a_followed_dependency_is_updated() -> N
 def test_dependency_of_a_completed_job_can_be_recreated() -> None:
     world = World("a b")
     world.create(spec("db"))
-    world.create(spec_with_dependencies("migrate", "db", mode=ReplicatedJob()))
+    world.create(spec_with_dependencies("migrate", Dependency("db", HEALTHY), mode=ReplicatedJob()))
     world.create(spec_with_dependencies("web", Dependency("migrate", COMPLETED)))
     world.pass_time(60)
     (task,) = world.running()

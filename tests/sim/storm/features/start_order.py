@@ -1,4 +1,7 @@
-"""Services that start `--after` others. No task starts while it waits, and none waits for a condition that is met."""
+"""Services that start `--after` others. No task starts while it waits, and none waits for a condition that is met.
+
+A service that has run before does not wait for a `started` dependency that has no task.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +47,18 @@ class StartOrder(Feature):
 
     def excuses(self, task: Task) -> bool:
         spec = self.store.spec_of(task)
-        return bool(task.waits_for) and spec is not None and not self._may_start(spec)
+        if not task.waits_for or spec is None:
+            return False
+        earlier = (other for other in self.store.tasks_of_service(task.service_id) if other.revision == task.revision)
+        is_step = self.store.task(task.id) != task  # an update that waits has no task yet
+        if not is_job(spec) and not is_step and any(other.status.running_at for other in earlier):
+            spec = evolve(spec, after=tuple(filter(self._may_hold_restart, spec.after)))
+        return not self._may_start(spec)
+
+    def _may_hold_restart(self, needed: Dependency) -> bool:
+        service = self.store.get_service_by_name(needed.service)
+        tasks = () if service is None else self.store.tasks_of_service(service.id)
+        return needed.condition is not StartCondition.STARTED or any(task.is_live for task in tasks)
 
     def _may_start(self, spec: ServiceSpec, seen: frozenset[str] = frozenset()) -> bool:
         """Return whether all of a service's conditions are met. Computed from the tasks, independently of the planner."""
@@ -59,6 +73,9 @@ class StartOrder(Feature):
         live = [task for task in self.store.tasks_of_service(service.id) if task.is_live]
         wanted = service.spec.mode.replicas if isinstance(service.spec.mode, Replicated) else len(live)
         running = sum(task.status.state is TaskState.RUNNING for task in live)
+        if needed.condition is StartCondition.STARTED:
+            newest = {task.slot or task.node_id: task for task in self.store.tasks_of_service(service.id)}
+            running += sum(task.has_completed for task in newest.values())
         return running >= (1 if needed.condition is StartCondition.STARTED else max(1, wanted))
 
     def _has_completed(self, job: Service) -> bool:
