@@ -9,6 +9,9 @@ from swarm.model.specs import BIND_CREATE_SOURCE, ContainerSpec, Mount, ServiceS
 from swarm.model.states import MountType
 from swarm.model.volumes.mounts import is_data_path
 
+ENGINE_SOCKET_PATHS = ("/var/run/docker.sock", "/run/docker.sock")
+TIME_ZONE_PATHS = ("/etc/localtime", "/etc/timezone")
+
 
 def get_host_path(mount: Mount) -> str:
     """Return the normalized path on the node that a mount exposes. It is empty if there is none, or if it has placeholders."""

@@ -9,12 +9,13 @@ from attrs import evolve
 from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.confirmation import confirm, is_interactive
-from swarm.commands.common.context import Context, exit_with_error
+from swarm.commands.common.context import Context, ExitCode, exit_with_error
 from swarm.commands.common.losses import omit_shown
 from swarm.commands.common.progress import WaitOptions
+from swarm.commands.compose.blame import ServiceLocator
 from swarm.commands.compose.path_report import PathReport
 from swarm.commands.secrets import warn_about_trailing_newline
-from swarm.commands.stacks import releases
+from swarm.commands.stacks import blockers, releases
 from swarm.commands.stacks.images import ResolveImagePolicy, build_images, pin_images, should_build
 from swarm.commands.stacks.overrides import describe_override
 from swarm.commands.stacks.paths import resolve_paths
@@ -74,23 +75,36 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
         timeout_s=wait.timeout_s or 0.0,
         supports_routes=True,
     )
+    locator = blockers.make_locator(name, sources, environment)
     shown: list[str] = []
     if not (options.plan or options.is_confirmed) and is_interactive():
         plan = releases.send_deploy(context, evolve(request, plan_only=True))
         shown = releases.confirm_plan(plan, f"Deploy {name} anyway?")
-    result = releases.send_deploy(context, request)
+    result = blockers.send_unless_blocked(context, blockers.request_blockers(request, stack.services, wait), locator)
     if isinstance(result, releases.ReleasesUnavailable):
         result = _deploy_stepwise(context, declaration, options, result, report)
     else:
-        _show_plan(context, declaration, evolve(result, warnings=omit_shown(result.warnings, shown)), report)
+        unbuilt = () if options.build else blockers.list_unbuilt_images(declaration.services, stack.built)
+        result = evolve(result, warnings=omit_shown(result.warnings, shown), blockers=(*unbuilt, *result.blockers))
+        _show_plan(context, declaration, result, report, locator, is_dry_run=options.plan)
+        if options.plan and result.blockers:
+            raise SystemExit(int(ExitCode.FAILED))
     if not result.steps and options.resolve is ResolveImagePolicy.AUTO:
         require_resolved_tags(declaration.services, services, plan=options.plan)
     if not options.plan:
         releases.wait_for_deploy(context, name, result, services, wait)
 
 
-def _show_plan(context: Context, declaration: StackDeclaration, result: DeployResult, report: PathReport) -> None:
-    releases.show_plan(context, report.add_to(result))
+def _show_plan(
+    context: Context,
+    declaration: StackDeclaration,
+    result: DeployResult,
+    report: PathReport,
+    locator: ServiceLocator | None = None,
+    *,
+    is_dry_run: bool = False,
+) -> None:
+    releases.show_plan(context, report.add_to(result), locator, is_dry_run=is_dry_run)
     changed = {(step.kind, step.name) for step in result.steps}
     files = [file for file in declaration.files if (file.kind.value, file.name) in changed - report.shipped.keys()]
     warn_about_final_newlines(declaration.services, files)

@@ -24,6 +24,7 @@ from swarm.commands.common.progress import (
     try_wait_for,
 )
 from swarm.commands.compose.blame import ServiceLocator
+from swarm.commands.compose.wording import KEYS_BY_FLAG, replace_flags_with_keys
 from swarm.commands.ingress.rollback_warnings import fetch_access_warnings
 from swarm.commands.ingress.waiting import wait_for_routes
 from swarm.commands.services.waiting import (
@@ -129,10 +130,11 @@ def show_plan(
     """
     if result.problems:
         for problem in result.problems:
-            place = _format_place(locator, problem.service, problem.key, problem.entry)
-            output.note(f"error: {place}{problem.text}")
+            key = KEYS_BY_FLAG.get(problem.key, problem.key.removeprefix("--"))
+            place = _format_place(locator, problem.service, key, problem.entry)
+            output.note(f"error: {place}{replace_flags_with_keys(problem.text)}")
         for hint in dict.fromkeys(problem.hint for problem in result.problems if problem.hint):
-            output.note(f"hint: {hint}")
+            output.note(f"hint: {replace_flags_with_keys(hint)}")
         raise SystemExit(int(ExitCode.FAILED))
     print_blockers(result.blockers, locator, "error" if is_dry_run else "warning")
     steps = result.steps

@@ -13,10 +13,10 @@ from pathlib import PurePosixPath
 
 from attrs import evolve
 
+from swarm.model.host_paths import ENGINE_SOCKET_PATHS
 from swarm.model.specs import ContainerSpec, Mount
 from swarm.model.states import MountType
 
-ENGINE_SOCKET_PATHS = ("/var/run/docker.sock", "/run/docker.sock")
 SOCKET_MOUNT_DIR = "/run/swarm-api"
 """The path at which the API socket's directory is mounted in containers."""
 

@@ -18,13 +18,13 @@ from attrs import evolve
 
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.capabilities import ClusterImages
-from swarm.executors.docker.api_socket import ENGINE_SOCKET_PATHS
 from swarm.executors.docker.config import JsonObject, build_container_config
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
 from swarm.executors.docker.foreign_writers import describe_foreign_container, is_foreign_container
 from swarm.executors.docker.image_pulls import is_auth_error, parse_auth
 from swarm.executors.docker.registry_credentials import EngineAuthConfig, load_registry_credentials
 from swarm.executors.docker.task_volumes import check_subpath_support
+from swarm.model.host_paths import ENGINE_SOCKET_PATHS
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.reports.host_checks import FindingKind, HostFinding, PathFacts, TaskCheck

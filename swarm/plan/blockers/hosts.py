@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from attrs import evolve
 
+from swarm.model.host_paths import ENGINE_SOCKET_PATHS
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Node
 from swarm.model.published_ports import list_host_ports, list_ingress_ports
@@ -28,7 +29,6 @@ from swarm.plan.scheduler.requirements import build_requirements
 from swarm.plan.volumes.first_use import UnmarkedVolumes, search_existing_data
 from swarm.plan.volumes.reconcile import create_unlisted_volume, replace_directories
 
-ENGINE_SOCKET_PATHS = ("/var/run/docker.sock", "/run/docker.sock")
 _COMPOSE_KEYS = {
     FindingKind.IMAGE: "image",
     FindingKind.PORT: "ports",

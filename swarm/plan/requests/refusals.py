@@ -8,7 +8,9 @@ from collections.abc import Sequence
 
 from swarm.model.access.privileges import Requirement
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.host_paths import ENGINE_SOCKET_PATHS, TIME_ZONE_PATHS
 from swarm.model.labels import STACK_LABEL
+from swarm.model.states import MountType
 from swarm.model.text.quote import quote_input
 from swarm.model.users import Quota, User, is_granted, owns_name, owns_stack
 
@@ -46,7 +48,30 @@ def refuse_requirements(user: User, unmet: Sequence[Requirement], action: str = 
     if any(requirement.privilege is None for requirement in unmet):
         text += f"; stacks owned by {user.name}: {', '.join(user.stacks) or 'none'}"
     hints = dict.fromkeys(hint for requirement in unmet for hint in _suggest_remedies(user, requirement, service))
-    raise SwarmError(ErrorCode.DENIED, text, {"hint": "; ".join(hints)})
+    details = {"hint": "; ".join(hints)}
+    if service:  # `stack deploy` shows the line of the first refused setting
+        details |= {"compose_key": unmet[0].option.partition(" ")[0], "compose_entry": _get_bind_source(unmet[0])}
+    raise SwarmError(ErrorCode.DENIED, text, details)
+
+
+def _get_bind_source(requirement: Requirement) -> str:
+    """Return the source of the bind mount that a requirement stands for, or an empty string."""
+    match requirement.detail:
+        case (MountType.BIND, str(source), *_):
+            return source
+    return ""
+
+
+def _suggest_bind_alternative(source: str) -> str:
+    """Return what to use in place of a bind mount, which needs no privilege."""
+    if source in ENGINE_SOCKET_PATHS:
+        return "the Docker socket gives root on the node: replace a proxy with `x-routes`, or have an admin deploy this"
+    if source in TIME_ZONE_PATHS:
+        return f"remove the mount of {source}, and set the time zone with `environment: {{TZ: Europe/Berlin}}`"
+    return (
+        "keep data in a named volume (`- data:/path`), or ship files from the project with a relative source "
+        "(`- ./conf:/path`)"
+    )
 
 
 def _describe_requirement(requirement: Requirement) -> str:
@@ -62,7 +87,8 @@ def _describe_requirement(requirement: Requirement) -> str:
 def _suggest_remedies(user: User, requirement: Requirement, service: str) -> list[str]:
     if requirement.is_conflict:
         return ["publish another port"]
-    hints = []
+    source = _get_bind_source(requirement) if service else ""
+    hints = [_suggest_bind_alternative(source)] if source else []
     if requirement.privilege is None and is_granted(user, requirement.name):
         claimant = user.find_foreign_claimant(requirement.name, is_stack=requirement.is_stack)
         hints.append(f"this name belongs to stack {claimant}, which another user created")

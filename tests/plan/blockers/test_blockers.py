@@ -33,6 +33,7 @@ from swarm.model.specs import (
 )
 from swarm.model.stacks import Release, ReleaseKind, ReleaseResult
 from swarm.model.states import Availability, MountType, NodeState, UpdateOrder
+from swarm.model.users import USER_PREFIX, User, UserRole
 from swarm.plan.blockers.forecast import StackForecast, forecast_stack
 from swarm.plan.blockers.hosts import build_task_check, judge_findings, warn_about_engine_sockets
 from swarm.plan.blockers.placement import find_placement_blockers, find_undetected_gpu
@@ -242,3 +243,15 @@ def test_request_for_any_gpu_is_named_if_no_node_has_one() -> None:
     view = make_world().store
     (blocker,) = find_undetected_gpu(view, web(container={"isolation": Isolation(gpus="all")}))
     assert not blocker.stops_deploy and not [*find_undetected_gpu(view, web())]
+
+
+@pytest.mark.parametrize(
+    ("source", "remedy"),
+    [("/srv/data", "named volume"), ("/var/run/docker.sock", "x-routes"), ("/etc/localtime", "TZ")],
+)
+def test_deployers_bind_mount_is_refused_with_its_place_and_an_alternative(source: str, remedy: str) -> None:
+    world = make_world()
+    world.set_users(User("anna", UserRole.DEPLOYER, ("shop",)))
+    (problem,) = world.deploy(declare(mounting(evolve(BIND, source=source))), author=f"{USER_PREFIX}anna").problems
+    assert (problem.service, problem.key, problem.entry) == ("shop_web", "--mount", source)
+    assert problem.hint.index(remedy) < problem.hint.index("--allow-power")
