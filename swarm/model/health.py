@@ -8,6 +8,7 @@ forever.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import IntEnum
 
 from swarm.classes import frozen
@@ -24,8 +25,6 @@ PROBE_OUTPUT_LENGTH_MAX = 200
 """The maximum number of characters of a probe's output that are stored with a task."""
 PROBE_REPORT_INTERVAL_S = 10.0
 """The minimum time between two reports that differ only in their output. Each report is a write to the Raft log."""
-_FAILURE_PREFIX = "the health check failed: "
-"""The text that precedes a probe's output in a task's error, in this release and in earlier ones."""
 _OUTPUT_HEAD_LENGTH = 60
 _ELLIPSIS = " ... "
 
@@ -80,13 +79,14 @@ def format_probe_output(output: str) -> str:
 
 def describe_failure(probe: FailedProbe) -> str:
     """Return the error of a task that was stopped because of its health check."""
-    return _FAILURE_PREFIX + probe.result
+    return f"the health check failed: {probe.result}"
 
 
-def omit_probe_output(text: str) -> str:
-    """Cut a text off where it quotes a probe, whose output may contain secrets. This is for readers without a login."""
-    head, prefix, _ = text.partition(_FAILURE_PREFIX)
-    return f"{head}{prefix}see `swarm svc why`{')' * (head.count('(') - head.count(')'))}" if prefix else text
+def omit_probe_output(text: str, probes: Iterable[FailedProbe]) -> str:
+    """Return a text without the output of these probes, which may contain secrets. This is for readers without a login."""
+    for probe in sorted(probes, key=lambda probe: -len(probe.result)):  # one output may begin with another
+        text = text.replace(describe_failure(probe), describe_failure(FailedProbe("see `swarm svc why`")))
+    return text
 
 
 def describe_failed_start(probe: FailedProbe, spec: ServiceSpec) -> str:

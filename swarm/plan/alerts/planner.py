@@ -22,7 +22,7 @@ from swarm.model.events import Event
 from swarm.model.features import Feature
 from swarm.model.health import omit_probe_output
 from swarm.model.hidden import redact_mount_passwords
-from swarm.model.ids import IdGenerator, Instant
+from swarm.model.ids import IdGenerator, Instant, ServiceId
 from swarm.model.objects import Task
 from swarm.model.reports.conditions import SubjectType
 from swarm.model.store.view import StoreView
@@ -149,7 +149,8 @@ def _fire_alert(
         return
     name = sanitize_alert_text(format_object_name(view, rule.subject.type, id), ALERT_NAME_BYTES_MAX)
     # The text leaves the cluster without passing the filter for users' replies.
-    text = sanitize_alert_text(omit_probe_output(redact_mount_passwords(problem.text)))
+    probes = filter(None, (task.status.failed_probe for task in view.tasks_of_service(ServiceId(id))))
+    text = sanitize_alert_text(redact_mount_passwords(omit_probe_output(problem.text, probes)))
     subject = rule.subject.type.value if view.versions.supports(Feature.CONDITIONS) else ""
     yield Create(
         Alert(ids.new(), rule.kind, id, name, text, now, next(numbers), occurrence=problem.occurrence, subject=subject)

@@ -242,7 +242,8 @@ def test_probe_output_is_not_stored_in_the_alert() -> None:
     world = make_world()
     world.create(spec(restart=ONCE))
     world.run()
-    world.report(world.running()[0].id, TaskState.FAILED, error=describe_failure(FailedProbe("password=canary")))
+    probe = FailedProbe("password=canary")
+    world.report(world.running()[0].id, TaskState.FAILED, error=describe_failure(probe), failed_probe=probe)
     world.pass_time(61)
     assert "health check failed" in get_last_text(world) and "canary" not in get_last_text(world)
 
