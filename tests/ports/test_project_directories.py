@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.ports.volumes.project_directories import change_owner, create_directories, is_unclaimed
+from swarm.ports.volumes.project_directories import change_owner, create_directories, list_unclaimed
 
 
 @pytest.mark.needs("root")
@@ -19,12 +19,11 @@ def test_new_directories_get_the_owner_of_their_parent(tmp_path: Path) -> None:
 
 def test_directory_is_claimed_by_a_file_or_by_another_owner(tmp_path: Path) -> None:
     root, me = str(tmp_path), os.geteuid()
-    (tmp_path / "media").mkdir()
+    for path in ("media/thumbnails", "cache/pages"):
+        (tmp_path / path).mkdir(parents=True)
     (tmp_path / "media/photo").touch()
-    assert is_unclaimed(root, "", me)
-    assert not any(
-        (is_unclaimed(root, "", me + 1), is_unclaimed(root, "media", me), is_unclaimed(root, "media/photo", me))
-    )
+    assert list_unclaimed(root, "", me) == ["", "cache", "cache/pages"]
+    assert list_unclaimed(root, "", me + 1) == list_unclaimed(root, "media/photo", me) == []
 
 
 def test_link_in_the_volume_is_not_followed(tmp_path: Path) -> None:

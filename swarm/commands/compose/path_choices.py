@@ -45,6 +45,8 @@ ExamineSource: TypeAlias = Callable[[ProjectPath, Collection[str]], LocalSource]
 LocatePath: TypeAlias = Callable[[str], PathLocation | None]
 """A function that returns the nodes that have an absolute path, or None if the user may not create bind mounts."""
 
+SUBPATH_ENGINE_MIN = 26
+"""The first major version of Docker Engine that mounts a subpath of a volume."""
 _WITHOUT_CONTENT = (SourceKind.MISSING, SourceKind.EMPTY)
 
 
@@ -62,6 +64,8 @@ class ClusterFacts:
     """The names of all secrets and configs, each with whether it holds shipped files."""
     has_older_nodes: bool = False
     """Whether a node is too old to say which paths it has, and to create a volume's subpaths."""
+    subpath_support: frozenset[bool] = frozenset()
+    """Whether the nodes' engines can mount a volume's subpath. It has both values if only some can."""
 
 
 @frozen
@@ -246,8 +250,9 @@ class _Chooser:
             return VolumeChoice(name, path.key)
         if own.volume in self.facts.volumes or not isinstance(enclosing, VolumeChoice):
             return None
-        # An older node would not create the subpath. A volume of its own can be mounted into the enclosing one instead.
-        return None if self.facts.has_older_nodes and not self._exists(enclosing.volume) else enclosing
+        # While there is no data, a volume of its own can be mounted into the enclosing one instead, on any node.
+        avoids_subpaths = self.facts.has_older_nodes or False in self.facts.subpath_support
+        return None if avoids_subpaths and not self._exists(enclosing.volume) else enclosing
 
     def _make_volume(self, path: ProjectPath) -> VolumeChoice:
         return VolumeChoice(name_volume(self.stack, self.facts, path.key), path.key)
@@ -258,6 +263,13 @@ class _Chooser:
     def _check_volume(self, path: ProjectPath, choice: VolumeChoice) -> Choice:
         if self._read(path).kind is SourceKind.FILE and not choice.subpath:
             return Refusal("is a file, but a volume is a directory", "mount its directory instead")
+        if choice.subpath and self.facts.subpath_support == {False}:
+            name = name_volume(self.stack, self.facts, path.key)
+            return Refusal(
+                f"is a part of volume {choice.volume}, and mounting a part requires Docker Engine {SUBPATH_ENGINE_MIN}",
+                f"upgrade the nodes' engines, or mount {choice.root} instead; to hide that part with a volume of its "
+                f"own, set `{PATHS_KEY}: {{{path.key}: {{name: {name}}}}}`",
+            )
         is_named = any(other.volume == choice.volume for other in self.stack.paths)
         if choice.volume not in self.stack.declared_volumes or is_named:
             return choice

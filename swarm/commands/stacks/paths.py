@@ -15,6 +15,7 @@ from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode
 from swarm.commands.compose.path_choices import (
+    SUBPATH_ENGINE_MIN,
     Choice,
     ClusterFacts,
     ExamineSource,
@@ -92,6 +93,7 @@ def _fetch_facts(context: Context, stack: Stack) -> ClusterFacts:
     mounts = [mount for spec in specs for mount in get_mounts(spec)]
     files = [view for kind in FileKind for view in context.ask(ListFiles(kind))]
     descriptions = [view.node.description for view in context.ask(ListNodes())]
+    engines = [description.engine_version.partition(".")[0] for description in descriptions]
     shipped = {
         view.name for view in files if SHIPPED_LABEL in view.labels and view.labels.get(STACK_LABEL) == stack.name
     }
@@ -101,6 +103,7 @@ def _fetch_facts(context: Context, stack: Stack) -> ClusterFacts:
         frozenset(mount.source for mount in mounts if mount.labels.get(STACK_LABEL, stack.name) != stack.name),
         {view.name: view.name in shipped for view in files},
         any(it.hostname and it.version < Feature.PROJECT_PATHS for it in descriptions),
+        frozenset(int(major) >= SUBPATH_ENGINE_MIN for major in engines if major.isdecimal()),
     )
 
 

@@ -41,9 +41,10 @@ from swarm.executors.docker.inventory.inventory import DockerInventory
 from swarm.executors.docker.listings import ContainerLister
 from swarm.executors.docker.log_limits import LogLimiter
 from swarm.executors.docker.output import LogBuffer
-from swarm.executors.docker.project_volumes import prepare_project_volumes
+from swarm.executors.docker.project_volumes import create_project_directories, give_to_container_user
 from swarm.executors.docker.prune_guard import add_prune_guards, create_guarded
 from swarm.executors.docker.rehearsal import RehearsalGuard, confine_config
+from swarm.executors.docker.shipped_mounts import prepare_shipped_mounts
 from swarm.executors.docker.sidecars import SidecarTarget
 from swarm.executors.docker.stack_bridges import StackBridges
 from swarm.executors.docker.task_volumes import (
@@ -159,7 +160,10 @@ class TaskContainer:
         if all(container["Labels"][LABEL_TASK_ID] != self._workload.task_id for container in listed):
             await self._provision_container(listed)
         await self._attach_extra_networks()
-        await prepare_project_volumes(self._engine, self.name, self._spec)
+        # To find the container's user, the engine mounts everything. So all directories are created before any gets its owner.
+        unclaimed = await create_project_directories(self._engine, self._spec)
+        await prepare_shipped_mounts(self._engine, self._workload)
+        await give_to_container_user(self._engine, self.name, unclaimed)
         await initialize_volume_directories(self._engine, self._workload)
 
     async def start(self, container_id: str) -> None:

@@ -7,6 +7,8 @@ Docker Compose, the user would have created the directory and given it to the co
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import PurePosixPath
 from posixpath import join
@@ -24,41 +26,49 @@ from swarm.ports.volumes import project_directories
 log = logging.getLogger("swarm.volumes")
 
 
-async def prepare_project_volumes(engine: Engine, container: str, spec: ContainerSpec) -> None:
-    """Create the directories that a created container mounts, and give it those that nobody uses yet."""
+async def create_project_directories(engine: Engine, spec: ContainerSpec) -> list[tuple[str, str]]:
+    """Create the directories that a container mounts. Return the volume's directory and the subpath of each that the
+    container may write to, and that nobody uses yet.
+    """
     if not (mounts := list(filter(get_project_path, spec.mounts))):
-        return
+        return []
     scanner = DirectoryScanner(is_local=engine.address.startswith("unix://"))
-    root_user, root_group = get_container_root_ids(await engine.call(lambda api: api.info(), is_read=True))
+    root_user, _ = get_container_root_ids(await engine.call(lambda api: api.info(), is_read=True))
     unclaimed = []
     for mount in mounts:
-        if not (root := scanner.get_plain_directory(await engine.find("volume", mount.source) or {})):
-            continue
-        prepare = partial(_prepare_mount, root, mount, spec, root_user)
-        if await threads.run_sync(prepare, abandon_on_cancel=True):
-            unclaimed.append((root, mount.subpath))
-    # The engine mounts the volumes to read the image's accounts, so the subpaths had to come first.
-    if unclaimed and (ids := await fetch_container_user(engine, container)) and ids[0]:
-        for root, subpath in unclaimed:
-            change = partial(project_directories.change_owner, root, subpath, root_user + ids[0], root_group + ids[1])
-            try:
-                await threads.run_sync(change, abandon_on_cancel=True)
-            except OSError as error:
-                log.warning("cannot give %s to the user of task %s: %s", join(root, subpath), container, error.strerror)
+        if root := scanner.get_plain_directory(await engine.find("volume", mount.source) or {}):
+            prepare = partial(_prepare_mount, root, mount, spec, root_user)
+            unclaimed += [(root, subpath) for subpath in await threads.run_sync(prepare, abandon_on_cancel=True)]
+    return unclaimed
 
 
-def _prepare_mount(root: str, mount: Mount, spec: ContainerSpec, root_user: int) -> bool:
-    """Create the directories of a mount. Return True if its directory should belong to the container's user."""
+async def give_to_container_user(engine: Engine, container: str, directories: Sequence[tuple[str, str]]) -> None:
+    """Give the result of `create_project_directories` to the user of a created container, unless that is root."""
+    if not directories or (ids := await fetch_container_user(engine, container)) is None or not ids[0]:
+        return
+    root_user, root_group = get_container_root_ids(await engine.call(lambda api: api.info(), is_read=True))
+    for root, subpath in directories:
+        change = partial(project_directories.change_owner, root, subpath, root_user + ids[0], root_group + ids[1])
+        try:
+            await threads.run_sync(change, abandon_on_cancel=True)
+        except OSError as error:
+            log.warning("cannot give %s to the user of task %s: %s", join(root, subpath), container, error.strerror)
+
+
+def _prepare_mount(root: str, mount: Mount, spec: ContainerSpec, root_user: int) -> list[str]:
+    """Create the directories of a mount, and return the subpaths that should belong to the container's user."""
     try:
         is_new = project_directories.create_directories(root, mount.subpath)
-        if not mount.read_only:
-            return is_new or project_directories.is_unclaimed(root, mount.subpath, root_user)
-        # The engine cannot create the mount points of other mounts in a read-only one.
+        # The engine would give the mount points of other mounts to root, and cannot create them in a read-only one.
         for inner in spec.mounts:
-            if inner.type is not MountType.BIND and PurePosixPath(inner.target).is_relative_to(mount.target):
-                inner_path = PurePosixPath(mount.subpath) / PurePosixPath(inner.target).relative_to(mount.target)
-                project_directories.create_directories(root, "/".join(inner_path.parts))
+            if inner.type is MountType.TMPFS or (inner.type is MountType.VOLUME and not inner.subpath):
+                with suppress(ValueError):  # it is mounted elsewhere
+                    inner_path = mount.subpath / PurePosixPath(inner.target).relative_to(mount.target)
+                    project_directories.create_directories(root, "/".join(inner_path.parts))
+        if mount.read_only:
+            return []
+        return project_directories.list_unclaimed(root, mount.subpath, root_user) or [mount.subpath] * is_new
     except OSError as error:
         # The daemon may not be root, or the subpath may be a link. The engine reports whatever it cannot mount.
         log.warning("cannot prepare %s: %s", join(root, mount.subpath), error.strerror)
-    return False
+        return []

@@ -11,8 +11,8 @@ from itertools import islice
 
 from swarm.ports.volumes.csi_directories import open_subpath
 
-_ENTRIES_READ_MAX = 100
-"""The number of entries beyond which a directory counts as used, even if all of them are directories."""
+_DIRECTORIES_MAX = 100
+"""The number of directories beyond which a tree counts as used, even if it has no files."""
 
 
 def create_directories(root: str, subpath: str) -> bool:
@@ -32,15 +32,22 @@ def create_directories(root: str, subpath: str) -> bool:
     return was_missing
 
 
-def is_unclaimed(root: str, subpath: str, root_user_id: int) -> bool:
-    """Return True for a directory of the containers' root user that has no files. It may have other paths' directories."""
-    with open_subpath(root, subpath, may_create=False) as descriptor:
-        status = os.fstat(descriptor)
-        if not stat.S_ISDIR(status.st_mode) or status.st_uid != root_user_id:
-            return False
-        with os.scandir(f"/proc/self/fd/{descriptor}") as listing:
-            are_directories = [entry.is_dir(follow_symlinks=False) for entry in islice(listing, _ENTRIES_READ_MAX)]
-    return len(are_directories) < _ENTRIES_READ_MAX and all(are_directories)
+def list_unclaimed(root: str, subpath: str, root_user_id: int) -> list[str]:
+    """Return the directory `subpath` if it belongs to the containers' root user and has no files, along with such
+    directories below it. Those lead to nested paths.
+    """
+    unclaimed, pending = list[str](), [subpath]
+    while pending and len(unclaimed) < _DIRECTORIES_MAX:
+        with open_subpath(root, path := pending.pop(), may_create=False) as descriptor:
+            status = os.fstat(descriptor)
+            if not stat.S_ISDIR(status.st_mode) or status.st_uid != root_user_id:
+                continue
+            with os.scandir(f"/proc/self/fd/{descriptor}") as listing:
+                entries = {it.name: it.is_dir(follow_symlinks=False) for it in islice(listing, _DIRECTORIES_MAX)}
+        if len(entries) < _DIRECTORIES_MAX and all(entries.values()):
+            unclaimed.append(path)
+            pending += [os.path.join(path, name) for name in sorted(entries)]
+    return unclaimed
 
 
 def change_owner(root: str, subpath: str, user_id: int, group_id: int) -> None:

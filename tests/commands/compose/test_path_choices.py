@@ -228,6 +228,15 @@ def test_missing_path_in_a_bind_mount_is_created_there() -> None:
         assert choices["./data/media"] == BindChoice("/anna/shop/data/media", creates_source=True)
 
 
+def test_nested_paths_need_no_subpath_unless_the_outer_one_has_data() -> None:
+    cluster = Cluster(facts=ClusterFacts(subpath_support=frozenset({False})))
+    cluster.deploy(["./data", "./data/media"])
+    assert cluster.resolve("./data", "media") == cluster.resolve("./data/media") == ("shop_data__media", ".")
+    assert isinstance(cluster.deploy(["./data", "./data/new"])["./data/new"], Refusal)
+    cluster.deploy(["./data", "./data/new"], more="x-paths: {./data/new: {name: shop_new}}")
+    assert cluster.resolve("./data", "new") == ("shop_new", ".")
+
+
 def test_shipped_directory_shows_the_volume_in_it_unless_another_mount_covers_that() -> None:
     cluster, local = Cluster(), {"./app": DIRECTORY}
     cluster.deploy(["./app", "./app/uploads"], local)
