@@ -87,6 +87,11 @@ def list_mounted_files(references: Iterable[FileReference]) -> list[FileReferenc
     return [*(use for use in references if not use.part), *trees.values()]
 
 
+def may_be_executable(reference: FileReference) -> bool:
+    """Return whether a secret or config has an execute bit, or is an archive whose files may have one."""
+    return bool(reference.part or (reference.mode or 0) & 0o111)
+
+
 def join_parts(parts: Mapping[FileReference, bytes]) -> dict[str, list[bytes]]:
     """Return the archives that the parts form, by their target."""
     pieces: dict[str, dict[FileKind, list[bytes]]] = {}

@@ -17,7 +17,7 @@ from swarm.executors.docker.gpus import DeviceRequest, plan_device_access
 from swarm.model.canonical_form import parse_host_entries, parse_ulimit
 from swarm.model.gpus import is_cdi_name
 from swarm.model.plain_fields import index_by_engine_key
-from swarm.model.shipped_files import list_mounted_files
+from swarm.model.shipped_files import list_mounted_files, may_be_executable
 from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,
     BIND_CREATE_SOURCE,
@@ -397,12 +397,16 @@ def _build_file_mount(workload: Workload, file_reference: FileReference) -> Json
     """Return the mount for a secret or config. The mount API is used because it rejects a missing source file, whereas
     `Binds` would create a directory in its place.
     """
-    return {
+    mount: JsonObject = {
         "Type": "bind",
         "Source": workload.path_of(file_reference),
         "Target": file_reference.container_path,
         "ReadOnly": True,
     }
+    if may_be_executable(file_reference):
+        # A recursively read-only mount, the default since Docker 25, would inherit `noexec` from the host's file system.
+        mount["BindOptions"] = {"ReadOnlyNonRecursive": True}
+    return mount
 
 
 def _format_tmpfs_options(mount: Mount) -> str:

@@ -2,7 +2,7 @@
 
     /run/swarm/NODE/TASK/...                one task's files, complete or absent (when running as root)
     $XDG_RUNTIME_DIR/swarm/NODE/TASK/...    for other users
-    /dev/shm/swarm-UID/NODE/TASK/...        if neither is memory-backed
+    /dev/shm/swarm-UID/NODE/TASK/...        if neither is memory-backed, or can run the task's executables
     STATE_DIR/agent/files/NODE/TASK/...     if there is no memory file system; secrets are then written to disk
 
 The file system is the only record. A task's files are written to a temporary directory, which is then renamed, so a
@@ -61,7 +61,7 @@ class TaskFilesFailed(SwarmError):
 class TaskFiles(Protocol):
     """The storage for the files of one node's tasks. They survive a daemon restart, but not a power loss."""
 
-    def directory(self, task_id: TaskId) -> str:
+    def directory(self, task_id: TaskId, *, has_executables: bool = False) -> str:
         """Return the directory for a task's files, whether or not they exist."""
         ...
 
@@ -104,14 +104,24 @@ class DiskTaskFiles:
         """The root directory under which the files of new tasks are stored."""
         self._lock = trio.Lock()
 
-    def directory(self, task_id: TaskId) -> str:
+    def directory(self, task_id: TaskId, *, has_executables: bool = False) -> str:
         """Return the directory that holds the task's files, or the one in which to create them."""
         for node_directory in self._iter_node_directories():
             if (node_directory / task_id).is_dir():
                 return str(node_directory / task_id)
         if self._root is None or not is_trusted_directory(self._root):
             self._root = self._choose_root()
-        return str(self._root / self._node_id / task_id)
+        root = self._find_executable_root() if has_executables else None
+        return str((root or self._root) / self._node_id / task_id)
+
+    def _find_executable_root(self) -> Path | None:
+        """Return the first usable root in memory that is not mounted `noexec`, as `/run` is on Debian."""
+        for root in self._roots[:-1]:
+            with suppress(OSError):
+                if self._in_memory(root.parent) and not os.statvfs(root.parent).f_flag & os.ST_NOEXEC:
+                    ensure_trusted_directory(root)
+                    return root
+        return None
 
     async def are_placed(self, directory: str) -> bool:
         """Return True if the directory exists."""

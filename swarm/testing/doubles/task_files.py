@@ -27,7 +27,7 @@ class MemoryTaskFiles:
     on_place: Callable[[TaskId, Mapping[str, bytes]], None] = lambda task_id, files: None
     """A callback that receives each task's files when they are placed."""
 
-    def directory(self, task_id: TaskId) -> str:
+    def directory(self, task_id: TaskId, *, has_executables: bool = False) -> str:
         return f"{TASK_FILES_ROOT}/{task_id}"
 
     async def are_placed(self, directory: str) -> bool:

@@ -155,5 +155,5 @@ class SimTaskFiles:
         self._life = life
         self._inner = machine.tasks.files
 
-    def directory(self, task_id: TaskId) -> str:
+    def directory(self, task_id: TaskId, *, has_executables: bool = False) -> str:
         return self._inner.directory(task_id)

@@ -8,6 +8,7 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -282,3 +283,13 @@ async def test_nothing_is_written_or_changed_through_a_link(tmp_path: Path) -> N
     change_tree_owner(str(tree), os.geteuid() or 1234, os.getegid())
     assert (tree / "real/new/file").is_file() and (outside.stat(), (outside / "a").stat()) == before
     assert os.listdir(outside) == ["a"]
+
+
+def test_executables_avoid_a_file_system_that_cannot_run_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    roots = [write(tmp_path / name / "file").with_name("swarm") for name in ("run", "shm", "disk")]
+    port, noexec = DiskTaskFiles(roots, NodeId("n"), in_memory=lambda path: True), {"run"}
+    monkeypatch.setattr(os, "statvfs", lambda path: SimpleNamespace(f_flag=os.ST_NOEXEC * (path.name in noexec)))
+    assert port.directory(TaskId("t")) == f"{roots[0]}/n/t"
+    assert port.directory(TaskId("t"), has_executables=True) == f"{roots[1]}/n/t"
+    noexec.add("shm")
+    assert port.directory(TaskId("t"), has_executables=True) == f"{roots[0]}/n/t", "secrets stay off the disk"

@@ -13,7 +13,7 @@ from swarm.actors.agent.session import SessionUp
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.template import expand_files
 from swarm.model.ids import TaskId
-from swarm.model.shipped_files import join_parts
+from swarm.model.shipped_files import join_parts, may_be_executable
 from swarm.model.specs import FileReference, ServiceSpec
 from swarm.ports.storage.task_files import TaskFiles, TaskFilesFailed
 from swarm.runtime import ErrorCode, SwarmError
@@ -40,7 +40,9 @@ class TaskFileManager:
 
     def get_directory(self, id: TaskId, spec: ServiceSpec) -> str:
         """Return the directory that holds a task's files, or an empty string if the task uses none."""
-        return self._files.directory(id) if spec.task.files else ""
+        if not spec.task.files:
+            return ""
+        return self._files.directory(id, has_executables=any(map(may_be_executable, spec.task.files)))
 
     async def write_files(self, workload: Workload) -> None:
         """Fetch the task's secrets and configs and write them to its `files_dir`.
