@@ -207,6 +207,8 @@ def load_pinned_images(projects: Sequence[Project], machine: Machine) -> None:
 class Claims:
     """Keeps projects from running at the same time if they use the same port, image, volume or network."""
 
+    free_slots: int
+    """The number of further projects that may run now."""
     _held: set[str] = field(factory=set)
     _changed: Condition = field(factory=Condition)
 
@@ -216,12 +218,14 @@ class Claims:
         names |= {it.get("published", "") for service in project.services.values() for it in service.get("ports", ())}
         names |= {it["name"] for kind in ("volumes", "networks") for it in project.model.get(kind, {}).values()}
         with self._changed:
-            self._changed.wait_for(lambda: self._held.isdisjoint(names))
+            self._changed.wait_for(lambda: self.free_slots and self._held.isdisjoint(names))
+            self.free_slots -= 1
             self._held |= names
         try:
             yield
         finally:
             with self._changed:
+                self.free_slots += 1
                 self._held -= names
                 self._changed.notify_all()
 
@@ -241,7 +245,7 @@ def remove_created_directories(projects: Sequence[Project]) -> Iterator[None]:
 
 
 def run_projects(projects: Sequence[Project], logs: Path, jobs: int) -> list[Outcome]:
-    claims = Claims()
+    claims = Claims(jobs)
     with ExitStack() as stack:
         stack.enter_context(remove_created_directories(projects))
         hosts = stack.enter_context(open_hosts(lambda machine: load_pinned_images(projects, machine)))
@@ -254,7 +258,7 @@ def run_projects(projects: Sequence[Project], logs: Path, jobs: int) -> list[Out
             print(outcome, flush=True)
             return outcome
 
-        return list(stack.enter_context(ThreadPoolExecutor(jobs)).map(run_project, projects))
+        return list(stack.enter_context(ThreadPoolExecutor(len(projects))).map(run_project, projects))
 
 
 def main() -> None:
