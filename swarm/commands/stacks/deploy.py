@@ -13,6 +13,7 @@ from swarm.commands.common.context import Context, ExitCode, exit_with_error
 from swarm.commands.common.losses import omit_shown
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.compose.blame import ServiceLocator
+from swarm.commands.compose.differences import add_difference_notes
 from swarm.commands.compose.path_report import PathReport
 from swarm.commands.secrets import warn_about_trailing_newline
 from swarm.commands.stacks import blockers, releases
@@ -104,6 +105,8 @@ def _show_plan(
     *,
     is_dry_run: bool = False,
 ) -> None:
+    if is_dry_run:
+        result = add_difference_notes(result, declaration.services)
     releases.show_plan(context, report.add_to(result), locator, is_dry_run=is_dry_run)
     changed = {(step.kind, step.name) for step in result.steps}
     files = [file for file in declaration.files if (file.kind.value, file.name) in changed - report.shipped.keys()]

@@ -12,6 +12,7 @@ from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error
 from swarm.commands.common.input import describe_read_error
+from swarm.commands.compose.differences import add_difference_notes
 from swarm.commands.compose.path_report import PathReport
 from swarm.commands.compose.project_paths import ProjectPath
 from swarm.commands.compose.source.files import ComposeFile
@@ -140,7 +141,7 @@ def show_plan(node: ProjectNode, plan: DataPlan, deploy: DeployResult, options: 
     problems = [*dict.fromkeys(plan.problems), *refused, *(problem.text for problem in deploy.problems)]
     if problems:
         _exit_with_problems(problems, [*_list_hints(refused), *(problem.hint for problem in deploy.problems)])
-    deploy = plan.report.add_to(deploy)
+    deploy = plan.report.add_to(add_difference_notes(deploy, plan.stack.services))
     rows = list(_list_rows(node, plan, deploy))
     table = [(row.verb, row.kind, row.name, row.text) for row in rows]
     node.context.show(
