@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from threading import Condition
+from typing import Any
 
 from attrs import define, field
 
@@ -30,6 +31,8 @@ DEPLOY_TIMEOUT_S = 200
 DEPLOY_TIMEOUT_PER_SERVICE_S = 10
 SETTLE_S = 6
 """The time after a deploy within which a service that loops is restarted."""
+ADD_MODULES = "mkdir -p /run/lib/modules && mount -t overlay -o lowerdir=/run/lib:/usr/lib overlay /usr/lib"
+"""Adds `/lib/modules`, which every server has, to the mount namespace of a node on a machine that lacks it."""
 
 
 @define
@@ -116,13 +119,15 @@ class Trial:
     def find_faults(self) -> Iterator[str]:
         """Yield each way in which the running stack differs from what its file asks for."""
         listed = self.run_swarm(User.ADMIN, "stack", "ps", self.project.name, "--format", "json")
+        statuses: dict[str, list[dict[str, Any]]] = {}
+        for row in json.loads(listed.stdout):
+            statuses.setdefault(row["service_name"], []).append(row["task"]["status"])
         containers: dict[str, tuple[str, str]] = {}
         for key, service in self.project.services.items():
             name = f"{self.project.name}_{key}"
-            states = {
-                row["task"]["status"]["state"] for row in json.loads(listed.stdout) if row["service_name"] == name
-            }
-            count = sum(row["service_name"] == name for row in json.loads(listed.stdout))
+            # A task that is withdrawn before it runs, because its volume is on the other node, is no restart.
+            found = [it for it in statuses.get(name, ()) if it["state"] != "shutdown" or it["running_at"]]
+            states, count = {it["state"] for it in found}, len(found)
             expected = "complete" if key in self.project.one_shots else "running"
             if states != {expected} or count > service.get("deploy", {}).get("replicas", service.get("scale", 1)):
                 yield f"{key}: expected {expected}, found {count} tasks: {', '.join(sorted(states))}"
@@ -249,6 +254,8 @@ def run_projects(projects: Sequence[Project], logs: Path, jobs: int) -> list[Out
     with ExitStack() as stack:
         stack.enter_context(remove_created_directories(projects))
         hosts = stack.enter_context(open_hosts(lambda machine: load_pinned_images(projects, machine)))
+        for node in () if Path("/lib/modules").exists() else NODES:
+            assert hosts.run(node, "sh", "-c", ADD_MODULES).returncode == 0
         hosts.log_in(User.ADMIN)
         hosts.log_in(User.DEPLOYER, *[word for project in projects for word in ("--stack", project.name)])
 
