@@ -42,6 +42,7 @@ KEYS_BY_FLAG = {
 }
 """The key of a service that does what each flag does."""
 VOLUME_KEYS_BY_FLAG = {
+    "--driver": "driver",
     "--group": "x-cluster-spec.group",
     "--handle": "x-cluster-spec.handle",
     "--on-loss": "x-copies.on_loss",
@@ -54,6 +55,8 @@ _PHRASES = {
     "`--after NAME`": "`depends_on: [NAME]`",
     "--mount (credentials)": "driver_opts.credentials",
     "--name": "name",
+    "--subnet": "ipam.config.subnet",
+    "--ipv6": "`enable_ipv6: true`",
 }
 """The translations of the uses of a flag that do not have the form `KEY: VALUE`."""
 _FLAG_PATTERN = re.compile(

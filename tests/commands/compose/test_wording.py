@@ -21,6 +21,7 @@ RULES = (
     "plan/stacks", "plan/ingress/conflicts.py", "plan/volumes/writer_checks.py", "plan/services/volume_failover.py",
     "plan/requests/services.py", "plan/requests/service_specs.py", "plan/requests/published_ports.py",
     "plan/requests/endpoints.py", "plan/requests/routes.py", "plan/requests/refusals.py",
+    "plan/requests/networks.py", "actors/control/user_permissions.py", "plan/scheduler/by_volume.py",
 )  # fmt: skip
 """The modules whose messages can refuse a service of a Compose file."""
 OTHER_FLAGS = {
