@@ -31,6 +31,7 @@ KEYS_BY_FLAG = {
     "--mode": "deploy.mode",
     "--mount": "volumes",
     "--network": "network_mode",
+    "--network-add": "networks",
     "--pid": "pid",
     "--publish": "ports",
     "--route": "x-routes",
