@@ -33,10 +33,10 @@ from tests.ports.storage import loop_disks
 Need: TypeAlias = str | Callable[[], str]
 
 TOOLS = (
-    "bash", "bridge", "busybox", "certutil", "curl", "dash", "docker", "dockerd", "git", "haproxy", "ip", "ip6tables-legacy",
-    "ip6tables-nft", "iptables", "iptables-legacy", "iptables-nft", "mkfs.btrfs", "mkfs.ext4", "mkfs.xfs", "musl-gcc", "nft",
-    "nsenter", "prometheus", "restic", "restic-0.18", "setpriv", "ssh", "sshd", "sysctl", "systemd-analyze", "unshare", "weed",
-    "wg",
+    "bash", "bridge", "busybox", "certutil", "curl", "dash", "docker", "docker-compose", "dockerd", "git", "haproxy", "ip",
+    "ip6tables-legacy", "ip6tables-nft", "iptables", "iptables-legacy", "iptables-nft", "mkfs.btrfs", "mkfs.ext4", "mkfs.xfs",
+    "musl-gcc", "nft", "nsenter", "prometheus", "restic", "restic-0.18", "setpriv", "ssh", "sshd", "sysctl", "systemd-analyze",
+    "unshare", "weed", "wg",
 )  # fmt: skip
 """Programs that must be in the PATH."""
 

@@ -54,6 +54,7 @@ class ComposeHost:
         self.starts = dict.fromkeys(ORIGINAL, 1)
         self.copies = []
         """Each copied directory, with the number of times that the database had started."""
+        self.file = FILE
         self.copy_error = ""
         self.is_web_broken = False
         hooks = EngineHooks()
@@ -153,7 +154,7 @@ class ComposeHost:
     # --- ProjectFiles ----------------------------------------------------------------------------------------------
     async def inspect(self, path, wants_files):
         if path == f"{DIRECTORY}/compose.yaml":
-            return HostPath(HostPathKind.FILE, files=(HostFile(b".", 0o100644, FILE.encode()),))
+            return HostPath(HostPathKind.FILE, files=(HostFile(b".", 0o100644, self.file.encode()),))
         if path == f"{DIRECTORY}/db":
             return HostPath(HostPathKind.DIRECTORY, 1 << 20, DirectoryContent.POSTGRESQL)
         return HostPath(HostPathKind.MISSING)

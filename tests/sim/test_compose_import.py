@@ -235,6 +235,22 @@ def test_obstacle_is_found_before_the_project_stops(operate, obstacle, remedy):
     operate(act)
 
 
+@pytest.mark.parametrize(
+    ("setting", "remedy"),
+    [
+        ("placement: {constraints: [node.role==manager]}", "exclude w1"),
+        ("resources: {reservations: {memory: 9000G}}", "lower"),
+    ],
+)
+def test_service_that_could_not_be_placed_is_found_before_the_project_stops(operate, setting, remedy):
+    def act(operator):
+        operator.host.file = FILE.replace("{image: db,", f"{{image: db, deploy: {{{setting}}},")
+        assert remedy in operator.run(IMPORT, 1)
+        assert operator.host.containers == ORIGINAL and operator.host.starts["db"] == 1
+
+    operate(act)
+
+
 def test_older_managers_are_named(operate, monkeypatch):
     monkeypatch.setattr(lifecycle, "NodeContext", partial(NodeContext, version=VERSION - 1))
 

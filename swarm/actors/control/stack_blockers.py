@@ -13,8 +13,8 @@ from swarm.actors.control.slices import run_in_slices
 from swarm.actors.node_calls import CONCURRENT_NODES_MAX, ask_nodes
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node
-from swarm.model.reports.blockers import Blocker
-from swarm.model.reports.host_checks import HostFinding, PathFacts, TaskCheck
+from swarm.model.reports.blockers import Blocker, BlockerPolicy
+from swarm.model.reports.host_checks import FindingKind, HostFinding, PathFacts, TaskCheck
 from swarm.model.reports.releases import DeployResult
 from swarm.model.store.view import StoreView
 from swarm.plan.blockers import hosts
@@ -51,6 +51,8 @@ async def add_blockers(
     if not stack.services:
         return result
     findings, unmarked = await _fetch_findings(manager, stack, request.resolved_images), await _read_unmarked(manager)
+    if request.on_blockers is BlockerPolicy.REPORT_FOR_IMPORT:
+        findings, unmarked = _omit_project_ports(findings), None
     blockers: list[Blocker] = []
     warnings = [*result.warnings, *hosts.warn_about_engine_sockets(stack)]
     for forecast in stack.services:
@@ -69,6 +71,13 @@ async def add_blockers(
         ]
     blockers.sort(key=lambda blocker: not blocker.stops_deploy)
     return evolve(result, blockers=tuple(blockers[:PROBLEMS_LISTED_MAX]), warnings=tuple(warnings))
+
+
+def _omit_project_ports(findings: _Findings) -> _Findings:
+    return {
+        name: {id: [it for it in found if it.kind is not FindingKind.PROJECT_PORT] for id, found in by_node.items()}
+        for name, by_node in findings.items()
+    }
 
 
 async def _read_unmarked(manager: ManagerContext) -> UnmarkedVolumes | None:

@@ -81,13 +81,13 @@ def _import(node: ProjectNode, options: ImportOptions, wait: WaitOptions) -> Non
             f"`{_format_command(node)} --undo` would start the project again"
         )
     plan = plan_import(node, options)
-    show_plan(node, plan, validate_deploy(context, plan.stack), options)
+    show_plan(node, plan, validate_deploy(node, plan.stack), options)
     if options.plan:
         return
     question = f"Stop {project.name} on {project.hostname} and deploy it as a stack?"
     confirm([], question, is_confirmed=options.is_confirmed, in_script=ScriptPolicy.REFUSE)
     stack = pin_running_images(node, plan.stack)
-    _require_valid(validate_deploy(context, stack), context)
+    _require_valid(validate_deploy(node, stack), context)
     _require_unchanged(node)
     known = {view.volume.name for view in context.ask(ListVolumes())}
     step = partial(ImportStep, project.name, attempt=SystemEntropy().new())
@@ -170,7 +170,7 @@ def _finish(node: ProjectNode, attempt: str, plan: DataPlan | None) -> None:
     output.note(f"{name} now runs as a stack; update it with `swarm stack deploy {name}`")
     if plan is not None and plan.copies:
         output.note(
-            f"note: the originals are kept, but no longer updated: {', '.join(it.source for it in plan.copies)}"
+            f"note: the originals are kept, but no longer updated: {', '.join(it.origin for it in plan.copies)}"
         )
     output.note(
         f"note: the old containers on {project.hostname} are stopped, and do not restart; remove them with "

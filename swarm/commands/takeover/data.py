@@ -34,11 +34,14 @@ from swarm.model.imported_settings import (
     is_anonymous,
 )
 from swarm.model.labels import STACK_LABEL
+from swarm.model.objects import Node
+from swarm.model.placement.constraints import compile_constraints
 from swarm.model.reports.views import VolumeView
 from swarm.model.specs import Mount, Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.states import MountType
 from swarm.model.text.quantities import format_size
 from swarm.model.volumes.mounts import find_local_volumes
+from swarm.model.volumes.project_paths import get_project_path
 
 
 @frozen
@@ -72,7 +75,7 @@ class DataPlan:
 
 def list_paths_to_survey(stack: Stack, project: ComposeProject) -> set[str]:
     """Return the node's paths that `plan_data` needs to know."""
-    paths = set()
+    paths = set(_locate_project_volumes(stack).values())
     for spec in stack.services:
         for _, old, new in _match_mounts(project, spec):
             if old.is_anonymous or (new is not None and _needs_copy(spec, old, new)):
@@ -93,6 +96,12 @@ def plan_data(
         for container, old, new in _match_mounts(project, spec):
             if (spec.name, old.target) not in shipped:
                 _plan_mount(plan, spec, container, old, new, found)
+    # No container shows where the data is if a service has none, or if a path is mounted within another one's volume.
+    for name, path in _locate_project_volumes(stack).items():
+        if name not in plan.volumes and found[path].kind is HostPathKind.DIRECTORY:
+            plan.copies.append(DirectoryCopy(path, name, found[path].size_bytes, path))
+    # Inner directories go first: once the outer volume exists, a second run would take them for parts of it.
+    plan.copies.sort(key=lambda copy: (-copy.source.count("/"), copy.volume))
     # A volume whose service has no container, such as one that was removed after it had run, may have data too.
     named = {name for spec in specs for name in find_local_volumes(spec)}
     plan.adopted += sorted(named.intersection(project.volumes).difference(plan.volumes))
@@ -112,6 +121,13 @@ def _match_mounts(
     for container in list_containers(project, spec):
         for mount in container.mounts:
             yield container, mount, by_target.get(mount.target)
+
+
+def _locate_project_volumes(stack: Stack) -> dict[str, str]:
+    """Return the node's path for each volume that stands for a project path."""
+    paths = {path.key: path.path for path in stack.paths}
+    mounts = (mount for spec in stack.services for mount in get_mounts(spec))
+    return {mount.source: paths[key] for mount in mounts if (key := get_project_path(mount)) in paths}
 
 
 def _is_tracked(spec: ServiceSpec, mount: Mount) -> bool:
@@ -207,6 +223,17 @@ def _keep_on_node(plan: DataPlan, project: ComposeProject, spec: ServiceSpec) ->
 
 
 # --- checks --------------------------------------------------------------------------------------------------------
+def find_unmet_constraints(plan: DataPlan, node: Node) -> Iterator[str]:
+    """Yield a problem for each service whose data is on the project's node, but that may not run there."""
+    for spec in plan.stack.services:
+        volumes = sorted(find_local_volumes(spec).intersection(plan.volumes))
+        if volumes and not compile_constraints(spec.task.placement.constraints).matches(node):
+            yield (
+                f"the constraints of {spec.name}, which Compose ignores, exclude {node.description.hostname}, where "
+                f"volume {volumes[0]} will be; change `deploy.placement.constraints`"
+            )
+
+
 def _check_volume_names(plan: DataPlan, project: ComposeProject, known: Sequence[VolumeView]) -> None:
     """Record a problem for each volume that the cluster already uses for other data."""
     copied, ours = {copy.volume for copy in plan.copies}, project.record.volumes if project.record else ()

@@ -24,6 +24,8 @@ from swarm.commands.takeover.drift import list_containers
 from swarm.model.compose_projects import ComposeProject, HostPath, HostPathKind, ProjectContainer, ProjectMount
 from swarm.model.directory_content import DirectoryContent
 
+CONFIGURATION_BYTES_MAX = 1 << 20
+"""The size up to which a writable directory may well be configuration, so that its becoming a volume is worth a note."""
 _STATE_FILE_SUFFIXES = (".db", ".sqlite", ".sqlite3", ".log", "acme.json")
 """The endings of files that applications write to, however rarely."""
 
@@ -46,6 +48,12 @@ def locate_paths(stack: Stack, project: ComposeProject) -> dict[str, str]:
     return sources
 
 
+def is_data_directory(path: ProjectPath, found: HostPath) -> bool:
+    """Return whether a path is a directory that is never shipped, so that its files need not leave the node."""
+    is_writable = not all(use.is_read_only for use in path.uses)
+    return found.kind is HostPathKind.DIRECTORY and is_writable and path.kind is not PathKind.FILES
+
+
 def choose_kinds(
     stack: Stack, project: ComposeProject, found: Mapping[str, HostPath], shippable: frozenset[str]
 ) -> dict[str, KindChoice]:
@@ -61,7 +69,12 @@ def choose_kinds(
     volumes |= {key for key in undecided if any(find_subpath(key, volume) for volume in volumes)}
     nested = {key for key in undecided if any(find_subpath(volume, key) for volume in volumes)}
     for key in (volumes | nested).intersection(undecided):
-        if choices[key].kind is not PathKind.VOLUME and found[key].kind is not HostPathKind.SPECIAL:
+        is_shipped_file = found[key].kind is HostPathKind.FILE and choices[key].kind is PathKind.FILES
+        if (
+            choices[key].kind is not PathKind.VOLUME
+            and found[key].kind is not HostPathKind.SPECIAL
+            and not is_shipped_file
+        ):
             remark = f"{key} shares files with a volume, so it is copied too, and later edits of it have no effect"
             choices[key] = KindChoice(PathKind.VOLUME, remark)
     return choices
@@ -81,7 +94,7 @@ def _choose_kind(
     if found.kind is HostPathKind.SPECIAL:
         return KindChoice(PathKind.BIND)
     if found.kind is HostPathKind.DIRECTORY and is_writable:
-        is_plain = is_shippable and found.content is DirectoryContent.FILES
+        is_plain = found.size_bytes <= CONFIGURATION_BYTES_MAX and found.content is DirectoryContent.FILES
         remark = (
             f"{key} is writable, so it becomes a volume, and later edits of the directory have no effect; if it is "
             "only configuration, mount it with `:ro` before the import"

@@ -10,7 +10,7 @@ from attrs import evolve
 
 from swarm.classes import frozen
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, ExitCode, exit_with_error
+from swarm.commands.common.context import ExitCode, exit_with_error
 from swarm.commands.common.input import describe_read_error
 from swarm.commands.compose.differences import add_difference_notes
 from swarm.commands.compose.path_report import PathReport
@@ -21,13 +21,18 @@ from swarm.commands.compose.stack import Stack, read_stack
 from swarm.commands.stacks import releases, sources
 from swarm.commands.stacks.paths import ResolvedStack, resolve_paths
 from swarm.commands.takeover import drift
-from swarm.commands.takeover.data import DataPlan, list_paths_to_survey, plan_data
-from swarm.commands.takeover.mirrors import fetch_mirror
+from swarm.commands.takeover.data import DataPlan, find_unmet_constraints, list_paths_to_survey, plan_data
+from swarm.commands.takeover.images import find_running_images
+from swarm.commands.takeover.mirrors import Mirror, fetch_mirror
 from swarm.commands.takeover.node import ProjectNode
-from swarm.commands.takeover.path_kinds import choose_kinds, locate_paths
+from swarm.commands.takeover.path_kinds import choose_kinds, is_data_directory, locate_paths
+from swarm.model.reports.blockers import BlockerPolicy
+from swarm.model.specs.services import get_image
 from swarm.model.text.quantities import format_size
 from swarm.ports.storage.local_sources import LocalSource, SourceKind, examine_source
-from swarm.wire.messages.stacks import DeployResult, DeployStack
+from swarm.runtime.errors import ErrorCode
+from swarm.wire.messages.control import ListNodes
+from swarm.wire.messages.stacks import DeployResult, DeployStack, StackProblem
 from swarm.wire.messages.volumes import ListVolumes
 
 _SHIPPABLE_KINDS = (SourceKind.FILE, SourceKind.DIRECTORY)
@@ -64,6 +69,8 @@ def plan_import(node: ProjectNode, options: ImportOptions) -> DataPlan:
     found = {path: node.survey(path) for path in sorted(list_paths_to_survey(stack, project))}
     volumes = node.context.ask(ListVolumes())
     plan = plan_data(stack, project, found, volumes)
+    for view in node.context.ask(ListNodes()):
+        plan.problems += find_unmet_constraints(plan, view.node) if view.node.id == project.node_id else ()
     plan.changes[:0] = drift.find_changes(stack, project)
     plan.remarks[:0] = remarks
     # The rest of the report assumes that new volumes start empty.
@@ -112,12 +119,16 @@ def _resolve_paths(
     """
     on_node, local = locate_paths(stack, node.project), {path.key: path.path for path in stack.paths}
     found = {key: node.survey(path) for key, path in on_node.items()}
-    fetched = {} if mirrors is None else {key: fetch_mirror(node, on_node[key], found[key], mirrors) for key in on_node}
+    fetched = {
+        path.key: fetch_mirror(node, on_node[path.key], found[path.key], mirrors)
+        for path in stack.paths
+        if mirrors is not None and not is_data_directory(path, found[path.key])
+    }
 
     def examine(path: ProjectPath, left_out: Collection[str] = ()) -> LocalSource:
         if mirrors is None:
             return examine_source(local[path.key], directory, left_out=left_out)
-        return fetched[path.key].examine(left_out)
+        return fetched.get(path.key, Mirror()).examine(left_out)
 
     shippable = frozenset(path.key for path in stack.paths if examine(path).kind in _SHIPPABLE_KINDS)
     choices = choose_kinds(stack, node.project, found, shippable)
@@ -127,12 +138,22 @@ def _resolve_paths(
     return evolve(resolved, stack=evolve(resolved.stack, paths=paths))
 
 
-def validate_deploy(context: Context, stack: Stack) -> DeployResult:
-    """Have the leader validate the stack, without deploying it."""
-    result = releases.send_deploy(context, DeployStack(stack.to_declaration(), plan_only=True, supports_routes=True))
+def validate_deploy(node: ProjectNode, stack: Stack) -> DeployResult:
+    """Have the leader validate the stack, without deploying it. A blocker that would fail the deploy becomes a problem."""
+    running = find_running_images(node.project, stack)
+    request = DeployStack(
+        stack.to_declaration(),
+        plan_only=True,
+        supports_routes=True,
+        on_blockers=BlockerPolicy.REPORT_FOR_IMPORT,
+        resolved_images=tuple(sorted({get_image(spec) for spec in stack.services if spec.name in running})),
+    )
+    result = releases.send_deploy(node.context, request)
     if isinstance(result, releases.ReleasesUnavailable):
         exit_with_error(f"cannot import a project: {result.reason}", hint=result.remedy)
-    return result
+    problems = [StackProblem(ErrorCode.PRECONDITION, it.text, it.remedy) for it in result.blockers if it.stops_deploy]
+    warnings = ["; ".join(filter(None, (it.text, it.remedy))) for it in result.blockers if not it.stops_deploy]
+    return evolve(result, problems=(*result.problems, *problems), warnings=(*warnings, *result.warnings), blockers=())
 
 
 def show_plan(node: ProjectNode, plan: DataPlan, deploy: DeployResult, options: ImportOptions) -> None:

@@ -19,6 +19,8 @@ class BlockerPolicy(StrEnum):
     REPORT = "report"
     REFUSE = "refuse"
     """It reports them, and changes nothing if one of them stops the deploy."""
+    REPORT_FOR_IMPORT = "report-for-import"
+    """It reports them, except for the ports and volumes that `swarm import compose` is about to take over."""
 
 
 @frozen

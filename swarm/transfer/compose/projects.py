@@ -49,7 +49,7 @@ START_ATTEMPTS_MAX = 20
 """The number of attempts to start a container with ports, which the node releases only after the stack's removal."""
 START_RETRY_DELAY_S = 1.0
 GUARD_TEXT = "this project was imported into swarm: use swarm stack deploy"
-"""The network label of a guard, which Compose prints when it refuses to use that network."""
+"""The network label of a guard, which explains it to whoever inspects it."""
 
 
 class ProjectEngine(Protocol):
@@ -245,7 +245,7 @@ class ComposeProjects:
     async def _guard_against_compose(self, project: ComposeProject) -> list[str]:
         """Replace the project's networks with placeholders, and return the names of those that were replaced.
 
-        Compose refuses a network that it did not create, and the old containers cannot start without theirs. A habitual
+        The old containers cannot start without their network, and new ones cannot join a placeholder. A habitual
         `docker compose up` therefore fails, instead of starting a second server on the stack's volumes.
         """
         others = [

@@ -9,7 +9,7 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.commands.compose.project_paths import PathKind, find_subpath, get_mounts
+from swarm.commands.compose.project_paths import PathKind, find_subpath, get_mounts, replace_mounts
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.stack import read_stack
 from swarm.commands.takeover import drift
@@ -32,6 +32,8 @@ from swarm.model.directory_content import DirectoryContent
 from swarm.model.ids import NodeId
 from swarm.model.objects import Volume, VolumePrimary
 from swarm.model.reports.views import VolumeView
+from swarm.model.specs import Mount
+from swarm.model.volumes.project_paths import PATH_LABEL
 from swarm.plan.stacks.specs import merge_with_stored_spec
 
 IMAGE = ProjectImage("sha256:1", "db", env=("PATH=/bin",), entrypoint=("init",), args=("serve",))
@@ -160,6 +162,14 @@ def test_same_volume_is_adopted():
 def test_any_other_directory_is_copied_into_the_volume_at_its_place(mount):
     result = plan(WITH_VOLUME, mount)
     assert [(it.source, it.volume) for it in result.copies] == [(mount.path, "shop_data")] and not result.problems
+
+
+def test_directory_of_a_service_without_a_container_is_copied_too():
+    stack = read("volumes: [./data:/data]")
+    mount = Mount("/data", "shop_data", labels={PATH_LABEL: "./data"})
+    stack = evolve(stack, services=(replace_mounts(stack.services[0], [mount]),))
+    result = plan_data(stack, make_project(containers=()), {"/laptop/shop/data": FILES}, ())
+    assert [(it.source, it.volume) for it in result.copies] == [("/laptop/shop/data", "shop_data")]
 
 
 @pytest.mark.parametrize("settings", ["", "volumes: [/srv/other:/data]", "tmpfs: /data"])
