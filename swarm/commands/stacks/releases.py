@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar
 
 from attrs import evolve
 
@@ -24,7 +24,7 @@ from swarm.commands.common.progress import (
     try_wait_for,
 )
 from swarm.commands.compose.blame import ServiceLocator
-from swarm.commands.compose.wording import KEYS_BY_FLAG, replace_flags_with_keys
+from swarm.commands.compose.wording import KEYS_BY_FLAG, list_briefly, replace_flags_with_keys
 from swarm.commands.ingress.rollback_warnings import fetch_access_warnings
 from swarm.commands.ingress.waiting import wait_for_routes
 from swarm.commands.services.waiting import (
@@ -52,6 +52,7 @@ from swarm.wire.messages.stacks import (
     ReleaseProgress,
     ReleaseView,
     RollbackStack,
+    StackProblem,
     UploadStackFragment,
     WatchRelease,
 )
@@ -65,6 +66,9 @@ JOB_QUIET_PERIOD_S = 30.0
 """Seconds for which a release's own job may run before the command shows its output and how to stop it."""
 CHANGES_SHOWN_MAX = 4
 """The number of changes that a row of the history names. `--format json` and `--no-trunc` show all of them."""
+OTHER_SERVICES_SHOWN_MAX = 3
+
+_Finding = TypeVar("_Finding", bound=Blocker | StackProblem)
 
 
 # --- starting ------------------------------------------------------------------------------------------------------
@@ -129,12 +133,12 @@ def show_plan(
     and exit.
     """
     if result.problems:
-        for problem in result.problems:
+        for problem, others in _group_by_text(result.problems):
             key = KEYS_BY_FLAG.get(problem.key, problem.key.removeprefix("--"))
             place = _format_place(locator, problem.service, key, problem.entry)
-            output.note(f"error: {place}{replace_flags_with_keys(problem.text)}")
-        for hint in dict.fromkeys(problem.hint for problem in result.problems if problem.hint):
-            output.note(f"hint: {replace_flags_with_keys(hint)}")
+            output.note(f"error: {place}{replace_flags_with_keys(problem.text)}{others}")
+        for problem, _ in _group_by_text([evolve(it, text=it.hint) for it in result.problems if it.hint]):
+            output.note(f"hint: {replace_flags_with_keys(problem.hint)}")
         raise SystemExit(int(ExitCode.FAILED))
     print_blockers(result.blockers, locator, "error" if is_dry_run else "warning")
     steps = result.steps
@@ -148,17 +152,33 @@ def show_plan(
 
     context.show(_build_plan_documents(result, locator), [step.name for step in steps], print_steps_as_text)
     output.flush_stdout()
-    output.warn(result.warnings)
+    output.warn(map(replace_flags_with_keys, result.warnings))
     for note in result.notes:
         output.note(f"note: {note}")
 
 
 def print_blockers(blockers: Sequence[Blocker], locator: ServiceLocator | None, level: str) -> None:
     """Print each blocker after its file and line, followed by its remedy."""
-    for blocker in blockers:
-        output.note(f"{level}: {_format_place(locator, blocker.service, blocker.key, blocker.entry)}{blocker.text}")
+    for blocker, others in _group_by_text(blockers):
+        place = _format_place(locator, blocker.service, blocker.key, blocker.entry)
+        output.note(f"{level}: {place}{blocker.text}{others}")
         if blocker.remedy:
             output.note(f"hint: {blocker.remedy}")
+
+
+def _group_by_text(findings: Sequence[_Finding]) -> list[tuple[_Finding, str]]:
+    """Merge the findings that differ only in their service. Return the first of each, and a note that names the others."""
+    groups: dict[tuple[str, str], list[_Finding]] = {}
+    for finding in findings:
+        text = finding.text.replace(finding.service, "") if finding.service else finding.text
+        groups.setdefault((text, finding.key), []).append(finding)
+    merged: list[tuple[_Finding, str]] = []
+    for first, *rest in groups.values():
+        others = list(dict.fromkeys(it.service for it in rest if it.service != first.service))
+        merged.append((first, f" (also in {list_briefly(others, OTHER_SERVICES_SHOWN_MAX)})" if others else ""))
+        # One service may have the same text for several of its lines.
+        merged += [(it, "") for it in dict.fromkeys(rest) if it.service == first.service and it != first]
+    return merged
 
 
 def _format_place(locator: ServiceLocator | None, service: str, key: str, entry: str) -> str:

@@ -20,7 +20,7 @@ from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.capabilities import ClusterImages
 from swarm.executors.docker.config import JsonObject, build_container_config
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
-from swarm.executors.docker.foreign_writers import describe_foreign_container, is_foreign_container
+from swarm.executors.docker.foreign_writers import describe_foreign_container, find_writable_paths, is_foreign_container
 from swarm.executors.docker.image_pulls import is_auth_error, parse_auth
 from swarm.executors.docker.registry_credentials import EngineAuthConfig, load_registry_credentials
 from swarm.executors.docker.task_volumes import check_subpath_support
@@ -113,6 +113,10 @@ class HostChecker:
         for port in check.ports:
             if finding := await self._check_port(check.spec, port):
                 yield finding
+        for listed in await self._engine.call(methodcaller("containers"), is_read=True) if check.written else ():
+            if is_foreign_container(listed.get("Labels") or {}, self._cluster_id):
+                for source in sorted(find_writable_paths(listed, {}).keys() & check.written):
+                    yield HostFinding(name, FindingKind.WRITER, source, *describe_foreign_container(listed))
         if refusal := await self._check_settings(check.spec, container):
             yield HostFinding(name, FindingKind.SETTINGS, text=refusal)
 

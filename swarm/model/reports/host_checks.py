@@ -52,6 +52,8 @@ class TaskCheck:
     """The published ports that must be free."""
     volumes: tuple[str, ...] = ()
     """The external volumes that must exist."""
+    written: tuple[str, ...] = ()
+    """The volumes and directories to which no container outside the cluster may be writing."""
 
 
 class FindingKind(StrEnum):
@@ -63,6 +65,7 @@ class FindingKind(StrEnum):
     """A port that a container of the Docker Compose project with the stack's name holds."""
     VOLUME = "volume"
     SETTINGS = "settings"
+    WRITER = "writer"
 
 
 @frozen
@@ -72,9 +75,9 @@ class HostFinding:
     service: str
     kind: FindingKind
     subject: str = ""
-    """The image, the volume, or the port as in `80/tcp`."""
+    """The image, the volume, the directory, or the port as in `80/tcp`."""
     text: str = ""
-    """The error of the engine or the registry, or the container that holds the port."""
+    """The error of the engine or the registry, or the container that holds the port or writes to the data."""
     command: str = ""
     """The shell command that stops that container."""
     may_clear: bool = False

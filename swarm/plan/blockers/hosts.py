@@ -18,10 +18,11 @@ from swarm.model.published_ports import list_host_ports, list_ingress_ports
 from swarm.model.reports.blockers import Blocker
 from swarm.model.reports.host_checks import FindingKind, HostFinding, TaskCheck
 from swarm.model.specs import EXTERNAL_VOLUME_OPTION, ContainerSpec, Global, GlobalJob, Port, ServiceSpec
-from swarm.model.states import MountType, PortProtocol, PublishMode
+from swarm.model.states import MountType, PortProtocol, PublishMode, Writers
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.mounts import expand_volume_names, find_owned_volumes
+from swarm.model.volumes.mounts import expand_volume_names, find_owned_volumes, is_writable_data_mount
+from swarm.model.volumes.writers import resolve_writers
 from swarm.plan.blockers.forecast import ServiceForecast, StackForecast
 from swarm.plan.blockers.placement import format_node_list
 from swarm.plan.scheduler.filters import Filter, find_static_failure, is_ready
@@ -34,6 +35,7 @@ _COMPOSE_KEYS = {
     FindingKind.PORT: "ports",
     FindingKind.PROJECT_PORT: "ports",
     FindingKind.VOLUME: "volumes",
+    FindingKind.WRITER: "volumes",
 }
 
 
@@ -72,12 +74,18 @@ def build_task_check(
         for mount in container.mounts
         if mount.type is MountType.VOLUME and EXTERNAL_VOLUME_OPTION in mount.options and "{{" not in mount.source
     ]
+    # A service that has run may have been sharing its data all along, which the node then tolerates.
+    guarded = container.mounts if before.get_service_by_name(spec.name) is None else ()
+    written = [
+        it.source for it in guarded if is_writable_data_mount(it) and resolve_writers(it, container) is not Writers.MANY
+    ]
     return TaskCheck(
         # The node gets no environment, which may hold passwords.
         evolve(spec, task=evolve(spec.task, runtime=evolve(container, env=()), files=())),
         checks_image=container.image not in resolved_images,
         ports=tuple([port for port in ports if not _is_cluster_port(before, port)]),
         volumes=tuple([name for name in volumes if not _is_cluster_volume(after, name)]),
+        written=tuple(written),
     )
 
 
@@ -94,7 +102,7 @@ def _is_cluster_volume(view: StoreView, name: str) -> bool:
 
 def needs_all_nodes(forecast: ServiceForecast, check: TaskCheck) -> bool:
     """Return whether one node without findings is too little to show that a service starts."""
-    return isinstance(forecast.service.spec.mode, Global | GlobalJob) or bool(check.ports)
+    return isinstance(forecast.service.spec.mode, Global | GlobalJob) or bool(check.ports or check.written)
 
 
 def judge_findings(
@@ -110,25 +118,30 @@ def judge_findings(
     for (kind, subject), found in by_subject.items():
         first, names = next(iter(found.values())), format_node_list([format_node_name(view, id) for id in found])
         text, remedy = _describe_finding(spec, first, names)
-        entry = _find_mount_target(spec, subject) if kind is FindingKind.VOLUME else subject.partition("/")[0]
-        blocker = Blocker(spec.name, _COMPOSE_KEYS.get(kind, ""), text, remedy, entry, first.may_clear)
-        is_blocked = len(candidates) - len(found) < _count_needed_nodes(view, forecast, kind, len(candidates))
-        if kind is FindingKind.PROJECT_PORT:  # the task takes the port over once that container has stopped
-            yield f"{text}; {remedy}"
-        elif kind is FindingKind.PORT and subject in mesh_ports:  # the tasks start, and other nodes serve the port
+        key = _COMPOSE_KEYS.get(kind, "")
+        entry = _find_mount_target(spec, subject) if key == "volumes" else subject.partition("/")[0]
+        # A task waits for another container's data, and gets its port, once that container has stopped. Deploying first
+        # keeps the outage of such a handover short.
+        is_handover = kind in (FindingKind.WRITER, FindingKind.PROJECT_PORT)
+        blocker = Blocker(spec.name, key, text, remedy, entry, first.may_clear, stops_deploy=not is_handover)
+        is_predicted = any(task.node_id in found for task in forecast.placed)
+        if kind is FindingKind.WRITER:
+            if is_predicted or not subject.startswith("/"):  # a task follows its volume
+                yield blocker
+        elif key == "ports" and subject in mesh_ports:  # the tasks start, and other nodes serve the port
             is_unreachable = len(found) == sum(map(is_ready, view.nodes()))
             yield evolve(blocker, stops_deploy=False) if is_unreachable else f"{text}; {remedy}"
-        elif is_blocked:
+        elif len(candidates) - len(found) < _count_needed_nodes(forecast, key, len(candidates)):
             yield blocker
-        elif kind is not FindingKind.VOLUME and any(task.node_id in found for task in forecast.placed):
+        elif kind is not FindingKind.VOLUME and is_predicted:
             constraint = f"node.hostname != {format_node_name(view, next(iter(found)))}"
             yield f"{text}; {remedy}; or add `{constraint}` to `deploy.placement.constraints`"
 
 
-def _count_needed_nodes(view: StoreView, forecast: ServiceForecast, kind: FindingKind, candidates: int) -> int:
+def _count_needed_nodes(forecast: ServiceForecast, key: str, candidates: int) -> int:
     if isinstance(forecast.service.spec.mode, Global | GlobalJob):
         return candidates
-    return max(1, len(forecast.placed)) if kind is FindingKind.PORT else 1
+    return max(1, len(forecast.placed)) if key == "ports" else 1
 
 
 def _find_mount_target(spec: ServiceSpec, source: str) -> str:
@@ -138,7 +151,9 @@ def _find_mount_target(spec: ServiceSpec, source: str) -> str:
 
 def _describe_finding(spec: ServiceSpec, finding: HostFinding, nodes: str) -> tuple[str, str]:
     """Return the text and the remedy. A deployer is not told the names of the containers on a node."""
-    subject = finding.subject
+    subject, is_named = finding.subject, bool(finding.command) and spec.confinement is None
+    holder = f"container {finding.text}" if is_named else "another program"
+    stop = f"stop that container (`{finding.command}`)" if is_named else "stop that program"
     match finding.kind:
         case FindingKind.IMAGE:
             remedy = "correct `image`, run `swarm registry login`, or upload a local image with `swarm image push`"
@@ -150,10 +165,12 @@ def _describe_finding(spec: ServiceSpec, finding: HostFinding, nodes: str) -> tu
             )
             return f"external volume {subject} of {spec.name} does not exist on {nodes}", remedy
         case FindingKind.PORT | FindingKind.PROJECT_PORT:
-            is_named = bool(finding.text) and spec.confinement is None
-            holder = f"container {finding.text}" if is_named else "another program"
-            stop = f"stop that container (`{finding.command}`)" if is_named else "stop that program"
             return f"port {subject} of {spec.name} is in use by {holder} on {nodes}", f"publish another port, or {stop}"
+        case FindingKind.WRITER:
+            remedy = (
+                f"{stop}, or take a Compose project over with `swarm import compose`; to share, set `x-writers: many`"
+            )
+            return f"{spec.name} would wait, because {holder} on {nodes} writes to {subject}", remedy
         case FindingKind.SETTINGS:
             return f"{spec.name} cannot be created on {nodes}: {finding.text}", "correct or remove that setting"
 

@@ -10,7 +10,7 @@ import pytest
 from attrs import evolve, field, frozen
 
 from swarm.commands.common.progress import WaitOptions
-from swarm.commands.stacks import blockers
+from swarm.commands.stacks import blockers, releases
 from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
 from swarm.commands.stacks.images import ResolveImagePolicy
 from swarm.model.reports.blockers import Blocker, BlockerPolicy
@@ -90,3 +90,12 @@ def test_json_plan_has_the_blockers_of_each_service(capsys: pytest.CaptureFixtur
     (step,) = json.loads(capsys.readouterr().out)
     place = {"line": "compose.yaml:7", "key": "services.web.volumes[1]"}
     assert step["blockers"] == [{**place, "text": "no node has it", "remedy": "create it"}]
+
+
+def test_blocker_that_several_services_share_is_counted(capsys: pytest.CaptureFixture[str]) -> None:
+    found = [Blocker(f"shop_{name}", "image", f"shop_{name} has no image", "push it") for name in "abcdef"]
+    releases.print_blockers(found, None, "error")
+    assert (
+        capsys.readouterr().err
+        == "error: shop_a has no image (also in shop_b, shop_c, shop_d and 2 more)\nhint: push it\n"
+    )

@@ -212,7 +212,8 @@ def test_blockers_agree_with_the_outcome_of_the_release(
         (web(), FindingKind.VOLUME, "a", None),
         (web(), FindingKind.VOLUME, "ab", Blocker),
         (web(ports=PORT, replicas=2), FindingKind.PORT, "b", Blocker),
-        (web(ports=PORT), FindingKind.PROJECT_PORT, "ab", str),
+        (web(ports=PORT), FindingKind.PROJECT_PORT, "ab", Blocker),
+        (web(), FindingKind.WRITER, "b", Blocker),
     ],
 )
 def test_finding_blocks_a_service_only_if_too_few_nodes_remain(
@@ -220,7 +221,10 @@ def test_finding_blocks_a_service_only_if_too_few_nodes_remain(
 ) -> None:
     stack = forecast(make_world(), spec)
     findings = {NodeId(id): [HostFinding(spec.name, kind, "8080/tcp")] for id in nodes}
-    assert [type(it) for it in judge_findings(stack.view, stack.services[0], findings)] == [*filter(None, [outcome])]
+    outcomes = list(judge_findings(stack.view, stack.services[0], findings))
+    assert [type(it) for it in outcomes] == [*filter(None, [outcome])]
+    is_handover = kind in (FindingKind.PROJECT_PORT, FindingKind.WRITER)
+    assert all(it.stops_deploy != is_handover for it in outcomes if isinstance(it, Blocker))
 
 
 def test_node_is_not_asked_about_the_services_own_port_and_gets_no_environment() -> None:
