@@ -86,7 +86,7 @@ def test_compose_file_cannot_hide_a_bind_in_a_placeholder(anna):
     volume = {"driver_opts": {"type": "tmpfs", "device": str(anna.home), "o": '{{"bind"}}'}}
     file = {"services": {"a": {"image": anna.image, "volumes": ["a:/h"]}}, "volumes": {"a": volume}}
     text = anna.refuse("stack", "deploy", SHOP, "-f", "-", "--resolve-image", "never", stdin=json.dumps(file))
-    assert "(volumes)" in text and "host privileges (binds)" in text and "--allow-power" in text
+    assert "services.a.volumes" in text and "host privileges (binds)" in text and "--allow-power" in text
 
 
 def test_node_rejects_cifs_credentials_that_inject_a_bind_option(anna):

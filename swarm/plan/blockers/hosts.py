@@ -123,7 +123,9 @@ def judge_findings(
         # A task waits for another container's data, and gets its port, once that container has stopped. Deploying first
         # keeps the outage of such a handover short.
         is_handover = kind in (FindingKind.WRITER, FindingKind.PROJECT_PORT)
-        blocker = Blocker(spec.name, key, text, remedy, entry, first.may_clear, stops_deploy=not is_handover)
+        # Only a new service's tasks try again. An update fails at its first error.
+        may_clear = first.may_clear and forecast.service.revision == 1
+        blocker = Blocker(spec.name, key, text, remedy, entry, may_clear, stops_deploy=not is_handover)
         is_predicted = any(task.node_id in found for task in forecast.placed)
         if kind is FindingKind.WRITER:
             if is_predicted or not subject.startswith("/"):  # a task follows its volume
