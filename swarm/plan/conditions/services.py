@@ -9,7 +9,6 @@ from swarm.model.cron.runs import RunState
 from swarm.model.features import Feature
 from swarm.model.ids import NEVER, Instant
 from swarm.model.objects import Service, Task
-from swarm.model.placement_reasons import ReasonCode
 from swarm.model.readiness import list_routed_ports
 from swarm.model.reports.conditions import Check, Level
 from swarm.model.specs import Global, Replicated
@@ -55,7 +54,7 @@ def assess_outage(view: StoreView, service: Service, now: Instant) -> Evaluation
             running_task_id=running.id,
         )
     newest = {task.slot or task.node_id: task for task in tasks if task.desired is not TaskState.REMOVE}.values()
-    if newest and all(map(_has_finished_for_good, newest)):
+    if newest and all(task.has_completed for task in newest):
         return Healthy("the service's tasks have completed")
     if isinstance(mode, Global) and not any(_is_missed_on_its_node(view, task) for task in newest):
         return Healthy("no node is eligible for the service", RECOVERY_HOLD_S)
@@ -184,10 +183,6 @@ def _estimate_outage_start(view: StoreView, service: Service, now: Instant) -> I
 def _is_on_down_node(view: StoreView, task: Task) -> bool:
     node = view.node(task.node_id)
     return node is not None and node.status.state is NodeState.DOWN
-
-
-def _has_finished_for_good(task: Task) -> bool:
-    return task.status.state is TaskState.COMPLETE and task.has_reason(ReasonCode.NOT_RESTARTED)
 
 
 def _has_failed(task: Task) -> bool:

@@ -109,8 +109,10 @@ class DependencyChecker:
         wait_s = None
         if origin is not None and self._has_started_before(service, spec):
             wait_s = RECOVERY_WAIT_AFTER_CRASH_S if origin is TaskOrigin.RESTART else RECOVERY_WAIT_S
-        exemptions = _Exemptions(self._has_passed_jobs(service, spec), wait_s)
-        return blocker if exemptions == _NO_EXEMPTIONS else self.find_blocker(spec, exemptions)
+        has_passed_jobs = self._has_passed_jobs(service, spec)
+        if not has_passed_jobs and wait_s is None:
+            return blocker
+        return self.find_blocker(spec, has_passed_jobs=has_passed_jobs, recovery_wait_s=wait_s)
 
     def _has_started_before(self, service: Service, spec: ServiceSpec) -> bool:
         """Return True if a task has been allowed to start after the same services, or with an equivalent spec."""
@@ -143,9 +145,13 @@ class DependencyChecker:
         }
         return any(task.revision in revisions and not task.waits_for for task in self.view.tasks_of_service(service.id))
 
-    def find_blocker(self, spec: ServiceSpec, exemptions: _Exemptions = _NO_EXEMPTIONS) -> StartBlocker:
-        """Return the reason why tasks with this spec may not start yet, or `NO_START_BLOCKER`."""
-        unmet = self._find_unmet_dependencies(spec, exemptions)
+    def find_blocker(
+        self, spec: ServiceSpec, *, has_passed_jobs: bool = False, recovery_wait_s: float | None = None
+    ) -> StartBlocker:
+        """Return the reason why tasks with this spec may not start yet, or `NO_START_BLOCKER`. `_Exemptions` describes the
+        options.
+        """
+        unmet = self._find_unmet_dependencies(spec, _Exemptions(has_passed_jobs, recovery_wait_s))
         blockers = [blocker for blocker in unmet.values() if blocker != NO_START_BLOCKER]
         failed = next((blocker for blocker in blockers if blocker.failure), NO_START_BLOCKER)
         texts = list(dict.fromkeys(blocker.waits_for for blocker in blockers))

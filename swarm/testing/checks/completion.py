@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import takewhile
 
 from swarm.model.events import Event
 from swarm.model.objects import Task
+from swarm.model.one_shot import may_be_one_shot
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import RestartCondition, TaskState
 from swarm.model.store.store import Store
@@ -21,18 +23,16 @@ def check_completion(store: Store, event: Event) -> Iterator[str]:
         return
     if task.has_completed and (not spec.may_complete or task.follows_stable_task or spec.routes or spec.ports):
         yield f"task {task.id} of the server {spec.name} exited with code 0 and was not restarted"
-    if event.before is not None or not spec.may_complete:
+    if event.before is not None or not may_be_one_shot(spec):
         return
-    earlier = [
-        other
-        for other in store.slots_of_service(task.service_id).get(task.slot, ())
-        if other.id != task.id
-        and other.desired is not TaskState.REMOVE
-        and (task.slot or other.node_id == task.node_id)
-    ]
-    for last in earlier[-1:]:
-        if last.revision == task.revision and last.has_completed:
-            yield f"task {task.id} runs {spec.name} again, although task {last.id} has completed"
-        is_replacement = last.revision == task.revision and not last.has_reason(ReasonCode.NOT_RESTARTED)
-        if is_replacement and last.follows_stable_task and not task.follows_stable_task:
-            yield f"task {task.id} has forgotten that {spec.name} was stable"
+    in_slot = store.slots_of_service(task.service_id).get(task.slot, ())
+    earlier = [it for it in takewhile(lambda it: it.id != task.id, in_slot) if task.slot or it.node_id == task.node_id]
+    last = earlier[-1] if earlier else None
+    if last is None or last.revision != task.revision or last.desired is TaskState.REMOVE:
+        return
+    if last.has_completed:
+        yield f"task {task.id} runs {spec.name} again, although task {last.id} has completed"
+    # Only a stable service is restarted after exit code 0.
+    is_rerun = last.status.state is TaskState.COMPLETE and last.has_reason(ReasonCode.RESTARTED)
+    if (is_rerun or last.follows_stable_task) and not task.follows_stable_task:
+        yield f"task {task.id} has forgotten that {spec.name} was stable"

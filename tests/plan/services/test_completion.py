@@ -35,7 +35,9 @@ from swarm.model.states import Availability, RestartCondition, TaskState, Update
 from swarm.plan.conditions.one_shot import LOOP_PERIOD_MAX_S, assess_exit_loop
 from swarm.plan.progress.filters import StableConvergenceFilter
 from swarm.plan.progress.tally import TaskTally
+from swarm.plan.services import successor
 from swarm.plan.services.in_place_restart import plan_in_place_restart
+from swarm.testing.checks.completion import check_completion
 from tests.plan.world import World, list_remaining_changes, service_progress, spec
 
 RESTARTS = ["unset", "on-failure", "none"]
@@ -140,6 +142,18 @@ def test_server_that_was_stable_is_always_restarted(disturb: Callable[[World], N
         world.pass_time(6)
         assert not any(task.has_completed for task in world.tasks())
     assert world.live()
+
+
+@pytest.mark.parametrize("is_planted", [False, True])
+def test_simulator_notices_a_forgotten_stable_task(is_planted: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    if is_planted:
+        monkeypatch.setattr(successor, "has_been_stable", lambda ctx, slot: False)
+    world = start(declare(version="server"))
+    violations: list[str] = []
+    world.checks.append(lambda world, event: violations.extend(check_completion(world.store, event)))
+    world.report(world.running()[0].id, TaskState.COMPLETE)
+    world.run()
+    assert bool(violations) is is_planted
 
 
 def test_interrupted_one_shot_runs_again_and_then_completes() -> None:

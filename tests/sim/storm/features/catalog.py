@@ -16,6 +16,7 @@ from tests.sim.storm.features.inspection import Inspection
 from tests.sim.storm.features.maintenance import Drills, Fencing
 from tests.sim.storm.features.networks import Networks, Tunnels
 from tests.sim.storm.features.one_off import OneOffTasks
+from tests.sim.storm.features.one_shot import OneShotServices
 from tests.sim.storm.features.outages import Outages
 from tests.sim.storm.features.rebalancing import Rebalancing
 from tests.sim.storm.features.registry import Registry
@@ -42,6 +43,7 @@ FEATURES: dict[str, type[Feature]] = {
         Registry,
         Schedules,
         StartOrder,
+        OneShotServices,
         Releases,
         Autoscaling,
         AtMostOne,
