@@ -49,6 +49,8 @@ class StartOrder(Feature):
         spec = self.store.spec_of(task)
         if not task.waits_for or spec is None:
             return False
+        if is_job(spec) and (job := self.store.service(task.service_id)):
+            spec = job.spec  # a job's waiting tasks follow its current dependencies
         earlier = (other for other in self.store.tasks_of_service(task.service_id) if other.revision == task.revision)
         is_step = self.store.task(task.id) != task  # an update that waits has no task yet
         if not is_job(spec) and not is_step and any(other.status.running_at for other in earlier):
