@@ -31,8 +31,8 @@ DEPLOY_TIMEOUT_S = 200
 DEPLOY_TIMEOUT_PER_SERVICE_S = 10
 SETTLE_S = 6
 """The time after a deploy within which a service that loops is restarted."""
-ADD_MODULES = "mkdir -p /run/lib/modules && mount -t overlay -o lowerdir=/run/lib:/usr/lib overlay /usr/lib"
-"""Adds `/lib/modules`, which every server has, to the mount namespace of a node on a machine that lacks it."""
+STANDARD_DIRECTORIES = (("/usr/lib", "modules"), ("/var/lib", "docker/containers"))
+"""The directories that every server with Docker has. A node gets them in its mount namespace if this machine lacks them."""
 
 
 @define
@@ -249,13 +249,20 @@ def remove_created_directories(projects: Sequence[Project]) -> Iterator[None]:
                 path.rmdir()
 
 
+def add_standard_directories(hosts: Hosts) -> None:
+    for parent, name in STANDARD_DIRECTORIES:
+        script = f"mkdir -p /run{parent}/{name} && mount -t overlay -o lowerdir=/run{parent}:{parent} overlay {parent}"
+        for node in () if Path(parent, name).exists() else NODES:
+            done = hosts.run(node, "sh", "-c", script)
+            assert done.returncode == 0, done.stderr
+
+
 def run_projects(projects: Sequence[Project], logs: Path, jobs: int) -> list[Outcome]:
     claims = Claims(jobs)
     with ExitStack() as stack:
         stack.enter_context(remove_created_directories(projects))
         hosts = stack.enter_context(open_hosts(lambda machine: load_pinned_images(projects, machine)))
-        for node in () if Path("/lib/modules").exists() else NODES:
-            assert hosts.run(node, "sh", "-c", ADD_MODULES).returncode == 0
+        add_standard_directories(hosts)
         hosts.log_in(User.ADMIN)
         hosts.log_in(User.DEPLOYER, *[word for project in projects for word in ("--stack", project.name)])
 
