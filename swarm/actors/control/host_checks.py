@@ -10,15 +10,15 @@ from swarm.actors.node_calls import ask_nodes
 from swarm.actors.store.messages import ProposeChanges
 from swarm.model.changes import Transaction
 from swarm.model.ids import NodeId
-from swarm.model.reports.host_checks import PathFacts
+from swarm.model.reports.host_checks import PathFacts, compute_paths_timeout_s
 from swarm.model.specs import ServiceSpec
 from swarm.model.users import User
 from swarm.plan.nodes import host_paths
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.host_checks import CheckPaths
 
-REPLY_TIMEOUT_S = 5.0
-"""Seconds for which the leader waits for all nodes. Nothing is known about a node that takes longer."""
+TRANSIT_S = 2.0
+"""Seconds that the leader waits beyond the nodes' own timeout. Nothing is known about a node that takes longer."""
 STORE_REQUEST_TIMEOUT_S = 10.0
 
 
@@ -27,9 +27,8 @@ async def fetch_path_facts(manager: ManagerContext, paths: Mapping[NodeId, Seque
     facts: dict[NodeId, PathFacts] = {}
     requests = {id: CheckPaths(tuple(wanted)) for id, wanted in paths.items() if wanted}
     if requests:
-        await ask_nodes(
-            manager, requests, facts.__setitem__, timeout_s=REPLY_TIMEOUT_S, total_timeout_s=REPLY_TIMEOUT_S
-        )
+        timeout_s = compute_paths_timeout_s(max(map(len, paths.values()))) + TRANSIT_S
+        await ask_nodes(manager, requests, facts.__setitem__, timeout_s=timeout_s, total_timeout_s=timeout_s)
     return facts
 
 

@@ -19,7 +19,7 @@ from swarm.model.reports.releases import DeployResult
 from swarm.model.store.view import StoreView
 from swarm.plan.blockers import hosts
 from swarm.plan.blockers.forecast import StackForecast, forecast_stack
-from swarm.plan.blockers.placement import find_placement_blockers, find_undetected_gpu
+from swarm.plan.blockers.placement import find_full_networks, find_placement_blockers, find_undetected_gpu
 from swarm.plan.nodes.host_paths import can_check_host
 from swarm.plan.stacks.validation import PROBLEMS_LISTED_MAX
 from swarm.plan.volumes.first_use import UnmarkedVolumes
@@ -59,6 +59,7 @@ async def add_blockers(
         spec = forecast.service.spec
         outcomes = [
             *find_placement_blockers(stack.view, forecast),
+            *find_full_networks(stack.view, forecast),
             *find_undetected_gpu(stack.view, spec),
             *hosts.judge_findings(stack.view, forecast, findings.get(spec.name, {})),
             *(hosts.find_volume_choices(view, forecast, unmarked, now, ids) if unmarked else ()),

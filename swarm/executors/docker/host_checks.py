@@ -27,7 +27,7 @@ from swarm.executors.docker.task_volumes import check_subpath_support
 from swarm.model.host_paths import ENGINE_SOCKET_PATHS
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.labels import STACK_LABEL
-from swarm.model.reports.host_checks import FindingKind, HostFinding, PathFacts, TaskCheck
+from swarm.model.reports.host_checks import FindingKind, HostFinding, PathFacts, TaskCheck, compute_paths_timeout_s
 from swarm.model.specs import ContainerSpec, Port, ServiceSpec
 from swarm.ports import threads
 from swarm.ports.network.port_probe import is_port_in_use
@@ -39,8 +39,6 @@ ABSENT_PATH = "/proc/swarm-absent-path"
 """A path that no host has, because nobody can create files in /proc."""
 MISSING_SOURCE_MESSAGE = "bind source path does not exist"
 """Docker's error text for a missing source."""
-PATHS_TIMEOUT_S = 3.0
-"""Seconds after which the remaining paths count as unknown."""
 TASKS_TIMEOUT_S = 5.0
 """Seconds after which the remaining checks of tasks are given up, as when a registry does not respond."""
 
@@ -68,7 +66,7 @@ class HostChecker:
     async def check_paths(self, paths: Sequence[str]) -> PathFacts:
         """See `ChecksHost`."""
         found: dict[str, bool | None] = {}
-        with trio.move_on_after(PATHS_TIMEOUT_S):
+        with trio.move_on_after(compute_paths_timeout_s(len(paths))):
             control = await self._ask_engine_for_path(ABSENT_PATH)
             for path in paths:
                 if path in self._provided_paths:
@@ -200,9 +198,15 @@ class HostChecker:
 
     async def _find_refusal(self, host_config: JsonObject) -> str:
         """Return the engine's objection to a container's settings, or an empty string. Raises `TemporaryError`."""
-        create = methodcaller("create_container_from_config", {"Image": ABSENT_IMAGE, "HostConfig": host_config})
+        request = methodcaller("create_container_from_config", {"Image": ABSENT_IMAGE, "HostConfig": host_config})
+
+        def create() -> None:
+            # `Engine.ask` would connect again after each refusal, in case the API version is its cause.
+            with self._engine.translate_errors():
+                request(self._engine.api)
+
         try:
-            await threads.run_sync(self._engine.ask, create, abandon_on_cancel=True, limiter=self._limiter)
+            await threads.run_sync(create, abandon_on_cancel=True, limiter=self._limiter)
         except EngineRefused as error:
             return "" if error.is_missing else str(error)
         return ""

@@ -82,3 +82,8 @@ class HostFinding:
     """The shell command that stops that container."""
     may_clear: bool = False
     """Whether the cause may be temporary."""
+
+
+def compute_paths_timeout_s(count: int) -> float:
+    """Return the seconds that a node gets to check this many paths. The remaining ones count as unknown."""
+    return min(3.0 + count / 5, 10.0)

@@ -11,6 +11,7 @@ from posixpath import basename
 
 from attrs import evolve
 
+from swarm.model.addresses.subnets import compute_containers_max
 from swarm.model.features import Feature
 from swarm.model.host_paths import get_host_path
 from swarm.model.objects import Node, Task
@@ -18,6 +19,7 @@ from swarm.model.published_ports import list_host_ports
 from swarm.model.reports.blockers import Blocker
 from swarm.model.specs import ContainerSpec, Global, GlobalJob, ServiceSpec
 from swarm.model.states import Availability, MountType, NodeState, UpdateOrder
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quantities import pluralize
 from swarm.model.volumes.mounts import is_data_path
@@ -92,6 +94,26 @@ def find_undetected_gpu(view: StoreView, spec: ServiceSpec) -> Iterator[Blocker]
     if gpu is not None and not (gpu.is_reserved or gpu.vendor or view.gpus.default_vendor) and is_known:
         key, remedy = _COMPOSE_KEYS[Filter.GPUS], _COMPOSE_REMEDIES[Filter.GPUS]
         yield Blocker(spec.name, key, f"{spec.name} needs a GPU, but no node has found one", remedy, stops_deploy=False)
+
+
+def find_full_networks(view: StoreView, forecast: ServiceForecast) -> Iterator[Blocker]:
+    """Yield a blocker for each network that has too few addresses on a node of the service's new tasks.
+
+    The scheduler does not count addresses. The deploy goes on, because tasks that complete give theirs back.
+    """
+    spec = forecast.service.spec
+    for network in filter(None, (view.networks.get_by_name(use.name) for use in spec.task.networks)):
+        limit = compute_containers_max(network)
+        for node_id in sorted({task.node_id for task in forecast.placed}):
+            others = filter(None, (view.spec_of(task) for task in view.tasks_of_node(node_id) if task.is_live))
+            if (count := sum(any(use.name == network.name for use in it.task.networks) for it in others)) > limit:
+                text = (
+                    f"{spec.name} may get no address: {format_node_name(view, node_id)} would run {count} containers "
+                    f"on network {network.name}, which has {limit} addresses for each node"
+                )
+                remedy = "remove the network's `subnet`, or choose a larger one"
+                yield Blocker(spec.name, "networks", text, remedy, stops_deploy=False)
+                break
 
 
 def _has_failed(evaluation: NodeEvaluation, failed: Filter) -> bool:

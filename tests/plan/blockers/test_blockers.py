@@ -10,9 +10,10 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from swarm.model.addresses.subnets import NETWORK_PLUGIN, compute_containers_max
 from swarm.model.changes import Create, Update
 from swarm.model.ids import NodeId
-from swarm.model.objects import Volume, VolumePrimary
+from swarm.model.objects import Network, Volume, VolumePrimary
 from swarm.model.reports.blockers import Blocker
 from swarm.model.reports.host_checks import FindingKind, HostFinding, PathFacts
 from swarm.model.specs import (
@@ -22,6 +23,7 @@ from swarm.model.specs import (
     Isolation,
     LogDriver,
     Mount,
+    NetworkAttachment,
     Placement,
     Platform,
     Port,
@@ -36,7 +38,7 @@ from swarm.model.states import Availability, MountType, NodeState, UpdateOrder
 from swarm.model.users import USER_PREFIX, User, UserRole
 from swarm.plan.blockers.forecast import StackForecast, forecast_stack
 from swarm.plan.blockers.hosts import build_task_check, judge_findings, warn_about_engine_sockets
-from swarm.plan.blockers.placement import find_placement_blockers, find_undetected_gpu
+from swarm.plan.blockers.placement import find_full_networks, find_placement_blockers, find_undetected_gpu
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.slices import run_to_completion
 from swarm.plan.stacks import validation
@@ -57,7 +59,7 @@ def make_world() -> StackWorld:
             node.description,
             resources=Resources(memory_bytes=4 * GIB),
             platform=Platform("x86_64", "linux"),
-            plugins=(("Log", "json-file"), ("Volume", "local")),
+            plugins=(("Log", "json-file"), ("Volume", "local"), NETWORK_PLUGIN),
         )
         world.commit(Update(evolve(node, description=description)))
     return world
@@ -259,3 +261,12 @@ def test_deployers_bind_mount_is_refused_with_its_place_and_an_alternative(sourc
     (problem,) = world.deploy(declare(mounting(evolve(BIND, source=source))), author=f"{USER_PREFIX}anna").problems
     assert (problem.service, problem.key, problem.entry) == ("shop_web", "--mount", source)
     assert problem.hint.index(remedy) < problem.hint.index("--allow-power")
+
+
+@pytest.mark.parametrize("surplus", [0, 1])
+def test_network_with_too_few_addresses_on_a_node_is_named(surplus: int) -> None:
+    world, network = make_world(), Network("shop_net", 1, "172.22.1.0/24")
+    world.commit(Create(network))
+    task = {"networks": (NetworkAttachment("shop_net"),), "placement": Placement(("node.hostname==a",))}
+    stack = forecast(world, web(task=task, replicas=compute_containers_max(network) + surplus))
+    assert len([*find_full_networks(stack.view, stack.services[0])]) == surplus
