@@ -15,7 +15,6 @@ from swarm.commands.compose.source.coercion import resolve_number
 from swarm.commands.compose.source.paths import find_base
 from swarm.commands.compose.source.text import SourceText, get_base
 from swarm.commands.compose.values import ComposeValue, parse_integer
-from swarm.model.ingress.suggestions import is_loopback_web_port, suggest_route
 from swarm.model.rules.secret_rules import FILE_MODE_MAX
 from swarm.model.specs import (
     BIND_CREATE_SOURCE,
@@ -83,6 +82,8 @@ def _parse_port_entry(item: ComposeValue, stack: str, routable: ContainerSpec | 
 
 def _warn_about_address(item: ComposeValue, ports: Sequence[Port], stack: str, routable: ContainerSpec | None) -> None:
     for port in ports[:1]:
+        from swarm.model.ingress.suggestions import is_loopback_web_port, suggest_route
+
         text = (
             f"the port is published at {port.address} only on the nodes that run a task, because the routing mesh "
             "cannot bind to a specific address"

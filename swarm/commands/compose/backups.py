@@ -1,16 +1,17 @@
-"""Parses and exports `x-backup`, the backup policy of a volume in a Compose file."""
+"""Parses and exports `x-backup`, the backup policy of a volume in a Compose file.
+
+Every deploy loads this module and few files have the key, so the functions import what only they need.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from swarm.commands.backups.settings import NO_SCHEDULE
 from swarm.commands.compose.source.text import SourceText
 from swarm.commands.compose.values import ComposeValue
 from swarm.model.backups.connections import is_target_name
 from swarm.model.backups.policy import BackupPolicy, Retention
-from swarm.model.rules.backup_policies import find_schedule_problem, format_retention, parse_retention
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, EXTERNAL_VOLUME_OPTION, ContainerSpec, Mount, ServiceSpec
 from swarm.model.stacks import VolumeBackup
 from swarm.model.states import MountType
@@ -66,6 +67,9 @@ def _mounts_volume(spec: ServiceSpec, name: str) -> bool:
 
 
 def _parse_schedule(text: str) -> str:
+    from swarm.commands.backups.settings import NO_SCHEDULE
+    from swarm.model.rules.backup_policies import find_schedule_problem
+
     schedule = text.strip()
     if not schedule:
         raise ValueError(f"the schedule is empty: write a cron expression, or {NO_SCHEDULE}")
@@ -78,6 +82,8 @@ def _parse_schedule(text: str) -> str:
 
 def _read_keep(element: ComposeValue) -> Retention | None:
     """Parse a retention rule that is written as a string or as a list."""
+    from swarm.model.rules.backup_policies import parse_retention
+
     if isinstance(element.value, list):
         element = element.derive(",".join(element.read_texts()))
     return element.read(parse_retention, None)
@@ -85,6 +91,9 @@ def _read_keep(element: ComposeValue) -> Retention | None:
 
 def export_backup_policy(policy: BackupPolicy | None) -> dict[str, Any] | None:
     """Return the value of `x-backup` for a policy, or None without one."""
+    from swarm.commands.backups.settings import NO_SCHEDULE
+    from swarm.model.rules.backup_policies import format_retention
+
     if policy is None:
         return None
     settings = {"to": policy.target, "schedule": policy.schedule or NO_SCHEDULE, "keep": format_retention(policy.keep)}

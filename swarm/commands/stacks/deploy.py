@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from attrs import evolve
 
@@ -13,13 +14,8 @@ from swarm.commands.common.context import Context, ExitCode, exit_with_error
 from swarm.commands.common.losses import omit_shown
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.compose.blame import ServiceLocator
-from swarm.commands.compose.differences import add_difference_notes
-from swarm.commands.compose.path_report import PathReport
-from swarm.commands.secrets import warn_about_trailing_newline
 from swarm.commands.stacks import blockers, releases
 from swarm.commands.stacks.images import ResolveImagePolicy, build_images, pin_images, should_build
-from swarm.commands.stacks.overrides import describe_override
-from swarm.commands.stacks.paths import resolve_paths
 from swarm.commands.stacks.sources import are_files_named, load_compose_files, load_environment, load_stack
 from swarm.commands.stacks.unresolved_tags import require_resolved_tags
 from swarm.model.specs import ServiceSpec
@@ -28,6 +24,9 @@ from swarm.model.states import FileKind
 from swarm.model.volumes.project_paths import PATH_LABEL
 from swarm.wire.messages.control import ListServices
 from swarm.wire.messages.stacks import DeployResult, DeployStack
+
+if TYPE_CHECKING:
+    from swarm.commands.compose.path_report import PathReport
 
 
 @frozen
@@ -48,12 +47,18 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
     sources = load_compose_files(files, environment)
     stack = load_stack(name, sources, environment)
     if len(sources) > 1 and not are_files_named(files, environment):
+        from swarm.commands.stacks.overrides import describe_override
+
         deployed = [view.service.spec for view in context.ask(ListServices())]
         effects = describe_override(stack, sources, environment, deployed)
         confirm(effects, f"Deploy {name} with {sources[1].name}?", is_confirmed=options.plan or options.is_confirmed)
-    resolved = resolve_paths(context, stack, sources[0].directory)
-    stack, report = resolved.stack, resolved.report
-    confirm(report.risks, f"Deploy {name} anyway?", is_confirmed=options.plan or options.is_confirmed)
+    report = None
+    if stack.paths:
+        from swarm.commands.stacks.paths import resolve_paths
+
+        resolved = resolve_paths(context, stack, sources[0].directory)
+        stack, report = resolved.stack, resolved.report
+        confirm(report.risks, f"Deploy {name} anyway?", is_confirmed=options.plan or options.is_confirmed)
     if options.build and should_build(context, plan=options.plan):
         build_images(stack, ["-" if file.is_stdin else file.name for file in sources], environment)
     views = context.ask(ListServices())
@@ -100,16 +105,18 @@ def _show_plan(
     context: Context,
     declaration: StackDeclaration,
     result: DeployResult,
-    report: PathReport,
+    report: PathReport | None,
     locator: ServiceLocator | None = None,
     *,
     is_dry_run: bool = False,
 ) -> None:
     if is_dry_run:
+        from swarm.commands.compose.differences import add_difference_notes
+
         result = add_difference_notes(result, declaration.services)
-    releases.show_plan(context, report.add_to(result), locator, is_dry_run=is_dry_run)
-    changed = {(step.kind, step.name) for step in result.steps}
-    files = [file for file in declaration.files if (file.kind.value, file.name) in changed - report.shipped.keys()]
+    releases.show_plan(context, report.add_to(result) if report else result, locator, is_dry_run=is_dry_run)
+    changed = {(step.kind, step.name) for step in result.steps}.difference(report.shipped if report else ())
+    files = [file for file in declaration.files if (file.kind.value, file.name) in changed]
     warn_about_final_newlines(declaration.services, files)
 
 
@@ -121,6 +128,8 @@ def warn_about_final_newlines(services: Sequence[ServiceSpec], files: Sequence[S
     logins -= {use.name for spec in services for use in spec.task.files if use.kind is FileKind.SECRET}
     for file in files:
         if file.name not in logins:
+            from swarm.commands.secrets import warn_about_trailing_newline
+
             warn_about_trailing_newline(file.kind, file.name, file.data)
 
 
@@ -129,7 +138,7 @@ def _deploy_stepwise(
     declaration: StackDeclaration,
     options: DeployOptions,
     cause: releases.ReleasesUnavailable,
-    report: PathReport,
+    report: PathReport | None,
 ) -> DeployResult:
     """Deploy without a release. The result lists the changed services as unfinished."""
     from swarm.commands.stacks.stepwise import StepwiseDeploy  # slow to import, because it loads the planners
