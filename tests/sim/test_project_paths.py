@@ -123,3 +123,41 @@ def test_volume_outlives_the_stack_and_leaving_it_is_a_loss(tmp_path: Path) -> N
         assert warning in it.deploy(FILE + "x-paths: {./postgres: files}", "--plan")
 
     operate(tmp_path, story)
+
+
+def test_script_does_not_replace_a_path_that_a_down_node_may_have(tmp_path: Path) -> None:
+    def story(it: Operator) -> None:
+        it.shell.call(it.world.crash, "w1")
+        it.shell.call(trio.sleep, 60)
+        assert "w1 did not respond and may have" in it.deploy(flags="--plan")
+        assert "w1 did not respond and may have" in it.deploy(code=2)
+        assert "photos" not in it.run("svc ls")
+        it.deploy(FILE + "x-paths: {./postgres: volume}", "--plan")
+        it.deploy(flags="--yes")
+        assert it.deploy() == "nothing to change"
+        it.shell.call(start_node, it.world, "w1")
+
+    async def start_node(world: World, name: str) -> None:
+        world.start(name)
+
+    operate(tmp_path, story)
+
+
+def test_first_plan_tells_how_to_make_a_shipped_directory_writable(tmp_path: Path) -> None:
+    def story(it: Operator) -> None:
+        assert "x-paths" not in it.deploy(FILE.replace("/etc/conf", "/etc/conf:ro"), "--plan")
+        text = it.deploy()
+        assert "`x-paths: {./conf: volume}`" in text and "| swarm volume import photos_conf`" in text
+        it.write("conf/a.conf", "b")
+        assert "x-paths" not in it.deploy()
+
+    operate(tmp_path, story)
+
+
+def test_declared_secret_in_a_shipped_directory_is_in_no_config(tmp_path: Path) -> None:
+    def story(it: Operator) -> None:
+        it.write("conf/password", "sample-password")
+        it.deploy(FILE + "  app: {image: app, secrets: [pw]}\nsecrets: {pw: {file: ./conf/password}}")
+        assert "photos_conf" in it.run("secret ls")
+
+    operate(tmp_path, story)

@@ -159,7 +159,7 @@ def _find_deployed_bind(stack: Stack, path: ProjectPath, specs: Sequence[Service
     if same := next((mount for mount in binds if mount.source == path.path), None):
         return same
     in_file = {mount.source for spec in stack.services for mount in get_mounts(spec)}
-    ending = _get_ending(path.key)
+    ending = get_ending(path.key)
     alike = [mount for mount in binds if mount.source not in in_file and mount.source.endswith(ending)]
     targets = {normpath(use.target) for use in path.uses}
     if at_target := next((mount for mount in alike if normpath(mount.target) in targets), None):
@@ -167,11 +167,11 @@ def _find_deployed_bind(stack: Stack, path: ProjectPath, specs: Sequence[Service
     # The same service may mount its data elsewhere now, unless the mount belongs to another path with such an ending.
     users = {use.service for use in path.uses}
     own = [mount for spec in specs if spec.name in users for mount in get_mounts(spec) if is_writable_data_mount(mount)]
-    others = tuple(it for other in stack.paths if other is not path if len(it := _get_ending(other.key)) >= len(ending))
+    others = tuple(it for other in stack.paths if other is not path if len(it := get_ending(other.key)) >= len(ending))
     return next((mount for mount in alike if ending and mount in own and not mount.source.endswith(others)), None)
 
 
-def _get_ending(key: str) -> str:
+def get_ending(key: str) -> str:
     """Return the end of the absolute path that is the same in every checkout: `/db/data` for `../db/data`."""
     return "".join(f"/{name}" for name in key.removeprefix("~").split("/") if name not in ("", ".", ".."))
 
@@ -286,9 +286,17 @@ class _Chooser:
             and (location := self.locate(path.path)) is not None
             and self._may_be_on_node(location)
             and self._read(path).kind not in _WITHOUT_CONTENT
+            and not self._would_swap_database(path, mount)
         )
         is_created = BIND_CREATE_SOURCE in mount.options and isinstance(self._find_enclosing(path), BindChoice)
         return BindChoice(path.path if has_moved else mount.source, is_created)
+
+    def _would_swap_database(self, path: ProjectPath, mount: Mount) -> bool:
+        """Return True if this checkout may have a database of its own, while the deployed one is still there."""
+        source = self._read(path)
+        if mount.read_only or not (source.kind is SourceKind.DATABASE or source.is_denied):
+            return False
+        return (location := self.locate(mount.source)) is None or bool(location.nodes or location.unknown_nodes)
 
     def _find_working_bind(self, path: ProjectPath) -> BindChoice | None:
         if (location := self.locate(path.path)) is None:
@@ -367,14 +375,15 @@ class _Chooser:
 # --- remedies ------------------------------------------------------------------------------------------------------
 def describe_import(stack: Stack, facts: ClusterFacts, path: ProjectPath, source: LocalSource) -> str:
     """Return the remedy for a path that cannot be shipped."""
-    if not _get_ending(path.key):
+    if not get_ending(path.key):
         return f"remove this mount, and put the code in the image with `build`; {_suggest_bind(path)}"
     if not source.is_directory:
         return f"put the file in the image, or mount a directory instead; {_suggest_bind(path)}"
     as_volume, volume = format_setting(path.key, PathKind.VOLUME), name_volume(stack, facts, path.key)
     is_shipped = path.kind is not None or find_deployed_form(stack, facts, path) is not None
-    return f"stop whatever writes to it, copy it into a volume with `{format_import_command(path, volume)}`, and " + (
-        f"set {as_volume}" if is_shipped else f"deploy again; to start empty instead, set {as_volume}"
+    return (
+        f"stop whatever writes to it, copy it into a volume with `{format_import_command(path, source, volume)}`, and "
+        + (f"set {as_volume}" if is_shipped else f"deploy again; to start empty instead, set {as_volume}")
     )
 
 
@@ -382,5 +391,6 @@ def _suggest_bind(path: ProjectPath) -> str:
     return f"to mount {path.path} of a node, set {format_setting(path.key, PathKind.BIND)}"
 
 
-def format_import_command(path: ProjectPath, volume: str) -> str:
-    return f"tar -C {shlex.quote(path.path)} -c . | swarm volume import {volume}"
+def format_import_command(path: ProjectPath, source: LocalSource, volume: str) -> str:
+    # Without the right to read everything, tar would still write a valid archive of the rest.
+    return f"{'sudo ' * source.is_denied}tar -C {shlex.quote(path.path)} -c . | swarm volume import {volume}"

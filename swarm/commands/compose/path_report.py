@@ -19,6 +19,7 @@ from swarm.commands.compose.path_choices import (
     find_deployed_form,
     find_stored_volumes,
     format_import_command,
+    name_volume,
 )
 from swarm.commands.compose.project_paths import PathKind, ProjectPath, find_subpath, format_setting
 from swarm.commands.compose.shipping import Shipment
@@ -47,6 +48,8 @@ class PathReport:
     warnings: tuple[str, ...] = ()
     risks: tuple[str, ...] = ()
     """The warnings that a user on a terminal must confirm, because a service may start without its data."""
+    unknown_paths: tuple[str, ...] = ()
+    """The risks that a script must confirm too. A node that may have the path did not respond, and the choice is final."""
 
     def add_to(self, result: DeployResult) -> DeployResult:
         """Return the result as it is shown. Its steps are no longer those that the cluster applies."""
@@ -76,7 +79,7 @@ def build_report(
     """Return the report on choices without refusals. `contents` has the paths that were examined, by key."""
     existing = {*facts.volumes, *find_stored_volumes(stack, facts).values()}
     volumes, shipped = dict[str, ReleaseStep](), dict[tuple[str, str], ReleaseStep]()
-    notes, warnings, risks = list[str](), list[str](), list[str]()
+    notes, warnings, risks, unknown = list[str](), list[str](), list[str](), list[str]()
     for path in stack.paths:
         deployed, source = find_deployed_form(stack, facts, path), contents.get(path.key)
         mount = deployed if isinstance(deployed, Mount) else None
@@ -87,13 +90,16 @@ def build_report(
                     volumes[choice.volume] = ReleaseStep(
                         StepVerb.CREATE, "volume", choice.volume, text, StepStage.RESOURCES
                     )
-                    risks += _warn_about_data_elsewhere(path, choice, source, locate)
+                    risks += _warn_about_local_data(path, choice, source)
+                    unknown += _warn_about_unknown_nodes(path, choice, locate)
                 notes += _describe_volume(path, choice, mount, source, exists=choice.volume in existing)
                 warnings += _warn_about_missing_file(path, choice, source)
             case FilesChoice():
                 row = _build_files_row(path, shipments[path.key], is_new=choice.name not in facts.files)
                 shipped |= {(file.kind.value, file.name): row for file in shipments[path.key].files}
                 warnings += [f"{path.where}: {path.key} {text}" for text in choice.source.warnings]
+                if deployed is None:
+                    notes += _describe_read_only_copy(stack, facts, path, choice.source)
             case BindChoice():
                 notes += _describe_bind(path, choice, mount, locate)
                 warnings += [f"{path.where}: options z and Z are ignored: {SELINUX_HINT}"] * path.has_selinux_option
@@ -105,7 +111,9 @@ def build_report(
             warnings += _warn_about_separate_content(stack, path, choices)
     if volumes:
         notes.append("the volume for a path starts empty, and belongs to the user of the first container that uses it")
-    return PathReport(tuple(volumes.values()), shipped, tuple(notes), tuple(dict.fromkeys(warnings)), tuple(risks))
+    return PathReport(
+        tuple(volumes.values()), shipped, tuple(notes), tuple(dict.fromkeys(warnings)), tuple(risks), tuple(unknown)
+    )
 
 
 def _build_files_row(path: ProjectPath, shipment: Shipment, *, is_new: bool) -> ReleaseStep:
@@ -114,6 +122,18 @@ def _build_files_row(path: ProjectPath, shipment: Shipment, *, is_new: bool) -> 
     text = f"from {path.key}" + (f" ({', '.join(details)})" if details else "")
     kind = "files" if source.is_directory else first.kind.value
     return ReleaseStep(StepVerb.CREATE if is_new else StepVerb.UPDATE, kind, first.name, text, StepStage.RESOURCES)
+
+
+def _describe_read_only_copy(
+    stack: Stack, facts: ClusterFacts, path: ProjectPath, source: LocalSource
+) -> Iterator[str]:
+    """Yield how to make a shipped directory writable. Its content may be leftovers in a data directory."""
+    if path.kind is None and source.is_directory and not all(use.is_read_only for use in path.uses):
+        command = format_import_command(path, source, name_volume(stack, facts, path.key))
+        yield (
+            f"{path.key} is read-only; if a service writes to it, set {format_setting(path.key, PathKind.VOLUME)}, "
+            f"and keep its content with `{command}`"
+        )
 
 
 def _describe_volume(
@@ -131,19 +151,21 @@ def _describe_volume(
         )
 
 
-def _warn_about_data_elsewhere(
-    path: ProjectPath, choice: VolumeChoice, source: LocalSource | None, locate: LocatePath
-) -> Iterator[str]:
-    """Yield a warning if a new volume takes the place of a directory that has, or may have, data."""
+def _warn_about_local_data(path: ProjectPath, choice: VolumeChoice, source: LocalSource | None) -> Iterator[str]:
+    """Yield a warning if a new volume takes the place of a directory that has data."""
     if source is not None and source.kind not in (SourceKind.MISSING, SourceKind.EMPTY) and not choice.subpath:
         yield (
             f"volume {choice.volume} starts empty, without the content of {path.key}; to keep that, first run "
-            f"`{format_import_command(path, choice.volume)}`"
+            f"`{format_import_command(path, source, choice.volume)}`"
         )
-    elif path.kind is None and (location := locate(path.path)) is not None and location.unknown_nodes:
+
+
+def _warn_about_unknown_nodes(path: ProjectPath, choice: VolumeChoice, locate: LocatePath) -> Iterator[str]:
+    """Yield a warning if a path became a new volume although a node may have it."""
+    if path.kind is None and (location := locate(path.path)) is not None and location.unknown_nodes:
         yield (
             f"volume {choice.volume} starts empty, but {', '.join(location.unknown_nodes)} did not respond and may have "
-            f"{path.path}; to use that directory, set {format_setting(path.key, PathKind.BIND)}"
+            f"{path.path}; to use that directory, set {format_setting(path.key, PathKind.BIND)}, or else `{PathKind.VOLUME}`"
         )
 
 

@@ -51,6 +51,14 @@ class Shipment:
         return tuple([evolve(reference, target=path) for reference in self.references])
 
 
+def hide_declared_secrets(source: LocalSource, declared: Sequence[StackFile]) -> LocalSource:
+    """Return the source with each file as a private one that has the content of one of the stack's secrets."""
+    contents = {file.data for file in declared if file.kind is FileKind.SECRET and file.data}
+    hidden = {entry.path: entry for entry in source.public if entry.data in contents}
+    public = tuple([entry for entry in source.public if entry.path not in hidden])
+    return evolve(source, public=public, private=(*source.private, *hidden.values()))
+
+
 def ship_source(source: LocalSource, stack: str, name: str) -> Shipment:
     """Return the shipment of a source that has entries. Raises `SourceTooLargeError`.
 

@@ -9,7 +9,7 @@ from attrs import evolve
 
 from swarm.classes import frozen
 from swarm.commands.common import output
-from swarm.commands.common.confirmation import confirm, is_interactive
+from swarm.commands.common.confirmation import ScriptPolicy, confirm, is_interactive
 from swarm.commands.common.context import Context, ExitCode, exit_with_error
 from swarm.commands.common.losses import omit_shown
 from swarm.commands.common.progress import WaitOptions
@@ -58,7 +58,7 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
 
         resolved = resolve_paths(context, stack, sources[0].directory)
         stack, report = resolved.stack, resolved.report
-        confirm(report.risks, f"Deploy {name} anyway?", is_confirmed=options.plan or options.is_confirmed)
+        _confirm_paths(name, report, is_confirmed=options.plan or options.is_confirmed)
     if options.build and should_build(context, plan=options.plan):
         build_images(stack, ["-" if file.is_stdin else file.name for file in sources], environment)
     views = context.ask(ListServices())
@@ -99,6 +99,15 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
         require_resolved_tags(declaration.services, services, plan=options.plan)
     if not options.plan:
         releases.wait_for_deploy(context, name, result, services, wait)
+
+
+def _confirm_paths(name: str, report: PathReport, *, is_confirmed: bool) -> None:
+    question = f"Deploy {name} anyway?"
+    if report.unknown_paths:
+        output.warn((*report.risks, *report.unknown_paths))
+        confirm((), question, is_confirmed=is_confirmed, in_script=ScriptPolicy.REFUSE)
+    else:
+        confirm(report.risks, question, is_confirmed=is_confirmed)
 
 
 def _show_plan(

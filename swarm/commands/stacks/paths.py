@@ -25,11 +25,18 @@ from swarm.commands.compose.path_choices import (
     choose_paths,
     describe_import,
     find_stored_volumes,
+    get_ending,
 )
 from swarm.commands.compose.path_mounts import apply_choices
 from swarm.commands.compose.path_report import PathReport, build_report
 from swarm.commands.compose.project_paths import ProjectPath, get_mounts
-from swarm.commands.compose.shipping import Shipment, SourceTooLargeError, find_shipping_problems, ship_source
+from swarm.commands.compose.shipping import (
+    Shipment,
+    SourceTooLargeError,
+    find_shipping_problems,
+    hide_declared_secrets,
+    ship_source,
+)
 from swarm.commands.compose.stack import Stack
 from swarm.commands.stacks.host_paths import fetch_path_locations
 from swarm.model.features import Feature
@@ -70,11 +77,12 @@ def resolve_paths(
         return contents[path.key]
 
     @cache
-    def fetch_locations() -> dict[str, PathLocation]:
-        return {it.path: it for it in fetch_path_locations(context, [path.path for path in stack.paths]).locations}
+    def fetch_locations(paths: tuple[str, ...]) -> dict[str, PathLocation]:
+        return {it.path: it for it in fetch_path_locations(context, paths).locations}
 
     def locate(path: str) -> PathLocation | None:
-        return fetch_locations().get(path)
+        in_checkout = tuple([it.path for it in stack.paths])
+        return fetch_locations(in_checkout if path in in_checkout else (path,)).get(path)
 
     choices, shipments = _pack(stack, facts, choose_paths(stack, facts, examine, locate))
     _exit_if_refused(list(_list_problems(stack, choices, shipments)))
@@ -84,7 +92,8 @@ def resolve_paths(
 
 def _read_local_source(directory: str, path: ProjectPath, left_out: Collection[str]) -> LocalSource:
     is_read_only = all(use.is_read_only for use in path.uses)
-    source = examine_source(path.path, directory, left_out=left_out, allows_databases=is_read_only)
+    start = path.path.removesuffix(get_ending(path.key)) or "/"
+    source = examine_source(path.path, directory, start=start, left_out=left_out, allows_databases=is_read_only)
     return evolve(source, is_unshippable_file=bool(source.problem) and not os.path.isdir(path.path))
 
 
@@ -115,7 +124,7 @@ def _pack(
     for path in stack.paths:
         if isinstance(choice := choices[path.key], FilesChoice):
             try:
-                shipment = ship_source(choice.source, stack.name, choice.name)
+                shipment = ship_source(hide_declared_secrets(choice.source, stack.files), stack.name, choice.name)
             except SourceTooLargeError as error:
                 result[path.key] = Refusal(str(error), describe_import(stack, facts, path, choice.source))
             else:  # `stack export` prints the path

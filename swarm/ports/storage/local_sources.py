@@ -39,8 +39,10 @@ _PLACEHOLDERS = frozenset(
 """The files that keep an otherwise empty directory in a repository."""
 _SKIPPED_NAMES = (".git", "lost+found")
 """The names that are never shipped. A `.git` differs between checkouts, and holds history and credentials."""
-_ENV_FILE_PATTERN = re.compile(r"\.env\..*|.*\.env")
-"""The names of environment files. They hold passwords whatever their mode, and every user can read a config."""
+_SECRET_NAME_PATTERN = re.compile(r"\.env\..*|.*\.env|(docker-)?compose([.-].*)?\.ya?ml")
+"""The names of environment and Compose files. They hold passwords whatever their mode, and every user can read a config."""
+_PRIVATE_KEY_PATTERN = re.compile(rb"-----BEGIN [A-Z ]{0,20}PRIVATE KEY")
+"""The start of a private key. Such a file is often made world-readable only so that a container's user can read it."""
 _SQLITE_MAGIC = b"SQLite format 3\0"
 _OPEN_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
 _SEARCH_FLAGS = getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -71,13 +73,15 @@ class LocalSource:
     """Why the source cannot be shipped, as a phrase that follows its name: `holds a PostgreSQL database`."""
     public: tuple[Entry, ...] = field(default=(), repr=False)
     private: tuple[Entry, ...] = field(default=(), repr=False)
-    """The entries that are not world-readable, or lie in a directory that is not, and environment files."""
+    """The entries that are not world-readable, or lie in a directory that is not, and files that hold passwords or keys."""
     owner: tuple[int, int] | None = None
     """The user and group of what is not world-readable, preferring files to directories and other users to root."""
     warnings: tuple[str, ...] = ()
     """Phrases that follow the source's name, about entries that will differ in the container."""
     is_unshippable_file: bool = False
     """Whether `problem` is about something other than a directory."""
+    is_denied: bool = False
+    """Whether `problem` is that this user may not read everything, as is usual for a database's directory."""
 
     @property
     def is_directory(self) -> bool:
@@ -107,12 +111,19 @@ class _UnshippableError(Exception):
 
 
 def examine_source(
-    path: str, project_directory: str, *, left_out: Collection[str] = (), allows_databases: bool = False
+    path: str,
+    project_directory: str,
+    *,
+    start: str = "",
+    left_out: Collection[str] = (),
+    allows_databases: bool = False,
 ) -> LocalSource:
     """Return the kind and the content of the absolute, normalized `path`. This call blocks, but never raises `OSError`.
 
     The path may be or contain a link only if that stays in the project's directory or, for a path outside the project,
     in the path's own directory. `left_out` holds paths relative to the source that are skipped with all their content.
+    `start` is the directory from which the file names the path, by default the project's. A private directory between
+    the two makes the whole source private.
     """
     walk = _Walk(frozenset(map(os.fsencode, left_out)), allows_databases)
     is_in_project = f"{path}/".startswith(project_directory.rstrip("/") + "/")
@@ -122,6 +133,7 @@ def examine_source(
         if os.path.commonpath([base, real_path]) != base:
             problem = f"leads through a link to {quote_input(real_path)}, which is not followed: name that path instead"
             return LocalSource(SourceKind.UNUSABLE, problem)
+        walk.is_all_secret = _is_below_private_directory(real_path, os.path.realpath(start or project_directory))
         *directories, name = os.path.relpath(real_path, base).split("/")
         with _open_directories(base, directories) as parent:
             if not _is_file_or_directory(os.lstat(name, dir_fd=parent)):
@@ -133,8 +145,23 @@ def examine_source(
         if isinstance(error, FileNotFoundError) and not walk.current_path:
             return LocalSource(SourceKind.MISSING, "does not exist")
         subject = f"has {_quote(walk.current_path)}, which " if walk.current_path else ""
-        return LocalSource(SourceKind.UNUSABLE, f"{subject}cannot be read: {getattr(error, 'strerror', error)}")
+        problem = f"{subject}cannot be read: {getattr(error, 'strerror', error)}"
+        return LocalSource(SourceKind.UNUSABLE, problem, is_denied=isinstance(error, PermissionError))
     return walk.build_source()
+
+
+def _is_below_private_directory(path: str, start: str) -> bool:
+    """Return whether a directory above `path` is not world-readable, other than `start` and those above it."""
+    shared = os.path.commonpath([path, start])
+    while len(path := os.path.dirname(path)) > len(shared):
+        if not _is_world_readable(os.stat(path)):
+            return True
+    return False
+
+
+def _is_world_readable(status: os.stat_result) -> bool:
+    bits = stat.S_IROTH | (stat.S_IXOTH if stat.S_ISDIR(status.st_mode) else 0)
+    return status.st_mode & bits == bits
 
 
 @contextmanager
@@ -160,6 +187,7 @@ class _Walk:
 
     left_out: frozenset[bytes]
     allows_databases: bool
+    is_all_secret: bool = False
     public: list[Entry] = field(factory=list)
     private: list[Entry] = field(factory=list)
     owners: list[tuple[bool, bool, int, int]] = field(factory=list)
@@ -181,7 +209,7 @@ class _Walk:
             if len(target) > PATH_BYTES_MAX:
                 raise _UnshippableError(SourceKind.TOO_LARGE, f"has a link with more than {PATH_BYTES_MAX} bytes")
             self._reserve(len(target))
-            (self.private if is_private else self.public).append(Entry(path, EntryKind.LINK, MODE_MASK, target))
+            self._keep(Entry(path, EntryKind.LINK, MODE_MASK, target), is_secret=is_private)
         elif not _is_file_or_directory(status) and path:
             self.warnings.append(f"has {_quote(path)}, which is left out because it is a FIFO, socket or device")
         else:
@@ -196,20 +224,23 @@ class _Walk:
         if not _is_file_or_directory(status):
             raise _UnshippableError(SourceKind.UNUSABLE, "changed while it was being read")
         is_directory = stat.S_ISDIR(status.st_mode)
-        public_bits = stat.S_IROTH | (stat.S_IXOTH if is_directory else 0)
-        is_private = is_private or status.st_mode & public_bits != public_bits
+        is_private = is_private or not _is_world_readable(status)
         if is_private:
             self.owners.append((is_directory, status.st_uid == 0, status.st_uid, status.st_gid))
-        is_secret = is_private or (not is_directory and _ENV_FILE_PATTERN.fullmatch(name))
-        entries, mode = self.private if is_secret else self.public, status.st_mode & MODE_MASK
+        mode = status.st_mode & MODE_MASK
         if not is_directory:
             if not path:
                 self._refuse_database({name}, "")
-            entries.append(Entry(path, EntryKind.FILE, mode, self._read_file(fd, path, status.st_size)))
+            data = self._read_file(fd, path, status.st_size)
+            looks_secret = bool(_SECRET_NAME_PATTERN.fullmatch(name) or _PRIVATE_KEY_PATTERN.search(data))
+            self._keep(Entry(path, EntryKind.FILE, mode, data), is_secret=is_private or looks_secret)
             return
-        entries.append(Entry(path, EntryKind.DIRECTORY, mode))
+        self._keep(Entry(path, EntryKind.DIRECTORY, mode), is_secret=is_private)
         for child in self._list_directory(fd, path + b"/" if path else b""):
             self.add_entry(fd, child, os.path.join(path, os.fsencode(child)), is_private=is_private)
+
+    def _keep(self, entry: Entry, *, is_secret: bool) -> None:
+        (self.private if is_secret or self.is_all_secret else self.public).append(entry)
 
     def _list_directory(self, fd: int, prefix: bytes) -> list[str]:
         with os.scandir(fd) as listing:

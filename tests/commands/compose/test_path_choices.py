@@ -167,6 +167,25 @@ def test_bind_mount_follows_a_checkout_that_a_node_has() -> None:
     }
 
 
+@pytest.mark.parametrize(
+    ("mode", "is_old_on_node", "expected"), [("rw", True, "/srv"), ("rw", False, "/dev2"), ("ro", True, "/dev2")]
+)
+def test_database_is_not_swapped_for_that_of_another_checkout(mode: str, is_old_on_node: bool, expected: str) -> None:
+    text = f"services: {{db: {{image: x, volumes: ['./db:/data:{mode}']}}}}"
+    cluster = Cluster(True, ["/srv/db"])
+    cluster.deploy_text(text, {"./db": DATABASE}, "/srv")
+    cluster.host_paths = ["/dev2/db", *["/srv/db"] * is_old_on_node]
+    assert cluster.deploy_text(text, {"./db": DATABASE}, "/dev2") == {"./db": BindChoice(f"{expected}/db")}
+
+
+def test_unreadable_directory_is_imported_as_root() -> None:
+    text = "services: {a: {image: x, volumes: ['./d:/d']}}"
+    stack = read_stack("shop", [ComposeFile("c", text, "/p")], {}, lambda _: b"")
+    source = LocalSource(SourceKind.UNUSABLE, "cannot be read", is_denied=True)
+    refusal = choose_paths(stack, ClusterFacts(), lambda *_: source, lambda _: None)["./d"]
+    assert isinstance(refusal, Refusal) and "`sudo tar -C /p/d -c . | swarm volume import shop_d`" in refusal.remedy
+
+
 def test_imported_volume_ends_a_refusal_but_does_not_replace_a_working_bind_mount() -> None:
     refusal = Cluster().deploy(["./db"], {"./db": DATABASE})["./db"]
     assert (

@@ -198,6 +198,8 @@ def test_entry_that_is_swapped_while_reading_is_refused(
         ("key", 0o644, 0o750),
         ("key", 0o644, 0o711),
         (".env", 0o644, 0o755),
+        ("compose.yaml", 0o644, 0o755),
+        ("docker-compose.prod.yml", 0o644, 0o755),
     ],
 )
 def test_private_file_leaves_no_trace_in_the_configs(tmp_path: Path, name: str, mode: int, directory_mode: int) -> None:
@@ -217,6 +219,24 @@ def test_private_source_has_no_config(tmp_path: Path) -> None:
     write(tmp_path / "conf/a").parent.chmod(0o700)
     for path in (tmp_path / "conf", write(tmp_path / "key", mode=0o600)):
         assert [file.kind for file in ship(path).files] == [FileKind.SECRET]
+
+
+def test_source_below_a_private_directory_has_no_config(tmp_path: Path) -> None:
+    project = write(tmp_path / "shop/public/key").parents[1]
+    for top in (project / "keys", tmp_path / "outside"):
+        key = write(top / "sub/key")
+        top.chmod(0o700)
+        for path in (key, key.parent):
+            source = examine_source(str(path), str(project))
+            assert source.private and not source.public
+    project.chmod(0o700)  # says nothing about any one file of the project
+    assert not examine_source(str(project / "public/key"), str(project)).private
+
+
+@pytest.mark.parametrize("label", [b"PRIVATE KEY", b"EC PRIVATE KEY", b"OPENSSH PRIVATE KEY", b"CERTIFICATE"])
+def test_world_readable_private_key_is_a_secret(tmp_path: Path, label: bytes) -> None:
+    (file,) = ship(write(tmp_path / "tls.pem", b"-----BEGIN %s-----\nAAAA\n" % label)).files
+    assert file.kind is (FileKind.CONFIG if label == b"CERTIFICATE" else FileKind.SECRET)
 
 
 def test_another_checkout_gives_the_same_files(tmp_path: Path) -> None:
