@@ -27,7 +27,7 @@ from tests.compose.stand_ins import BUSYBOX, add_default_tag, build_images, get_
 from tests.differential.hosts import LAPTOP, NODES, Hosts, User, open_hosts
 from tests.executors.docker.machines import Machine
 
-DEPLOY_TIMEOUT_S = 200
+DEPLOY_TIMEOUT_S = 300
 DEPLOY_TIMEOUT_PER_SERVICE_S = 10
 SETTLE_S = 6
 """The time after a deploy within which a service that loops is restarted."""
@@ -98,8 +98,10 @@ class Trial:
             outcome.faults = [*self.find_faults()]
             if "nothing to change" not in self.run_swarm(outcome.user, *deploy, "--plan").stdout:
                 outcome.faults.append("a second deploy would change something")
-        if outcome.deploy_code is not None:
+        print(outcome, flush=True)
+        if outcome.deploy_code is not None and outcome.faults:
             self.run_swarm(User.ADMIN, "stack", "ps", self.project.name, "--no-trunc")
+        if outcome.deploy_code is not None:
             self.run_swarm(User.ADMIN, "stack", "rm", self.project.name, "--yes", "--timeout", "120s")
         return outcome
 
@@ -268,9 +270,7 @@ def run_projects(projects: Sequence[Project], logs: Path, jobs: int) -> list[Out
 
         def run_project(project: Project) -> Outcome:
             with claims.hold(project):
-                outcome = Trial(hosts, project, logs / f"{project.name}.log").run()
-            print(outcome, flush=True)
-            return outcome
+                return Trial(hosts, project, logs / f"{project.name}.log").run()
 
         return list(stack.enter_context(ThreadPoolExecutor(len(projects))).map(run_project, projects))
 
