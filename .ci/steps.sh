@@ -171,6 +171,18 @@ step_verify_lab() { run_in_lab .venv/bin/python -m tests.verification; }
 # Good and bad releases of two real sites under requests. `make releases` runs fifty.
 step_releases_lab() { run_in_lab .venv/bin/python -m tests.releases "$seed" --count 6; }
 
+# What programs observe under Docker Compose and on two nodes, and the import of a running project. Debian 12 has only Compose 1.
+step_differential() {
+    local status=0
+    if [ -z "$whole" ]; then echo "skipped: SWARM_CHAOS_WHOLE is empty"; return; fi
+    use_tools
+    run micromamba create -q -y -p "$state/compose" -c conda-forge --no-deps docker-compose=5.5.1
+    export PATH="$state/compose/bin:$PATH"
+    run .venv/bin/python -m tests.differential --logs "$SWARM_CI_LOGS/differential" || status=1
+    run make unit TESTERS=2 PYTEST_ARGS="--require=own-engine,docker-compose tests/differential" || status=1
+    return "$status"
+}
+
 step_install_check() { run_in_lab make package install-check; }
 
 step_chaos() {
