@@ -192,7 +192,8 @@ def _describe_bind(path: ProjectPath, choice: BindChoice, mount: Mount | None, l
         yield (
             f"{path.key} is a bind mount of {choice.host_path}{nodes}"
             + (", because an older node cannot say whether it has that path" if is_unknown else "")
-            + f"; to let tasks leave the node, set {format_setting(path.key, PathKind.FILES)} or `{PathKind.VOLUME}`"
+            + "; it is not moved with its tasks or backed up, unless you set "
+            + f"{format_setting(path.key, PathKind.FILES)} or `{PathKind.VOLUME}`"
         )
 
 
