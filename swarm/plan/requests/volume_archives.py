@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from posixpath import commonprefix
+
 from swarm.model.changes import Transaction
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
@@ -174,11 +176,24 @@ def _choose_import_node(view: StoreView, name: str, spec: VolumeArchiveSpec) -> 
         _require_settled(view, volume)
         if volume.homes and not spec.node:
             _choose_primary(view, volume, "")  # only an explicit --node may abandon the data on a lost node
-    node_id = (find_node(view, spec.node) if spec.node else choose_staging_node(view, [name])).id
+    beside = _list_stack_siblings(view, name)
+    node_id = (find_node(view, spec.node) if spec.node else choose_staging_node(view, [name], beside=beside)).id
     check_swap(view, [name], node_id)
     if not spec.is_confirmed and volume is not None and (effects := _describe_replacement(view, volume, node_id)):
         raise SwarmError(ErrorCode.PRECONDITION, effects, {CONFIRMATION_DETAIL: "1", "hint": "add --yes to confirm"})
     return node_id, _find_replaced_generation(volume, node_id)
+
+
+def _list_stack_siblings(view: StoreView, name: str) -> list[str]:
+    """Return the volumes with the same stack prefix, unless a service already shows where this volume is needed.
+
+    A stack's directories are imported before the deploy that mounts them, and a task needs all of its own on one node.
+    """
+    if "_" not in name or find_consumer_services(view, name):
+        return []
+    prefix = name.partition("_")[0] + "_"
+    names = [volume.name for volume in view.volumes.all() if volume.name.startswith(prefix)]
+    return sorted(names, key=lambda other: (-len(commonprefix([name, other])), other))
 
 
 def _find_replaced_generation(volume: Volume | None, node_id: NodeId) -> Generation | None:

@@ -180,3 +180,11 @@ def test_accepted_path_has_only_plain_names(path):
         assert set(split_volume_path(path)) <= {"a", "b"}
     except SwarmError:
         assert ".." in path or "\0" in path
+
+
+def test_new_volume_is_imported_next_to_the_other_volumes_of_its_stack():
+    world = make_running_marker_world()
+    for stack, node in (("shop", "w1"), ("blog", "w2")):
+        world.commit(*start_import(world, f"{stack}_postgres", node=node)())
+    assert [choose(world, IMPORT, f"{stack}_uploads") for stack in ("shop", "blog")] == ["w1", "w2"]
+    assert choose(world, IMPORT, "shop_uploads", node="w2") == "w2"
