@@ -81,8 +81,8 @@ class Workload:
     """Set for a one-off task that verifies a backup. Its spec is already isolated."""
     is_rehearsal: bool = field(default=False, kw_only=True)
     """Whether the executor confines the task to this machine. See `ConfinesRehearsals`."""
-    restarts: int = field(default=0, kw_only=True)
-    """The number of restarts in the task's slot; see `Task.restarts`."""
+    start_period_s: float = field(default=0.0, kw_only=True)
+    """See `Task.start_period_s`."""
 
     @property
     def name(self) -> str:

@@ -1,9 +1,6 @@
-"""Describes the failed probes of a health check, and decides how long a task may take to pass its first one. Pure.
+"""Describes the failed probes of a health check. Pure.
 
-Docker Compose never stops an unhealthy container, so most Compose files have no `start_period`. A stack's container
-without one therefore gets a default. It applies to every start, because an update may run a migration and a reboot may
-need a recovery. It doubles with each restart, so that a start that is slower still is not cut off at the same point
-forever.
+`plan/services/start_period.py` decides how long a task may take to pass its first probe.
 """
 
 from __future__ import annotations
@@ -18,9 +15,9 @@ from swarm.model.text.durations import format_exact_duration
 from swarm.model.visibility import Redacted, Shown
 
 DEFAULT_START_PERIOD_S = 300.0
-"""Seconds that a stack's container has to pass its health check, unless the check has a start period of its own."""
-START_PERIOD_DOUBLINGS_MAX = 3
-"""The number of restarts after which the default start period stops growing, so that a hung task is still replaced."""
+"""Seconds that a stack's new service has to pass its health check, unless the check has a start period of its own."""
+START_PERIOD_MAX_S = 8 * DEFAULT_START_PERIOD_S
+"""The length at which the default start period stops growing, so that a hung task is still replaced."""
 PROBE_OUTPUT_LENGTH_MAX = 200
 """The maximum number of characters of a probe's output that are stored with a task."""
 PROBE_REPORT_INTERVAL_S = 10.0
@@ -57,11 +54,6 @@ class FailedProbe:
         period = self.default_period_s
         limit = f" (without a `start_period`, it gets {format_exact_duration(period)})" if period else ""
         return f"the health check has not passed yet{limit}: {self.result}"
-
-
-def compute_default_start_period_s(spec: ServiceSpec, restarts: int) -> float:
-    """Return the start period for a container whose health check has none. `restarts` counts its slot's restarts."""
-    return DEFAULT_START_PERIOD_S * (1 << min(restarts, START_PERIOD_DOUBLINGS_MAX)) if is_from_stack(spec) else 0.0
 
 
 def is_from_stack(spec: ServiceSpec) -> bool:

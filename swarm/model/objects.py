@@ -157,6 +157,8 @@ class TaskStatus:
         default=(), metadata=ungated("the task then has no name until it is healthy")
     )
     """The addresses of a STARTING task whose health check has failed."""
+    is_slow_start: Shown[bool] = field(default=False, metadata=ungated("the next task then gets only its retries"))
+    """Whether the task has reached `ProbeStage.OVERDUE` while it was starting."""
 
     @property
     def is_unready(self) -> bool:
@@ -233,6 +235,8 @@ class Task:
     """Set if `swarm run` started the task. Such a task is not a replica: `slot` only selects its volumes."""
     follows_stable_task: Shown[bool] = field(default=False, metadata=since(Feature.ONE_SHOT_SERVICES))
     """Whether the service had been stable when the task was created. Set only if it could otherwise complete."""
+    start_period_s: Shown[float] = field(default=0.0, metadata=ungated("the task then gets only its check's retries"))
+    """The start period of a container whose health check has none."""
 
     @property
     def is_live(self) -> bool:

@@ -14,7 +14,7 @@ from swarm.model.states import RestartCondition, TaskState
 
 
 def looks_like_server(spec: ServiceSpec) -> bool:
-    """Return True if the spec has settings that only a long-running program needs."""
+    """Return True if the spec has settings that usually belong to a long-running program."""
     health = None if isinstance(spec.task.runtime, GenericSpec) else spec.task.runtime.health
     has_health_check = health is not None and health.test[:1] != ("NONE",)
     return bool(spec.routes or spec.ports or spec.autoscale) or has_health_check
@@ -25,9 +25,17 @@ def is_restart_open(spec: ServiceSpec) -> bool:
     return bool(spec.may_complete) and spec.task.restart.condition is RestartCondition.ANY
 
 
+def can_complete_early(spec: ServiceSpec) -> bool:
+    """Return True if the service's tasks decide whether it is a one-shot service, by exiting before they are stable.
+
+    Ports and a health check do not rule that out, because a one-shot service often copies the settings of a server.
+    """
+    return is_restart_open(spec) and not spec.routes and spec.autoscale is None
+
+
 def may_be_one_shot(spec: ServiceSpec) -> bool:
-    """Return True if the service's tasks decide whether it is a one-shot service, by exiting before they are stable."""
-    return is_restart_open(spec) and not looks_like_server(spec)
+    """Return True if the service can complete early, and nothing in its spec suggests that it is a server."""
+    return can_complete_early(spec) and not looks_like_server(spec)
 
 
 def count_completed_slots(tasks: Iterable[Task]) -> int:

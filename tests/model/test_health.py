@@ -6,7 +6,6 @@ from datetime import UTC, datetime
 from typing import Any
 
 import pytest
-from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -16,13 +15,10 @@ from swarm.model.health import (
     PROBE_REPORT_INTERVAL_S,
     FailedProbe,
     ProbeStage,
-    compute_default_start_period_s,
     format_probe_output,
 )
 from swarm.model.ids import Instant
-from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import TaskAddress, TaskStatus
-from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
 from swarm.model.states import TaskState
 from swarm.plan.nodes.task_step import advance_status, mark_failed, mark_probe_failed
 
@@ -35,12 +31,6 @@ def test_output_is_one_short_printable_line(output: str) -> None:
 
 def test_long_output_keeps_the_error_at_its_end() -> None:
     assert format_probe_output("% Total\r" * 100 + "\x1b[31mrefused\n").endswith("\\x1b[31mrefused")
-
-
-def test_default_period_grows_with_restarts_and_applies_only_to_stacks() -> None:
-    spec = ServiceSpec("web", TaskSpec(ContainerSpec("web")), labels={STACK_LABEL: "shop"})
-    assert [compute_default_start_period_s(spec, count) / 60 for count in (0, 1, 2, 3, 9999)] == [5, 10, 20, 40, 40]
-    assert compute_default_start_period_s(evolve(spec, labels={}), 1) == 0
 
 
 def inspect(probed_at_s: float, streak: int, start_period_s: int = 0) -> dict[str, Any]:
@@ -82,3 +72,9 @@ def test_changing_output_is_recorded_now_and_then_and_ends_with_the_start() -> N
     for ended in (advance_status(status, TaskState.RUNNING, later), mark_failed(status, "crashed", later)):
         assert ended.failed_probe is None and not ended.starting_addresses
         assert mark_probe_failed(ended, FailedProbe("late"), addresses, later) is ended
+
+
+@pytest.mark.parametrize("stage", [ProbeStage.EARLY, ProbeStage.OVERDUE])
+def test_running_task_remembers_a_slow_start(stage: ProbeStage) -> None:
+    status = mark_probe_failed(TaskStatus(TaskState.STARTING), FailedProbe("a", stage), (), Instant(100))
+    assert advance_status(status, TaskState.RUNNING, Instant(200)).is_slow_start is (stage is ProbeStage.OVERDUE)

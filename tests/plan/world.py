@@ -110,6 +110,8 @@ class World:
         """The images whose prefetch does not finish."""
         self.finishing: set[str] = set()
         """The programs that complete as soon as they run."""
+        self.hanging: set[str] = set()
+        """The programs whose tasks are starting until the test reports something else."""
         self.stubborn: set[TaskId] = set()
         """The tasks that ignore requests to stop."""
         self.silent: set[NodeId] = set()
@@ -358,6 +360,8 @@ class World:
             return None
         if self.program(task) in self.broken and task.status.state is not TaskState.RUNNING:
             return TaskState.FAILED
+        if self.hanging and self.program(task) in self.hanging and task.status.state is not TaskState.RUNNING:
+            return TaskState.STARTING
         if self.program(task) in self.finishing and task.status.state is TaskState.RUNNING:
             return TaskState.COMPLETE
         if task.desired is TaskState.COMPLETE and task.status.state is TaskState.RUNNING:

@@ -70,5 +70,5 @@ class AgentConfig:
             files_dir=files_dir,
             one_off=None if task.one_off is None else OneOffSpec(is_detached=task.one_off.is_detached),
             verification=None if task.one_off is None else task.one_off.verification,
-            restarts=task.restarts,
+            start_period_s=task.start_period_s,
         )

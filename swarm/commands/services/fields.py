@@ -17,7 +17,7 @@ from swarm.commands.services.secret_uses import format_file_references
 from swarm.commands.tables import format_ports
 from swarm.model.gpus import format_gpu_request
 from swarm.model.ingress.syntax import format_route
-from swarm.model.one_shot import may_be_one_shot
+from swarm.model.one_shot import can_complete_early
 from swarm.model.plain_fields import PLAIN_FIELDS, PROCESS_FIELDS, PlainField, insert_entries
 from swarm.model.specs import (
     STOP_GRACE_S,
@@ -76,7 +76,7 @@ def build_spec_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:
     yield (
         "Restart",
         _format_restart_policy(task.restart)
-        + "; not if it completes before it was ever stable" * may_be_one_shot(spec),
+        + "; not if it completes before it was ever stable" * can_complete_early(spec),
     )
     if spec.replace_after_s is not None:
         yield "Replace", f"{spec.replace_after_s:g} s after its node stops responding"

@@ -83,7 +83,6 @@ from swarm.model.backups.verification import VolumeSurvey
 from swarm.model.health import (
     FailedProbe,
     ProbeStage,
-    compute_default_start_period_s,
     describe_failed_start,
     describe_failure,
 )
@@ -471,7 +470,7 @@ class DockerController:
     async def _check_start(self, container_info: dict[str, Any]) -> None:
         """Report the latest failed probe of a starting container. If its time is up, stop it and raise `HealthCheckFailed`."""
         spec = self._workload.spec
-        probe = assess_start(container_info, compute_default_start_period_s(spec, self._workload.restarts))
+        probe = assess_start(container_info, self._workload.start_period_s)
         if probe is None:
             return
         probe = evolve(probe, result=self._redact(probe.result))

@@ -12,7 +12,7 @@ from enum import StrEnum
 from attrs import evolve
 
 from swarm.classes import frozen
-from swarm.model.health import PROBE_REPORT_INTERVAL_S, FailedProbe
+from swarm.model.health import PROBE_REPORT_INTERVAL_S, FailedProbe, ProbeStage
 from swarm.model.ids import Instant
 from swarm.model.objects import PortStatus, TaskAddress, TaskStatus
 from swarm.model.states import TaskState
@@ -205,7 +205,9 @@ def mark_probe_failed(
     is_recent = 0 <= now - status.at < PROBE_REPORT_INTERVAL_S
     if status.state is not TaskState.STARTING or (is_same_stage and is_recent):
         return status
-    return _set_timestamp_if_changed(status, evolve(status, failed_probe=probe, starting_addresses=addresses), now)
+    is_slow = status.is_slow_start or probe.stage is ProbeStage.OVERDUE
+    failing = evolve(status, failed_probe=probe, starting_addresses=addresses, is_slow_start=is_slow)
+    return _set_timestamp_if_changed(status, failing, now)
 
 
 def clear_retry_error(status: TaskStatus, now: Instant) -> TaskStatus:

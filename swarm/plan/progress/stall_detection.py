@@ -144,7 +144,7 @@ def _find_crash_loop_task(ctx: ServiceContext, tasks: Sequence[Task]) -> Task | 
         ends = max(ends, tasks[-1].restarts)
     attempts_max = ctx.spec.task.restart.max_attempts + 1
     is_often = ends >= max(CRASH_LOOP_EXITS, attempts_max) or refusals >= max(CRASH_LOOP_START_FAILURES, attempts_max)
-    # One such failure has taken minutes, and the next attempt gets twice as long.
+    # One such failure has taken a whole start period, and the next attempt gets at least twice as long.
     is_slow = last is not None and _has_timed_out(last) and not tasks[-1].status.was_ready
     return (last or tasks[-1]) if is_often or is_slow else None
 

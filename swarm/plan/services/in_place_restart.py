@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 
 from swarm.model.in_place_restarts import InPlaceRestarts
 from swarm.model.objects import Task
-from swarm.model.one_shot import may_be_one_shot
+from swarm.model.one_shot import can_complete_early
 from swarm.model.specs import GlobalJob, ReplicatedJob, ServiceSpec
 from swarm.model.states import TaskState
 from swarm.model.volumes.markers import DirectoryRole, VolumeDirectory
@@ -53,7 +53,7 @@ def plan_in_place_restart(ended_task: Task, spec: ServiceSpec, earlier_tasks: It
     if not evaluate_task_end(ended_task, policy, (ended_task, *earlier_tasks), ended_task.revision).restart:
         return None
     before = status.in_place_restarts or InPlaceRestarts(0, ended_task.restarts)
-    is_stable = may_be_one_shot(spec) and was_stable(ended_task, spec, status.at)
+    is_stable = can_complete_early(spec) and was_stable(ended_task, spec, status.at)
     if status.state in NODE_LOSS_STATES:  # a stop from outside uses no attempt
         return InPlaceRestarts(before.count + 1, before.attempts, 0.0, before.failed_at, was_stable=is_stable)
     kept = min(policy.max_attempts, FAILURE_TIMES_MAX) if policy.window_s > 0 else 0

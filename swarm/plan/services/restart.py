@@ -15,7 +15,7 @@ from attrs import evolve
 from swarm.classes import frozen
 from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.objects import Task
-from swarm.model.one_shot import may_be_one_shot
+from swarm.model.one_shot import can_complete_early
 from swarm.model.readiness import compute_request_drain_s
 from swarm.model.reports.progress import compute_stable_period_s
 from swarm.model.specs import ContainerSpec, ProcessSpec, RestartPolicy, ServiceSpec
@@ -58,7 +58,7 @@ class RestartDecision:
 def resolve_restart_policy(task: Task, spec: ServiceSpec) -> RestartPolicy:
     """Return the policy that applies to a terminated task with this spec. See `completion.py` for one-shot services."""
     is_complete = task.status.state is TaskState.COMPLETE
-    if is_complete and may_be_one_shot(spec) and not was_stable(task, spec, get_end_time(task)):
+    if is_complete and can_complete_early(spec) and not was_stable(task, spec, get_end_time(task)):
         return evolve(spec.task.restart, condition=RestartCondition.ON_FAILURE)
     return spec.task.restart
 

@@ -10,7 +10,7 @@ from swarm.model.changes import Advance, Change, Create
 from swarm.model.ids import Instant, RevisionNumber, TaskId
 from swarm.model.ids import Slot as Number
 from swarm.model.objects import NEVER, Task
-from swarm.model.one_shot import may_be_one_shot
+from swarm.model.one_shot import can_complete_early
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.prefetch import PrefetchRequest
 from swarm.model.readiness import list_routed_ports
@@ -26,6 +26,7 @@ from swarm.plan.services.keys import list_slot_tasks
 from swarm.plan.services.order import has_exclusive_data, list_network_writers, may_update_start_first, needs_standby
 from swarm.plan.services.restart import compute_old_task_timeout_s
 from swarm.plan.services.slots import Slot, is_still_stopping, make_stop_change, must_wait_for_stop
+from swarm.plan.services.start_period import choose_start_period_s
 
 TIMESTAMP_RESOLUTION_S = 1e-6
 """The smallest increment in seconds that a floating-point Unix timestamp can reliably represent."""
@@ -101,7 +102,8 @@ def make_task_creation_change(
         start_after=start_after,
         waits_for=", ".join([needed.service for needed in spec.after]),
         prefetch=None if number == service.revision else _find_prefetch_request(ctx, slot),
-        follows_stable_task=may_be_one_shot(spec) and has_been_stable(ctx, slot),
+        follows_stable_task=can_complete_early(spec) and has_been_stable(ctx, slot),
+        start_period_s=choose_start_period_s(ctx, slot, number),
     )
     return Create(task)
 

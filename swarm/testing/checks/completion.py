@@ -7,7 +7,7 @@ from itertools import takewhile
 
 from swarm.model.events import Event
 from swarm.model.objects import Task
-from swarm.model.one_shot import may_be_one_shot
+from swarm.model.one_shot import can_complete_early
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import RestartCondition, TaskState
 from swarm.model.store.store import Store
@@ -21,9 +21,9 @@ def check_completion(store: Store, event: Event) -> Iterator[str]:
     spec = store.spec_of(task)
     if spec is None or spec.task.restart.condition is not RestartCondition.ANY or spec.task.restart.max_attempts:
         return
-    if task.has_completed and (not spec.may_complete or task.follows_stable_task or spec.routes or spec.ports):
+    if task.has_completed and (not spec.may_complete or task.follows_stable_task or spec.routes):
         yield f"task {task.id} of the server {spec.name} exited with code 0 and was not restarted"
-    if event.before is not None or not may_be_one_shot(spec):
+    if event.before is not None or not can_complete_early(spec):
         return
     in_slot = store.slots_of_service(task.service_id).get(task.slot, ())
     earlier = [it for it in takewhile(lambda it: it.id != task.id, in_slot) if task.slot or it.node_id == task.node_id]

@@ -166,7 +166,7 @@ def make_stack_workload(harness: DockerHarness, script: str, check: HealthCheck)
 async def test_slow_start_of_a_stack_service_is_reported_and_survives(harness: DockerHarness) -> None:
     check = probe("test -e /ready || { echo migrating; false; }")
     workload = make_stack_workload(harness, "trap 'touch /ready' USR1; while :; do sleep 0.1; done", check)
-    overdue = []
+    workload, overdue = evolve(workload, start_period_s=health.DEFAULT_START_PERIOD_S), []
 
     async def finish_once_overdue(failed: FailedProbe, addresses: object) -> None:
         if failed.stage is ProbeStage.OVERDUE:
@@ -180,11 +180,8 @@ async def test_slow_start_of_a_stack_service_is_reported_and_survives(harness: D
     assert overdue[0] == FailedProbe("exit code 1, migrating", ProbeStage.OVERDUE, health.DEFAULT_START_PERIOD_S)
 
 
-async def test_stack_service_that_is_never_healthy_is_stopped(
-    harness: DockerHarness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(health, "DEFAULT_START_PERIOD_S", 0.5)
-    workload = evolve(make_stack_workload(harness, "sleep 60", probe("echo no luck; exit 1")), restarts=1)
+async def test_stack_service_that_is_never_healthy_is_stopped(harness: DockerHarness) -> None:
+    workload = evolve(make_stack_workload(harness, "sleep 60", probe("echo no luck; exit 1")), start_period_s=1.0)
     async with prepared_controller(harness, workload) as controller:
         with pytest.raises(
             HealthCheckFailed, match=r"no luck; the task was never healthy in 1s.*start_period"

@@ -211,7 +211,29 @@ def test_site_never_counts_as_completed(restart: str) -> None:
     assert not progress.converged and (progress.failed or progress.hopeless)
 
 
-@pytest.mark.parametrize("declared", [declare("any"), add_port(declare()), add_health_check(declare())])
+@pytest.mark.parametrize("restart", RESTARTS)
+@pytest.mark.parametrize("dress", [add_port, add_health_check])
+def test_one_shot_with_the_settings_of_a_server_completes(
+    restart: str, dress: Callable[[ServiceSpec], ServiceSpec]
+) -> None:
+    """It inherits them through a YAML anchor or `extends`."""
+    world = start(dress(declare(restart)))
+    assert_completed(world)
+    world.declare(dress(declare(restart, "once2")))
+    world.pass_time(60)
+    assert_completed(world, "once2")
+
+
+@pytest.mark.parametrize("dress", [add_port, add_health_check])
+def test_stable_server_with_such_settings_is_restarted(dress: Callable[[ServiceSpec], ServiceSpec]) -> None:
+    world = start(dress(declare(version="server")))
+    for _ in range(3):
+        world.report(world.running()[0].id, TaskState.COMPLETE)
+        world.pass_time(MONITOR_S, until=lambda: bool(world.running()))
+    assert world.programs() == ["server"]
+
+
+@pytest.mark.parametrize("declared", [declare("any"), add_port(declare("any"))])
 def test_looping_service_gets_advice_in_compose_syntax(declared: ServiceSpec) -> None:
     world = start(declared)
     world.report(world.live()[0].id, TaskState.COMPLETE)

@@ -9,7 +9,7 @@ from functools import partial
 from attrs import evolve
 
 from swarm.executors.base import Workload
-from swarm.model.one_shot import may_be_one_shot
+from swarm.model.one_shot import can_complete_early
 from swarm.model.specs import Dependency, Global, ProcessSpec, Replicated, ServiceSpec, TaskSpec, UpdateConfig
 from swarm.testing.executor import TaskScript
 from swarm.wire.messages.control import CreateService
@@ -32,7 +32,7 @@ class OneShotServices(Feature):
     def script(self, workload: Workload, script: TaskScript) -> TaskScript:
         task = self.store.task(workload.task_id)
         spec = None if task is None else self.store.spec_of(task)
-        if task is None or spec is None or not may_be_one_shot(spec):
+        if task is None or spec is None or not can_complete_early(spec):
             return script
         if spec.name == SEED and not task.follows_stable_task:  # otherwise it would be restarted forever
             return evolve(script, runs_s=self.draw.uniform(0.0, 0.5), exit_code=0)
