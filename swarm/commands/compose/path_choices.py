@@ -110,12 +110,17 @@ def choose_paths(stack: Stack, facts: ClusterFacts, examine: ExamineSource, loca
 
 # --- what is deployed ----------------------------------------------------------------------------------------------
 def find_stored_volumes(stack: Stack, facts: ClusterFacts) -> dict[str, str]:
-    """Return the names of the volumes that were created for the stack's paths, by key, including former paths."""
+    """Return the names of the volumes that were created for the stack's paths, by key, including former paths.
+
+    A former path loses its volume while the stack uses that volume by name, or another stack uses it.
+    """
+    by_name = {mount.source for spec in facts.services for mount in get_mounts(spec) if not get_project_path(mount)}
+    taken = by_name.intersection(stack.declared_volumes) | facts.foreign_volumes
     names = {
         key: name
         for with_digest in (False, True)
         for name, key in facts.volumes.items()
-        if key and name == name_path(stack.name, key, with_digest=with_digest)
+        if key and name not in taken and name == name_path(stack.name, key, with_digest=with_digest)
     }
     declared = {spec.name for spec in stack.services}
     for spec in sorted(facts.services, key=lambda spec: spec.name in declared):

@@ -21,11 +21,8 @@ def get_project_path(mount: Mount) -> str:
     return mount.labels.get(PATH_LABEL, "") if is_local_volume(mount) else ""
 
 
-def find_volume_path(specs: Iterable[ServiceSpec], name: str) -> str | None:
-    """Return the project path for which these services mount a volume.
-
-    Return an empty string if a stack declares the volume by name instead, and None if no stack does either.
-    """
+def find_volume_path(specs: Iterable[ServiceSpec], name: str) -> str:
+    """Return the project path for which these services mount a volume, or an empty string."""
     containers = [spec.task.runtime for spec in specs if isinstance(spec.task.runtime, ContainerSpec)]
     mounts = [mount for it in containers for mount in it.mounts if mount.source == name and STACK_LABEL in mount.labels]
-    return max(map(get_project_path, mounts), default=None)
+    return max(map(get_project_path, mounts), default="")

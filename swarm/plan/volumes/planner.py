@@ -116,12 +116,12 @@ def _plan_volume(
 
 
 def _record_project_path(view: StoreView, volume: Volume) -> Volume:
-    """Return the volume with the project path, if any, for which the services of stacks now mount it."""
+    """Return the volume with the project path, if any, for which the services of stacks last mounted it."""
     if volume.is_unlisted or not view.versions.supports(Feature.PROJECT_PATHS):
         return volume
     services = filter(None, map(view.service, view.volumes.list_consumer_services(volume.name)))
     path = find_volume_path([service.spec for service in services], volume.name)
-    return volume if path in (None, volume.project_path) else evolve(volume, project_path=path or "")
+    return volume if path in ("", volume.project_path) else evolve(volume, project_path=path)
 
 
 def _find_volumes(view: StoreView, keys: Iterable[str], quarantined: Collection[str]) -> dict[str, list[LocalVolume]]:

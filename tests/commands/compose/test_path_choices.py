@@ -83,7 +83,8 @@ class Cluster:
             stack = apply_choices(stack, choices, shipments, find_stored_volumes(stack, self.facts))
             assert not [problem for spec in stack.services for problem in validate_spec(spec)]
             mounts = [mount for spec in stack.services for mount in get_mounts(spec) if mount.labels]
-            volumes = {**self.facts.volumes, **{mount.source: get_project_path(mount) for mount in mounts}}
+            volumes = {mount.source: "" for mount in mounts} | dict(self.facts.volumes)
+            volumes |= {mount.source: key for mount in mounts if (key := get_project_path(mount))}
             files = {file.name: "swarm.shipped" in file.labels for file in stack.files}
             self.facts = evolve(self.facts, services=stack.services, volumes=volumes, files=files)
         return choices
@@ -227,6 +228,20 @@ def test_declared_volume_and_path_of_the_same_name_stay_apart() -> None:
     assert isinstance(cluster.deploy(["./data"], more="volumes: {data: }")["./data"], Refusal)
     shared = cluster.deploy(["./data"], more="volumes: {data: }\nx-paths: {./data: {name: shop_data}}")
     assert shared == {"./data": VolumeChoice("shop_data", "./data")}
+
+
+def test_volume_that_was_declared_by_name_returns_to_its_path_unless_it_is_still_declared() -> None:
+    by_name = "services: {db: {image: x, volumes: ['data:/m']}}\nvolumes: {data: }"
+    cluster = Cluster(may_bind=True)
+    first = cluster.deploy(["./data"])
+    cluster.deploy_text(by_name)
+    cluster.host_paths = ["/anna/shop/data"]
+    assert cluster.deploy(["./data"], {"./data": DATABASE}) == first
+
+    cluster.host_paths = []
+    cluster.deploy_text(by_name)
+    choice = cluster.deploy(["./data"], more="volumes: {data: }")["./data"]
+    assert isinstance(choice, VolumeChoice) and choice.volume != "shop_data"
 
 
 def test_declared_config_and_path_of_the_same_name_stay_apart() -> None:
