@@ -30,7 +30,7 @@ from tests.careless.lab import LabCluster, open_cluster
 from tests.careless.lab_backups import LabSite, open_site
 from tests.careless.ledger import Ledger
 from tests.careless.sequence import CarelessOperator, draw_first_file
-from tests.careless.stack_file import Storage
+from tests.careless.stack_file import PORTABLE_STORAGES, Storage
 from tests.sim.__main__ import make_seeds, parse_count
 from tests.sim.runner import BACKUPS, CARELESS
 
@@ -49,7 +49,7 @@ class Outcome:
 
 
 def run_data_sequence(cluster: LabCluster, seed: str, log: Log) -> Outcome:
-    first, ledger = draw_first_file(seed, DATABASES, [Storage.NAMED, *Storage]), Ledger()
+    first, ledger = draw_first_file(seed, DATABASES, [Storage.NAMED, *PORTABLE_STORAGES]), Ledger()
     with cluster.form():
         with run_clients(cluster.nodes, first.database, ledger):
             CarelessOperator(seed, first, cluster, ledger, log).run()

@@ -16,6 +16,7 @@ from typing import Protocol
 
 from attrs import frozen
 
+from tests.careless.checkouts import Checkouts
 from tests.careless.databases import Database
 from tests.careless.ledger import Ledger
 from tests.careless.stack_file import EDITS, StackFile, Storage, list_server_commands
@@ -68,7 +69,13 @@ class CarelessOperator:
     """Runs the sequence of one seed. Violations go to the ledger, and the transcript goes to `log`."""
 
     def __init__(
-        self, seed: str, first: StackFile, cluster: Cluster, ledger: Ledger, log: Callable[[str], None]
+        self,
+        seed: str,
+        first: StackFile,
+        cluster: Cluster,
+        ledger: Ledger,
+        log: Callable[[str], None],
+        checkouts: Checkouts | None = None,
     ) -> None:
         self.mistakes: Counter[str] = Counter()
         self._draw = Random(f"mistakes {seed}")
@@ -76,6 +83,7 @@ class CarelessOperator:
         self._cluster = cluster
         self._ledger = ledger
         self._log = log
+        self._checkouts = checkouts
         self._stacks = {first.stack}
 
     def run(self) -> None:
@@ -208,7 +216,9 @@ class CarelessOperator:
         name, node, wait = self._file.volume_name, self._draw.choice(NODES), self._draw_wait_flag()
         move = f"move {name} {node} {wait}"
         lines = (move, move, f"update {name} --home {node}", f"update {name} --copies 1", f"rm {name}")
-        self._run("volume", *self._draw.choice((*lines, f"prune {name} --yes {wait}")).split())
+        words = self._draw.choice((*lines, f"prune {name} --yes {wait}")).split()
+        if self._run("volume", *words).code == 0 and words[0] == "rm" and self._checkouts is not None:
+            self._checkouts.keep_clean()
 
     def _disturb(self) -> None:
         self._log(f"# {self._cluster.disturb(self._draw)}")
@@ -217,7 +227,11 @@ class CarelessOperator:
         return "--detach" if self._draw.random() < 0.25 else f"--timeout={PATIENCE}"
 
     def _deploy(self, file: StackFile, *flags: str) -> Output:
-        return self._run("stack", "deploy", file.stack, "-f", "-", "--resolve-image=never", *flags, stdin=file.render())
+        deploy = partial(self._run, "stack", "deploy", file.stack, "--resolve-image=never", *flags, "-f")
+        if file.storage is not Storage.PATH:
+            return deploy("-", stdin=file.render())
+        assert self._checkouts is not None, "a relative path needs a project directory"
+        return deploy(str(self._checkouts.write_file(file, self._log)))
 
     def _run(self, *arguments: str, stdin: str = "") -> Output:
         self._log(f"$ swarm {shlex.join(arguments)}" + (f" <<<{shlex.quote(stdin)}" if stdin else ""))

@@ -1,7 +1,8 @@
 """Runs the careless operator in the simulator: `python -m tests.sim --story careless`.
 
 The operator types real commands. Simulated engines have no anonymous volumes, so the original database is in a named
-volume or a bind mount, and a server with neither accepts no writes. All of the simulator's other checks apply as well.
+volume, a bind mount or a relative path, and a server without any accepts no writes. All of the simulator's other checks
+apply as well.
 """
 
 from __future__ import annotations
@@ -9,7 +10,9 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
+from pathlib import Path
 from random import Random
+from tempfile import TemporaryDirectory
 
 import trio
 from attrs import frozen
@@ -27,6 +30,7 @@ from swarm.testing.tasks import SimulatedTask, TaskScript
 from swarm.testing.volumes import SimVolumes
 from swarm.testing.world import World
 from swarm.wire.messages.exec import RunExec
+from tests.careless.checkouts import Checkouts
 from tests.careless.databases import POSTGRES, TAGS
 from tests.careless.ledger import Ledger
 from tests.careless.sequence import CarelessOperator, Output, draw_first_file
@@ -47,7 +51,7 @@ class CarelessStory:
     """The scenario of one seed. A seed that ends in 0 has three managers, and the others have one."""
 
     log: bool = False
-    storages: Sequence[Storage] = (Storage.NAMED, Storage.BIND)
+    storages: Sequence[Storage] = (Storage.NAMED, Storage.BIND, Storage.PATH)
 
     async def __call__(self, world: World) -> None:
         ledger, shell = Ledger(), CommandLine(world)
@@ -58,8 +62,9 @@ class CarelessStory:
             # A bind mount is protected only once it is reported, and a new manager's first subscription fails.
             await trio.sleep(RESUBSCRIBE_DELAY_S)
         log = partial(print, file=sys.stderr) if self.log else lambda text: None
-        operator = CarelessOperator(world.seed, first, cluster, ledger, log)
-        with trio.move_on_after(STORY_S_MAX) as limit:
+        with TemporaryDirectory() as root, trio.move_on_after(STORY_S_MAX) as limit:
+            checkouts = Checkouts(world.seed, Path(root), tuple(world.nodes), cluster.set_node_path)
+            operator = CarelessOperator(world.seed, first, cluster, ledger, log, checkouts)
             await shell.host(operator.run)
         if limit.cancelled_caught:
             ledger.fail(f"a command has not ended after {STORY_S_MAX:g} s")
@@ -102,6 +107,14 @@ class SimulatedCluster:
         for node in self._world.nodes.values():
             self._shell.call(node.ready.wait)
         return name
+
+    def set_node_path(self, node: str, path: str, exists: bool) -> None:
+        """Determine whether a node has a path. A directory that holds rows never vanishes."""
+        missing = self._world.nodes[node].machine.tasks.missing_paths
+        if exists or (node, path) in self._bind_rows:
+            missing.discard(path)
+        else:
+            missing.add(path)
 
     def is_on_disk(self, row: str) -> bool:
         if any(row in rows for rows in self._bind_rows.values()):

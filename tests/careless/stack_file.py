@@ -26,6 +26,12 @@ class Storage(StrEnum):
     NESTED = "nested"
     """In a named volume that is mounted one level too high, so the data is in the image's `VOLUME` after all."""
     BIND = "bind"
+    PATH = "path"
+    """In `./dbdata`, which becomes a volume. Only a first file chooses it, and only in the simulator."""
+
+
+PORTABLE_STORAGES = (Storage.NAMED, Storage.IMAGE, Storage.NESTED, Storage.BIND)
+"""The kinds of storage whose files need no project directory."""
 
 
 @frozen
@@ -56,12 +62,17 @@ class StackFile:
 
     @property
     def volume_name(self) -> str:
-        return self.volume if self.has_fixed_volume_name else f"{self.stack}_{self.volume}"
+        is_fixed = self.has_fixed_volume_name and self.storage is not Storage.PATH
+        return self.volume if is_fixed else f"{self.stack}_{self.volume}"
 
     @property
     def data_name(self) -> str:
         """The name by which a user knows the database's storage."""
-        names = {Storage.NAMED: self.volume_name, Storage.BIND: f"{BIND_ROOT}/{self.volume}"}
+        names = {
+            Storage.NAMED: self.volume_name,
+            Storage.PATH: self.volume_name,
+            Storage.BIND: f"{BIND_ROOT}/{self.volume}",
+        }
         return names.get(self.storage, self.database.directory)
 
     def has_same_storage(self, other: StackFile) -> bool:
@@ -80,7 +91,8 @@ class StackFile:
             image = f"{self.database.image}:{TAGS[0]}"
             services["dump"] = {**web, "image": image, "command": WORK, "volumes": self._render_mounts()}
         volume = {"name": self.volume} if self.has_fixed_volume_name else {}
-        return json.dumps({"services": services, "volumes": {self.volume: volume}})
+        volumes = {} if self.storage is Storage.PATH else {self.volume: volume}
+        return json.dumps({"services": services, "volumes": volumes})
 
     def _render_database(self) -> dict[str, Any]:
         update = {"order": self.order, "monitor": "1s"}
@@ -109,6 +121,7 @@ class StackFile:
             Storage.IMAGE: [],
             Storage.NESTED: [f"{self.volume}:{posixpath.dirname(target)}"],
             Storage.BIND: [bind],
+            Storage.PATH: [f"./{self.volume}:{target}"],
         }[self.storage]
 
 
@@ -116,7 +129,7 @@ EDITS: Mapping[str, Callable[[StackFile, Random], StackFile]] = {
     "rename the service": lambda file, draw: evolve(file, service=f"db{draw.randrange(100)}"),
     "rename the volume": lambda file, draw: evolve(file, volume=f"store{draw.randrange(100)}"),
     "rename the stack": lambda file, draw: evolve(file, stack=f"site{draw.randrange(100)}"),
-    "change the mount": lambda file, draw: evolve(file, storage=draw.choice(list(Storage))),
+    "change the mount": lambda file, draw: evolve(file, storage=draw.choice(PORTABLE_STORAGES)),
     "change the image": lambda file, draw: evolve(file, tag=TAGS[file.tag == TAGS[0]]),
     "mistype the image": lambda file, draw: evolve(file, tag="missing"),
     "add options": lambda file, draw: evolve(file, command=draw.choice(list_server_commands(file.database)[1:])),

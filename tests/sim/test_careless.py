@@ -34,6 +34,14 @@ def test_mistakes_lose_no_write_in_a_bind_mount(seed):
     assert run_world(seed, CarelessStory(storages=[Storage.BIND])).violations == []
 
 
+PATH_SEEDS = {"removed and deployed again": "12", "volume removed": "49", "declared by name, then a path again": "19"}
+
+
+@pytest.mark.parametrize("seed", PATH_SEEDS.values(), ids=PATH_SEEDS)
+def test_mistakes_lose_no_write_in_a_relative_path(seed):
+    assert run_world(seed, CarelessStory(storages=[Storage.PATH])).violations == []
+
+
 RELEASE_SEEDS = {"listens but never responds": "7", "scaled down while the new tasks start": "16"}
 
 
