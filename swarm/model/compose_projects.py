@@ -7,7 +7,7 @@ so that a later command can continue or undo an import that was interrupted.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from enum import StrEnum
 
 from attrs import field
@@ -70,6 +70,8 @@ class ProjectContainer:
     mounts: tuple[ProjectMount, ...] = ()
     ports: tuple[str, ...] = ()
     """The fixed published ports, as in `8080/tcp`."""
+    networks: tuple[str, ...] = ()
+    """The engine's networks, such as `host`. Empty if the container uses the network of another one."""
 
 
 @frozen
@@ -79,6 +81,7 @@ class OtherContainer:
     name: str
     mounts: tuple[ProjectMount, ...] = ()
     networks: tuple[str, ...] = ()
+    is_task: bool = False
 
 
 @frozen
@@ -153,10 +156,19 @@ class ComposeProject:
     obstacle: str = ""
     """The reason why the node cannot run the stack. The leader fills in this field, the node's ID and its name."""
 
+    @property
+    def mounted_volumes(self) -> set[str]:
+        """The names of the volumes that the containers mount."""
+        return {mount.volume for container in self.containers for mount in container.mounts if mount.volume}
+
     def was_running(self, container: ProjectContainer) -> bool:
         """Return whether a container is running, or was running when an unfinished import stopped it."""
         saved = self.record.containers if self.record and self.record.is_unfinished else ()
         return container.is_running or any(it.id == container.id and it.was_running for it in saved)
+
+    def list_unguarded_containers(self, placeholders: Collection[str]) -> list[str]:
+        """Return the names of the containers that can still start once these networks are replaced with placeholders."""
+        return [it.name for it in self.containers if it.networks and set(it.networks).isdisjoint(placeholders)]
 
     def list_restarted_containers(self) -> list[str]:
         """Return the names of the containers that have run since the import stopped the project."""

@@ -92,7 +92,7 @@ def test_project_keeps_its_data_and_image_through_a_failed_and_a_successful_impo
         assert describe_containers() == ["true always", "true unless-stopped"]
         (on_laptop / "conf/broken").unlink()
 
-        swarm("import", "compose", "shop", "--yes")
+        assert "would wait" not in swarm("import", "compose", "shop", "--yes")
         assert describe_containers() == ["false no", "false no"]
         # The copies have Compose's two starts and this one. The adopted volume also has that of the failed attempt.
         assert (count_starts("/data"), count_starts("/cache"), count_starts("/media")) == (3, 3, 4)

@@ -41,6 +41,9 @@ MOUNTS = {
     "db": [{"Type": "bind", "Source": f"{DIRECTORY}/db", "Destination": "/data"}],
     "web": [{"Type": "volume", "Name": "shop_media", "Source": "/volumes/shop_media", "Destination": "/media"}],
 }
+NETWORKS = {"Networks": {"shop_default": {}}}
+ONE_OFF_LABELS = {PROJECT_LABEL: "shop", "com.docker.compose.oneoff": "True"}
+"""The labels of a container that `docker compose run` has left behind."""
 STOP_S, COPY_S = 2.0, 3.0
 
 
@@ -54,6 +57,7 @@ class ComposeHost:
         self.starts = dict.fromkeys(ORIGINAL, 1)
         self.copies = []
         """Each copied directory, with the number of times that the database had started."""
+        self.placeholders = []
         self.file = FILE
         self.copy_error = ""
         self.is_web_broken = False
@@ -106,6 +110,7 @@ class ComposeHost:
             for name, state in self.containers.items()
         ]
         tasks = self.world.nodes[self.hosts[0]].machine.tasks.list_running()
+        own += [{"Id": "run", "Created": 1, "State": "exited", "Labels": ONE_OFF_LABELS, "NetworkSettings": NETWORKS}]
         return own + [
             {"Id": it.name, "Created": 2, "State": "running", "Labels": {STACK_LABEL: "shop"}} for it in tasks
         ]
@@ -121,6 +126,7 @@ class ComposeHost:
             "State": {"Running": is_running, "StartedAt": str(self.starts[name])},
             "HostConfig": {"RestartPolicy": {"Name": policy, "MaximumRetryCount": attempts}},
             "Mounts": MOUNTS.get(name, []),
+            "NetworkSettings": {"Networks": {"host": {}}} if name == "web" else NETWORKS,
         }
 
     async def inspect_image(self, image):
@@ -130,7 +136,10 @@ class ComposeHost:
         return [{"Name": volume.name} for volume in self.disk.list_volumes()]
 
     async def list_networks(self):
-        return []
+        return [] if self.placeholders else [{"Name": "shop_default", "Labels": {PROJECT_LABEL: "shop"}}]
+
+    async def replace_network_with_placeholder(self, name, labels):
+        self.placeholders.append(name)
 
     async def set_restart_policy(self, name, policy, attempts_max):
         self.containers[name] = self.containers[name][0], policy, attempts_max

@@ -3,7 +3,7 @@
 `compose_host.py` checks throughout that there are never two writers, and that no task starts on an outdated copy.
 """
 
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from unittest.mock import patch
 
@@ -67,12 +67,12 @@ class Operator:
         self.shell.evaluate(partial(self.world.start, name))
 
     def assert_imported(self):
-        assert self.host.containers == RETIRED
+        assert self.host.containers == RETIRED and self.host.placeholders == ["shop_default"]
         assert sorted(name.split(".")[0] for name in self.host.list_tasks()) == ["shop_db", "shop_web"]
         assert "already been imported" in self.run(IMPORT)
 
     def assert_untouched(self):
-        assert self.host.containers == ORIGINAL and not self.host.list_tasks()
+        assert self.host.containers == ORIGINAL and not self.host.list_tasks() and not self.host.placeholders
         assert "shop" not in self.run("stack ls") + self.run("volume ls")
 
 
@@ -101,10 +101,12 @@ def test_plan_changes_nothing_and_a_later_deploy_keeps_the_import(operate):
         assert ["adopt", "volume", "shop_media"] in plan and ["copy", "volume", "shop_db"] in plan
         assert "--yes" in operator.run("import compose shop", 2)
         operator.assert_untouched()
-        operator.run(IMPORT)
+        assert "nothing keeps Compose from starting shop-web-1 beside" in operator.run(IMPORT)
         operator.assert_imported()
         assert "nothing to change" in operator.run("stack deploy shop -f - --resolve-image never", stdin=FILE)
         assert "has finished" in operator.run(f"{IMPORT} --undo", 1)
+        operator.host.containers["web"] = True, "no", 0
+        assert "docker compose -p shop stop" in operator.run(IMPORT, 1)
 
     operate(act)
 
@@ -113,7 +115,9 @@ def test_plan_changes_nothing_and_a_later_deploy_keeps_the_import(operate):
 def test_failure_restores_the_project_and_the_next_attempt_copies_again(operate, failure):
     def act(operator):
         with patch.multiple(operator.host, **failure):
-            assert "under Docker Compose again" in operator.run(IMPORT, 1)
+            text = operator.run(IMPORT, 1)
+        assert "under Docker Compose again" in text
+        assert ("in the Docker volumes shop_db\n" in text) == ("is_web_broken" in failure)
         operator.assert_untouched()
         operator.run(IMPORT)
         operator.assert_imported()
@@ -135,12 +139,33 @@ def test_second_run_continues_a_killed_import(operate, moment):
     operate(act)
 
 
-@pytest.mark.parametrize("moment", FORWARD)
-def test_killed_import_can_be_undone(operate, moment):
+def test_killed_import_can_be_undone(operate):
     def act(operator):
-        operator.kill_import(moment)
-        operator.run(f"{IMPORT} --undo")
-        operator.assert_untouched()
+        for moment in FORWARD:
+            operator.kill_import(moment)
+            operator.run(f"{IMPORT} --undo")
+            operator.assert_untouched()
+
+    operate(act)
+
+
+def test_undo_says_so_if_the_containers_are_gone(operate):
+    def act(operator):
+        operator.kill_import(ImportAction.COPY)
+        operator.host.containers.clear()
+        text = operator.run(f"{IMPORT} --undo")
+        assert "docker compose up" in text and "under Docker Compose again" not in text
+
+    operate(act)
+
+
+def test_undo_does_not_start_the_project_on_a_volume_that_has_moved(operate):
+    def act(operator):
+        operator.kill_import(DeployStack)
+        operator.shell.call(trio.sleep, 20)
+        operator.run("volume move shop_media m1")
+        assert "swarm volume move shop_media w1" in operator.run(f"{IMPORT} --undo", 1)
+        assert operator.host.containers == RETIRED and len(operator.host.list_tasks()) == 2
 
     operate(act)
 
@@ -167,18 +192,12 @@ def test_second_run_never_copies_over_a_stack_that_has_run(operate):
     operate(act)
 
 
-@pytest.mark.parametrize("moment", [ImportAction.STOP, ImportAction.COPY])
-def test_ctrl_c_before_the_deploy_starts_the_project_again(operate, moment):
+def test_ctrl_c_starts_the_project_again_before_the_deploy_and_then_says_how_to_go_on(operate):
     def act(operator):
-        with operator.after(moment, partial(raise_error, KeyboardInterrupt)):
-            operator.run(IMPORT, 130)
-        operator.assert_untouched()
-
-    operate(act)
-
-
-def test_ctrl_c_during_the_deploy_says_how_to_go_on(operate):
-    def act(operator):
+        for moment in (ImportAction.STOP, ImportAction.COPY):
+            with operator.after(moment, partial(raise_error, KeyboardInterrupt)):
+                operator.run(IMPORT, 130)
+            operator.assert_untouched()
         with operator.after(DeployStack, partial(raise_error, KeyboardInterrupt)):
             assert "`swarm import compose shop --undo`" in operator.run(IMPORT, 3)
         operator.run(IMPORT)
@@ -187,15 +206,16 @@ def test_ctrl_c_during_the_deploy_says_how_to_go_on(operate):
     operate(act)
 
 
-@pytest.mark.parametrize("victim", ["w1", ""], ids=["node", "leader"])
-@pytest.mark.parametrize("moment", [ImportAction.STOP, ImportAction.COPY, UpdateVolume, DeployStack])
-def test_import_survives_a_daemon_crash(operate, moment, victim):
+@pytest.mark.parametrize(("victim", "managers"), [("w1", 1), ("", 3)], ids=["node", "leader"])
+def test_import_survives_a_daemon_crash_at_each_step(operate, victim, managers):
     def act(operator):
-        with operator.after(moment, partial(operator.crash, victim)):
+        with ExitStack() as crashes:
+            for moment in (ImportAction.STOP, ImportAction.COPY, UpdateVolume, DeployStack):
+                crashes.enter_context(operator.after(moment, partial(operator.crash, victim)))
             operator.run("import compose shop --yes")
         operator.assert_imported()
 
-    operate(act, managers=3)
+    operate(act, managers)
 
 
 def test_project_that_is_started_during_the_copy_is_not_deployed(operate):
@@ -235,17 +255,14 @@ def test_obstacle_is_found_before_the_project_stops(operate, obstacle, remedy):
     operate(act)
 
 
-@pytest.mark.parametrize(
-    ("setting", "remedy"),
-    [
-        ("placement: {constraints: [node.role==manager]}", "exclude w1"),
-        ("resources: {reservations: {memory: 9000G}}", "lower"),
-    ],
-)
-def test_service_that_could_not_be_placed_is_found_before_the_project_stops(operate, setting, remedy):
+def test_service_that_could_not_be_placed_is_found_before_the_project_stops(operate):
     def act(operator):
-        operator.host.file = FILE.replace("{image: db,", f"{{image: db, deploy: {{{setting}}},")
-        assert remedy in operator.run(IMPORT, 1)
+        for setting, remedy in [
+            ("placement: {constraints: [node.role==manager]}", "exclude w1"),
+            ("resources: {reservations: {memory: 9000G}}", "lower"),
+        ]:
+            operator.host.file = FILE.replace("{image: db,", f"{{image: db, deploy: {{{setting}}},")
+            assert remedy in operator.run(IMPORT, 1)
         assert operator.host.containers == ORIGINAL and operator.host.starts["db"] == 1
 
     operate(act)

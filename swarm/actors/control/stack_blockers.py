@@ -52,7 +52,7 @@ async def add_blockers(
         return result
     findings, unmarked = await _fetch_findings(manager, stack, request.resolved_images), await _read_unmarked(manager)
     if request.on_blockers is BlockerPolicy.REPORT_FOR_IMPORT:
-        findings, unmarked = _omit_project_ports(findings), None
+        findings, unmarked = _omit_project_conflicts(findings), None
     blockers: list[Blocker] = []
     warnings = [*result.warnings, *hosts.warn_about_engine_sockets(stack)]
     for forecast in stack.services:
@@ -74,9 +74,11 @@ async def add_blockers(
     return evolve(result, blockers=tuple(blockers[:PROBLEMS_LISTED_MAX]), warnings=tuple(warnings))
 
 
-def _omit_project_ports(findings: _Findings) -> _Findings:
+def _omit_project_conflicts(findings: _Findings) -> _Findings:
+    """Return the findings without those that an import ends by stopping its project. It looks for other writers itself."""
+    omitted = FindingKind.PROJECT_PORT, FindingKind.WRITER
     return {
-        name: {id: [it for it in found if it.kind is not FindingKind.PROJECT_PORT] for id, found in by_node.items()}
+        name: {id: [it for it in found if it.kind not in omitted] for id, found in by_node.items()}
         for name, by_node in findings.items()
     }
 

@@ -14,6 +14,8 @@ transition, and decides what a later command does:
 
 from __future__ import annotations
 
+import signal
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -59,7 +61,12 @@ def import_project(context: Context, name: str, options: ImportOptions, wait: Wa
         _import(node, options, wait)
     elif record is not None and phase is ImportPhase.DEPLOYING:
         _resume_deploy(node, record, options, wait)
-    elif phase is ImportPhase.DONE and not any(container.is_running for container in node.project.containers):
+    elif phase is ImportPhase.DONE:
+        if names := [container.name for container in node.project.containers if container.is_running]:
+            exit_with_error(
+                f"{name} has already been imported, but Compose runs {', '.join(names)} beside the stack",
+                hint=f"run `docker compose -p {name} stop` on {node.project.hostname}",
+            )
         context.show([], [], lambda: output.print_lines([f"{name} has already been imported"]))
     else:
         hint = f"if the project is to replace it, run `swarm stack rm {name}`, which keeps its volumes"
@@ -92,7 +99,7 @@ def _import(node: ProjectNode, options: ImportOptions, wait: WaitOptions) -> Non
     known = {view.volume.name for view in context.ask(ListVolumes())}
     step = partial(ImportStep, project.name, attempt=SystemEntropy().new())
     stop = step(ImportAction.STOP, volumes=tuple([name for name in plan.volumes if name not in known]))
-    with _undo_on_failure(node, stop.attempt):
+    with outlive_terminal(), _undo_on_failure(node, stop.attempt):
         node.run_step(stop, f"the stop of {project.name}")
         for copy in plan.copies:
             copying = step(ImportAction.COPY, source=copy.source, target=copy.volume)
@@ -107,9 +114,23 @@ def _import(node: ProjectNode, options: ImportOptions, wait: WaitOptions) -> Non
         request = DeployStack(stack.to_declaration(), timeout_s=wait.timeout_s or 0.0, supports_routes=True)
         result = _require_valid(releases.send_deploy(context, request), context)
         releases.wait_for_release(context, project.name, result, (), wait.start_timer())
-    _finish(node, stop.attempt, plan)
+    with outlive_terminal():
+        _finish(node, stop.attempt, plan)
     # A certificate can take long, and is no reason to abandon the data that the stack has written by then.
     releases.wait_for_stack_routes(context, project.name, result, (), wait.start_timer())
+
+
+@contextmanager
+def outlive_terminal() -> Iterator[None]:
+    """Go on if the terminal is closed, and treat SIGTERM like Ctrl-C. Either signal would leave the project stopped."""
+    is_main = threading.current_thread() is threading.main_thread()  # no other thread may set a handler
+    handlers = {signal.SIGHUP: signal.SIG_IGN, signal.SIGTERM: signal.default_int_handler} if is_main else {}
+    previous = {number: signal.signal(number, handler) for number, handler in handlers.items()}  # type: ignore[arg-type]
+    try:
+        yield
+    finally:
+        for number, handler in previous.items():
+            signal.signal(number, handler)
 
 
 def _describe_copy(copy: DirectoryCopy, progress: str) -> str:
@@ -165,6 +186,9 @@ def _finish(node: ProjectNode, attempt: str, plan: DataPlan | None) -> None:
     except (SystemExit, KeyboardInterrupt):
         output.note(f"hint: the stack {name} is running; run `{_format_command(node)}` again to finish the import")
         raise
+    if names := project.list_unguarded_containers(guards):
+        text = f"nothing keeps Compose from starting {', '.join(names)} beside the stack, on the same volumes"
+        output.warn([f"{text}; do not run `docker compose up`, `start` or `restart` for {name} again"])
     if node.context.quiet:
         return
     output.note(f"{name} now runs as a stack; update it with `swarm stack deploy {name}`")
@@ -178,8 +202,6 @@ def _finish(node: ProjectNode, attempt: str, plan: DataPlan | None) -> None:
     )
     if guards:
         output.note(f"note: `docker compose up` fails there until you run `docker network rm {' '.join(guards)}`")
-    if not guards or len(guards) < len(project.networks):
-        output.warn([f"do not run `docker compose up` for {name} again: it would start a second copy of its services"])
 
 
 # --- undoing -------------------------------------------------------------------------------------------------------
@@ -226,10 +248,9 @@ def _undo_on_request(node: ProjectNode, options: ImportOptions) -> None:
     if not record.is_unfinished:
         exit_with_error(
             f"the import of {name} has finished, so its volumes have newer data than the project's directories",
-            hint=f"to return to Compose anyway, fetch that data with `swarm volume export`, run `swarm stack rm {name}`, "
-            f"remove the networks that `docker network ls --filter name={name}` lists, and run "
-            "`docker compose up -d --force-recreate`",
+            hint='to return to Compose with that data, see "Go back" in docs/compose-migration.md',
         )
+    _require_volumes_on_node(node, record)
     effects = [f"The containers of {name} on {node.project.hostname} start again."]
     if record.phase in (ImportPhase.DEPLOYING, ImportPhase.UNDOING):
         effects.append(
@@ -239,8 +260,20 @@ def _undo_on_request(node: ProjectNode, options: ImportOptions) -> None:
         effects, "Undo the import?", is_confirmed=options.plan or options.is_confirmed, in_script=ScriptPolicy.REFUSE
     )
     if not options.plan:
-        with _explain_unfinished_import(node):
+        with outlive_terminal(), _explain_unfinished_import(node):
             _undo(node, record)
+
+
+def _require_volumes_on_node(node: ProjectNode, record: ImportRecord) -> None:
+    """Exit with an error if an adopted volume has moved, because the project would start on what the move left behind."""
+    project, adopted = node.project, node.project.mounted_volumes.intersection(record.volumes)
+    for view in node.context.ask(ListVolumes()):
+        name, nodes = view.volume.name, view.volume.nodes
+        if name in adopted and nodes and project.node_id not in nodes:
+            exit_with_error(
+                f"volume {name} has moved to {', '.join(view.homes)}, so {project.hostname} lacks its newest data",
+                hint=f"run `swarm volume move {name} {project.hostname}` first",
+            )
 
 
 def _undo(node: ProjectNode, record: ImportRecord) -> None:
@@ -257,7 +290,20 @@ def _undo(node: ProjectNode, record: ImportRecord) -> None:
     if added := tuple([volume for volume in unused if volume in record.volumes]):
         context.ask(RemoveVolumes(added))  # this deletes no files
     node.run_step(step(ImportAction.RESTART), f"the restart of {name}")
-    output.note(f"{name} runs under Docker Compose again, as before")
+    _report_undo(node, record)
+
+
+def _report_undo(node: ProjectNode, record: ImportRecord) -> None:
+    name, hostname, now = node.project.name, node.project.hostname, node.refresh_project()
+    copies = [volume for volume in record.volumes if volume not in node.project.mounted_volumes]
+    if copies and record.phase in (ImportPhase.DEPLOYING, ImportPhase.UNDOING):
+        text = "the project's directories lack whatever the stack has written since the copy"
+        output.warn([f"{text}; that is kept on {hostname}, in the Docker volumes {', '.join(copies)}"])
+    if len(now.containers if now else ()) < len(record.containers):
+        text = f"containers of {name} were removed during the import"
+        output.warn([f"{text}; run `docker compose up --detach` on {hostname} to start them"])
+    else:
+        output.note(f"{name} runs under Docker Compose again")
 
 
 def _format_command(node: ProjectNode) -> str:

@@ -23,7 +23,9 @@ from swarm.classes import frozen
 from swarm.commands.compose.path_report import PathReport
 from swarm.commands.compose.project_paths import PathKind, get_mounts, name_path
 from swarm.commands.compose.stack import Stack
+from swarm.commands.services.image_digests import get_container
 from swarm.commands.takeover.drift import list_containers
+from swarm.model.addresses.subnets import BRIDGE_NAME_PREFIX
 from swarm.model.compose_projects import ComposeProject, HostPath, HostPathKind, ProjectContainer, ProjectMount
 from swarm.model.directory_content import DirectoryContent
 from swarm.model.imported_settings import (
@@ -38,10 +40,14 @@ from swarm.model.objects import Node
 from swarm.model.placement.constraints import compile_constraints
 from swarm.model.reports.views import VolumeView
 from swarm.model.specs import Mount, Replicated, ReplicatedJob, ServiceSpec
-from swarm.model.states import MountType
+from swarm.model.states import MountType, Writers
 from swarm.model.text.quantities import format_size
-from swarm.model.volumes.mounts import find_local_volumes
+from swarm.model.volumes.mounts import find_local_volumes, is_writable_data_mount
 from swarm.model.volumes.project_paths import get_project_path
+from swarm.model.volumes.writers import MANY_WRITERS_HINT, resolve_writers
+
+_NETWORKS_WITHOUT_NAMES = ("bridge", "host", "none")
+"""The engine's own networks, on which containers do not find each other by name."""
 
 
 @frozen
@@ -107,8 +113,13 @@ def plan_data(
     plan.adopted += sorted(named.intersection(project.volumes).difference(plan.volumes))
     plan.stack = evolve(stack, services=tuple([_keep_on_node(plan, project, spec) for spec in specs]))
     _check_volume_names(plan, project, known)
-    plan.problems += [*_find_other_writers(plan, project), *_find_node_problems(plan, project)]
-    plan.remarks += _list_network_remarks(project)
+    plan.problems += [
+        *_find_other_writers(plan, project),
+        *_find_shared_binds(plan, project),
+        *_find_node_problems(plan, project),
+    ]
+    _check_absolute_paths(plan)
+    plan.changes += _find_separated_containers(project)
     return plan
 
 
@@ -250,9 +261,8 @@ def _check_volume_names(plan: DataPlan, project: ComposeProject, known: Sequence
                 f"the cluster already has a volume {name} on {', '.join(view.homes)}; if the project's data is to "
                 f"take its place, run `swarm volume rm {name}`, which deletes no files"
             )
-    mounted = {mount.volume for container in project.containers for mount in container.mounts}
     for copy in plan.copies:
-        if copy.volume in mounted or copy.volume in plan.adopted:
+        if copy.volume in project.mounted_volumes or copy.volume in plan.adopted:
             plan.problems.append(f"volume {copy.volume} has data of its own, so it cannot receive {copy.origin}")
         elif copy.volume in project.volumes:
             plan.remarks.append(
@@ -272,6 +282,49 @@ def _find_other_writers(plan: DataPlan, project: ComposeProject) -> Iterator[str
                 plan.remarks.append(f"container {other.name} reads {mount.path}, which the stack will not update")
             elif mount.is_writable and mount.volume in plan.adopted:
                 yield f"container {other.name} also writes to volume {mount.volume}; stop it with `docker stop {other.name}`"
+            else:
+                plan.remarks += _describe_enclosed_copies(plan, f"container {other.name}", mount.path)
+
+
+def _find_shared_binds(plan: DataPlan, project: ComposeProject) -> Iterator[str]:
+    """Yield a problem for each bind mount or share at which a task would wait for another container (`foreign_writers.py`)."""
+    writers = {
+        it.volume or it.path: other.name
+        for other in project.others
+        if not other.is_task
+        for it in other.mounts
+        if it.is_writable
+    }
+    for spec in plan.stack.services:
+        for mount in filter(is_writable_data_mount, get_mounts(spec)):
+            writer = writers.get(normpath(mount.source))
+            if (
+                writer
+                and mount.source not in plan.volumes
+                and resolve_writers(mount, get_container(spec)) is not Writers.MANY
+            ):
+                yield f"{spec.name} cannot start while container {writer} writes to {mount.source}; {MANY_WRITERS_HINT}"
+
+
+def _check_absolute_paths(plan: DataPlan) -> None:
+    """Record each service that would go on using a copied directory through a bind mount of an absolute path."""
+    sources, relative = [copy.source for copy in plan.copies], {path.path for path in plan.stack.paths}
+    for spec in plan.stack.services:
+        binds = {normpath(mount.source) for mount in get_mounts(spec) if mount.type is MountType.BIND}
+        for path in sorted(binds - relative):
+            if _is_within(path, sources):
+                plan.problems.append(
+                    f"{spec.name} mounts {path}, which the other services stop using once it is copied into a volume; "
+                    "write that source as they do, such as `./data`"
+                )
+            else:
+                plan.remarks += _describe_enclosed_copies(plan, spec.name, path)
+
+
+def _describe_enclosed_copies(plan: DataPlan, user: str, path: str) -> list[str]:
+    """Return a remark if a mount, such as that of a backup tool, has copied directories within it."""
+    inner = [it.source for it in plan.copies if it.origin == it.source and _is_within(it.source, [path])]
+    return [f"{user} mounts {path}, in which the stack will no longer use {', '.join(inner)}"] if inner else []
 
 
 def _is_within(path: str, directories: Collection[str]) -> bool:
@@ -300,8 +353,10 @@ def _find_node_problems(plan: DataPlan, project: ComposeProject) -> Iterator[str
                 )
 
 
-def _list_network_remarks(project: ComposeProject) -> Iterator[str]:
-    names = {network.name for network in project.networks}
-    for other in project.others:
-        if shared := sorted(names.intersection(other.networks)):
-            yield f"container {other.name} is on the network {shared[0]}, where it will no longer reach the services"
+def _find_separated_containers(project: ComposeProject) -> Iterator[str]:
+    """Yield a change for each network that the project shares with other containers, such as a proxy or a database."""
+    networks = {name for it in filter(project.was_running, project.containers) for name in it.networks}
+    for network in sorted(networks.difference(_NETWORKS_WITHOUT_NAMES)):
+        names = [other.name for other in project.others if network in other.networks]
+        if names and not network.removeprefix(BRIDGE_NAME_PREFIX).isdecimal():  # tasks stay on the cluster's networks
+            yield f"the services leave Docker's network {network}, and so lose contact with {', '.join(names)}"

@@ -26,6 +26,7 @@ from swarm.commands.takeover.images import find_running_images
 from swarm.commands.takeover.mirrors import Mirror, fetch_mirror
 from swarm.commands.takeover.node import ProjectNode
 from swarm.commands.takeover.path_kinds import choose_kinds, is_data_directory, locate_paths
+from swarm.model.compose_projects import ComposeProject
 from swarm.model.reports.blockers import BlockerPolicy
 from swarm.model.specs.services import get_image
 from swarm.model.text.quantities import format_size
@@ -179,8 +180,8 @@ def show_plan(node: ProjectNode, plan: DataPlan, deploy: DeployResult, options: 
 def _list_hints(changes: Sequence[str]) -> Iterator[str]:
     if changes:
         yield (
-            "set the variables that `docker compose up` had, or name its files with -f and --env-file; if the "
-            "differences are intended, add --accept-changes"
+            "if these changes are intended, add --accept-changes; if the file differs, set the variables that "
+            "`docker compose up` had, or name its files with -f and --env-file"
         )
 
 
@@ -203,7 +204,9 @@ def _list_rows(node: ProjectNode, plan: DataPlan, deploy: DeployResult) -> Itera
         yield PlanRow("copy", "volume", copy.volume, f"from {copy.origin} ({format_size(copy.size_bytes)})")
     for step in deploy.steps:
         yield PlanRow(step.verb.value, step.kind, step.name, step.text)
-    for network in project.networks:
-        yield PlanRow(
-            "retire", "network", network.name, "of Compose, so that `docker compose up` starts no second copy"
-        )
+    for name in _list_retired_networks(project):
+        yield PlanRow("retire", "network", name, "of Compose, so that `docker compose up` starts no second copy")
+
+
+def _list_retired_networks(project: ComposeProject) -> list[str]:
+    return [it.name for it in project.networks if not any(it.name in other.networks for other in project.others)]

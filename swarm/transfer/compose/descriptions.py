@@ -11,6 +11,7 @@ from typing import Any
 
 from swarm.model.compose_projects import OtherContainer, ProjectContainer, ProjectImage, ProjectMount, ProjectNetwork
 from swarm.model.image import get_repository
+from swarm.transfer.engine import LABEL_SERVICE_ID
 
 PROJECT_LABEL = "com.docker.compose.project"
 SERVICE_LABEL = "com.docker.compose.service"
@@ -27,6 +28,12 @@ def is_service_container(listed: Description, project: str) -> bool:
     """
     labels = listed.get("Labels") or {}
     return labels.get(PROJECT_LABEL) == project and str(labels.get("com.docker.compose.oneoff")).lower() == "false"
+
+
+def is_compose_container(listed: Description, project: str) -> bool:
+    """Return whether `docker compose up` or `docker compose run` created a listed container for the project."""
+    labels = listed.get("Labels") or {}
+    return labels.get(PROJECT_LABEL) == project and "com.docker.compose.oneoff" in labels
 
 
 def is_anonymous_name(volume: str) -> bool:
@@ -57,17 +64,19 @@ def parse_container(found: Description, image: Description) -> ProjectContainer:
         user=config.get("User") or "",
         mounts=tuple(_parse_mounts(found)),
         ports=tuple(sorted(set(_parse_ports(host)))),
+        networks=list_networks(found),
     )
 
 
 def parse_other_container(listed: Description) -> OtherContainer:
     """Convert a listed container that is not part of the project."""
     name = str((listed.get("Names") or [listed["Id"]])[0]).lstrip("/")
-    return OtherContainer(name, tuple(_parse_mounts(listed)), list_networks(listed))
+    is_task = LABEL_SERVICE_ID in (listed.get("Labels") or {})
+    return OtherContainer(name, tuple(_parse_mounts(listed)), list_networks(listed), is_task)
 
 
 def list_networks(listed: Description) -> tuple[str, ...]:
-    """Return the names of a listed container's networks."""
+    """Return the names of a listed or inspected container's networks."""
     return tuple((listed.get("NetworkSettings") or {}).get("Networks") or ())
 
 

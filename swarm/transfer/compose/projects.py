@@ -249,7 +249,9 @@ class ComposeProjects:
         `docker compose up` therefore fails, instead of starting a second server on the stack's volumes.
         """
         others = [
-            it for it in await self._engine.list_containers() if not descriptions.is_service_container(it, project.name)
+            listed
+            for listed in await self._engine.list_containers()
+            if _is_running(listed) or not descriptions.is_compose_container(listed, project.name)
         ]
         shared = {name for listed in others for name in descriptions.list_networks(listed)}
         guards = []

@@ -3,6 +3,9 @@
 import errno
 import os
 import stat
+import subprocess
+import sys
+import textwrap
 
 import pytest
 from attrs import evolve
@@ -239,6 +242,59 @@ def test_problem(mount, facts, expected):
 def test_neighbors_that_do_not_write_to_the_data_are_no_problem():
     mounts = evolve(BIND, is_writable=False), ProjectMount("/x", "/srv/data2"), ProjectMount("/host", "/")
     assert plan(WITH_VOLUME, BIND, others=(OtherContainer("backup", mounts),), free_bytes=4096).problems == []
+
+
+def test_tool_that_mounts_a_parent_of_a_copied_directory_is_mentioned():
+    backup = OtherContainer("backup", (ProjectMount("/x", "/srv", is_writable=False),))
+    (remark,) = plan(WITH_VOLUME, BIND, others=(backup,)).remarks
+    assert "backup" in remark and "/srv/data" in remark
+
+
+@pytest.mark.parametrize(("source", "count"), [("/srv/data", 1), ("/srv/data/dumps/", 1), ("/srv/data2", 0)])
+def test_absolute_path_must_not_keep_a_copied_directory_in_use(source, count):
+    stack = read(WITH_VOLUME, others=f"backup: {{image: db, volumes: ['{source}:/in:ro']}}")
+    assert len(plan_data(stack, make_project(BIND), {BIND.path: FILES}, ()).problems) == count
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_task", "count"),
+    [
+        ("volumes: [/srv/data:/data]", False, 1),
+        ("volumes: [/srv/data:/data]", True, 0),
+        ("volumes: ['/srv/data:/data:ro']", False, 0),
+        ("volumes: [{type: bind, source: /srv/data, target: /data, x-writers: many}]", False, 0),
+    ],
+)
+def test_bind_mount_at_which_a_task_would_wait_is_a_problem(settings, is_task, count):
+    assert len(plan(settings, BIND, others=(OtherContainer("sonarr", (BIND,), is_task=is_task),)).problems) == count
+
+
+@pytest.mark.parametrize(("network", "count"), [("shop_default", 1), ("proxy", 1), ("host", 0), ("swarm-7", 0)])
+def test_losing_contact_with_another_container_needs_consent(network, count):
+    facts = {"containers": [evolve(DB, networks=(network,))], "others": (OtherContainer("traefik", (), (network,)),)}
+    assert len(plan(WITH_VOLUME, NAMED, **facts).changes) == count
+
+
+@pytest.mark.parametrize(
+    ("networks", "count"), [(("shop_default", "proxy"), 0), (("proxy",), 1), (("host",), 1), ((), 0)]
+)
+def test_placeholder_guards_only_the_containers_on_its_network(networks, count):
+    project = make_project(containers=[evolve(DB, networks=networks)])
+    assert len(project.list_unguarded_containers(["shop_default"])) == count
+
+
+def test_signals_do_not_end_an_import_abruptly():
+    script = """
+        import signal
+        from swarm.commands.takeover.command import outlive_terminal
+        with outlive_terminal():
+            signal.raise_signal(signal.SIGHUP)
+            try:
+                signal.raise_signal(signal.SIGTERM)
+            except KeyboardInterrupt:
+                raise SystemExit(7)
+    """
+    assert subprocess.run([sys.executable, "-c", textwrap.dedent(script)], check=False).returncode == 7
 
 
 # --- mirrors -------------------------------------------------------------------------------------------------------
