@@ -6,18 +6,20 @@ import pytest
 import trio
 from attrs import evolve
 
+from swarm.actors.control import stacks_api
+from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S
 from swarm.model.reports.blockers import BlockerPolicy
-from swarm.model.reports.host_checks import PathLocation, PathLocations
-from swarm.model.specs import BIND_CREATE_SOURCE
-from swarm.model.states import TaskState
+from swarm.model.reports.host_checks import PathFacts, PathLocation, PathLocations
+from swarm.model.specs import BIND_CREATE_SOURCE, Global, Replicated, UpdateConfig
+from swarm.model.states import FailureAction, TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.users import UserRole
-from swarm.testing.sim.containers import simulated_containers
+from swarm.testing.sim.containers import SimulatedContainers, simulated_containers
 from swarm.testing.world import World
-from swarm.wire.messages.control import CreateService, RemoveService
+from swarm.wire.messages.control import CreateService, RemoveService, UpdateService
 from swarm.wire.messages.host_checks import CheckPaths, LocatePaths
 from swarm.wire.messages.stacks import DeployStack
-from tests.plan.blockers.test_blockers import BIND, mounting
+from tests.plan.blockers.test_blockers import BIND, mounting, web
 from tests.plan.stacks.world import declare
 from tests.sim.scenario_helpers import assert_no_violations
 from tests.sim.test_reply_canaries import ask_as_admin, get_service, log_in
@@ -120,3 +122,75 @@ def test_blocked_deploy_changes_nothing_and_a_detached_one_starts_once_the_path_
         assert not any(node.missing_paths for node in world.checkers.store.nodes())
 
     assert_no_violations("blocked", story)
+
+
+@pytest.mark.parametrize("mode", [Replicated(1), Global()])
+def test_update_to_a_missing_source_is_rolled_back(mode: Replicated | Global) -> None:
+    old = web(mode=mode, update=UpdateConfig(failure_action=FailureAction.ROLLBACK))
+
+    async def story(world: World) -> None:
+        await boot_without_path(world, "m1", "w1", "w2")
+        await ask_as_admin(world, CreateService(old))
+        await trio.sleep(15)
+        service, count = get_service(world, "shop_web"), len(list_tasks(world))
+        await ask_as_admin(world, UpdateService(service.id, service.version, evolve(old, task=mounting(BIND).task)))
+        await trio.sleep(20)
+        assert [state for _, state in list_tasks(world)].count(TaskState.RUNNING) == count
+        service = get_service(world, "shop_web")
+        assert service.spec.task == old.task and service.update_status is not None
+        assert service.update_status.state is UpdateState.ROLLBACK_COMPLETED
+
+    assert_no_violations("rollback", story)
+
+
+def test_update_is_not_failed_by_an_outdated_answer() -> None:
+    async def story(world: World) -> None:
+        await boot_without_path(world, "m1", "w1", "w2")
+        await ask_as_admin(world, CreateService(web()))
+        await ask_as_admin(world, CreateService(mounting(BIND, name="idle", replicas=0)))
+        await trio.sleep(15)
+        service = get_service(world, "shop_web")
+        await ask_as_admin(world, UpdateService(service.id, service.version, mounting(BIND)))
+        world.nodes["w2"].machine.tasks.missing_paths.clear()  # as a job of the same release would
+        await trio.sleep(20)
+        assert ("w2", TaskState.RUNNING) in list_tasks(world) and len(list_tasks(world)) == 2
+
+    assert_no_violations("outdated", story)
+
+
+def test_answer_that_a_node_cannot_confirm_keeps_no_task_down(monkeypatch: pytest.MonkeyPatch) -> None:
+    check_paths, hung_share = SimulatedContainers.check_paths, trio.Event()
+
+    async def check_until_share_hangs(self: SimulatedContainers, paths: list[str]) -> PathFacts:
+        return PathFacts() if hung_share.is_set() else await check_paths(self, paths)
+
+    monkeypatch.setattr(SimulatedContainers, "check_paths", check_until_share_hangs)
+
+    async def story(world: World) -> None:
+        await boot_without_path(world, "m1", "w1", "w2")
+        await ask_as_admin(world, CreateService(mounting(BIND)))
+        await trio.sleep(15)
+        assert list_tasks(world) == [("", TaskState.PENDING)]
+        hung_share.set()
+        for node in world.nodes.values():
+            node.machine.tasks.missing_paths.clear()
+        await trio.sleep(15)
+        assert [state for _, state in list_tasks(world)] == [TaskState.RUNNING]
+
+    assert_no_violations("unconfirmed", story)
+
+
+def test_slow_search_for_blockers_does_not_make_a_deploy_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def search_forever(*args: object) -> None:
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(stacks_api, "add_blockers", search_forever)
+
+    async def story(world: World) -> None:
+        await boot_without_path(world)
+        started_s = trio.current_time()
+        result = await ask_as_admin(world, DeployStack(declare(web()), on_blockers=BlockerPolicy.REFUSE))
+        assert trio.current_time() - started_s < DAEMON_REQUEST_TIMEOUT_S
+        assert result.release and "blockers" in result.warnings[-1]
+
+    assert_no_violations("slow", story)

@@ -2,7 +2,8 @@
 
 Files appear and vanish without an event, so the actor polls. It asks for a path when a service begins to need it, when
 a node has changed, while a node lacks it, and more often while a task that needs it cannot start. A cluster without bind
-mounts causes no work. `plan/nodes/host_paths.py` decides what is stored.
+mounts causes no work. `plan/nodes/host_paths.py` decides what is stored, and `plan/scheduler/missing_paths.py` when an
+update has failed for lack of a path.
 """
 
 from __future__ import annotations
@@ -14,12 +15,14 @@ from swarm.actors.control.host_checks import fetch_path_facts, propose_path_reco
 from swarm.actors.store.messages import Committed, WatchStore
 from swarm.model.changes import Kind
 from swarm.model.features import Feature
+from swarm.model.host_paths import list_required_paths
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.objects import Node, Service
 from swarm.model.reports.host_checks import CHECKED_PATHS_MAX
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.plan.nodes import host_paths
+from swarm.plan.scheduler.missing_paths import list_waiting_steps, reject_steps_without_paths
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.turn import Turn
 
@@ -86,8 +89,9 @@ class HostPathTracker(Actor):
     async def _ask_nodes(self, view: StoreView, *, is_review: bool) -> None:
         specs, now = [*self._specs.values()], self._manager.clock.now()
         wanted = set(host_paths.list_checked_paths(specs))
-        stuck = (spec for id, spec in self._specs.items() if host_paths.has_stuck_task(view, id, now))
-        urgent, due = set(host_paths.list_checked_paths(stuck)), dict[NodeId, list[str]]()
+        stuck = {id: spec for id, spec in self._specs.items() if host_paths.has_stuck_task(view, id, now)}
+        urgent, due = set(host_paths.list_checked_paths(stuck.values())), dict[NodeId, list[str]]()
+        steps = [*list_waiting_steps(view, stuck)]
         for node in host_paths.list_tracked_nodes(view):
             answered = self._answered[node.id] = self._answered.get(node.id, set()) & wanted
             paths = (wanted - answered) | urgent | (wanted.intersection(node.missing_paths) if is_review else set())
@@ -101,6 +105,14 @@ class HostPathTracker(Actor):
                 self._answered.pop(id, None)
             elif id in self._answered:
                 self._answered[id].update(reply.present, reply.missing)
+        required = {path for spec in stuck.values() for path in list_required_paths(spec)}
+        drops = host_paths.drop_unconfirmed_paths(self._manager.view(), facts, required)
+        await propose_path_records(self._manager, drops, self._term)
+        if drops:
+            self._answered = {id: paths - required for id, paths in self._answered.items()}
+        elif not unstored:
+            rejections = reject_steps_without_paths(self._manager.view(), steps, facts, self._manager.clock.now())
+            await propose_path_records(self._manager, rejections, self._term)
 
     async def _drop_unused_records(self, view: StoreView) -> None:
         """Drop what was unused at two reviews. A deploy stores its paths before its release creates the services."""

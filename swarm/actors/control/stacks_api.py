@@ -51,6 +51,8 @@ from swarm.runtime.turn import StreamTurn, Turn
 from swarm.wire.messages import stacks as api
 from swarm.wire.messages.host_checks import LocatePaths
 
+HOST_CHECKS_TIMEOUT_S = 20.0
+"""Seconds after which a deploy goes on without its checks of the nodes, because a command waits only for 30 seconds."""
 UPLOADS_MAX = 4
 """The maximum number of large declarations that are held in memory. Each author may have one at a time."""
 UPLOAD_TTL_S = 60.0
@@ -124,6 +126,7 @@ class StacksApi(OperatorApiActor):
             raise SwarmError(ErrorCode.INVALID, "the timeout must not be negative")
         name, ids = draft.stack, self._manager.entropy
         draft = evolve(draft, message=request.message, timeout_s=min(request.timeout_s, RELEASE_TIMEOUT_MAX_S))
+        deadline_s = trio.current_time() + HOST_CHECKS_TIMEOUT_S
         for _ in range(WRITE_ATTEMPTS_MAX):
             view, now = await self._read_latest_view(), self._clock.now()
             check_manager_versions(view, (Create(Stack(name)),))
@@ -131,7 +134,11 @@ class StacksApi(OperatorApiActor):
             scratch = await run_in_slices(validation.copy_store(view, name, draft.author))
             proposal = await run_in_slices(propose(scratch, evolve(draft, created_at=now)))
             if isinstance(request, api.DeployStack) and not proposal.result.problems:
-                proposal = await self._check_hosts(request, draft.author, scratch, proposal)
+                with trio.move_on_at(deadline_s) as checks:
+                    proposal = await self._check_hosts(request, draft.author, scratch, proposal)
+                if checks.cancelled_caught and request.on_blockers is not BlockerPolicy.IGNORE:
+                    warnings = (*proposal.result.warnings, "the search for blockers took too long, and was skipped")
+                    proposal = evolve(proposal, result=evolve(proposal.result, warnings=warnings))
             if request.plan_only:
                 return evolve(proposal.result, release=0)
             view = self._local_view()

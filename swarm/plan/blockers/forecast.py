@@ -13,7 +13,7 @@ from attrs import evolve
 
 from swarm.classes import frozen
 from swarm.model.canonical_form import can_keep_tasks
-from swarm.model.host_paths import get_host_path, list_created_paths
+from swarm.model.host_paths import ENGINE_SOCKET_PATHS, get_host_path, list_created_paths
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId, Slot
 from swarm.model.objects import Node, Revision, Service, StoreObject, Task
 from swarm.model.reports.host_checks import PathFacts
@@ -58,6 +58,10 @@ class ServiceForecast:
     """The nodes to which existing data restricts the first task, or None if it may run anywhere."""
     placed: tuple[Task, ...] = ()
     unplaced: tuple[Task, ...] = ()
+    already_unplaced: int = 0
+    """The number of tasks for which the scheduler finds no node before the deploy."""
+    running_nodes: frozenset[NodeId] = frozenset()
+    """The nodes that run one of its tasks before the deploy."""
 
 
 @frozen
@@ -144,18 +148,20 @@ def _may_create_path(spec: ServiceSpec, path: str, specs: Collection[ServiceSpec
     """Return whether starting a service may create a path on its node.
 
     A service that can write to a system directory, or to all of the host, counts only if another one waits for it.
+    A process, a privileged container and one with the Docker socket can write anywhere.
     """
     container = spec.task.runtime
+    is_awaited = any(dependency.service == spec.name for other in specs for dependency in other.after)
     if type(container) is not ContainerSpec:
-        return False
+        return is_awaited
     if any(f"{created}/".startswith(f"{path}/") for created in list_created_paths(spec)):
         return True
     if any(get_host_path(mount) == path for mount in container.mounts):
         return False  # it cannot start without the path
     writable = filter(None, [get_host_path(mount) for mount in container.mounts if not mount.read_only])
     parents = [parent for parent in writable if path.startswith(f"{parent.rstrip('/')}/")]
-    is_awaited = any(dependency.service == spec.name for other in specs for dependency in other.after)
-    return any(map(is_data_path, parents)) or (is_awaited and (bool(parents) or container.isolation.privileged))
+    has_root = container.isolation.privileged or any(mount.source in ENGINE_SOCKET_PATHS for mount in container.mounts)
+    return any(map(is_data_path, parents)) or (is_awaited and (bool(parents) or has_root))
 
 
 def _iter_objects(
@@ -196,11 +202,25 @@ def _find_data_nodes(view: StoreView, service: Service) -> frozenset[NodeId] | N
 def _add_tasks(view: StoreView, store: Store, forecast: ServiceForecast) -> ServiceForecast:
     placed, unplaced = [], []
     for task in store.tasks_of_service(forecast.service.id):
-        real, node = view.task(task.id), store.node(task.node_id)
+        real = view.task(task.id)
         if not task.is_live or (real is not None and real.status.state >= TaskState.RUNNING):
             continue
         if task.status.state > TaskState.PENDING:
             placed.append(task)
-        elif node is None or is_ready(node):  # a global service does not wait for a node that is unavailable
+        elif _is_unplaced(store, task):
             unplaced.append(task)
-    return evolve(forecast, is_simulated=True, placed=tuple(placed), unplaced=tuple(unplaced))
+    before = view.tasks_of_service(forecast.service.id)
+    return evolve(
+        forecast,
+        is_simulated=True,
+        placed=tuple(placed),
+        unplaced=tuple(unplaced),
+        already_unplaced=sum(_is_unplaced(view, task) and bool(task.status.error) for task in before),
+        running_nodes=frozenset({task.node_id for task in before if task.is_up}),
+    )
+
+
+def _is_unplaced(view: StoreView, task: Task) -> bool:
+    """Return whether a task waits for the scheduler. A global service does not wait for a node that is unavailable."""
+    node = view.node(task.node_id)
+    return task.is_live and task.status.state <= TaskState.PENDING and (node is None or is_ready(node))

@@ -13,12 +13,13 @@ from attrs import evolve
 
 from swarm.model.host_paths import ENGINE_SOCKET_PATHS
 from swarm.model.ids import IdGenerator, Instant, NodeId
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Node
-from swarm.model.published_ports import list_host_ports, list_ingress_ports
+from swarm.model.published_ports import list_host_ports, list_ingress_ports, listens_on_node
 from swarm.model.reports.blockers import Blocker
 from swarm.model.reports.host_checks import FindingKind, HostFinding, TaskCheck
 from swarm.model.specs import EXTERNAL_VOLUME_OPTION, ContainerSpec, Global, GlobalJob, Port, ServiceSpec
-from swarm.model.states import MountType, PortProtocol, PublishMode, Writers
+from swarm.model.states import MountType, NodeState, PortProtocol, PublishMode, Writers
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import expand_volume_names, find_owned_volumes, is_writable_data_mount
@@ -26,7 +27,7 @@ from swarm.model.volumes.writers import resolve_writers
 from swarm.plan.blockers.forecast import ServiceForecast, StackForecast
 from swarm.plan.blockers.placement import format_node_list
 from swarm.plan.scheduler.filters import Filter, find_static_failure, is_ready
-from swarm.plan.scheduler.requirements import build_requirements
+from swarm.plan.scheduler.requirements import NodeRequirements, build_requirements
 from swarm.plan.volumes.first_use import UnmarkedVolumes, search_existing_data
 from swarm.plan.volumes.reconcile import create_unlisted_volume, replace_directories
 
@@ -46,10 +47,16 @@ def list_candidates(view: StoreView, forecast: ServiceForecast) -> list[Node]:
     nodes = [
         node
         for node in view.nodes()
-        if node.id in placed
-        or (find_static_failure(need, node) in (None, Filter.ADDRESSES) and (allowed is None or node.id in allowed))
+        if node.id in placed or (_may_become_suitable(need, node) and (allowed is None or node.id in allowed))
     ]
     return sorted(nodes, key=lambda node: node.id not in placed)
+
+
+def _may_become_suitable(need: NodeRequirements, node: Node) -> bool:
+    """Return whether a node passes the static filters once it has reconnected, as all must do after an election."""
+    if node.status.state in (NodeState.UNKNOWN, NodeState.DISCONNECTED):
+        node = evolve(node, status=evolve(node.status, state=NodeState.READY))
+    return find_static_failure(need, node) in (None, Filter.ADDRESSES)
 
 
 def build_task_check(
@@ -69,6 +76,8 @@ def build_task_check(
         for protocol, number in list_host_ports(spec)
     ]
     ports += [port for port in list_ingress_ports(spec) if not port.is_assigned]
+    if _replaces_host_listener(before, after, spec):
+        ports = []
     volumes = [
         mount.source
         for mount in container.mounts
@@ -87,6 +96,12 @@ def build_task_check(
         volumes=tuple([name for name in volumes if not _is_cluster_volume(after, name)]),
         written=tuple(written),
     )
+
+
+def _replaces_host_listener(before: StoreView, after: StoreView, spec: ServiceSpec) -> bool:
+    """Return whether the service, or one that leaves its stack, uses the host's network, where it may hold any port."""
+    members = before.stacks.list_services(spec.labels.get(STACK_LABEL, ""))
+    return any(listens_on_node(it.spec) for it in members if it.spec.name == spec.name or after.service(it.id) is None)
 
 
 def _is_cluster_port(view: StoreView, port: Port) -> bool:
@@ -125,7 +140,10 @@ def judge_findings(
         is_handover = kind in (FindingKind.WRITER, FindingKind.PROJECT_PORT)
         # Only a new service's tasks try again. An update fails at its first error.
         may_clear = first.may_clear and forecast.service.revision == 1
-        blocker = Blocker(spec.name, key, text, remedy, entry, may_clear, stops_deploy=not is_handover)
+        # A global service that already fails on these nodes must still be able to get a fix on the others.
+        running = forecast.running_nodes if isinstance(spec.mode, Global) else frozenset()
+        is_no_worse = bool(running) and running.isdisjoint(found)
+        blocker = Blocker(spec.name, key, text, remedy, entry, may_clear, stops_deploy=not (is_handover or is_no_worse))
         is_predicted = any(task.node_id in found for task in forecast.placed)
         if kind is FindingKind.WRITER:
             if is_predicted or not subject.startswith("/"):  # a task follows its volume

@@ -76,7 +76,9 @@ def find_placement_blockers(view: StoreView, forecast: ServiceForecast) -> list[
     is_partial = bool(forecast.placed) and task is not None and not task.node_id
     subject = f"{pluralize(len(forecast.unplaced), 'replica')} of {spec.name}" if is_partial else spec.name
     summary = f"{subject} cannot run on every node" if task and task.node_id else f"no node can run {subject}"
-    template = Blocker(spec.name, "", f"{summary} ({_describe_nodes(nodes)})", may_clear=True)
+    # A shortage that the deploy does not cause must not keep a fix from the other tasks and services.
+    is_worse = task is None or len(forecast.unplaced) > forecast.already_unplaced
+    template = Blocker(spec.name, "", f"{summary} ({_describe_nodes(nodes)})", may_clear=True, stops_deploy=is_worse)
     return [
         blocker
         for obstacle in nodes[0].obstacles

@@ -127,6 +127,21 @@ def apply_path_facts(
             yield updated
 
 
+def drop_unconfirmed_paths(
+    view: StoreView, facts: Mapping[NodeId, PathFacts], asked: Collection[str]
+) -> list[Transaction]:
+    """Return the updates that make the paths `asked` unknown on each ready node that has not reported them as missing
+    again. Its checks may hang on another path, and an old answer must not keep a task down.
+    """
+    updates: list[Transaction] = []
+    for node in view.nodes() if asked else ():
+        confirmed = facts.get(node.id, PathFacts()).missing
+        missing = tuple([path for path in node.missing_paths if path not in asked or path in confirmed])
+        if node.status.state is NodeState.READY and missing != node.missing_paths:
+            updates.append((Update(evolve(node, missing_paths=missing)),))
+    return updates
+
+
 def drop_path_records(view: StoreView, paths: Collection[str]) -> list[Transaction]:
     """Return the updates that remove these paths from all nodes' records."""
     updates: list[Transaction] = []

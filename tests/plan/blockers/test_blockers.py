@@ -34,7 +34,7 @@ from swarm.model.specs import (
     UpdateConfig,
 )
 from swarm.model.stacks import Release, ReleaseKind, ReleaseResult
-from swarm.model.states import Availability, MountType, NodeState, UpdateOrder
+from swarm.model.states import Availability, MountType, NetworkMode, NodeState, TaskState, UpdateOrder
 from swarm.model.users import USER_PREFIX, User, UserRole
 from swarm.plan.blockers.forecast import StackForecast, forecast_stack
 from swarm.plan.blockers.hosts import build_task_check, judge_findings, warn_about_engine_sockets
@@ -78,10 +78,12 @@ def mounting(*mounts: Mount, **fields: Any) -> ServiceSpec:
     return web(container={"mounts": mounts}, **fields)
 
 
-def forecast(world: StackWorld, *specs: ServiceSpec, facts: Mapping[NodeId, PathFacts] = NOWHERE) -> StackForecast:
+def forecast(
+    world: StackWorld, *specs: ServiceSpec, facts: Mapping[NodeId, PathFacts] = NOWHERE, prune: bool = False
+) -> StackForecast:
     draft = Release("shop", 0, ReleaseKind.DEPLOY, OPERATOR, world.now)
     scratch = run_to_completion(validation.copy_store(world.store, "shop", OPERATOR))
-    work = validation.propose_deploy(scratch, draft, declare(*specs), False, validation.RequestChecks(), world.ids)
+    work = validation.propose_deploy(scratch, draft, declare(*specs), prune, validation.RequestChecks(), world.ids)
     result = run_to_completion(work).result
     assert result.problems == ()
     names, changed = [spec.name for spec in specs], {step.name for step in result.steps}
@@ -270,3 +272,53 @@ def test_network_with_too_few_addresses_on_a_node_is_named(surplus: int) -> None
     task = {"networks": (NetworkAttachment("shop_net"),), "placement": Placement(("node.hostname==a",))}
     stack = forecast(world, web(task=task, replicas=compute_containers_max(network) + surplus))
     assert len([*find_full_networks(stack.view, stack.services[0])]) == surplus
+
+
+def with_new_image(spec: ServiceSpec, **changes: Any) -> ServiceSpec:
+    return evolve(spec, task=evolve(spec.task, runtime=evolve(spec.task.runtime, image="web:2", **changes)))
+
+
+@pytest.mark.parametrize("old", [mounting(BIND, mode=Global()), web(ports=PORT, replicas=3), web(gib=3, replicas=3)])
+def test_replica_that_already_waits_does_not_hold_back_a_fix_for_the_others(old: ServiceSpec) -> None:
+    world, facts = make_world(), {A: NOWHERE[A]}
+    world.commit(Update(evolve(world.store.node(A), missing_paths=(BIND.source,))))
+    world.ship(declare(old))
+    assert [it.stops_deploy for it in find_blockers(world, with_new_image(old), facts=facts)] == [False]
+    worse = with_new_image(old, devices=("/dev/fuse:/dev/fuse:rwm",))
+    assert {it.stops_deploy for it in find_blockers(world, worse)} == {True}
+    world.ship(declare(with_new_image(old)))
+    assert set(world.images("web")) == {"web:2"}
+
+
+@pytest.mark.parametrize(("node", "stops_deploy"), [(A, False), (B, True)])
+def test_finding_stops_a_global_update_only_where_a_task_runs(node: NodeId, stops_deploy: bool) -> None:
+    world, old = make_world(), web(mode=Global())
+    world.ship(declare(old))
+    world.report(next(task.id for task in world.running("shop_web") if task.node_id == A), TaskState.FAILED)
+    stack = forecast(world, with_new_image(old))
+    (blocker,) = judge_findings(stack.view, stack.services[0], {node: [HostFinding(old.name, FindingKind.SETTINGS)]})
+    assert isinstance(blocker, Blocker) and blocker.stops_deploy == stops_deploy
+
+
+@pytest.mark.parametrize(("state", "is_blocked"), [(NodeState.UNKNOWN, False), (NodeState.DOWN, True)])
+def test_reconnecting_node_may_have_what_the_others_lack(state: NodeState, is_blocked: bool) -> None:
+    world = make_world()
+    world.set_node("b", state=state)
+    stack = forecast(world, web())
+    outcomes = judge_findings(stack.view, stack.services[0], {A: [HostFinding("shop_web", FindingKind.VOLUME, "v")]})
+    assert any(isinstance(it, Blocker) for it in outcomes) == is_blocked
+
+
+@pytest.mark.parametrize("name", ["web", "renamed"])
+def test_port_that_the_old_task_may_hold_on_the_host_network_is_not_checked(name: str) -> None:
+    world, new = make_world(), web(name=name, ports=PORT)
+    world.ship(declare(web(container={"network": NetworkMode.HOST})))
+    check = build_task_check(world.store, forecast(world, new, prune=True).view, new, ())
+    assert check is not None and not check.ports
+
+
+def test_awaited_job_with_the_docker_socket_may_create_a_path() -> None:
+    socket = Mount("/var/run/docker.sock", "/var/run/docker.sock", MountType.BIND)
+    job = mounting(socket, name="migrate", mode=ReplicatedJob())
+    assert find_blockers(make_world(), job, web("migrate", container={"mounts": (BIND,)})) == []
+    assert find_blockers(make_world(), job, mounting(BIND))
