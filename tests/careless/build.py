@@ -39,19 +39,19 @@ innodb-use-native-aio = 0
 
 def build_database_tree(folder: Path) -> Path:
     """Return a tree below `folder` whose image archive has the database servers."""
-    return _build_tree(folder, _install_databases, MACHINE_PACKAGES)
+    return build_tree(folder, _install_databases, MACHINE_PACKAGES, ENTRYPOINT)
 
 
 def build_web_tree(folder: Path) -> Path:
     """Return a tree below `folder` that builds images and serves routes. Its image archive has gunicorn and Node."""
     install = partial(run_in_tree, line=f"{APT_INSTALL} {WEB_SERVER_PACKAGES}")
-    return _build_tree(folder, install, f"{MACHINE_PACKAGES} docker-buildx docker-compose haproxy")
+    return build_tree(folder, install, f"{MACHINE_PACKAGES} docker-buildx docker-compose haproxy")
 
 
-def _build_tree(folder: Path, install_servers: Callable[[Path], object], packages: str) -> Path:
-    """Return the machines' tree below `folder`, building it if its recipe has changed."""
+def build_tree(folder: Path, install_servers: Callable[[Path], object], packages: str, *inputs: Path) -> Path:
+    """Return the machines' tree below `folder`, building it if its recipe, which includes `inputs`, has changed."""
     tree = folder / "trixie"
-    recipe = (Path(__file__), ENTRYPOINT, ROOT / "constraints.txt")
+    recipe = (Path(__file__), ROOT / "constraints.txt", *inputs)
     digest = hashlib.sha256(b"".join(path.read_bytes() for path in recipe)).hexdigest()
     stamp = tree / ".inputs"
     if not stamp.exists() or stamp.read_text() != digest:

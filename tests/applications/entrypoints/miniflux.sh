@@ -1,0 +1,2 @@
+# Serves Miniflux, which reads its settings from the environment and from an optional file.
+exec miniflux -config-file /etc/miniflux.conf
