@@ -24,7 +24,7 @@ PYTHONS ?= $(shell for minor in 11 12 13 14 15; do if python3.$$minor -c '' 2>/d
 # Each daemon that a test starts would compile the whole package without bytecode, half a second of a processor.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: .coverage.logic .coverage.transport demo test test-all quick slow pythons check format lint types layers unit fuzz simulate plants chaos disks machines journey releases backups differential servers coverage bench bench-report package install-check clean
+.PHONY: .coverage.logic .coverage.transport demo test test-all quick slow pythons check format lint types layers unit fuzz simulate plants chaos disks machines journey releases backups differential applications servers coverage bench bench-report package install-check clean
 
 demo: $(RUNS)
 	$(BIN)/python -m swarm.commands.local.demo
@@ -110,6 +110,9 @@ backups: $(STAMP)
 # PROJECTS can select projects, such as `file data`.
 differential: $(STAMP)
 	$(BIN)/python -m tests.differential $(PROJECTS)
+# WordPress, Gitea and Miniflux are imported from Docker Compose, updated, drained and restored. Needs root, debootstrap and micromamba.
+applications: $(STAMP)
+	$(BIN)/python -m tests.applications
 
 # The Debian package on an emulated server with systemd: reboots, power cuts, an upgrade. Needs root and micromamba, and installs QEMU.
 # STEPS can select steps, such as `reboot memory`.

@@ -183,6 +183,9 @@ step_differential() {
     return "$status"
 }
 
+# Three real applications move from Docker Compose to a cluster.
+step_applications() { run_in_lab make applications; }
+
 step_install_check() { run_in_lab make package install-check; }
 
 step_chaos() {
