@@ -14,7 +14,7 @@ from swarm.commands.compose.project_paths import get_mounts
 from swarm.model.labels import STACK_LABEL
 from swarm.model.one_shot import is_restart_open, looks_like_server, may_be_one_shot
 from swarm.model.reports.releases import DeployResult
-from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, ServiceSpec
+from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, ServiceSpec, StartCondition
 from swarm.model.specs.services import is_job
 from swarm.model.stacks import StepVerb
 from swarm.model.states import FileKind, MountType, RestartCondition
@@ -51,6 +51,10 @@ def _may_run_once(spec: ServiceSpec) -> bool:
     return is_job(spec) or may_be_one_shot(spec) or (is_left_stopped and not looks_like_server(spec))
 
 
+def _waits_for_health_on_restart(spec: ServiceSpec) -> bool:
+    return _is_restarted(spec) and any(it.condition is StartCondition.HEALTHY for it in spec.after)
+
+
 def _has_anonymous_volume(spec: ServiceSpec) -> bool:
     return not is_job(spec) and any(
         mount.type is MountType.VOLUME and not mount.source and ANYWHERE_VOLUME_OPTION not in mount.options
@@ -70,6 +74,7 @@ _DIFFERENCES: tuple[tuple[Callable[[ServiceSpec], bool], str], ...] = (
     (_is_restarted, "a crashed or unhealthy container is replaced, and loses the files outside its volumes"),
     (is_restart_open, "a service without `restart` is restarted if it fails, or if it exits after it was stable"),
     (_may_run_once, "a service that has completed runs again only when it changes"),
+    (_waits_for_health_on_restart, "`service_healthy` also delays the restart after a crash"),
     (_has_anonymous_volume, "an anonymous volume stays behind if its task moves to another node"),
     (_may_gain_private_files, "shipped private files belong to the container's user, unless that is root"),
 )

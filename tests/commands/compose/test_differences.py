@@ -50,6 +50,13 @@ def test_private_files_are_named_if_their_owner_may_change(user: str, is_named: 
     assert ("private files" in list_topics(evolve(spec, task=evolve(spec.task, files=(shipped,))))) == is_named
 
 
+@pytest.mark.parametrize(("condition", "is_named"), [("service_healthy", True), ("service_started", False)])
+def test_dependency_is_named_if_it_delays_restarts(condition: str, is_named: bool) -> None:
+    web = f"{{image: nginx, depends_on: {{db: {{condition: {condition}}}}}}}"
+    stack = stack_of(f"services: {{db: {{image: postgres}}, web: {web}}}")
+    assert any(note.endswith("after a crash (web)") for note in list_notes(*stack.services)) == is_named
+
+
 def test_deployed_service_gets_no_notes() -> None:
     assert not list_notes(service(""), verb=StepVerb.UPDATE)
 
