@@ -25,6 +25,7 @@ from tests.sim.storm.features.revocations import Revocations
 from tests.sim.storm.features.rollbacks import Rollbacks
 from tests.sim.storm.features.routes import Routes
 from tests.sim.storm.features.schedules import Schedules
+from tests.sim.storm.features.shipped_files import ShippedFiles
 from tests.sim.storm.features.stacks import Stacks
 from tests.sim.storm.features.start_order import StartOrder
 from tests.sim.storm.features.users import Users
@@ -54,6 +55,7 @@ FEATURES: dict[str, type[Feature]] = {
         OneOffTasks,
         Routes,
         Revocations,
+        ShippedFiles,
         Certificates,
         Rollbacks,
         Rebalancing,

@@ -1,0 +1,82 @@
+"""Ships a directory with the stack of the feature `releases`, and checks that each task starts with its version's files.
+
+The directory has a public and a private file, which change at different rates. A label of the container names the
+version, so the check does not depend on which configs and secrets a deploy or a rollback has chosen. Unless `releases`
+and `containers` are enabled too, this feature does nothing. It draws no random numbers.
+"""
+
+from __future__ import annotations
+
+from attrs import evolve
+
+from swarm.commands.compose.shipping import ship_source
+from swarm.model.events import Event
+from swarm.model.objects import Revision
+from swarm.model.shipped_files import Entry, EntryKind
+from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.model.stacks import StackDeclaration
+from swarm.ports.storage.local_sources import LocalSource, SourceKind
+from swarm.testing.sim.machine import SimMachine
+from swarm.testing.tasks import SimulatedTask
+from tests.sim.storm.features.base import Feature
+from tests.sim.storm.features.containers import Containers
+from tests.sim.storm.features.releases import DATABASE, Releases
+from tests.sim.storm.features.users import STACK
+
+NAME, TARGET = f"{STACK}_conf", "/etc/app"
+VERSION_LABEL = "shipped-version"
+
+
+def _build_contents(version: int) -> dict[str, bytes]:
+    return {"public": b"page %d" % (version // 2), "private": b"key %d" % (version // 3)}
+
+
+def _get_version(spec: ServiceSpec) -> str:
+    return spec.task.runtime.labels.get(VERSION_LABEL, "") if isinstance(spec.task.runtime, ContainerSpec) else ""
+
+
+class ShippedFiles(Feature):
+    name = "shipped-files"
+
+    def before_boot(self) -> None:
+        self._version = 0
+        self._recreated: set[tuple[str, str]] = set()
+        """The ID and version of each service that another feature created by hand, with files of its own choice."""
+        if self.story.feature(Containers) and (releases := self.story.feature(Releases)):
+            complete = releases.complete
+            releases.complete = lambda declaration: self._add_directory(complete(declaration))
+            self.story.engine.on_start.append(self._check_files)
+            self.world.checkers.on_event.append(self._record_recreation)
+
+    def _add_directory(self, declaration: StackDeclaration) -> StackDeclaration:
+        self._version += 1
+        contents = _build_contents(self._version)
+        public = (Entry(b"", EntryKind.DIRECTORY, 0o755), Entry(b"public", EntryKind.FILE, 0o644, contents["public"]))
+        private = (Entry(b"private", EntryKind.FILE, 0o600, contents["private"]),)
+        shipment = ship_source(LocalSource(SourceKind.DIRECTORY, "", public, private), STACK, NAME)
+
+        def mount(spec: ServiceSpec) -> ServiceSpec:
+            assert isinstance(spec.task.runtime, ContainerSpec)
+            runtime = evolve(spec.task.runtime, labels={VERSION_LABEL: str(self._version)})
+            files = (*spec.task.files, *shipment.mount_at(TARGET))
+            return evolve(spec, task=evolve(spec.task, runtime=runtime, files=files))
+
+        services = tuple([spec if spec.name == DATABASE else mount(spec) for spec in declaration.services])
+        return evolve(declaration, services=services, files=(*declaration.files, *shipment.files))
+
+    def _record_recreation(self, event: Event) -> None:
+        new = event.after
+        if isinstance(new, Revision) and new.number == 1 and not new.release:
+            self._recreated.add((new.service_id, _get_version(new.spec)))
+
+    def _check_files(self, machine: SimMachine, task: SimulatedTask) -> None:
+        version = _get_version(task.workload.spec)
+        if not version or (task.workload.service_id, version) in self._recreated:
+            return
+        expected = _build_contents(int(version))
+        found = {name: data for path, data in task.files.items() if (name := path.rpartition("/")[2]) in expected}
+        self.world.checkers.probe(
+            f"task with {'current' if int(version) == self._version else 'earlier'} shipped files"
+        )
+        if found != expected:
+            self.world.checkers.fail(f"{task.workload.name} of version {version} has the files {found}, not {expected}")
