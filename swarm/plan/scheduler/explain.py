@@ -267,7 +267,7 @@ def _suggest_remedy(
         case Filter.VERSION:
             return f"upgrade node {host}", 5
         case Filter.VOLUMES:
-            return _suggest_volume_remedy(demand.need.stay, host), 50
+            return _suggest_volume_remedy(demand.need.stay, node.id, host)
         case Filter.REFUSED:
             return _suggest_privilege_remedy(set(list_refused_privileges(demand.need, node)), node, host), 10
         case Filter.DEVICES:
@@ -314,17 +314,19 @@ def _format_gpu_option(spec: ServiceSpec, *, count: str = "", driver: str = "") 
     )
 
 
-def _suggest_volume_remedy(affinity: VolumeAffinity | None, host: str) -> str:
-    """Describe how to get the service's volumes onto the node."""
+def _suggest_volume_remedy(affinity: VolumeAffinity | None, node_id: NodeId, host: str) -> tuple[str, int]:
+    """Describe how to get the service's volumes onto the node. The cost grows with each further move."""
     if affinity is not None and affinity.remedy:
-        return affinity.remedy
-    if affinity is None or not affinity.names:
-        return "wait for the volumes to become available"
+        return affinity.remedy, 50
+    if affinity is None or not (names := [it for it in affinity.names if (it, node_id) not in affinity.locations]):
+        return "wait for the volumes to become available", 50
     if affinity.nodes:
-        return f"run `swarm volume move {affinity.names[0]} {host}`"
-    return " and ".join(
-        f"run `swarm volume update {name} --home {host}` if that node has the data" for name in affinity.names
-    )
+        return f"run `swarm volume move {names[0]} {host}`", 50
+    # `--home` copies nothing, so it is only for a volume that no node of the cluster is known to have.
+    if lost := [name for name in names if name not in dict(affinity.locations)]:
+        commands = (f"run `swarm volume update {name} --home {host}` if that node has the data" for name in lost)
+        return " and ".join(commands), 50
+    return " and ".join(f"run `swarm volume move {name} {host}`" for name in names), 49 + len(names)
 
 
 def _suggest_network_remedy(requirements: NodeRequirements, node: Node, host: str) -> tuple[str, int]:

@@ -61,6 +61,8 @@ class VolumeAffinity:
     """Whether the task may start on one of `nodes` although it is drained. See `is_stopped_by_aborted_move`."""
     is_tie: bool = False
     """Whether untracked state causes the restriction. See `ties.py`."""
+    locations: tuple[tuple[str, NodeId], ...] = ()
+    """Each volume of `names`, paired with each node of the cluster that has its data."""
 
 
 @frozen
@@ -109,6 +111,7 @@ def compute_volume_affinity(
         names=tuple([name for affinity in affinities for name in affinity.names]),
         remedy=next((affinity.remedy for affinity in affinities if affinity.remedy), ""),
         allows_drained=is_stopped_by_aborted_move(view, spec, service.id, slot),
+        locations=tuple([(name, id) for it in affinities for name in it.names for id in sorted(it.nodes)]),
     )
 
 

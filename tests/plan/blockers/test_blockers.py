@@ -191,6 +191,7 @@ def test_volumes_on_different_nodes_block_a_service_that_mounts_both() -> None:
     world.commit(*(Create(Volume(f"shop_{id}", homes=(VolumePrimary(id, id),))) for id in (A, B)))
     (blocker,) = find_blockers(world, mounting(Mount("/a", "shop_a"), Mount("/b", "shop_b")))
     assert blocker.key == "volumes" and "shop_a is on a; volume shop_b is on b" in blocker.text
+    assert blocker.remedy == "run `swarm volume move shop_b a`"
 
 
 @given(st.integers(0, 3), st.integers(1, 3), st.booleans(), st.integers(0, 4))
