@@ -2,24 +2,30 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from unittest.mock import patch
+
 import pytest
 import trio
 from attrs import evolve
 
 from swarm.actors.control import stacks_api
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S
+from swarm.executors.base import ExecutorError
 from swarm.model.reports.blockers import BlockerPolicy
-from swarm.model.reports.host_checks import PathFacts, PathLocation, PathLocations
-from swarm.model.specs import BIND_CREATE_SOURCE, Global, Replicated, UpdateConfig
+from swarm.model.reports.host_checks import FindingKind, HostFinding, PathFacts, PathLocation, PathLocations, TaskCheck
+from swarm.model.specs import BIND_CREATE_SOURCE, Global, Placement, Replicated, ServiceSpec, UpdateConfig
+from swarm.model.specs.services import get_image
 from swarm.model.states import FailureAction, TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.users import UserRole
 from swarm.testing.sim.containers import SimulatedContainers, simulated_containers
+from swarm.testing.sim.images import SharingExecutor, make_sharing_executors
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, RemoveService, UpdateService
 from swarm.wire.messages.host_checks import CheckPaths, LocatePaths
 from swarm.wire.messages.stacks import DeployStack
-from tests.plan.blockers.test_blockers import BIND, mounting, web
+from tests.plan.blockers.test_blockers import BIND, PORT, mounting, web, with_new_image
 from tests.plan.stacks.world import declare
 from tests.sim.scenario_helpers import assert_no_violations
 from tests.sim.test_reply_canaries import ask_as_admin, get_service, log_in
@@ -194,3 +200,46 @@ def test_slow_search_for_blockers_does_not_make_a_deploy_time_out(monkeypatch: p
         assert result.release and "blockers" in result.warnings[-1]
 
     assert_no_violations("slow", story)
+
+
+@pytest.mark.parametrize(
+    ("specs", "lacking", "is_blocked"),
+    [
+        ([with_new_image(web())], ["w1"], True),
+        ([with_new_image(web())], ["m1", "w2"], False),
+        ([with_new_image(web(task={"placement": Placement(("node.hostname!=w1",))}))], ["w1"], False),
+        # A new service's image is pulled beside another service's task, but only if the release changes a service.
+        ([web(ports=PORT), with_new_image(web(name="new"))], ["w1"], True),
+        ([web(), with_new_image(web(name="new"))], ["w1"], False),
+    ],
+)
+def test_missing_image_blocks_the_releases_that_fail_to_pull_it(
+    specs: list[ServiceSpec], lacking: list[str], is_blocked: bool
+) -> None:
+    async def check_tasks(self: SharingExecutor, checks: Sequence[TaskCheck]) -> tuple[HostFinding, ...]:
+        names = [it.spec.name for it in checks if it.checks_image and is_missing(self, get_image(it.spec))]
+        return tuple([HostFinding(name, FindingKind.IMAGE, "web:2", may_clear=True) for name in names])
+
+    async def prefetch_image(self: SharingExecutor, image: str, registry_auth: str) -> None:
+        if is_missing(self, image):
+            raise ExecutorError("no registry answers")
+
+    def is_missing(executor: SharingExecutor, image: str) -> bool:
+        return image == "web:2" and executor.machine.name in lacking
+
+    async def story(world: World) -> None:
+        world.executors = make_sharing_executors(world)
+        await world.boot(1, 2)
+        await trio.sleep(10)
+        for spec in (web(task={"placement": Placement(("node.hostname==w1",))}), web()):
+            await ask_as_admin(world, DeployStack(declare(spec)))
+            await trio.sleep(15)
+        assert list_tasks(world) == [("w1", TaskState.RUNNING)]
+        result = await ask_as_admin(world, DeployStack(declare(*specs), on_blockers=BlockerPolicy.REPORT))
+        await trio.sleep(30)
+        release = world.checkers.store.stacks.get_latest_release("shop")
+        assert release is not None and ("cannot get image" in release.error) == is_blocked
+        assert [(it.stops_deploy, it.may_clear) for it in result.blockers] == [(True, False)] * is_blocked
+
+    with patch.multiple(SharingExecutor, check_tasks=check_tasks, prefetch_image=prefetch_image):
+        assert_no_violations("image", story)

@@ -46,8 +46,7 @@ async def add_blockers(
     """Return the result with its blockers and their related warnings. `scratch` is the state after validation."""
     view, now, ids = manager.view(), manager.clock.now(), manager.entropy
     names = [spec.name for spec in request.declaration.services]
-    changed = {step.name for step in result.steps if step.kind == "service"}
-    stack = await run_in_slices(forecast_stack(view, scratch, names, changed, facts, now, ids))
+    stack = await run_in_slices(forecast_stack(view, scratch, names, result.steps, facts, now, ids))
     if not stack.services:
         return result
     findings, unmarked = await _fetch_findings(manager, stack, request.resolved_images), await _read_unmarked(manager)
@@ -91,8 +90,8 @@ async def _read_unmarked(manager: ManagerContext) -> UnmarkedVolumes | None:
 
 
 async def _fetch_findings(manager: ManagerContext, stack: StackForecast, resolved_images: Collection[str]) -> _Findings:
-    """Ask the most likely node about each service, and the others only if that does not settle it. Registries count
-    each question as a pull.
+    """Ask the most likely node about each service, and those that must get its image. Ask the others only if that does
+    not settle it. Registries count each question as a pull.
     """
     first: list[tuple[TaskCheck, Sequence[Node]]] = []
     rest: list[tuple[TaskCheck, Sequence[Node], bool]] = []
@@ -100,8 +99,10 @@ async def _fetch_findings(manager: ManagerContext, stack: StackForecast, resolve
         check = hosts.build_task_check(manager.view(), stack.view, forecast.service.spec, resolved_images)
         nodes = [*filter(can_check_host, hosts.list_candidates(stack.view, forecast))][:CONCURRENT_NODES_MAX]
         if check is not None:
-            first.append((check, nodes[:1]))
-            rest.append((check, nodes[1:], hosts.needs_all_nodes(forecast, check)))
+            pulling = filter(None, map(stack.view.node, sorted(forecast.image_nodes) if check.checks_image else ()))
+            asked = {it.id: it for it in [*nodes[:1], *filter(can_check_host, pulling)][:CONCURRENT_NODES_MAX]}
+            first.append((check, [*asked.values()]))
+            rest.append((check, [it for it in nodes if it.id not in asked], hosts.needs_all_nodes(forecast, check)))
     findings: _Findings = {}
     await _ask_round(manager, first, findings)
     second = [

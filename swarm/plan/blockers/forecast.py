@@ -7,7 +7,7 @@ says whether any node could run one task.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from attrs import evolve
 
@@ -15,10 +15,12 @@ from swarm.classes import frozen
 from swarm.model.canonical_form import can_keep_tasks
 from swarm.model.host_paths import ENGINE_SOCKET_PATHS, get_host_path, list_created_paths
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId, Slot
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Node, Revision, Service, StoreObject, Task
 from swarm.model.reports.host_checks import PathFacts
 from swarm.model.specs import ContainerSpec, Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
-from swarm.model.specs.services import is_job
+from swarm.model.specs.services import get_image, is_job
+from swarm.model.stacks import ReleaseStep, StackDeclaration
 from swarm.model.states import TaskState
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
@@ -32,6 +34,8 @@ from swarm.plan.scheduler.requirements import build_placement_demand
 from swarm.plan.services.global_services import GlobalPlanner
 from swarm.plan.services.replicated import ReplicatedPlanner
 from swarm.plan.slices import Slices
+from swarm.plan.stacks.prepare import predict_pulling_nodes
+from swarm.plan.stacks.steps import only_creates_services
 from swarm.plan.start_order.planner import StartOrderPlanner
 from swarm.plan.store_copy import build_store_copy
 from swarm.plan.volumes.placement import compute_volume_affinity
@@ -62,6 +66,8 @@ class ServiceForecast:
     """The number of tasks for which the scheduler finds no node before the deploy."""
     running_nodes: frozenset[NodeId] = frozenset()
     """The nodes that run one of its tasks before the deploy."""
+    image_nodes: frozenset[NodeId] = frozenset()
+    """The nodes that must get its new image: the one where the release pulls it, and those to which a task is tied."""
 
 
 @frozen
@@ -76,16 +82,17 @@ def forecast_stack(
     view: StoreView,
     scratch: StoreView,
     names: Collection[str],
-    changed: Collection[str],
+    steps: Sequence[ReleaseStep],
     facts: Mapping[NodeId, PathFacts],
     now: Instant,
     ids: IdGenerator,
 ) -> Slices[StackForecast]:
-    """Predict the placement of the services `names`, of which the deploy has changed those in `changed`.
+    """Predict the placement of the services `names`, after a deploy with these steps.
 
     `view` is the real state, `scratch` is the copy on which the deploy was validated, and `facts` has the nodes' latest
     replies about their paths.
     """
+    changed = {step.name for step in steps if step.kind == "service"}
     services = [*filter(None, map(scratch.get_service_by_name, names))]
     starting = [it for it in services if _needs_tasks(view, it, is_changed=it.spec.name in changed)]
     if not starting:
@@ -96,7 +103,8 @@ def forecast_stack(
     nodes = _assume_paths(scratch, [service.spec for service in services], facts)
     objects = _iter_objects(view, scratch, {it.id for it in services}, nodes, has_neighbors and can_simulate)
     store = yield from build_store_copy(list(objects), scratch.version)
-    data_nodes = {service.id: _find_data_nodes(store, service) for service in starting}
+    data_nodes = {service.id: _find_data_nodes(store, service, Slot(1)) for service in starting}
+    image_nodes = {} if only_creates_services(steps) else _find_image_nodes(view, store, starting)
     simulated = {service.id for service in starting if can_simulate and not is_job(service.spec)}
     planners = FORECAST_PLANNERS if can_simulate else (NodeNumbersPlanner,)
     dry_run = DryRun(store, [planner() for planner in planners], now, ids, quarantines=True)
@@ -104,6 +112,7 @@ def forecast_stack(
     forecasts = []
     for service in starting:
         forecast = ServiceForecast(service, service.spec.name in changed, False, data_nodes[service.id])
+        forecast = evolve(forecast, image_nodes=image_nodes.get(service.id, frozenset()))
         forecasts.append(_add_tasks(view, store, forecast) if service.id in simulated else forecast)
     return StackForecast(store, tuple(forecasts))
 
@@ -190,12 +199,32 @@ def _iter_objects(
                 yield task
 
 
-def _find_data_nodes(view: StoreView, service: Service) -> frozenset[NodeId] | None:
+def _find_image_nodes(
+    view: StoreView, store: StoreView, services: Sequence[Service]
+) -> dict[ServiceId, frozenset[NodeId]]:
+    """Return the `image_nodes` of the services whose image changes. `store` is the copy before the simulation."""
+    stack = services[0].spec.labels.get(STACK_LABEL, "")
+    pulling = predict_pulling_nodes(view, StackDeclaration(stack, services=tuple([it.spec for it in services])))
+    found = {}
+    for service in services:
+        image, mode, old = get_image(service.spec), service.spec.mode, view.service(service.id)
+        if old is not None and get_image(old.spec) == image:
+            continue
+        nodes = {pulling[image]} if image in pulling else set()
+        running = [task for task in view.tasks_of_service(service.id) if task.is_up]
+        if isinstance(mode, Replicated) and len(running) <= min(mode.replicas, SIMULATED_TASKS_MAX):  # all of them stay
+            ties = filter(None, (_find_data_nodes(store, service, task.slot) for task in running))
+            nodes.update(*(tied for tied in ties if len(tied) == 1))
+        found[service.id] = frozenset(nodes)
+    return found
+
+
+def _find_data_nodes(view: StoreView, service: Service, slot: Slot) -> frozenset[NodeId] | None:
     if not isinstance(service.spec.mode, Replicated):
         return None
-    if (volumes := compute_volume_affinity(view, service, service.spec, Slot(1), {})) is not None:
+    if (volumes := compute_volume_affinity(view, service, service.spec, slot, {})) is not None:
         return volumes.nodes
-    ties = TieFinder(view, service.spec, service.id).list_ties(Slot(1))
+    ties = TieFinder(view, service.spec, service.id).list_ties(slot)
     return frozenset({tie.node_id for tie in ties if tie.strength > TieStrength.PREFERRED}) or None
 
 

@@ -1,8 +1,8 @@
 """Decides what to ask the nodes about a stack's new tasks, and turns their findings into blockers. Pure.
 
 The scheduler does not know these obstacles, such as an image that cannot be pulled or a port that another program holds.
-A finding blocks a service only if too few other nodes remain. A node that was not asked, or did not answer, counts as
-free of obstacles.
+A finding blocks a service only if too few other nodes remain, or if the release needs the image on that very node. A
+node that was not asked, or did not answer, counts as free of obstacles.
 """
 
 from __future__ import annotations
@@ -129,6 +129,11 @@ def judge_findings(
     for node in candidates:
         for finding in findings.get(node.id, ()):
             by_subject.setdefault((finding.kind, finding.subject), {})[node.id] = finding
+    # The release may pull the image on a node that is no candidate.
+    for node_id in sorted(forecast.image_nodes):
+        for finding in findings.get(node_id, ()):
+            if finding.kind is FindingKind.IMAGE:
+                by_subject.setdefault((finding.kind, finding.subject), {})[node_id] = finding
     mesh_ports = {f"{port.published}/{port.protocol}" for port in list_ingress_ports(spec)}
     for (kind, subject), found in by_subject.items():
         first, names = next(iter(found.values())), format_node_list([format_node_name(view, id) for id in found])
@@ -151,6 +156,8 @@ def judge_findings(
         elif key == "ports" and subject in mesh_ports:  # the tasks start, and other nodes serve the port
             is_unreachable = len(found) == sum(map(is_ready, view.nodes()))
             yield evolve(blocker, stops_deploy=False) if is_unreachable else f"{text}; {remedy}"
+        elif kind is FindingKind.IMAGE and not forecast.image_nodes.isdisjoint(found):
+            yield evolve(blocker, may_clear=False, stops_deploy=True)
         elif len(candidates) - len(found) < _count_needed_nodes(forecast, key, len(candidates)):
             yield blocker
         elif kind is not FindingKind.VOLUME and is_predicted:

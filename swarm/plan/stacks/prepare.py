@@ -13,7 +13,7 @@ from attrs import define, evolve, field
 
 from swarm.model.changes import Change
 from swarm.model.hidden import get_registry_auth
-from swarm.model.ids import TaskId
+from swarm.model.ids import NodeId, TaskId
 from swarm.model.objects import Task
 from swarm.model.prefetch import PrefetchState
 from swarm.model.specs import ContainerSpec, Global, GlobalJob, Replicated, ServiceSpec, TaskSpec
@@ -117,6 +117,20 @@ class ImagePulls:
                 self.settled.add(image)
         self.pending = [image for image in pending if image not in self.settled]
         return requests
+
+
+def predict_pulling_nodes(view: StoreView, declaration: StackDeclaration) -> dict[str, NodeId]:
+    """Return the node on which a release would pull each new image, for the images where that is certain."""
+    pulls, nodes = ImagePulls(), {}
+    pulls.advance(view, Release(declaration.name, 0), declaration)
+    for image, spec in list_new_images(view, declaration).items():
+        if (carrier := view.task(pulls.carriers.get(image, TaskId("")))) is not None:
+            nodes[image] = carrier.node_id
+        elif image in pulls.pending:  # it goes to whichever task is free first
+            tasks = _iter_running_tasks(view, declaration.name, spec)
+            if len(possible := {task.node_id for task in tasks if can_prefetch(view, task, spec)}) == 1:
+                nodes[image] = possible.pop()
+    return nodes
 
 
 def _is_free(task: Task, request_id: str) -> bool:

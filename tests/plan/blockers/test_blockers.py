@@ -86,8 +86,8 @@ def forecast(
     work = validation.propose_deploy(scratch, draft, declare(*specs), prune, validation.RequestChecks(), world.ids)
     result = run_to_completion(work).result
     assert result.problems == ()
-    names, changed = [spec.name for spec in specs], {step.name for step in result.steps}
-    return run_to_completion(forecast_stack(world.store, scratch, names, changed, facts, world.now, world.ids))
+    names, steps = [spec.name for spec in specs], result.steps
+    return run_to_completion(forecast_stack(world.store, scratch, names, steps, facts, world.now, world.ids))
 
 
 def find_blockers(world: StackWorld, *specs: ServiceSpec, facts: Mapping[NodeId, PathFacts] = NOWHERE) -> list[Blocker]:
@@ -323,3 +323,13 @@ def test_awaited_job_with_the_docker_socket_may_create_a_path() -> None:
     job = mounting(socket, name="migrate", mode=ReplicatedJob())
     assert find_blockers(make_world(), job, web("migrate", container={"mounts": (BIND,)})) == []
     assert find_blockers(make_world(), job, mounting(BIND))
+
+
+@pytest.mark.parametrize("node", [A, B])
+def test_each_node_with_a_replicas_data_needs_the_new_image(node: NodeId) -> None:
+    world, old = make_world(), mounting(Mount("/data", "shop_data{{.Task.Slot}}"), replicas=2)
+    world.ship(declare(old))
+    assert {task.node_id for task in world.running("shop_web")} == {A, B}
+    stack = forecast(world, with_new_image(old))
+    (blocker,) = judge_findings(stack.view, stack.services[0], {node: [HostFinding(old.name, FindingKind.IMAGE)]})
+    assert isinstance(blocker, Blocker) and blocker.stops_deploy
