@@ -29,6 +29,8 @@ PINNED_TAG_DIGITS = 12
 UPLOAD_CHUNK_BYTES_MAX = 1024 * 1024
 """The maximum uncompressed size of one chunk of an uploaded layer. A daemon relays a chunk in a few milliseconds."""
 
+_IMPORTED_TAG_PREFIX = "swarm-import."
+_TAG_LENGTH_MAX = 128
 _HOST_LABEL_PATTERN = r"[a-zA-Z0-9](?:[a-zA-Z0-9-]*[a-zA-Z0-9])?"
 _HOST_PATTERN = re.compile(rf"(?:{_HOST_LABEL_PATTERN}(?:\.{_HOST_LABEL_PATTERN})*|\[[0-9a-fA-F:]+\])(?::[0-9]+)?\Z")
 _PATH_COMPONENT_PATTERN = re.compile(r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*\Z")
@@ -91,6 +93,20 @@ def make_pinned_name(image: str) -> str:
     name, _, digest = image.partition("@")
     repository = add_default_tag(name).rpartition(":")[0]
     return f"{PINNED_IMAGE_HOST}/{repository.rpartition('/')[2]}:{digest.partition(':')[2][:PINNED_TAG_DIGITS]}"
+
+
+def make_imported_name(image: str) -> str:
+    """Return the name under which an import shares its copy of a registry's image, such as `db:swarm-import.17`.
+
+    Under the registry's own tag, the copy would stand in for that tag in other deploys.
+    """
+    repository, _, tag = add_default_tag(image).rpartition(":")
+    return f"{repository}:{(_IMPORTED_TAG_PREFIX + tag)[:_TAG_LENGTH_MAX]}"
+
+
+def is_imported_name(name: str) -> bool:
+    """Return whether the name comes from `make_imported_name`."""
+    return name.rpartition(":")[2].startswith(_IMPORTED_TAG_PREFIX)
 
 
 def abbreviate_image(image: str) -> str:

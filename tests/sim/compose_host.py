@@ -44,6 +44,7 @@ MOUNTS = {
 NETWORKS = {"Networks": {"shop_default": {}}}
 ONE_OFF_LABELS = {PROJECT_LABEL: "shop", "com.docker.compose.oneoff": "True"}
 """The labels of a container that `docker compose run` has left behind."""
+DIGESTS = {"db": f"sha256:{'1' * 64}", "web": f"sha256:{'2' * 64}"}
 STOP_S, COPY_S = 2.0, 3.0
 
 
@@ -60,6 +61,9 @@ class ComposeHost:
         self.placeholders = []
         self.file = FILE
         self.copy_error = ""
+        self.is_pulled = False
+        """Whether the project's images came from a registry, which no longer answers."""
+        self.web_mounts = MOUNTS["web"]
         self.is_web_broken = False
         hooks = EngineHooks()
         world.executors = make_sharing_executors(world, hooks)
@@ -67,12 +71,10 @@ class ComposeHost:
         world.on_machine = self.volumes.attach_disk
         world.script = self._make_script
         hooks.orders.update(dict.fromkeys(transfer.ComposeRequest.__args__, self._handle))
+        hooks.orders[transfer.ShareImage] = self._share_image
         hooks.on_start.append(self._check_task_start)
 
     def install(self):
-        machine = self.world.nodes[self.hosts[0]].machine
-        for number, name in enumerate(("db", "web"), 1):
-            build_image(machine, name, f"sha256:{str(number) * 64}")
         self.disk.create_volume("shop_media", {})
 
     @property
@@ -91,6 +93,12 @@ class ComposeHost:
         if machine.name not in self.hosts:
             return transfer.FoundProjects(())
         return await ComposeProjects(self, self, self.records).handle(request, ignore_progress)
+
+    async def _share_image(self, machine, request):
+        digest = DIGESTS[request.image.partition(":")[0]]
+        if digest not in machine.images:
+            build_image(machine, request.image, digest)
+        return machine.images[digest]
 
     def _check_task_start(self, machine, task):
         if any(is_running or policy != "no" for is_running, policy, _ in self.containers.values()):
@@ -125,12 +133,12 @@ class ComposeHost:
             "Config": {"Image": "db" if name == "db" else "web", "Labels": _build_labels(name)},
             "State": {"Running": is_running, "StartedAt": str(self.starts[name])},
             "HostConfig": {"RestartPolicy": {"Name": policy, "MaximumRetryCount": attempts}},
-            "Mounts": MOUNTS.get(name, []),
+            "Mounts": self.web_mounts if name == "web" else MOUNTS.get(name, []),
             "NetworkSettings": {"Networks": {"host": {}}} if name == "web" else NETWORKS,
         }
 
     async def inspect_image(self, image):
-        return {}
+        return {"RepoDigests": [f"{name}@{digest}" for name, digest in DIGESTS.items() if self.is_pulled]}
 
     async def list_volumes(self):
         return [{"Name": volume.name} for volume in self.disk.list_volumes()]

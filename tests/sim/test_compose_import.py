@@ -13,15 +13,18 @@ import trio
 from swarm.actors.context import NodeContext
 from swarm.actors.node import lifecycle
 from swarm.commands.common.context import Context
+from swarm.commands.takeover import images
 from swarm.model.compose_projects import ImportAction
 from swarm.model.features import VERSION
+from swarm.plan.images.access import may_assign_image_name
+from swarm.plan.images.uploads import find_image_by_name
 from swarm.testing.world import run_world
 from swarm.wire.messages.compose_imports import RunImportStep
 from swarm.wire.messages.control import RemoveService
 from swarm.wire.messages.stacks import DeployStack
 from swarm.wire.messages.volumes import RemoveVolumes, UpdateVolume
 from tests.sim.command_line import CommandLine
-from tests.sim.compose_host import FILE, ORIGINAL, RETIRED, ComposeHost
+from tests.sim.compose_host import DIGESTS, FILE, ORIGINAL, RETIRED, ComposeHost
 
 IMPORT = "import compose shop --yes --timeout 40s"
 
@@ -273,5 +276,22 @@ def test_older_managers_are_named(operate, monkeypatch):
 
     def act(operator):
         assert "must be upgraded" in operator.run(IMPORT, 1)
+
+    operate(act)
+
+
+@pytest.mark.parametrize("is_pulled", [True, False])
+def test_copy_of_a_registrys_image_does_not_take_over_its_tag(operate, is_pulled):
+    def act(operator):
+        operator.host.is_pulled, image = is_pulled, f"web:latest@{DIGESTS['web']}"
+        with patch.object(images, "pin_digest_if_in_registry", return_value=None):
+            operator.run(IMPORT)
+        assert "nothing to change" in operator.run("stack deploy shop -f - --resolve-image never", stdin=FILE)
+        operator.run(f"svc create --name other --mode global --no-resolve-image --image {image}")
+        operator.shell.call(trio.sleep, 15)
+        store = operator.world.checkers.store
+        assert DIGESTS["web"] in operator.world.nodes["m1"].machine.images
+        assert find_image_by_name(store, "web", "blog_web", "blog") == ("" if is_pulled else DIGESTS["web"])
+        assert may_assign_image_name(store, image) != is_pulled
 
     operate(act)

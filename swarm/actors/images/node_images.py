@@ -20,7 +20,7 @@ from swarm.actors.context import NodeContext
 from swarm.actors.images.pulled_images import PulledImageCleaner
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.capabilities import ClusterRegistryCredentials, RecordsPulledImages, SharedImage
-from swarm.model.image import add_default_tag, format_image_name
+from swarm.model.image import add_default_tag, format_image_name, is_imported_name
 from swarm.model.specs import HostedImage, ImagePlatforms, NodeDescription
 from swarm.plan.images.holders import explain_unreachable_holders
 from swarm.plan.images.needs import IMAGE_DELETION_GRANT_TTL_S, normalize_image_reference
@@ -320,7 +320,7 @@ class NodeImages:
         name, _, digest = image.partition("@")
         name = add_default_tag(name)
         hosted, id = self._held.get(digest, (None, ""))
-        if hosted is not None and hosted.name == name:
+        if hosted is not None and (hosted.name == name or is_imported_name(hosted.name)):
             return SharedImage(id, name)
         reply = await self._find_nodes_with_image(digest, name)
         if reply is not None and reply.wait_reason:

@@ -10,7 +10,7 @@ from swarm.commands.stacks.images import ResolveImagePolicy, pin_images
 from swarm.commands.takeover.drift import has_same_image_name, list_containers
 from swarm.commands.takeover.node import ProjectNode
 from swarm.model.compose_projects import ComposeProject, ImportAction, ImportStep, ProjectImage
-from swarm.model.image import add_default_tag, is_immutable_reference
+from swarm.model.image import add_default_tag, is_immutable_reference, make_imported_name
 from swarm.model.specs import ServiceSpec
 
 
@@ -56,6 +56,7 @@ def _pin_image(node: ProjectNode, spec: ServiceSpec, image: ProjectImage, silent
         if pinned := pin_digest_if_in_registry(node.context, spec, digest, silent):
             return pinned
     name = add_default_tag(get_container(spec).image)
-    step = ImportStep(node.project.name, ImportAction.SHARE_IMAGE, source=image.id, target=name)
+    target = make_imported_name(name) if image.digests else name
+    step = ImportStep(node.project.name, ImportAction.SHARE_IMAGE, source=image.id, target=target)
     digest = node.run_step(step, f"the sharing of image {name}", lambda text: f"image {name}: {text}")
     return replace_image(spec, f"{name}@{digest}")

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 
-from swarm.model.image import get_registry_host, to_familiar_name
+from swarm.model.image import get_registry_host, is_imported_name, to_familiar_name
 from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ContainerSpec, ServiceSpec, SharedName
 from swarm.model.store.view import StoreView
@@ -114,10 +114,10 @@ def list_offered_image_names(view: StoreView, digest: str) -> list[str]:
     """Return the tagged names under which nodes have made the image with this digest available to the cluster.
 
     A node reports the first name of an image, and the names under which it was uploaded. Additional names are taken
-    from revisions that admins created using those names.
+    from revisions that admins created using those names, unless the image is only an import's copy of a registry's.
     """
     names = [shared.name for shared in list_shared_names(view, digest)]
-    if names:
+    if not all(map(is_imported_name, names)):
         names += [
             image
             for spec, image in _list_image_uses(view)

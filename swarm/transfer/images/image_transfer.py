@@ -16,7 +16,7 @@ import trio
 from attrs import evolve
 
 from swarm.http.docker_client import EngineError
-from swarm.model.image import add_default_tag, is_locally_built, list_registry_digests
+from swarm.model.image import add_default_tag, is_imported_name, is_locally_built, list_registry_digests
 from swarm.model.specs import Platform, SharedName
 from swarm.model.text.quantities import format_size
 from swarm.ports.clock import Clock
@@ -112,7 +112,7 @@ class ImageTransfer:
             )
             await self._assign_immutable_name(entry)
             self._catalog.put(evolve(entry, names=(name,)))
-        elif not name.is_uploaded and name.name != entry.name:
+        elif not name.is_uploaded and name.name != entry.name and not is_imported_name(entry.name):
             return entry  # another tag in the engine does not rename the image
         return self._catalog.add_name(entry.digest, name)
 

@@ -18,7 +18,7 @@ from trio.testing import MockClock
 
 from swarm.http.docker_client import EngineError
 from swarm.http.server import HttpServer
-from swarm.model.image import add_default_tag
+from swarm.model.image import add_default_tag, make_imported_name
 from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SeededEntropy
 from swarm.ports.storage.image_blobs import BlobError, BlobStore
@@ -236,3 +236,13 @@ async def test_image_shared_during_a_slow_listing_stays_in_the_catalog(
         await trio.testing.wait_all_tasks_blocked()
         await node.transfer.share("new", lambda text: None)
     assert [entry.name for entry in await node.transfer.list_images()] == ["new:latest"]
+
+
+async def test_push_gives_an_imported_image_its_name(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        node = Node(tmp_path, {}, "node", nursery, Engine(9, DOCKER))
+        node.engine.build("app:latest", b"content")
+        await node.transfer.share(make_imported_name("app"), lambda text: None, "app:latest")
+        pushed = await node.transfer.share("app", lambda text: None)
+        assert "app:latest" in [it.name for it in pushed.names]
+        nursery.cancel_scope.cancel()
