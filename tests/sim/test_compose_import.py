@@ -5,6 +5,7 @@
 
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from math import inf
 from unittest.mock import patch
 
 import pytest
@@ -18,7 +19,9 @@ from swarm.model.compose_projects import ImportAction
 from swarm.model.features import VERSION
 from swarm.plan.images.access import may_assign_image_name
 from swarm.plan.images.uploads import find_image_by_name
+from swarm.testing.sim.images import SimImageMover
 from swarm.testing.world import run_world
+from swarm.transfer.messages import Failure, FailureKind
 from swarm.wire.messages.compose_imports import RunImportStep
 from swarm.wire.messages.control import RemoveService
 from swarm.wire.messages.stacks import DeployStack
@@ -295,3 +298,23 @@ def test_copy_of_a_registrys_image_does_not_take_over_its_tag(operate, is_pulled
         assert may_assign_image_name(store, image) != is_pulled
 
     operate(act)
+
+
+@pytest.mark.parametrize("other_node", ["ready", "slow", "failing", "down"])
+def test_image_of_a_service_that_may_move_is_copied_before_the_stop_if_possible(operate, other_node):
+    async def fetch(*_):
+        await trio.sleep(inf if other_node == "slow" else 0)
+        return Failure(FailureKind.ENGINE_REFUSED, "the disk is full")
+
+    def act(operator):
+        operator.host.file, operator.host.web_mounts = FILE.replace(', volumes: ["media:/media"]', ""), []
+        with ExitStack() as stack:
+            if other_node == "down":
+                operator.shell.call(operator.world.crash, "m2" if operator.world.leader.name == "m3" else "m3")
+            elif other_node != "ready":
+                stack.enter_context(patch.object(SimImageMover, "_fetch_image", fetch))
+            operator.kill_import(ImportAction.STOP)
+        held = {digest for name, it in operator.world.nodes.items() if name != "w1" for digest in it.machine.images}
+        assert [*held] == [DIGESTS["web"]] * (other_node in ("ready", "down"))
+
+    operate(act, managers=3 if other_node == "down" else 1)

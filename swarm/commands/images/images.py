@@ -12,7 +12,18 @@ from typing import Any
 from swarm.commands.common import listing, output
 from swarm.commands.common.context import Context, ExitCode, exit_on_error, exit_with_error, exit_with_usage_error
 from swarm.commands.common.listing import Listing
-from swarm.commands.common.progress import Ask, Done, Failed, Goal, Pending, Status, WaitOptions, poll, wait_for
+from swarm.commands.common.progress import (
+    Ask,
+    Done,
+    Failed,
+    Goal,
+    Pending,
+    Status,
+    WaitOptions,
+    WaitResult,
+    poll,
+    try_wait_for,
+)
 from swarm.commands.services.image_digests import offer_image, uses_login
 from swarm.model.image import SHORT_DIGEST_LENGTH
 from swarm.model.text.quantities import format_size, pluralize
@@ -58,7 +69,7 @@ def push(context: Context, images: Sequence[str], nodes: Sequence[str], wait: Wa
     context.show([*offered], offered)
     output.flush_stdout()
     if not wait.detach:
-        _wait_for_distribution(context, offered, target_nodes, wait)
+        try_wait_for_distribution(context, offered, target_nodes, wait).get_or_exit()
 
 
 def _share_image(context: Context, name: str) -> str:
@@ -116,10 +127,10 @@ def _load_from_stdin(api: Any) -> list[dict[str, Any]]:
     return [*api.load_image(sys.stdin.buffer)]
 
 
-def _wait_for_distribution(
+def try_wait_for_distribution(
     context: Context, images: dict[str, str], target_nodes: dict[str, tuple[str, ...]], wait: WaitOptions
-) -> None:
-    """Wait until all target nodes have the images. If a node fails to fetch an image, print the reason and exit."""
+) -> WaitResult[Status]:
+    """Wait until all target nodes have the images, a node fails to fetch one, or the wait times out."""
     interrupted: list[tuple[str, str]] = []
 
     def fetch(ask: Ask) -> Status:
@@ -146,7 +157,7 @@ def _wait_for_distribution(
         return Pending(f"{text}; waiting for {waiting}")
 
     goal = Goal(f"the push of {', '.join(images.values())}", "run `swarm image ls` to see which nodes have an image")
-    wait_for(poll(context, fetch, POLL_INTERVAL_S), lambda status: status, wait, goal)
+    return try_wait_for(poll(context, fetch, POLL_INTERVAL_S), lambda status: status, wait, goal)
 
 
 def _resume_transfer(ask: Ask, digest: str, node: str) -> None:

@@ -29,7 +29,7 @@ from swarm.commands.stacks import releases
 from swarm.commands.stacks.inventory import fetch_inventory
 from swarm.commands.stacks.stack import remove_stacks
 from swarm.commands.takeover.data import DataPlan, DirectoryCopy
-from swarm.commands.takeover.images import pin_running_images
+from swarm.commands.takeover.images import pin_running_images, spread_shared_images
 from swarm.commands.takeover.node import ProjectNode, find_project
 from swarm.commands.takeover.planning import ImportOptions, plan_import, show_plan, validate_deploy
 from swarm.commands.volumes.directories import wait_for_promotions
@@ -95,6 +95,7 @@ def _import(node: ProjectNode, options: ImportOptions, wait: WaitOptions) -> Non
     confirm([], question, is_confirmed=options.is_confirmed, in_script=ScriptPolicy.REFUSE)
     stack = pin_running_images(node, plan.stack)
     _require_valid(validate_deploy(node, stack), context)
+    spread_shared_images(context, stack, plan.volumes)
     _require_unchanged(node)
     known = {view.volume.name for view in context.ask(ListVolumes())}
     step = partial(ImportStep, project.name, attempt=SystemEntropy().new())

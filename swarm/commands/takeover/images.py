@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from contextlib import suppress
+
 from attrs import evolve
 
+from swarm.commands.common import output
+from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context
+from swarm.commands.common.progress import WaitOptions
 from swarm.commands.compose.stack import Stack
+from swarm.commands.images.images import try_wait_for_distribution
 from swarm.commands.services.image_digests import get_container, pin_digest_if_in_registry, replace_image
 from swarm.commands.stacks.images import ResolveImagePolicy, pin_images
 from swarm.commands.takeover.drift import has_same_image_name, list_containers
@@ -12,6 +19,11 @@ from swarm.commands.takeover.node import ProjectNode
 from swarm.model.compose_projects import ComposeProject, ImportAction, ImportStep, ProjectImage
 from swarm.model.image import add_default_tag, is_immutable_reference, make_imported_name
 from swarm.model.specs import ServiceSpec
+from swarm.runtime.errors import SwarmError
+from swarm.wire.messages.images import SpreadImage
+
+SPREAD_TIMEOUT_S = 180.0
+"""Seconds for which the project keeps running while other nodes fetch its images."""
 
 
 def find_running_images(project: ComposeProject, stack: Stack) -> dict[str, ProjectImage]:
@@ -60,3 +72,24 @@ def _pin_image(node: ProjectNode, spec: ServiceSpec, image: ProjectImage, silent
     step = ImportStep(node.project.name, ImportAction.SHARE_IMAGE, source=image.id, target=target)
     digest = node.run_step(step, f"the sharing of image {name}", lambda text: f"image {name}: {text}")
     return replace_image(spec, f"{name}@{digest}")
+
+
+def spread_shared_images(context: Context, stack: Stack, volumes: Collection[str]) -> None:
+    """Copy the images that only nodes have to the other nodes, so that no service is down while its image travels.
+
+    A service that mounts one of `volumes` stays on the project's node. A node that is slow or fails only causes a
+    warning, because a task fetches its image anyway.
+    """
+    images: dict[str, str] = {}
+    target_nodes: dict[str, tuple[str, ...]] = {}
+    for container in map(get_container, stack.services):
+        name, _, digest = container.image.partition("@")
+        if digest and digest not in images and not any(mount.source in volumes for mount in container.mounts):
+            with suppress(SwarmError):  # no node shares a registry's image
+                target_nodes[digest] = context.ask_or_raise(SpreadImage(digest), DAEMON_REQUEST_TIMEOUT_S)
+                images[digest] = name
+    if images:
+        wait = WaitOptions(timeout_s=SPREAD_TIMEOUT_S, quiet=context.quiet)
+        if not (result := try_wait_for_distribution(context, images, target_nodes, wait)).is_done:
+            reason = result.error.text if result.error else result.text
+            output.warn([f"a service may start late, because not all nodes have its image yet ({reason})"])

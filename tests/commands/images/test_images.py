@@ -91,5 +91,7 @@ def test_resumed_push_starts_one_transfer_per_node_while_another_node_reconnects
             return request.nodes
 
     monkeypatch.setattr(progress, "sleep_blocking", lambda seconds: None)
-    images._wait_for_distribution(RestartedLeader(""), {DIGEST: "app"}, {DIGEST: ("w1", "w2")}, WaitOptions())
+    images.try_wait_for_distribution(
+        RestartedLeader(""), {DIGEST: "app"}, {DIGEST: ("w1", "w2")}, WaitOptions()
+    ).get_or_exit()
     assert fetching == ["w1", "w2"]
