@@ -11,11 +11,14 @@ from collections.abc import Iterator
 import pytest
 import trio
 
+from swarm.model.specs import Port
+from swarm.model.states import PublishMode
 from swarm.plan.published_ports.stale_flows import FlowTarget
 from swarm.ports.network import netlink
 from swarm.ports.network.netlink import NetlinkMessage
 from swarm.ports.published_ports.flow_guard import GUARD_TABLE, FlowGuard
 from swarm.ports.published_ports.flows import delete_conntrack_flows
+from swarm.ports.published_ports.port_probe import is_port_taken
 from swarm.ports.published_ports.reservations import HostPortReservations
 from swarm.ports.published_ports.table_watcher import NftTableWatcher
 from tests.ports.spaces import Space, new_space
@@ -180,6 +183,28 @@ def test_reserved_port_blocks_bind_and_refuses_connections(space: Space) -> None
             assert ports.reserve({("tcp", 80), ("tcp", 81)}) == {("tcp", 80): "Address already in use"}
         assert not ports.reserve({("tcp", 80)})
         ports.reserve(frozenset())
+
+
+@pytest.mark.parametrize(
+    ("listener", "mode", "is_taken"),
+    [
+        (("198.18.7.1", 53), PublishMode.INGRESS, False),
+        (("127.0.0.53", 53), PublishMode.INGRESS, False),
+        (("198.18.0.2", 53), PublishMode.INGRESS, True),
+        (("198.18.7.1", 53), PublishMode.HOST, True),
+        (("198.18.7.1", 80), PublishMode.INGRESS, True),
+    ],
+)
+def test_plan_finds_a_port_taken_only_if_publishing_it_would_fail(
+    space: Space, listener: tuple[str, int], mode: PublishMode, is_taken: bool
+) -> None:
+    space.run("ip", "link", "add", "swarm-7", "type", "bridge")
+    space.run("ip", "addr", "add", "198.18.7.1/24", "dev", "swarm-7")
+    port = Port(80, listener[1], mode=mode)
+    with space.entered():
+        assert not is_port_taken(port)
+        with socket.create_server(listener):
+            assert is_port_taken(port) == is_taken
 
 
 def test_reserving_port_53_does_not_conflict_with_local_resolvers(space: Space) -> None:

@@ -30,7 +30,7 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.reports.host_checks import FindingKind, HostFinding, PathFacts, TaskCheck, compute_paths_timeout_s
 from swarm.model.specs import ContainerSpec, Port, ServiceSpec
 from swarm.ports import threads
-from swarm.ports.network.port_probe import is_port_in_use
+from swarm.ports.published_ports.port_probe import is_port_taken
 from swarm.ports.volumes import directory_probe
 
 ABSENT_IMAGE = f"sha256:{'0' * 64}"
@@ -131,8 +131,7 @@ class HostChecker:
             name, command = describe_foreign_container(listed)
             kind = FindingKind.PROJECT_PORT if is_predecessor else FindingKind.PORT
             return evolve(finding, kind=kind, text=name, command=command)
-        is_local = self._engine.address.startswith("unix://")
-        return finding if is_local and is_port_in_use(port.protocol.value, port.address, port.published) else None
+        return finding if self._engine.address.startswith("unix://") and is_port_taken(port) else None
 
     async def _check_settings(self, spec: ServiceSpec, container: ContainerSpec) -> str:
         """Return the objection to a container's settings, apart from those that the node fills in for each task."""

@@ -79,6 +79,14 @@ class HostPortReservations:
         return ""
 
 
+def is_mesh_port_taken(protocol_port: ProtocolPort) -> bool:
+    """Return True if the routing mesh could not reserve the port, because another program is using it."""
+    reservations = HostPortReservations()
+    refusal = reservations.reserve({protocol_port}).get(protocol_port)
+    reservations.reserve(frozenset())
+    return refusal == os.strerror(errno.EADDRINUSE)
+
+
 def _bind_port(protocol_port: ProtocolPort, reuse_address: bool) -> socket.socket:
     """Return a socket bound to the port on all IPv4 addresses, which also blocks dual-stack listeners."""
     protocol, port = protocol_port
