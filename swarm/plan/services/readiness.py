@@ -16,7 +16,7 @@ slot's history like any other, while the old task keeps running.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from attrs import evolve
 
@@ -57,6 +57,15 @@ def find_failed_prefetch(ctx: ServiceContext, tasks: Iterable[Task]) -> Task | N
     return next((task for task in tasks if ctx.get_prefetch_state(task) is PrefetchState.FAILED and task.is_up), None)
 
 
+def has_pulled_image(ctx: ServiceContext, tasks: Collection[Task]) -> bool:
+    """Return True if the current revision's image was pulled for a slot, and no pull keeps failing for a running task.
+
+    A moving slot has tasks on two nodes. If one success were enough, its step would be tried and rejected without end.
+    """
+    is_pulled = any(ctx.get_prefetch_state(task) is PrefetchState.PULLED for task in tasks)
+    return is_pulled and find_failed_prefetch(ctx, tasks) is None
+
+
 def reject_update_step(ctx: ServiceContext, slot: Slot, old: Task) -> SlotRepair:
     """Return the changes that record a failed pull on the node of `old` as a rejected step of the update."""
     assert old.status.prefetch is not None, "the node must have reported the failure"
@@ -68,4 +77,7 @@ def reject_update_step(ctx: ServiceContext, slot: Slot, old: Task) -> SlotRepair
     status = TaskStatus(TaskState.REJECTED, ctx.now, "cannot run here", old.status.prefetch.error, applied_at=ctx.now)
     # The task is rejected in a change of its own, so that the failure produces the usual event.
     changes: list[Change] = [Create(step), Advance(step.id, desired=TaskState.SHUTDOWN, status=status)]
+    # Only a successful pull makes the update try the slot again, so a task that is about to replace `old` must pull too.
+    unasked = (task for task in slot.live if not ctx.is_clean(task) and ctx.get_prefetch_state(task) is None)
+    changes += [request_prefetch(task, ctx.spec, ctx.prefetch_id) for task in unasked]
     return SlotRepair(changes, ended=[evolve(step, status=status)], is_image_missing=True)

@@ -18,7 +18,6 @@ from swarm.model.changes import Advance
 from swarm.model.ids import Instant
 from swarm.model.objects import NEVER, Task
 from swarm.model.placement_reasons import ReasonCode
-from swarm.model.prefetch import PrefetchState
 from swarm.model.states import TaskOrigin, TaskState
 from swarm.plan.scheduler.by_tie import must_outlast_placement
 from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason, shorten_id
@@ -30,7 +29,7 @@ from swarm.plan.services.order import (
     may_update_start_first,
     needs_room_of,
 )
-from swarm.plan.services.readiness import await_image
+from swarm.plan.services.readiness import await_image, has_pulled_image
 from swarm.plan.services.restart import (
     NODE_LOSS_STATES,
     compute_restart_count,
@@ -289,7 +288,7 @@ def is_update_attempted(ctx: ServiceContext, tasks: Collection[Task]) -> bool:
         and task.revision == ctx.service.revision
         and not _was_stopped_without_failure(task)
         for task in tasks
-    ) and not any(ctx.get_prefetch_state(task) is PrefetchState.PULLED for task in tasks)
+    ) and not has_pulled_image(ctx, tasks)
 
 
 def _was_stopped_without_failure(task: Task) -> bool:

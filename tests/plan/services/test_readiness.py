@@ -175,6 +175,41 @@ def test_update_that_tolerates_failures_finishes_when_a_later_pull_succeeds() ->
     assert world.programs() == ["v2", "v2"] and get_progress(world).converged
 
 
+def fail_pull_during_a_move() -> World:
+    """Return a world in which the pull of `v2` has failed for a draining task whose replacement is still starting."""
+    world = start_world(mode=Replicated(1))
+    world.hanging.add("v1")
+    world.set_node(world.running()[0].node_id, availability=Availability.DRAIN)
+    world.run()
+    world.refused.add("v2")
+    world.declare(make_web("v2", mode=Replicated(1), update=UpdateConfig(failure_action=FailureAction.CONTINUE)))
+    world.pass_time(5)
+    assert [world.program(task) for task in world.live()] == ["v1", "v1"]
+    return world
+
+
+def test_slot_that_was_moving_when_its_pull_failed_is_updated_when_a_later_pull_succeeds() -> None:
+    world = fail_pull_during_a_move()
+    world.hanging.clear()
+    world.pass_time(60)
+    assert world.programs() == ["v1"]
+    world.refused.clear()
+    world.answer_prefetch(world.running()[0].id)
+    world.pass_time(60)
+    assert world.programs() == ["v2"] and get_progress(world).converged
+
+
+def test_pull_that_succeeds_on_only_the_new_node_of_a_moving_slot_is_not_rejected_again() -> None:
+    world = fail_pull_during_a_move()
+    world.refused.clear()
+    world.answer_prefetch(world.live()[-1].id)
+    world.pass_time(5)
+    assert sum(task.status.state is TaskState.REJECTED for task in world.tasks()) == 1
+    world.hanging.clear()
+    world.pass_time(60)
+    assert world.programs() == ["v2"] and get_progress(world).converged
+
+
 def test_resumed_update_pulls_again() -> None:
     world = start_world()
     world.refused.add("v2")
