@@ -11,7 +11,17 @@ import swarm.plan.scheduler.place as place
 import swarm.plan.scheduler.pools as pools
 import swarm.plan.services.jobs as jobs
 from swarm.model.placement import generic_resources as generic
-from swarm.model.specs import Placement, ProcessSpec, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
+from swarm.model.specs import (
+    GenericResource,
+    Placement,
+    ProcessSpec,
+    Replicated,
+    ReplicatedJob,
+    ResourceRequirements,
+    Resources,
+    ServiceSpec,
+    TaskSpec,
+)
 from swarm.model.states import Availability, TaskState
 from swarm.model.store.usage_totals import NodeTaskTotals
 from swarm.plan.scheduler.memory import SchedulerMemory
@@ -147,6 +157,22 @@ async def scale_beyond_node_limit(world: World) -> None:
     await trio.sleep(5.0)
     await update_web_service(world, ServiceSpec("web", task, Replicated(9)))
     await trio.sleep(5.0)
+
+
+async def scale_service_with_named_resource(world: World) -> None:
+    """Add a second task that needs one of the node's two named resources, while the first task holds the other.
+
+    The scheduler remembers its own claims, so the node is changed in between, which makes it reload them.
+    """
+    world.generic = ("gpu=card-0", "gpu=card-1")
+    await world.boot(1, 0)
+    resources = ResourceRequirements(reservations=Resources(generic=(GenericResource("gpu", 1),)))
+    task = TaskSpec(ProcessSpec(("work",)), resources=resources)
+    await world.ask("m1", CreateService(ServiceSpec("web", task, Replicated(1))))
+    await trio.sleep(5.0)
+    await change_node(world, "m1", labels={"rack": "a"})
+    await update_web_service(world, ServiceSpec("web", task, Replicated(2)))
+    await world.converge(60.0)
 
 
 PLANTS = (

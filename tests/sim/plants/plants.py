@@ -132,6 +132,7 @@ STORIES = {
     "job-runs-all-at-once": placement.fail_job_task,
     "done-is-run-again": placement.drain_during_job,
     "paused-counts-as-drained": placement.pause_busy_node,
+    "item-given-twice": placement.scale_service_with_named_resource,
     "limit-per-node-ignored": placement.scale_beyond_node_limit,
     **dict.fromkeys((it.__name__.replace("_", "-") for it in rebalancing.PLANTS), rebalancing.rebalance_onto_late_node),
     "successor-does-not-wait": leases.never_twice,
