@@ -242,7 +242,7 @@ class HostPathKind(StrEnum):
 class HostFile:
     """A file, a directory or a symbolic link."""
 
-    name: bytes
+    name: bytes = field(repr=False)
     """The path below the one that was requested, or `.` for that path itself."""
     mode: int
     """The type and the permissions, as in `st_mode`."""

@@ -79,8 +79,7 @@ ROWS: Final = {
     "nothing": SettingVariants(
         [{}, {"stop_grace_period": "10s"}, {"replicas": 1}, {"restart_window": "0ms"}, {"update_parallelism": 1}],
         ["", "stop_grace_period: 10s", "ports: []", "environment: ", "cap_add: []", "deploy.replicas: 1", "logging: {}",
-         "deploy.restart_policy: {condition: any, delay: 5s}", "deploy.update_config: {order: stop-first}",
-         "restart: always"],
+         "deploy.update_config: {order: stop-first}"],
         [{}, container(StopGracePeriod=10 * S), container(Env=None, Mounts=[], DNSConfig={}, Hosts=[]), task(Resources={}),
          {"UpdateConfig": {"Parallelism": 1, "Monitor": 5 * S}}, {"EndpointSpec": {"Mode": "vip", "Ports": []}},
          task(RestartPolicy={"Condition": "any",
@@ -209,6 +208,12 @@ VOLUMES: Final = SettingVariants(
     ["volumes: ['v:/v']", "volumes: [{type: volume, source: v, target: /v}]"],
     [volume(), volume(NoCopy=False, DriverConfig={"Name": "local"}), volume(DriverConfig={})],
 )
+# A Compose service that asks for restarts never completes, so it differs from one that says nothing.
+ALWAYS_RESTARTED: Final = SettingVariants(
+    [{}, {"restart_condition": "any"}],
+    ["restart: always", "deploy.restart_policy: {condition: any, delay: 5s}"],
+    [{}, task(RestartPolicy={"Condition": "any"})],
+)
 EXCLUSIVE: Final = ({"nothing", name} for name in ("ports", "updates", "restarts", "signals", "capabilities"))
 
 
@@ -309,7 +314,7 @@ def test_rewriting_a_service_from_any_client_replaces_no_task(world: World, data
     check(world, [ROWS[name] for name in sorted(names)], ways, data)
 
 
-@pytest.mark.parametrize("row", [*ROWS.values(), VOLUMES], ids=[*ROWS, "volumes"])
+@pytest.mark.parametrize("row", [*ROWS.values(), VOLUMES, ALWAYS_RESTARTED], ids=[*ROWS, "volumes", "always"])
 @settings(max_examples=examples(40), deadline=None)
 @given(data=st.data())
 def test_all_forms_of_a_setting_produce_the_same_spec(world: World, row: SettingVariants, data: st.DataObject) -> None:

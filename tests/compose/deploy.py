@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -284,6 +285,7 @@ def main() -> None:
     )
     parser.add_argument("--jobs", type=int, default=3, help="the number of projects that run at the same time")
     options = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes are stopped
     options.logs.mkdir(parents=True, exist_ok=True)
     root = options.directory.resolve()
     names = options.projects or sorted(path.name for path in root.iterdir() if path.is_dir())

@@ -203,6 +203,7 @@ SERVICE: Final[dict[str, list[Any]]] = {
         None,
     ],
     "at_most_one": [False, True],
+    "may_complete": [None, False, True],
     "routes": [
         (Route("a.example", 80, auth="logins", allow=("10.0.0.0/8", "::1/128")), Route("b.example", 80)),
         (
@@ -232,6 +233,7 @@ SAME: Final = {
         "schedule": 2,
         "autoscale": 2,
         "routes": 2,
+        "may_complete": 2,
     },
 }
 """The number of leading sample values of each field that are equivalent. All other values are distinct."""

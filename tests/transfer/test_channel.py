@@ -9,6 +9,14 @@ import pytest
 import trio
 from trio.testing import memory_stream_pair, wait_all_tasks_blocked
 
+from swarm.model.compose_projects import (
+    HostFile,
+    HostPath,
+    HostPathKind,
+    ImportAction,
+    ImportStep,
+    StepStatus,
+)
 from swarm.model.specs import Platform, SharedName
 from swarm.model.volumes.markers import Generation
 from swarm.transfer import channel as frames
@@ -61,6 +69,12 @@ EXCHANGES: list[tuple[Any, object]] = [
     (api.LinkUnusedVolumes(("data",)), api.SnapshotHeld({"data": "/v/data"}, 0.0)),
     (api.UnlinkReplicas(("data",), "/r", "0a1b2c3d"), api.Done()),
     (api.DeleteUnneededSnapshots(("data",), ("log",)), api.Done()),
+    (api.InspectProject("shop"), api.FoundProjects(())),
+    (
+        api.InspectHostPath("/srv", True),
+        HostPath(HostPathKind.DIRECTORY, files=(HostFile(b"\xff", 0o600, b"\0", (1, 2)),)),
+    ),
+    (api.ChangeProject(ImportStep("shop", ImportAction.STOP, "a1")), StepStatus(True, "stopped")),
 ]
 
 

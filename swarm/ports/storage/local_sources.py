@@ -185,7 +185,7 @@ def _quote(path: bytes) -> str:
 class _Walk:
     """The state of reading one source."""
 
-    left_out: frozenset[bytes]
+    left_out: frozenset[bytes] = field(repr=False)
     allows_databases: bool
     is_all_secret: bool = False
     public: list[Entry] = field(factory=list)
@@ -193,7 +193,7 @@ class _Walk:
     owners: list[tuple[bool, bool, int, int]] = field(factory=list)
     """The user and group of each private entry, after whether it is a directory and whether it is root's."""
     warnings: list[str] = field(factory=list)
-    current_path: bytes = b""
+    current_path: bytes = field(default=b"", repr=False)
     entries_left: int = SOURCE_ENTRIES_MAX - 1
     bytes_left: int = SOURCE_BYTES_MAX
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarm.classes import frozen
+from swarm.model.features import Feature, class_since
 from swarm.model.reports.host_checks import HostFinding, PathFacts, PathLocations, TaskCheck
 from swarm.model.users import UserRole
 from swarm.runtime.message import Request
@@ -30,6 +31,7 @@ class CheckPaths(Request[PathFacts]):
 
 
 @wire_message("examiner.check_tasks", to="examiner", at=At.NODE, roles=MANAGERS, lane=Lane.BULK)
+@class_since(Feature.HOST_CHECKS)
 @frozen
 class CheckTasks(Request[tuple[HostFinding, ...]]):
     """Find the reasons why the receiving node would reject tasks. Nothing is pulled or created."""

@@ -7,7 +7,7 @@ from posixpath import join, normpath, relpath
 
 import pytest
 from attrs import define, evolve, field
-from hypothesis import given
+from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from swarm.commands.compose.path_choices import (
@@ -318,9 +318,10 @@ def test_leftovers_do_not_change_a_volume(
 def test_second_deploy_changes_nothing_from_any_checkout(
     keys: list[str], local: dict[str, SourceKind], may_bind: bool, on_node: set[str], checkout: str
 ) -> None:
-    local = {
-        key: kind for key, kind in local.items() if all(local[it] is not FILE for it in local if find_subpath(it, key))
-    }
+    # A file has no paths inside it.
+    impossible = {key for key in KEYS for it, kind in local.items() if kind is FILE and find_subpath(it, key)}
+    local = {key: kind for key, kind in local.items() if key not in impossible}
+    assume(impossible.isdisjoint(keys))
     cluster = Cluster(may_bind, [normpath(f"/anna/shop/{key}") for key in on_node])
     choices, facts = cluster.deploy(keys, local), cluster.facts
     assert cluster.deploy(keys, local, checkout=checkout) == choices and cluster.facts == facts
