@@ -14,6 +14,7 @@ from swarm.model.placement import generic_resources as generic
 from swarm.model.specs import (
     GenericResource,
     Placement,
+    Port,
     ProcessSpec,
     Replicated,
     ReplicatedJob,
@@ -22,7 +23,7 @@ from swarm.model.specs import (
     ServiceSpec,
     TaskSpec,
 )
-from swarm.model.states import Availability, TaskState
+from swarm.model.states import Availability, PublishMode, TaskState
 from swarm.model.store.usage_totals import NodeTaskTotals
 from swarm.plan.scheduler.memory import SchedulerMemory
 from swarm.plan.services.context import NodeCondition
@@ -160,19 +161,28 @@ async def scale_beyond_node_limit(world: World) -> None:
 
 
 async def scale_service_with_named_resource(world: World) -> None:
-    """Add a second task that needs one of the node's two named resources, while the first task holds the other.
-
-    The scheduler remembers its own claims, so the node is changed in between, which makes it reload them.
-    """
+    """Add a second task that needs one of the node's two named resources, while the first task holds the other."""
     world.generic = ("gpu=card-0", "gpu=card-1")
-    await world.boot(1, 0)
     resources = ResourceRequirements(reservations=Resources(generic=(GenericResource("gpu", 1),)))
-    task = TaskSpec(ProcessSpec(("work",)), resources=resources)
-    await world.ask("m1", CreateService(ServiceSpec("web", task, Replicated(1))))
+    await _scale_after_node_change(world, ServiceSpec("web", TaskSpec(ProcessSpec(("work",)), resources=resources)))
+
+
+async def scale_service_with_host_port(world: World) -> None:
+    """Add a second task that needs the host port that the first task holds on the only node."""
+    ports = (Port(8080, 8080, mode=PublishMode.HOST),)
+    await _scale_after_node_change(world, ServiceSpec("web", TaskSpec(ProcessSpec(("work",))), ports=ports))
+
+
+async def _scale_after_node_change(world: World, spec: ServiceSpec) -> None:
+    """Scale a service from one task to two on a single node. The node is changed in between, so that the scheduler
+    reloads its usage from the store instead of remembering its own claims.
+    """
+    await world.boot(1, 0)
+    await world.ask("m1", CreateService(evolve(spec, mode=Replicated(1))))
     await trio.sleep(5.0)
     await change_node(world, "m1", labels={"rack": "a"})
-    await update_web_service(world, ServiceSpec("web", task, Replicated(2)))
-    await world.converge(60.0)
+    await update_web_service(world, evolve(spec, mode=Replicated(2)))
+    await trio.sleep(5.0)
 
 
 PLANTS = (

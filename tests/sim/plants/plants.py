@@ -133,6 +133,7 @@ STORIES = {
     "done-is-run-again": placement.drain_during_job,
     "paused-counts-as-drained": placement.pause_busy_node,
     "item-given-twice": placement.scale_service_with_named_resource,
+    "host-port-given-twice": placement.scale_service_with_host_port,
     "limit-per-node-ignored": placement.scale_beyond_node_limit,
     **dict.fromkeys((it.__name__.replace("_", "-") for it in rebalancing.PLANTS), rebalancing.rebalance_onto_late_node),
     "successor-does-not-wait": leases.never_twice,
