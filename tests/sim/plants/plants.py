@@ -110,6 +110,7 @@ STORIES = {
         roots.rotate_root_with_absent_worker,
     ),
     "only-the-guard-kills": leases.partition_without_guard,
+    "orphan-kept": tasks.remove_service_while_worker_loses_records,
     "votes-twice": elections,
     **dict.fromkeys(
         (

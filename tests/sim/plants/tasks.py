@@ -27,6 +27,9 @@ from swarm.model.states import Availability, NodeState, TaskState
 from swarm.plan.nodes.task_step import NO_STEP
 from swarm.plan.services.context import NodeCondition, ServiceContext
 from swarm.testing.executor import SimulatedController
+from swarm.testing.world import World
+from swarm.wire.messages.control import RemoveService
+from tests.sim.scenario_helpers import boot_with_web_service
 
 Patch = tuple[Any, Any, Any]
 RUNS_ON_S = 5.0
@@ -176,6 +179,17 @@ def task_without_reason() -> list[Patch]:
 def orphan_kept() -> list[Patch]:
     """The engine's leftovers from unknown tasks are never removed."""
     return [(agent.Agent, "_discard_leftovers", lambda self, keeper, ids: None)]
+
+
+async def remove_service_while_worker_loses_records(world: World) -> None:
+    """Remove a service while a worker is off. The worker returns with the leftovers of a task, but no record of it."""
+    await boot_with_web_service(world, 1, 1, 2)
+    await world.crash("w1", power=True)
+    await world.ask("m1", RemoveService("web"))
+    world.nodes["w1"].machine.task_record.tasks.clear()
+    await trio.sleep(30.0)
+    world.start("w1")
+    await world.converge(60)
 
 
 # --- managers ----------------------------------------------------------------------------------------------------------
