@@ -52,6 +52,7 @@ from swarm.plan.networks.overlay_filter import Overlay, ProbeTarget
 from swarm.ports.network.devices import NetworkDevice
 from swarm.ports.network.links import ANY_MAC, NetworkDevices, build_inet_table
 from swarm.ports.network.overlay_filters import OverlayFilters
+from swarm.ports.network.router_advertisements import keep_advertised_routes
 from swarm.ports.network.tools import LinkError, find_tool
 from swarm.ports.published_ports.settings_keeper import keep_settings
 from swarm.ports.published_ports.table_watcher import NftTableWatcher
@@ -387,6 +388,8 @@ class DockerNetworks:
         if network.subnet_ipv6 and mtu < networks_ipv6.MTU_MIN and any(":" in host for host in hosts):
             text = f"the MTU between nodes is {mtu} bytes, but IPv6 requires at least {networks_ipv6.MTU_MIN}"
             raise ExecutorError(f"cannot create network {network.name}: {text}")
+        if network.subnet_ipv6:
+            await keep_advertised_routes(self._links.netns_prefix)
         config = build_network_config(network, self._node_id, network.shared_mtu or mtu)
         try:
             await self._engine.call(lambda api: api.create_network(**config), failing_is_final=True)
