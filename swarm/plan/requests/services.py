@@ -40,6 +40,7 @@ from swarm.plan.ingress.hidden_ports import assign_hidden_ports
 from swarm.plan.ingress.revocations import keep_guarded_hosts, keep_revocations
 from swarm.plan.networks.virtual_ips import allocate_vip_numbers
 from swarm.plan.requests.endpoints import check_virtual_ip_capacity
+from swarm.plan.requests.exposed_ports import warn_about_exposed_ports
 from swarm.plan.requests.lookup import find_service
 from swarm.plan.requests.networks import resolve_network_names, warn_about_unpublished_ports
 from swarm.plan.requests.published_ports import assign_published_ports
@@ -94,6 +95,7 @@ def check_spec(
         *_warn_about_ignored_preferences(spec),
         *warn_about_unpublished_ports(view, spec),
         *_warn_about_held_ports(view, spec),
+        *warn_about_exposed_ports(spec, old_spec),
         *warn_about_routes(view, spec),
         *warn_about_unexpanded_templates(spec),
     )
