@@ -10,6 +10,7 @@ import os
 import shlex
 import tempfile
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
@@ -186,6 +187,8 @@ def _create_manager(options: StartOptions, flags: RecoverFlags, until: Instant, 
         effects = _describe_twin(
             flags, connection.url, now - header.created_at, trio.run(find_listening_managers, state)
         )
+        if NEVER < until < now and not flags.is_read_only:
+            effects.append(_describe_earlier_recovery(now))
         confirm(effects, "Is the original cluster gone for good?", is_confirmed=flags.is_confirmed)
     recovery = RecoveryOptions(
         stored.target,
@@ -229,6 +232,15 @@ def _describe_twin(flags: RecoverFlags, url: str, age_s: float, listening: Seque
         f"the recovered cluster runs your services and scheduled jobs with their real secrets{writes}; if the original "
         "cluster still runs, everything happens twice, so use --rehearse to try a recovery",
     ]
+
+
+def _describe_earlier_recovery(now: Instant) -> str:
+    """Describe how a recovery to an earlier time affects later recoveries."""
+    timestamp = datetime.fromtimestamp(now, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return (
+        "the recovered cluster soon backs up this older data, which then becomes the newest backup; to return to the "
+        f"backups that are the newest now, recover again with `--at {timestamp}`"
+    )
 
 
 def _warn_about_held_services(state: StoreView, restored: RestoreResult) -> None:

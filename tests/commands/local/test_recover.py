@@ -162,3 +162,13 @@ def test_rehearsal_is_refused_on_a_node_of_a_cluster(tmp_path: Path, monkeypatch
     assert run("--cluster-only").exit_code == 2
     (tmp_path / NODE_FILE).touch()
     assert "this machine is a node of a cluster" in run().stderr
+
+
+@pytest.mark.parametrize(
+    ("flags", "warns"), [("--at 1h", True), ("--at 1h --read-only", False), ("--at 0s", False), ("", False)]
+)
+def test_earlier_time_warns_that_old_data_becomes_the_newest(
+    flags: str, warns: bool, tmp_path: Path, monkeypatch
+) -> None:
+    result = recover_until_the_restore(tmp_path / "state", monkeypatch, *flags.split(), age_s=7200)
+    assert "restoring" in result.stderr and ("becomes the newest backup" in result.stderr) == warns
