@@ -1,4 +1,4 @@
-"""Reports how the removal of services affects the backups of their volumes.
+"""Reports which volumes have backups, and how the removal of services affects that.
 
 A volume with its own policy is still backed up afterward. A volume without one is not, if the removal splits its group.
 """
@@ -31,6 +31,12 @@ def fetch_covered_volumes(context: Context, services: Iterable[Service]) -> set[
     return {view.volume.name for view in views if view.backups and view.volume.backup is None}
 
 
+def fetch_unprotected_volumes(context: Context) -> list[str]:
+    """Return the names of the local volumes that are on a node and belong to a service, but are not backed up."""
+    views = _fetch_volumes(context)
+    return sorted(it.volume.name for it in views if it.homes and it.services and it.made is None and not it.backups)
+
+
 def report_ended_backups(context: Context, covered: Collection[str]) -> None:
     """Print a warning for each volume that `fetch_covered_volumes` returned before a removal, and that has no backups now."""
     views = _fetch_volumes(context) if covered else ()
@@ -41,4 +47,4 @@ def _fetch_volumes(context: Context) -> Sequence[VolumeView]:
     try:
         return context.ask_or_raise(ListVolumes(), DAEMON_REQUEST_TIMEOUT_S)
     except SwarmError:
-        return ()  # a warning must not fail the removal, as it would with a leader that is too old to list volumes
+        return ()  # a warning must not fail the command, as it would with a leader that is too old to list volumes

@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING
 
 from swarm.ca import backup
 from swarm.commands.common import output
+from swarm.commands.common.backup_coverage import fetch_unprotected_volumes
 from swarm.commands.common.confirmation import confirm, is_interactive
 from swarm.commands.common.context import Context, exit_on_error, exit_with_error, exit_with_usage_error, read_secret
 from swarm.commands.local.options import StartOptions, build_node_config, validate_options
 from swarm.model.text.quantities import format_size, pluralize
 from swarm.model.users import User
+from swarm.plan.formatting import format_list
 from swarm.ports.storage.disk import sync_parent_directory
 from swarm.wire.messages.control import TakeBackup
 
@@ -63,7 +65,14 @@ def save_backup(context: Context, file: str, passphrase: str | None, force: bool
             "reads it can take over the cluster. On this machine only you can read the file; use --passphrase "
             "-, --passphrase @FILE or SWARM_PASSPHRASE to encrypt it"
         )
+    _warn_about_volumes(context, file)
     output.print_lines([f"{file}: cluster {last.cluster_id} as of change {last.index}, {format_size(len(data))}"])
+
+
+def _warn_about_volumes(context: Context, file: str) -> None:
+    if names := fetch_unprotected_volumes(context):
+        text = f"{file} has no volume data, and these volumes are not backed up: {format_list(names)}"
+        output.warn([f"{text}; use `swarm volume update NAME --backup TARGET`"])
 
 
 def _write_atomically(path: Path, data: bytes) -> None:
