@@ -42,6 +42,7 @@ from swarm.plan.servers.upgrade import (
     plan_finalize,
     plan_undo,
     plan_upgrade,
+    warn_about_downgrade,
 )
 from swarm.runtime.errors import flatten_errors
 
@@ -132,6 +133,7 @@ def _show(context: Context, outcome: _Outcome) -> None:
 async def run_upgrade(options: UpgradeOptions, program: Program) -> _Outcome:
     async with open_cluster(options.servers, options.sudo_password, is_plan=options.is_plan) as cluster:
         survey = await _check_cluster(cluster, options, lambda nodes: plan_upgrade(nodes, program))
+        output.warn(warn_about_downgrade(survey.nodes, program))
         command, is_final = _format_command(cluster, options), is_finalizing(survey.nodes)
         holds = {change.node_id: change.hold for change in survey.plan.changes}
         held_at = min(filter(None, (holds.get(node.id) or node.hold for node in survey.nodes)), default=0)

@@ -35,6 +35,8 @@ class DaemonStatus:
     """The protocol version that the daemon advertises, or 0 if it is too old to say."""
     program_protocol: int = 0
     """The protocol version that the daemon would advertise without a hold, or 0 if it does not know holds."""
+    version: str = ""
+    """The daemon's release, such as `0.2.0`."""
 
     @property
     def is_ready(self) -> bool:
@@ -114,6 +116,7 @@ def parse_status(document: Any) -> DaemonStatus:
         pid=document["pid"],
         protocol=document.get("protocol_version", 0),
         program_protocol=document.get("program_protocol_version", 0),
+        version=document.get("version", ""),
     )
 
 

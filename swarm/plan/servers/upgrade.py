@@ -18,6 +18,7 @@ from enum import StrEnum
 
 from swarm.classes import frozen
 from swarm.model.holds import OLDEST_HELD_VERSION
+from swarm.model.node_versions import make_version_key
 from swarm.plan.servers.cluster_state import DaemonStatus
 from swarm.plan.servers.program import Installation, Program, check_program
 
@@ -119,6 +120,16 @@ def plan_upgrade(nodes: Sequence[NodeFacts], program: Program) -> UpgradePlan:
         refusals += [Refusal(f"{node.name}: {problem}") for problem in check_program(program, node.installation)]
         refusals += _check_starting_point(node, program, is_final)
     return UpgradePlan(tuple(changes), tuple(refusals))
+
+
+def warn_about_downgrade(nodes: Sequence[NodeFacts], program: Program) -> Iterator[str]:
+    """Yield a warning if a node runs a newer release than the program. `plan_upgrade` refuses only an older protocol."""
+    newest = max([program.version, *(it.status.version for it in nodes if it.status)], key=make_version_key)
+    if program.version and newest != program.version:
+        yield (
+            f"this is a downgrade from swarm {newest} to {program.version}; to upgrade, use a newer `swarm` command "
+            "or --package"
+        )
 
 
 def _runs(node: NodeFacts, digest: str) -> bool:

@@ -281,6 +281,7 @@ class FakeCluster:
             "applied_index": 7,
             "members": [],
             "pid": 1,
+            "version": it.program.version,
             **(versions if it.program.can_hold else {}),
         }
 

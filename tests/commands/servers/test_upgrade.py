@@ -6,6 +6,7 @@ import itertools
 from contextlib import suppress
 
 import pytest
+from attrs import evolve
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -509,3 +510,12 @@ def test_the_plan_names_the_tasks_whose_lease_may_expire(cluster):
 def hold(cluster) -> None:
     for name in cluster.node_names:
         cluster.machines[name] = Machine(name, NEW, previous=OLD, files={HOLD_PATH: "12"})
+
+
+@pytest.mark.parametrize("is_plan", [False, True])
+@pytest.mark.parametrize(("version", "warns"), [("0.3.9", True), ("0.3.10", False), ("0.4.0", False)])
+def test_older_release_with_the_same_protocol_is_announced_as_a_downgrade(cluster, capsys, version, warns, is_plan):
+    cluster.run("upgrade", evolve(NEW, version="0.3.10"))
+    cluster.run("finalize")
+    cluster.run("upgrade", evolve(NEW, digest="other", version=version), is_plan=is_plan)
+    assert capsys.readouterr().err.count("warning: this is a downgrade") == warns
