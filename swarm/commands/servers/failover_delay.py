@@ -18,6 +18,7 @@ from swarm.model.failover_delay import DELAY_LABEL, RAISED_DELAY_S
 from swarm.plan.servers.cluster_state import ClusterState
 from swarm.plan.servers.failover_delay import (
     FailoverDelay,
+    assume_shorter_delay,
     check_unprotected_task,
     describe_restart_risks,
     has_movable_data,
@@ -47,7 +48,7 @@ async def assess_restarts(
     for task in filter(has_movable_data, tasks):
         if task.at_most_one:
             delays = await _ask(cluster, parse_revision_delays, "svc", "history", task.service)
-            task = evolve(task, replace_after_s=delays.get(task.revision, task.replace_after_s))
+            task = assume_shorter_delay(task, delays.get(task.revision))
         if is_unprotected(task, has_old_managers=has_old_managers):
             volumes = await _ask(cluster, partial(list_failover_volumes, node_id=task.node_id), "volume", "ls")
             drain = await _ask(cluster, parse_drain_forecast, "node", "drain", "--plan", task.node_id)

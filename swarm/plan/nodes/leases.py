@@ -56,7 +56,8 @@ class LeaseTracker:
         if not node.status.state.is_unreachable or self.get_remaining_s(node.id, now) > 0:
             return
         for task, spec in _iter_leased_tasks(view, node):
-            after_s = get_replace_after_s(spec, view.cluster)
+            # Changing the delay replaces no task, so the task's own revision may have an outdated one.
+            after_s = get_replace_after_s(get_strictest_spec(view, task) or spec, view.cluster)
             is_down = node.status.state is NodeState.DOWN
             if is_down if after_s is None else node.status.since + after_s <= wall_time:
                 yield task

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from attrs import field
+from attrs import evolve, field
 
 from swarm.classes import frozen
 from swarm.model.failover_delay import DELAY_LABEL, RAISED_DELAY_S
@@ -61,6 +61,15 @@ def parse_revision_delays(history: Any) -> dict[int, float | None]:
     return {revision["number"]: revision["spec"]["replace_after_s"] for revision in history}
 
 
+def assume_shorter_delay(task: TaskFacts, revision_delay_s: float | None) -> TaskFacts:
+    """Return the at-most-one task with the shorter of its service's and its own revision's `--replace-after`.
+
+    A leader of release 0.2 goes by the revision, and a newer one by the service. Either may lead during an upgrade.
+    """
+    delays_s = [it for it in (task.replace_after_s, revision_delay_s) if it is not None]
+    return evolve(task, replace_after_s=min(delays_s, default=None))
+
+
 def has_movable_data(task: TaskFacts) -> bool:
     """Return True if the task has data on its node, and the managers would replace it on another node."""
     is_replica = task.is_running and task.is_wanted and task.restarts and not (task.is_job or task.is_global)
@@ -80,7 +89,7 @@ def check_unprotected_task(task: TaskFacts, node: str, *, fails_over: bool, fits
     """Refuse if the task could lose data. `fails_over` says whether its node has a volume with `--on-loss copy`."""
     risk, update = f"if {node} restarts slowly, {task.name} could", f"swarm svc update {task.service}"
     if task.has_volume and fails_over and task.at_most_one:
-        # A running at-most-one task keeps the `--replace-after` of the revision that started it, hence `--force`.
+        # An older leader goes by the `--replace-after` of the revision that started the task, hence `--force`.
         remedy = f"run `{update} --replace-after 5m --force`, which restarts it"
         yield Refusal(f"{risk} fail over to an older copy of its volume", remedy)
     elif not task.has_volume and fits_elsewhere:

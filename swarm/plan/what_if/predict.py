@@ -23,7 +23,7 @@ from swarm.model.store.store import Store
 from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.plan.ingress.nodes import list_ingress_nodes
 from swarm.plan.nodes.grace_period import get_replace_after_s
-from swarm.plan.nodes.leases import SAFE_REPLACEMENT_DELAY_S, LeaseTracker
+from swarm.plan.nodes.leases import SAFE_REPLACEMENT_DELAY_S, LeaseTracker, get_strictest_spec
 from swarm.plan.nodes.liveness import (
     DISCOVERY_PERIOD_MIN_S,
     LEADER_DISCOVERY_PERIODS,
@@ -153,7 +153,7 @@ def _simulate_scenario(dry_run: DryRun, scenario: WhatIfScenario, affected_tasks
         else []
     )
     specs = {
-        (task.service_id, task.revision): store.spec_of(task)
+        (task.service_id, task.revision): get_strictest_spec(store, task)
         for task in affected_tasks
         if task.node_id in scenario.lost
     }

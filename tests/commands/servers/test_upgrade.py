@@ -478,6 +478,7 @@ FAILS_OVER = {"on_loss": "copy", "at_most_one": True}
         (VOLUME, FAILS_OVER | {"replace_after_s": 300}, ""),
         (VOLUME, FAILS_OVER | {"replace_after_s": 30}, "--replace-after 5m --force`"),
         (VOLUME, FAILS_OVER | {"replace_after_s": 300, "started_with": 30}, "--replace-after 5m --force`"),
+        (VOLUME, FAILS_OVER | {"replace_after_s": 30, "started_with": 300}, "--replace-after 5m --force`"),
         (VOLUME, {"at_most_one": True, "replace_after_s": 30}, ""),
         (BIND, {}, ""),
         (BIND, {"replace_after_s": 0}, "--replace-after 5m`"),

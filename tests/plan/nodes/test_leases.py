@@ -79,6 +79,23 @@ def test_silent_node_keeps_its_task_until_its_lease_has_certainly_expired(world:
     assert successor.node_id != task.node_id
 
 
+@pytest.mark.parametrize(("old_s", "new_s"), [(None, 300.0), (30.0, 300.0), (300.0, 0.0), (300.0, None)])
+def test_changed_delay_applies_to_the_running_task_but_never_shortens_its_lease(old_s, new_s) -> None:
+    world = World("n1 n2")
+    world.create(evolve(ONCE, replace_after_s=old_s))
+    world.run()
+    (task,) = world.tasks("db")
+    world.declare(evolve(ONCE, replace_after_s=new_s))
+    world.run()
+    world.set_node(task.node_id, state=NodeState.DOWN)
+    leases, node = LeaseTracker(started_at=0.0), world.store.node(task.node_id)
+    assert node is not None
+    due_s = new_s or SAFE_REPLACEMENT_DELAY_S
+    for elapsed_s, expected in ((due_s - 1, []), (due_s + 1, [task.id])):
+        expired = leases.find_expired_tasks(world.store, node, elapsed_s, Instant(node.status.since + elapsed_s))
+        assert [one.id for one in expired] == expected
+
+
 def test_a_drain_stops_the_old_task_first(world: World) -> None:
     (task,) = world.tasks("db")
     world.stubborn.add(task.id)

@@ -156,6 +156,16 @@ def test_at_most_one_task_is_replaced_only_after_its_lease_expires(patience_s: f
     assert task.to and task.after_s == pytest.approx(after_s) and outage.seconds == pytest.approx(after_s)
 
 
+def test_at_most_one_task_waits_for_a_delay_that_was_set_after_its_start() -> None:
+    world = make_cluster(managers="a b c")
+    world.create(evolve(spec("db"), at_most_one=True))
+    world.run()
+    world.declare(evolve(spec("db"), at_most_one=True, replace_after_s=60.0))
+    world.run()
+    (task,) = run_what_if(world, lost=world.running("db")[0].node_id).tasks
+    assert task.to and task.after_s == pytest.approx(3 * HEARTBEAT_S + 60.0)
+
+
 def test_predicts_the_volume_move_off_a_drained_node() -> None:
     world = MovingWorld("w1 w2")
     world.create(database())
