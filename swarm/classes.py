@@ -1,8 +1,10 @@
-"""Provides `frozen`, which behaves like `attrs.frozen` but defines a class in less time.
+"""Provides `frozen`, which behaves like `attrs.frozen` but defines a class in less time and memory.
 
 attrs compiles `__eq__`, `__hash__` and `__repr__` for each class. A command defines hundreds of classes and calls
 almost none of these methods, so this decorator installs closures instead, which need no compiler. Comparisons are
 somewhat slower, so a class that is compared in an inner loop may keep `attrs.frozen`.
+
+A manager holds over a thousand of these classes, so they share whatever does not have to be fast.
 """
 
 from __future__ import annotations
@@ -17,18 +19,39 @@ import attrs
 
 __all__ = ["frozen"]
 
+_REPLACED_METHODS = {"__eq__", "__ne__", "__hash__", "__repr__", "__getstate__", "__setstate__"}
+
+
+class _Fields(tuple[Any, ...]):
+    """The result of `attrs.fields`: a tuple whose items can also be read by name.
+
+    attrs defines such a type for each class, with a property for each field. They would take 3 MB in a manager.
+    """
+
+    __slots__ = ()
+
+    def __getattribute__(self, name: str) -> Any:
+        # Not `__getattr__`: a field called `index` or `count` must hide the tuple's method.
+        for field in self:
+            if field.name == name:
+                return field
+        return super().__getattribute__(name)
+
 
 def _define_frozen(cls: type | None = None, /, *, eq: bool = True, weakref_slot: bool = True) -> Any:
     if cls is None:
         return partial(_define_frozen, eq=eq, weakref_slot=weakref_slot)
-    if issubclass(cls, BaseException) or vars(cls).keys() & {"__eq__", "__ne__", "__hash__", "__repr__"}:
+    if issubclass(cls, BaseException) or vars(cls).keys() & _REPLACED_METHODS:
         # attrs decides which methods to generate for an exception, or beside a handwritten one.
         return attrs.frozen(cls, eq=None if eq else False, weakref_slot=weakref_slot)
-    defined: Any = attrs.frozen(cls, eq=False, repr=False, weakref_slot=weakref_slot)
+    defined: Any = attrs.frozen(cls, eq=False, repr=False, getstate_setstate=False, weakref_slot=weakref_slot)
     fields = attrs.fields(defined)
     if any(field.eq_key is not None or callable(field.repr) for field in fields):
         raise TypeError(f"{cls.__name__} has a field with an `eq` or `repr` function; use attrs.frozen")
-    defined.__repr__ = _make_repr([field.name for field in fields if field.repr])
+    defined.__attrs_attrs__ = _Fields(fields)
+    defined.__repr__ = _represent
+    defined.__getstate__ = _get_state
+    defined.__setstate__ = _set_state
     if eq:
         defined.__eq__ = _make_eq([field.name for field in fields if field.eq])
         defined.__hash__ = _make_hash(
@@ -53,13 +76,20 @@ def _make_hash(names: Sequence[str]) -> Callable[[object], int]:
     return lambda self: hash(get_values(self))
 
 
-def _make_repr(names: Sequence[str]) -> Callable[[object], str]:
-    @recursive_repr()
-    def represent(self: object) -> str:
-        values = ", ".join(f"{name}={getattr(self, name, attrs.NOTHING)!r}" for name in names)
-        return f"{type(self).__qualname__.rpartition('>.')[2]}({values})"
+@recursive_repr()
+def _represent(self: Any) -> str:
+    names = (field.name for field in attrs.fields(type(self)) if field.repr)
+    values = ", ".join(f"{name}={getattr(self, name, attrs.NOTHING)!r}" for name in names)
+    return f"{type(self).__qualname__.rpartition('>.')[2]}({values})"
 
-    return represent
+
+def _get_state(self: Any) -> dict[str, object]:
+    return {field.name: getattr(self, field.name) for field in attrs.fields(type(self))}
+
+
+def _set_state(self: object, state: dict[str, object]) -> None:
+    for name, value in state.items():
+        object.__setattr__(self, name, value)
 
 
 if TYPE_CHECKING:

@@ -57,6 +57,19 @@ def test_instance_is_immutable_and_can_be_copied():
         spec.image = "other"
 
 
+def test_fields_can_be_read_by_position_and_by_name():
+    @frozen
+    class Position:
+        term: int
+        index: int
+
+    fields = attrs.fields(Position)
+    assert [field.name for field in fields] == ["term", "index"]
+    assert (fields.term, fields.index) == fields
+    assert not hasattr(fields, "other")
+    assert type(fields) is type(attrs.fields(ContainerSpec)), "a type for each class takes megabytes"
+
+
 def test_exception_is_compared_by_identity():
     error = define(frozen, [{}], Exception)
     assert error(1) != error(1)
