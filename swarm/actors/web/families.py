@@ -34,7 +34,6 @@ from swarm.plan.conditions.disks import lacks_space
 from swarm.plan.progress.tally import ServiceTally, TaskTally
 from swarm.plan.usage import UsageTracker
 from swarm.plan.volumes.directories import find_conflicts
-from swarm.plan.volumes.replica_health import assess_replicas
 from swarm.ports.system.own_usage import DaemonUsage
 from swarm.wire.messages.node import NodeStatusView
 
@@ -342,6 +341,9 @@ def collect_job_metrics(view: StoreView) -> Iterator[MetricFamily]:
 
 def collect_volume_metrics(view: StoreView, now: Instant) -> Iterator[MetricFamily]:
     """Yield the metrics of replicated volumes and of volumes with diverged data."""
+    # Workers do not load the volume planners. On a manager, `manager_code.py` has loaded them.
+    from swarm.plan.volumes.replica_health import assess_replicas
+
     volumes = [volume for volume in view.volumes.all() if not volume.is_unlisted]
     replicated = list(
         islice(

@@ -38,7 +38,7 @@ from swarm.commands.local.unit_start import (
 )
 from swarm.ports import service_manager
 from swarm.ports.storage.paths import DOCKER_SOCKET_NAME, LOG_NAME, NODE_FILE, START_SOCKET_NAME
-from swarm.ports.system.memory import discard_generated_source
+from swarm.ports.system.memory import collect_import_garbage, discard_generated_source
 from swarm.runtime.errors import SwarmError
 
 PATH_FLAGS = ("--state-dir", "--docker-socket", "--cert")
@@ -128,6 +128,7 @@ def _hide_literal_token(token: str | None) -> None:
 
 def _run_in_foreground(options: StartOptions, address: str | None, token: str | None) -> None:
     """Run the daemon in this process until it is stopped."""
+    collect_import_garbage()
     from swarm.actors.context import JoinTarget
 
     discard_generated_source()

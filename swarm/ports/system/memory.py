@@ -2,7 +2,21 @@
 
 from __future__ import annotations
 
+import gc
 import linecache
+
+IMPORT_GC_THRESHOLD_ALLOCATIONS = 2_000
+"""The number of allocations between garbage collections while a daemon loads its code."""
+
+
+def collect_import_garbage() -> None:
+    """Collect garbage frequently from now on, so that each import reuses the memory that earlier ones left behind.
+
+    Defining a class with slots leaves a discarded class, which only the collector frees. A command hardly ever
+    collects, to start sooner. If a daemon collected only after its imports, the holes would stay resident.
+    """
+    gc.collect()
+    gc.set_threshold(IMPORT_GC_THRESHOLD_ALLOCATIONS)
 
 
 def discard_generated_source() -> None:

@@ -25,6 +25,7 @@ MANAGER_ONLY = (
     "swarm.plan.backups",
     "swarm.plan.journal",
     "swarm.plan.services.orchestrator",
+    "swarm.plan.volumes.replica_health",
     "swarm.raft",
     "swarm.wire.messages.stacks",
 )
