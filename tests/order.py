@@ -23,6 +23,23 @@ SLOW = (
 """The directories whose tests run whole clusters, real or simulated. `make test` leaves them to `make slow`."""
 SMOKE = ("tests/integration/test_services.py",)
 """The files in `SLOW` that `make test` runs nevertheless, so that it tests real daemons too."""
+COSTLY = {
+    "tests/actors/certificates/test_issuer.py": ("test_many_new_hosts_", "test_no_certificate_expires_"),
+    "tests/actors/doctor/test_doctor.py": ("test_",),
+    "tests/actors/drills/test_drills.py": ("test_",),
+    "tests/actors/engine_api/users/test_canaries.py": ("test_",),
+    "tests/actors/engine_api/users/test_users.py": ("test_",),
+    "tests/ci/test_setup_retries.py": ("test_",),
+    "tests/commands/servers/test_reboot.py": ("test_killed_run_",),
+    "tests/commands/servers/test_setup.py": ("test_a_second_run_",),
+    "tests/commands/servers/test_upgrade.py": ("test_any_command_may_follow_", "test_no_sequence_of_killed_"),
+    "tests/docker_api/fields/test_service.py": ("test_any_odd_value_",),
+    "tests/plan/cron/test_runs.py": ("test_over_a_year_",),
+    "tests/plan/images/test_needs.py": ("test_needed_image_never_loses_",),
+}
+"""The name prefixes of slow tests outside `SLOW`, by file. They take seconds of CPU time, mostly to simulate a cluster
+or to try every case. `make test` leaves them to `make slow`, and the gate always selects them.
+"""
 SEPARATE = ("tests/benchmarks/", "tests/released/", "tests/sim/")
 """The directories whose tests share no fixtures."""
 TOGETHER = ("tests/dataplane/",)
@@ -50,6 +67,9 @@ class Scheduler(LoadFileScheduling):
 
 def is_slow(item: pytest.Item) -> bool:
     """Return whether `make test` leaves out this test."""
+    file, _, name = item.nodeid.partition("::")
+    if name.startswith(COSTLY.get(file, ())):
+        return True
     return item.nodeid.startswith(SLOW) and not item.nodeid.startswith(SMOKE)
 
 

@@ -14,7 +14,7 @@ import sys
 from collections.abc import Collection, Iterable
 from pathlib import Path, PurePath
 
-from tests.order import SLOW
+from tests.order import COSTLY, SLOW
 
 ROOT = Path(__file__).parents[2]
 ALWAYS = (
@@ -25,8 +25,9 @@ ALWAYS = (
     "tests/integration/test_access_tokens.py",
     "tests/integration/test_deployers.py",
     "tests/integration/test_users.py",
+    *COSTLY,
 )
-"""The tests of released data and of permissions."""
+"""The tests of released data and of permissions, and those that `make test` leaves out only to save time."""
 IN_OTHER_STEPS = ("tests/sim/", "tests/benchmarks/", "tests/chaos/test_random.py", "tests/dataplane/test_restarts.py")
 """The tests that other steps run, or only `.ci/full`."""
 EXTRA_STEPS = {
@@ -81,7 +82,8 @@ def list_candidates(root: Path) -> list[str]:
     return [
         file
         for file in sorted(files)
-        if not file.startswith(IN_OTHER_STEPS) and (file.startswith(SLOW) or MARKERS.search((root / file).read_text()))
+        if not file.startswith(IN_OTHER_STEPS)
+        and (file.startswith(SLOW) or file in COSTLY or MARKERS.search((root / file).read_text()))
     ]
 
 

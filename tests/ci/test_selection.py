@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from tests.ci import selection
 from tests.ci.selection import ROOT, list_candidates, list_changed_paths, select_extra_step, select_files
+from tests.order import COSTLY
 
 RELEASED, MOVES = "tests/released/test_calls.py", "tests/integration/test_volume_moves.py"
 FILES = [RELEASED, MOVES, *(f"tests/integration/test_log_{number}.py" for number in range(89))]
@@ -47,6 +48,13 @@ def test_candidates_are_slow_or_have_needs() -> None:
     candidates = set(list_candidates(ROOT))
     assert candidates >= {RELEASED, MOVES, "tests/executors/docker/test_tasks.py"}
     assert candidates.isdisjoint({"tests/test_pages.py", "tests/sim/test_seeds.py", "tests/chaos/test_random.py"})
+
+
+def test_costly_tests_exist_and_are_always_selected() -> None:
+    selected = select_files(list_candidates(ROOT), [], 0)
+    for file, prefixes in COSTLY.items():
+        assert file in selected
+        assert [prefix for prefix in prefixes if f"def {prefix}" not in (ROOT / file).read_text()] == []
 
 
 @pytest.mark.needs("git")
