@@ -26,7 +26,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.data_paths import list_written_paths
 from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.base import Plan
-from swarm.plan.nodes.grace_period import get_replace_after_s
+from swarm.plan.nodes.grace_period import get_task_replace_after_s
 from swarm.plan.nodes.runtimes import (
     RuntimesPlanner,
     RuntimesPlannerMemory,
@@ -94,7 +94,7 @@ def _plan_task(
     """Add the change that a task of a stalled runtime needs now, if any, and schedule the next check."""
     if task.is_live and waits_indefinitely(spec):
         return
-    after_s = get_replace_after_s(spec, draft.view.cluster)
+    after_s = get_task_replace_after_s(draft.view, task, spec)
     due_at = Instant(since + (STALL_GRACE_S if after_s is None else after_s))
     if due_at > draft.now:
         draft.wake_at(node.id, due_at)

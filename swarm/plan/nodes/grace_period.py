@@ -16,6 +16,12 @@ def get_replace_after_s(spec: ServiceSpec, cluster: Cluster | None) -> float | N
     return spec.replace_after_s
 
 
+def get_task_replace_after_s(view: StoreView, task: Task, own_spec: ServiceSpec) -> float | None:
+    """Return the delay for a task. It is the service's current one, because changing the delay replaces no task."""
+    service = view.service(task.service_id)
+    return get_replace_after_s(own_spec if service is None else service.spec, view.cluster)
+
+
 def list_tasks_to_orphan(view: StoreView, node_id: NodeId, now: Instant) -> list[Task]:
     """Return the tasks to orphan on a node that has been DOWN for a day. Tasks are excluded if their service is
     configured to wait longer for the node.

@@ -16,14 +16,14 @@ from swarm.model.changes import Advance, Kind, Transaction
 from swarm.model.events import Event
 from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, NodeId
-from swarm.model.objects import Node, Task
+from swarm.model.objects import Node, Service, Task
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.specs import Global, GlobalJob, ServiceSpec
 from swarm.model.states import NodeState, RestartCondition, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
-from swarm.plan.nodes.grace_period import get_replace_after_s
+from swarm.plan.nodes.grace_period import get_task_replace_after_s
 from swarm.plan.quarantine import working_on
 
 RUNTIME_GRACE_S = 10.0
@@ -70,7 +70,7 @@ class RuntimesPlanner:
         """Return the IDs of the nodes to replan after this event.
 
         A node is replanned when one of its runtimes stops or resumes responding. While a runtime is unresponsive, the
-        node is also replanned when a task is assigned to it or is asked to stop.
+        node is also replanned when a task is assigned to it or is asked to stop, and when a delay may have changed.
         """
         before, after = event.before, event.after
         if event.kind is Kind.TASK:
@@ -85,6 +85,8 @@ class RuntimesPlanner:
             return (after.id,)
         elif event.kind is Kind.NODE and after is None:
             memory.since.pop(NodeId(event.object.id), None)
+        elif event.kind is Kind.CLUSTER or _is_delay_changed(before, after):
+            return tuple(memory.since)
         return ()
 
     def plan(
@@ -116,6 +118,12 @@ class RuntimesPlanner:
         return Plan(memory=memory, groups=tuple(groups), wake=wake)
 
 
+def _is_delay_changed(old: object, new: object) -> bool:
+    return (
+        isinstance(old, Service) and isinstance(new, Service) and old.spec.replace_after_s != new.spec.replace_after_s
+    )
+
+
 def _is_assignment_changed(old_task: object, new_task: Task) -> bool:
     return (
         not isinstance(old_task, Task)
@@ -136,7 +144,7 @@ def _compute_orphan_time(task: Task, unresponsive_since: dict[str, Instant], vie
         or (task.is_live and waits_indefinitely(spec))
     ):
         return None
-    after_s = get_replace_after_s(spec, view.cluster)
+    after_s = get_task_replace_after_s(view, task, spec)
     return Instant(unresponsive_since[spec.task.runtime_kind] + (RUNTIME_GRACE_S if after_s is None else after_s))
 
 

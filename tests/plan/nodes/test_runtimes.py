@@ -312,3 +312,18 @@ def test_task_without_another_node_outlasts_a_daemon_that_misses_heartbeats(stat
     world.set_node("a", state=NodeState.READY)
     world.pass_time(1)
     assert [it.id for it in world.live()] == [task.id]
+
+
+@pytest.mark.parametrize("fail", [set_stalled, lambda world, name: set_unresponsive_runtimes(world, name, "process")])
+def test_changed_replace_after_applies_to_running_tasks(fail) -> None:
+    world = cluster()
+    world.create(spec(replicas=2))
+    world.run()
+    world.declare(evolve(spec(replicas=2), replace_after_s=3600.0))
+    world.run()
+    fail(world, "a")
+    world.pass_time(300)
+    assert list_running_task_nodes(world) == ["a", "b"]
+    world.declare(evolve(spec(replicas=2), replace_after_s=60.0))
+    world.pass_time(30)
+    assert list_running_task_nodes(world) == ["b", "b"]
