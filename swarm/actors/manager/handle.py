@@ -12,6 +12,7 @@ from attrs import define, field
 
 from swarm.actors.context import ManagerContext
 from swarm.actors.raft.messages import Leadership
+from swarm.model.ids import NodeId
 
 
 @define
@@ -36,10 +37,22 @@ class ManagerHandle:
     """Whether this manager was started with `--force-new-cluster` and that fact has not been written to the audit log yet."""
     note: str = ""
     """A note for the operator about the status of this manager since its last start."""
+    abandoned_ids: tuple[NodeId, ...] = ()
+    """The managers that `--force-new-cluster` has left out, if `note` is about them."""
     context: ManagerContext | None = None
     leadership: Leadership | None = None
     ready: trio.Event = field(factory=trio.Event)
     """An event that is set once this manager knows which member is the leader."""
+
+    def get_current_note(self) -> str:
+        """Return `note`, unless it is about abandoned managers that have all been removed since."""
+        if (
+            self.abandoned_ids
+            and self.context is not None
+            and not any(map(self.context.view().node, self.abandoned_ids))
+        ):
+            return ""
+        return self.note
 
     def restart_for_new_address(self) -> None:
         """Close the scope so that it restarts as the same Raft member at a new address."""

@@ -454,7 +454,8 @@ async def _report_abandoned_members(manager: ManagerContext, handle: ManagerHand
     if status.given_up and not handle.note:
         # Wait until the log is applied, since it holds the nodes' names.
         view = await manager.store.ask(ReadBarrier(), timeout_s=STATUS_TIMEOUT_S)
-        names = ", ".join(f"{format_node_name(view, NodeId(id))} ({id})" for id in status.given_up)
+        handle.abandoned_ids = tuple(map(NodeId, status.given_up))
+        names = ", ".join(f"{format_node_name(view, id)} ({id})" for id in handle.abandoned_ids)
         handle.note = (
             f"this node is now the only manager and uses the state in its own Raft log; the logs of {names} could "
             "not be read, so changes recorded only in those logs are lost. Never start those nodes with their "

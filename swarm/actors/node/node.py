@@ -293,7 +293,10 @@ class NodeActor(Actor):
 
     def _collect_notes(self, agent: AgentStatus | None, raft: RaftStatusView | None) -> tuple[str, ...]:
         handle = self.manager
-        notes = [handle.note if handle is not None else self.kept_log, raft.problem if raft is not None else ""]
+        notes = [
+            handle.get_current_note() if handle is not None else self.kept_log,
+            raft.problem if raft is not None else "",
+        ]
         if (missing := find_missing_address(self._node)) is not None and missing.is_lost:
             notes.append(missing.describe_with_remedy())
         if self._node.hold.is_damaged:
