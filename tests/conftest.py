@@ -146,6 +146,16 @@ def _first_example(_: None) -> None:
     """
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Pause the garbage collector while the tests are imported, because almost all of those objects stay."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
+
+
 def pytest_collection_finish() -> None:
     """Freeze the imported objects. They live until the process exits, so the garbage collector does not need to rescan
     them.

@@ -38,7 +38,7 @@ COSTLY = {
     "tests/plan/images/test_needs.py": ("test_needed_image_never_loses_",),
 }
 """The name prefixes of slow tests outside `SLOW`, by file. They take seconds of CPU time, mostly to simulate a cluster
-or to try every case. `make test` leaves them to `make slow`, and the gate always selects them.
+or to try every case. `make test` leaves them to `make test-all`, and the gate always selects them.
 """
 SEPARATE = ("tests/benchmarks/", "tests/released/", "tests/sim/")
 """The directories whose tests share no fixtures."""
