@@ -32,6 +32,7 @@ from swarm.plan.servers.addresses import is_usable
 from swarm.plan.servers.checks import find_manager, find_named_server
 from swarm.plan.servers.facts import ServerFacts, parse_cluster
 from swarm.plan.servers.program import Program
+from swarm.plan.servers.setup import describe_node_steps
 from swarm.ports.ssh import Result
 from swarm.ports.storage import user_logins
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -85,6 +86,32 @@ def set_up(context: Context, request: SetupRequest, name: str | None, sudo_passw
                 await _report_cluster(context, found, manager, members, login.name)
                 output.note(f"logged in as {login.user}; commands go to {login.name} now, through SSH")
                 output.note(f"next, deploy a Compose file: {NEXT_COMMAND}")
+
+    run_session(work)
+
+
+def install_only(context: Context, request: SetupRequest, sudo_password: str | None, is_plan: bool) -> None:
+    """Install the software on servers without a node, as `swarm recover` needs. The current context stays selected."""
+
+    async def work() -> None:
+        async with open_connector(sudo_password) as connector:
+            servers = await connector.connect(request.destinations)
+            if members := [facts.server for facts in await survey_servers(servers) if facts.node is not None]:
+                hint = (
+                    "nothing was changed; check the address, or use `swarm cluster upgrade` to replace a node's program"
+                )
+                raise SwarmError(ErrorCode.PRECONDITION, f"{members[0]} already has a node", {"hint": hint})
+            found = await examine_servers(connector, request, servers)
+            node_steps = describe_node_steps(found.given, found.plan)
+            steps = tuple(step for step in found.steps if step not in node_steps)
+            _report_plan(context, evolve(found, steps=steps, plan=evolve(found.plan, notes=())), is_plan)
+            if not is_plan:
+                await _claim_servers(found)
+                names = [node.server for node in found.plan.new_nodes]
+                await for_each([found.servers[name] for name in names], partial(_install, request.program))
+                lines = [f"installed swarm {request.program.version} on {name}" for name in names]
+                context.show({"servers": names}, names, lambda: output.print_lines(lines))
+                output.note("next, run `swarm recover`, `swarm up` or `swarm join` there")
 
     run_session(work)
 

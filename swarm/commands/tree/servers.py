@@ -36,6 +36,9 @@ def set_up(
     name: Annotated[
         str | None, typer.Option("--name", help="Name of the context for this cluster (default: a manager's host)")
     ] = None,
+    install_only: Annotated[
+        bool, typer.Option("--install-only", help="Install the software but start no node, as before `swarm recover`")
+    ] = False,
     advertise: Advertise = None,
     sudo_password: SudoPassword = None,
     plan: Plan = False,
@@ -51,4 +54,10 @@ def set_up(
     from swarm.commands.servers import session, setup
 
     context = session.build_output_context(format, quiet)
-    setup.set_up(context, setup.parse_request(servers, package, advertise or ()), name, sudo_password, plan)
+    if install_only and name:
+        raise typer.BadParameter("--install-only creates no context, so it takes no --name")
+    request = setup.parse_request(servers, package, advertise or ())
+    if install_only:
+        setup.install_only(context, request, sudo_password, plan)
+    else:
+        setup.set_up(context, request, name, sudo_password, plan)

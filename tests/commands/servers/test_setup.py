@@ -192,3 +192,21 @@ def test_node_add_refuses_a_manager_of_another_cluster(world: FakeWorld, capsys:
 def test_wrong_arguments_are_refused_before_any_login(world: FakeWorld, line: str) -> None:
     world.moments_left = 0
     assert run(line) == 2
+
+
+def test_install_only_starts_no_node(world: FakeWorld, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run("setup a --install-only --plan --format json") == 0
+    assert json.loads(capsys.readouterr().out)["steps"][-1]["step"] == f"install swarm {PROGRAM.version}"
+    assert world.changes == 0
+    assert run("setup a b --install-only --format json") == 0
+    assert json.loads(capsys.readouterr().out) == {"servers": ["a", "b"]}
+    assert [name for name, server in world.servers.items() if server.is_installed] == ["a", "b"]
+    assert not world.clusters and not world.destinations
+
+
+def test_install_only_refuses_a_server_with_a_node(world: FakeWorld, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run("setup a") == 0
+    changes = world.changes
+    assert run("setup b a --install-only") == 1
+    assert world.changes == changes
+    assert "a already has a node" in capsys.readouterr().err
