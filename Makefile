@@ -8,6 +8,8 @@ BIN := $(VENV)/bin
 RUNS := $(VENV)/.runs
 STAMP := $(VENV)/.installed
 COMPILED := $(VENV)/.compiled
+SITE_VENV := $(VENV)/site
+SITE_STAMP := $(SITE_VENV)/.installed
 PYTEST_ARGS ?=
 # Tests wait for real daemons much of the time, so more of them than processors run side by side.
 TESTERS ?= 6
@@ -24,7 +26,7 @@ PYTHONS ?= $(shell for minor in 11 12 13 14 15; do if python3.$$minor -c '' 2>/d
 # Each daemon that a test starts would compile the whole package without bytecode, half a second of a processor.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: .coverage.logic .coverage.transport demo test test-all quick slow pythons check format lint types layers unit fuzz simulate plants chaos disks machines journey ssh releases backups differential applications servers coverage bench bench-report package install-check clean
+.PHONY: .coverage.logic .coverage.transport demo test test-all quick slow pythons check format lint types layers unit fuzz simulate plants chaos disks machines journey guides site ssh releases backups differential applications servers coverage bench bench-report package install-check clean
 
 demo: $(RUNS)
 	$(BIN)/python -m swarm.commands.local.demo
@@ -98,6 +100,14 @@ machines: $(STAMP)
 journey: $(STAMP)
 	$(BIN)/python -m tests.journey
 
+# Executes the other guides of the manual in the same way. GUIDES can select some, such as `volumes backups`.
+guides: $(STAMP)
+	$(BIN)/python -m tests.journey $(or $(GUIDES),guides)
+
+# The manual as a searchable site, in build/site. A broken link fails the build.
+site: $(SITE_STAMP)
+	$(SITE_VENV)/bin/zensical build --clean --strict
+
 # The commands that work over SSH, on lab machines with real sshd. Needs root, debootstrap, nft, ssh and what `package` needs.
 # SCENARIOS can select files tests/ssh/scenario_NAME.py by their NAME.
 ssh: $(STAMP)
@@ -167,6 +177,12 @@ $(RUNS): pyproject.toml constraints.txt | $(BIN)/python
 $(STAMP): pyproject.toml constraints.txt | $(BIN)/python
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e '.[dev]'
 	@touch $(RUNS) $@
+
+# The site generator has its own environment, so that its requirements do not constrain the program's.
+$(SITE_STAMP): Makefile | $(BIN)/python
+	$(BIN)/python -m venv $(SITE_VENV)
+	$(SITE_VENV)/bin/python -m pip install --quiet --disable-pip-version-check zensical==0.1.6
+	@touch $@
 
 # Pytest compiles all tests the first time, and each tester would do so for itself. This runs beside mypy, which uses one
 # processor. Tests that cannot be imported are told by `unit`.

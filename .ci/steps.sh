@@ -155,6 +155,14 @@ step_journey() {
     run_in_lab make journey
 }
 
+# The other guides.
+step_guides() {
+    trap '[ $? = 0 ] || keep_journey_logs' EXIT
+    run_in_lab make guides
+}
+
+step_site() { run make site; }
+
 # Setting up, upgrading and rebooting servers through real sshd.
 step_ssh_lab() { run_in_lab make ssh; }
 

@@ -38,17 +38,20 @@ def _list_test_names() -> frozenset[str]:
     return frozenset(node.name for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef))
 
 
+def _check_link(page: Path, target: str) -> str | None:
+    """Return what is wrong with a relative link on a page."""
+    path, _, anchor = target.partition("#")
+    found = (page.parent / path).resolve() if path else page
+    if not found.exists():
+        return f"no such page: {target}"
+    return f"no such heading: {target}" if anchor and anchor not in _list_anchors(found) else None
+
+
 def _find_broken_references(page: Path) -> Iterator[str]:
     text = page.read_text()
     for target in re.findall(r"\]\(([^)\s]+)\)", text):
-        if re.match(r"\w+:", target):
-            continue
-        path, _, anchor = target.partition("#")
-        found = (page.parent / path).resolve() if path else page
-        if not found.exists():
-            yield f"no such page: {target}"
-        elif anchor and anchor not in _list_anchors(found):
-            yield f"no such heading: {target}"
+        if not re.match(r"\w+:", target) and (problem := _check_link(page, target)):
+            yield problem
     for name in set(re.findall(r"(?<![\w./-])((?:\w+/)+\w+\.py)\b", text)):
         if not any(path.endswith(f"/{name}") for path in _list_source_files()):
             yield f"no such file: {name}"
@@ -66,15 +69,17 @@ def test_every_page_referenced_in_code_exists() -> None:
         (_name(path), page)
         for folder in FOLDERS
         for path in (ROOT / folder).rglob("*.py")
-        for page in re.findall(r"\bdocs/[\w/-]+\.md\b", path.read_text())
+        for page in re.findall(r"\bdocs/[\w/-]+\.md\b(?:#[\w-]+)?", path.read_text())
     }
-    assert not [(path, page) for path, page in named if not (ROOT / page).is_file()]
+    assert not [(path, page) for path, page in named if _check_link(ROOT / "README.md", page)]
 
 
-def test_index_links_to_every_page_of_the_manual() -> None:
+def test_index_and_site_link_to_every_page_of_the_manual() -> None:
     index = ROOT / "docs/README.md"
-    linked = set(re.findall(r"\]\(([\w-]+\.md)\)", index.read_text()))
-    assert {page.name for page in index.parent.glob("*.md")} - {index.name} == linked
+    linked = set(re.findall(r"\]\(([\w/-]+\.md)\)", index.read_text()))
+    pages = (*index.parent.glob("*.md"), *index.parent.glob("reference/*.md"), index.parent / "design/overview.md")
+    assert {str(page.relative_to(index.parent)) for page in pages} - {index.name} == linked
+    assert set(re.findall(r'"([\w/-]+\.md)"', (ROOT / "zensical.toml").read_text())) == {index.name, *linked}
 
 
 def test_overview_links_to_every_design_page() -> None:
@@ -84,7 +89,7 @@ def test_overview_links_to_every_design_page() -> None:
 
 
 def test_documented_firewall_rules_open_every_port_between_nodes() -> None:
-    page = (ROOT / "docs/ports.md").read_text()
+    page = (ROOT / "docs/install.md").read_text()
     rows = re.findall(r"^\| (TCP|UDP) ([0-9, ]+) \|(.*)$", page, re.MULTILINE)
     needed = {
         (protocol.lower(), port)

@@ -44,7 +44,7 @@ Each command below names the common flags that it accepts. Flags follow the comm
 |---|---|
 | `--socket PATH` | Daemon socket to connect to. See [Environment variables](#environment-variables) for the default. |
 | `--state-dir PATH` | State directory (default: `/var/lib/swarm` for root, otherwise `~/.local/state/swarm`). |
-| `--format FORMAT` | `table` (default) or `json`. Where marked "with templates", also a template such as `'{{.Name}}'`. |
+| `--format FORMAT` | `table` (default) or `json`, whose keys later versions keep. Where marked, also a template: `'{{.Name}}'`. |
 | `-q, --quiet` | Only display IDs. |
 | `--filter KEY=VALUE` | Filter the output (repeatable). |
 | `--no-trunc` | Do not truncate IDs or errors. |

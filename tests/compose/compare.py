@@ -30,7 +30,7 @@ class Difference:
     """An intentional difference from Docker Compose."""
 
     about: str
-    """The description, exactly as it appears in `docs/compose-reference.md`."""
+    """The description, exactly as it appears in `docs/reference/compose.md`."""
     ours: str = "(?!)"
     """A pattern that matches swarm's error for a file that Docker Compose accepts."""
     theirs: str = "(?!)"

@@ -19,7 +19,7 @@ CLOSED = """\
 -A INPUT -p udp -m multiport --dports 4242,4243,4789 -j ACCEPT
 COMMIT
 """
-"""Firewall rules that allow only the ports that docs/ports.md requires between nodes."""
+"""Firewall rules that allow only the ports that docs/install.md requires between nodes."""
 
 
 @pytest.fixture(scope="session")

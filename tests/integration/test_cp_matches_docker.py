@@ -268,7 +268,7 @@ def test_owners_and_special_modes_are_the_same(comparison: Comparison, direction
     assert_same_outcome(comparison, ["box", "plain"], direction, case)
 
 
-# --- the deliberate differences, which docs/copy-files.md lists ---------------------------------------------------------
+# --- the deliberate differences ---------------------------------------------------------
 @pytest.mark.parametrize(
     ("direction", "case", "docker_owner", "our_owner"),
     [("out", "-a owned new", (0, 0), (1234, 5678)), ("in", "owned new", (1234, 5678), (0, 0))],

@@ -1,7 +1,8 @@
-"""Executes docs/tutorial.md and the README's HTTPS example as they are written, on lab machines: `make journey`.
+"""Executes the manual's guides and the README's HTTPS example as they are written, on lab machines.
 
-    python -m tests.journey              # both, side by side
-    python -m tests.journey tutorial     # or readme
+    python -m tests.journey              # the tutorial and the README: `make journey`
+    python -m tests.journey guides       # all other guides: `make guides`
+    python -m tests.journey tutorial     # or readme, a guide such as volumes, or one of `guide.LABS`
     python -m tests.journey --build-only # only fill the cache
 
 Requires root, debootstrap, iproute2, nftables, ssh-keygen and micromamba. SWARM_LAB names the directory that caches what
@@ -21,15 +22,19 @@ import signal
 import sys
 import time
 from collections.abc import Sequence
-from multiprocessing import get_context
+from functools import partial
+from multiprocessing import active_children, get_context
 from pathlib import Path
 
-from tests.journey import readme, tutorial
+from tests.journey import guide, readme, tutorial
 from tests.journey.build import Artifacts
 from tests.journey.page import File, Step
 from tests.journey.reader import JourneyError
 
 JOURNEYS = {"tutorial": tutorial.follow, "readme": readme.follow}
+JOURNEYS |= {title: partial(guide.follow, title) for title in (*guide.LABS, *guide.GUIDES)}
+LABS_MAX = 2
+"""How many labs run side by side. Each keeps about one processor busy."""
 
 
 def list_requirements(steps: Sequence[Step]) -> list[str]:
@@ -65,6 +70,8 @@ def main(artifacts: Artifacts, titles: Sequence[str]) -> None:
     }
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # a normal exit terminates the children
     for child in children.values():
+        while len(active_children()) >= LABS_MAX:
+            time.sleep(1)
         child.start()
     for child in children.values():
         child.join()
@@ -73,5 +80,6 @@ def main(artifacts: Artifacts, titles: Sequence[str]) -> None:
 
 
 if __name__ == "__main__":
-    selected = [] if sys.argv[1:] == ["--build-only"] else sys.argv[1:] or list(JOURNEYS)
+    groups = {"": ["tutorial", "readme"], "guides": list(guide.LABS), "--build-only": []}
+    selected = groups.get(" ".join(sys.argv[1:]), sys.argv[1:])
     main(Artifacts(Path(os.environ.get("SWARM_LAB", ".lab")).absolute() / "journey"), selected)

@@ -1,4 +1,4 @@
-"""Builds everything that the journey needs: the lab's machines, the Internet's servers, and two images.
+"""Builds everything that the journey needs: the lab's machines, the Internet's servers, and three images.
 
 Each part is rebuilt whenever its recipe changes. The images stand in for the official ones, because no registry may be
 reachable. They consist of the files of Debian's packages. Other labs also build the Debian package with `Artifacts`.
@@ -105,6 +105,7 @@ class Artifacts:
             download.result()
             self._build_python_image(wheels)
             self._build_postgres_image()
+            self._build_busybox_image()
             installation.result()
 
     def _build_python_image(self, wheels: Path) -> None:
@@ -133,6 +134,11 @@ class Artifacts:
             "StopSignal": "SIGINT",
         }
         self._publish(root, "postgres", "17", config)
+
+    def _build_busybox_image(self) -> None:
+        root = self._unpack_packages("busybox")
+        run_long("chroot", str(root), "/usr/bin/busybox", "--install", "-s", "/usr/local/bin")
+        self._publish(root, "busybox", "latest", {"Env": [f"PATH={PATH}"], "Cmd": ["sh"]})
 
     def _unpack_packages(self, package: str) -> Path:
         """Return a new root file system with the files of a Debian package, its dependencies and a shell."""

@@ -2,8 +2,8 @@
 
 Every code block must be one of three kinds, so that none can be skipped by accident:
 
-- Commands: an `sh` or `bash` block.
-- A file: a block whose first line names the file, as in `# compose.yaml`.
+- Commands: an `sh` or `bash` block. They run on the workstation, or as root where a first line such as `# On m1` says.
+- A file: a block whose first line names the file, as in `# compose.yaml`. With `(add)`, it is merged into that YAML file.
 - A sample: a `text` block with output of the step before it.
 
 A sentence that asks the reader to do something by hand, or makes a claim, becomes a step if the story has an action for it.
@@ -13,7 +13,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable
+from typing import Any
 
+import yaml
 from attrs import evolve, frozen
 
 _BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -40,10 +42,17 @@ class Commands(Step):
     def must_fail(self) -> bool:
         return any(line.startswith("error:") for line in self.sample.splitlines())
 
+    @property
+    def servers(self) -> list[str]:
+        """The servers on which the commands run, or none if they run on the workstation."""
+        first_line = self.text.partition("\n")[0]
+        return re.findall(r"\b[a-z]+\d+\b", first_line) if first_line.startswith("# On ") else []
+
 
 @frozen(kw_only=True)
 class File(Step):
     name: str
+    is_addition: bool = False
 
 
 @frozen(kw_only=True)
@@ -70,8 +79,8 @@ def parse_steps(page: str, sentences: Iterable[str]) -> list[Step]:
             steps.append(Sentence(line=line, text=text))
         elif language in ("sh", "bash"):
             steps.append(Commands(line=line, text=text))
-        elif file := re.match(r"# (\S+)\n", text):
-            steps.append(File(line=line, text=text, name=file[1]))
+        elif file := re.match(r"# (\S+)( \(add\))?\n", text):
+            steps.append(File(line=line, text=text, name=file[1], is_addition=bool(file[2])))
         elif language == "text" and steps and not isinstance(steps[-1], File) and not steps[-1].sample:
             steps[-1] = evolve(steps[-1], sample=text)
         else:
@@ -88,6 +97,17 @@ def keep_sections(page: str, titles: Collection[str]) -> str:
     return "".join(
         text if title in titles else "\n" * text.count("\n") for title, text in zip(found, sections, strict=True)
     )
+
+
+def merge_yaml(document: str, addition: str) -> str:
+    """Return a YAML document with the keys of `addition`. Mappings are merged, and other values are replaced."""
+
+    def merge(old: Any, new: Any) -> Any:
+        if isinstance(old, dict) and isinstance(new, dict):
+            return old | {key: merge(old.get(key), value) for key, value in new.items()}
+        return new
+
+    return yaml.safe_dump(merge(yaml.safe_load(document), yaml.safe_load(addition)), sort_keys=False)
 
 
 def find_mismatch(sample: str, output: str) -> str | None:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
-from swarm.testing.daemons import wait_until
 from tests.journey import tutorial
 from tests.journey.build import Artifacts
 from tests.journey.page import File, Step, keep_sections, parse_steps
-from tests.journey.reader import PATIENCE_S, SERVERS, Reader, open_reader
+from tests.journey.reader import SERVERS, Reader, open_reader
 from tests.machines.lab import ROOT
 from tests.ssh.lab import get_public_address
 
@@ -30,7 +29,7 @@ def enter_application(reader: Reader) -> None:
 def check_site(reader: Reader) -> None:
     for name in SERVERS:
         address = get_public_address(reader.machines[name])
-        wait_for_output(reader, f"curl -sS --resolve {tutorial.HOST}:443:{address} https://{tutorial.HOST}", "Welcome")
+        reader.wait_for_output(f"curl -sS --resolve {tutorial.HOST}:443:{address} https://{tutorial.HOST}", "Welcome")
 
 
 ACTIONS = {
@@ -45,14 +44,6 @@ OUTCOMES = {
 """The commands that show whether the example has reached its goal, each with a text that its output must contain."""
 
 
-def wait_for_output(reader: Reader, command: str, expected: str) -> None:
-    def is_printed() -> bool:
-        result = reader.type_in(command)
-        return result.returncode == 0 and expected in result.stdout
-
-    wait_until(is_printed, f"`{command}` prints {expected}", PATIENCE_S)
-
-
 def read_steps() -> list[Step]:
     return parse_steps(keep_sections(PAGE.read_text(), SECTIONS), ACTIONS)
 
@@ -61,7 +52,7 @@ def follow(artifacts: Artifacts) -> None:
     with open_reader(artifacts, "readme") as reader:
         reader.follow(read_steps(), {sentence: partial(action, reader) for sentence, action in ACTIONS.items()})
         for command, expected in OUTCOMES.items():
-            wait_for_output(reader, command, expected)
+            reader.wait_for_output(command, expected)
         check_site(reader)
         reader.check_daemon_logs()
         reader.report("passed")

@@ -6,9 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.journey import readme, tutorial
+from tests.journey import guide, readme, tutorial
 from tests.journey.customer import Order, find_lost
-from tests.journey.page import Commands, File, PageError, Sentence, Step, find_mismatch, parse_steps
+from tests.journey.page import Commands, File, PageError, Sentence, Step, find_mismatch, merge_yaml, parse_steps
+from tests.journey.terminal import converse
 
 
 @pytest.mark.parametrize("read_steps", [tutorial.read_steps, readme.read_steps])
@@ -66,3 +67,30 @@ def test_output_must_have_the_lines_of_the_sample(output: str, matches: bool) ->
 def test_order_may_be_missing_only_within_a_loss_window() -> None:
     kept, before, during, after = (Order(f"item-{at}", at, at + 0.5, "") for at in (1, 2, 4, 6))
     assert find_lost([kept, before, during, after], {kept.item}, [(3, 5)]) == [before, after]
+
+
+@pytest.mark.parametrize("name", guide.GUIDES)
+def test_guide_can_be_executed_and_has_a_story(name: str) -> None:
+    assert {Commands, Sentence} <= {type(step) for step in guide.read_steps(name)}
+
+
+def test_shop_of_the_guides_is_deployed_by_the_tutorial() -> None:
+    assert any("swarm stack deploy shop" in step.text for step in guide.read_shop_steps())
+
+
+@pytest.mark.parametrize(
+    ("first_line", "servers"), [("# On m1", ["m1"]), ("# On m2 and w1, as root", ["m2", "w1"]), ("ssh m1", [])]
+)
+def test_first_line_names_the_servers(first_line: str, servers: list[str]) -> None:
+    assert Commands(line=1, text=f"{first_line}\nping m3\n").servers == servers
+
+
+def test_addition_merges_mappings_and_replaces_lists() -> None:
+    (file,) = parse_steps("```yaml\n# compose.yaml (add)\nweb: {ports: [2]}\n```\n", [])
+    assert (file.name, file.is_addition) == ("compose.yaml", True)
+    assert merge_yaml("web: {image: a, ports: [1]}", file.text) == "web:\n  image: a\n  ports:\n  - 2\n"
+
+
+@pytest.mark.parametrize(("script", "code"), [("printf 'Go on? '; read code; exit $code", 7), ("echo done", -1)])
+def test_answer_must_be_asked_for(script: str, code: int) -> None:
+    assert converse(["sh", "-c", script], ["7"], lambda output: False, 60).returncode == code

@@ -1,4 +1,4 @@
-"""Defines typical firewall configurations, which block everything except what `docs/ports.md` requires.
+"""Defines typical firewall configurations, which block everything except what `docs/install.md` requires.
 
 Each is a shell script, keyed by machine name, that runs before the machine's engine starts.
 """
@@ -10,12 +10,12 @@ from pathlib import Path
 
 NODES = "10.97.0.0/25"
 """The subnet of the nodes. The outside client's address is not in it."""
-PAGE = Path(__file__).parents[2] / "docs/ports.md"
+PAGE = Path(__file__).parents[2] / "docs/install.md"
 
 
 def build_nftables_config(page: str) -> str:
     """Return an nftables configuration that drops by default and contains the page's rules verbatim."""
-    (rules,) = re.findall(r"^```\n(chain input \{.*?)^```", page, re.MULTILINE | re.DOTALL)
+    (rules,) = re.findall(r"^# swarm.nft\n(chain input \{.*?)^```", page, re.MULTILINE | re.DOTALL)
     for hook in ("input", "forward"):
         head = f"chain {hook} {{\n"
         rules = rules.replace(

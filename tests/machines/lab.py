@@ -194,13 +194,14 @@ class Lab:
         self.power_on(node)
         return node
 
-    def create_machine(self, name: str, tree: Path) -> Node:
-        """Give a machine a disk and an address, and leave it off."""
+    def create_machine(self, name: str, tree: Path, number: int = 0) -> Node:
+        """Give a machine a disk and an address, by default with the lowest free number, and leave it off."""
+        number = number or min(set(range(1, 254)) - {node.number for node in self.nodes})
         node = Node(self.folder / "nodes" / name)
         for part in ("upper", "work", "root", "disk"):
             (node.folder / part).mkdir(parents=True)
         (node.folder / "tree").symlink_to(tree)
-        (node.folder / "new-address").write_text(f"{self.prefix}{len(self.nodes) + 1}")
+        (node.folder / "new-address").write_text(f"{self.prefix}{number}")
         (node.folder / "new-address").rename(node.folder / "address")  # Another thread may be listing the machines.
         return node
 

@@ -18,7 +18,7 @@ from tests.ports.spaces import Space, new_space
 
 pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")
 
-PAGE = Path(__file__).parents[2] / "docs/ports.md"
+PAGE = Path(__file__).parents[2] / "docs/install.md"
 SERVE = """
 import socket, threading
 servers = [socket.create_server(("::", port), family=socket.AF_INET6, dualstack_ipv6=True) for port in (80, 8000)]
@@ -162,7 +162,7 @@ for change in ("-P INPUT DROP", "-A INPUT -s {BANNED} -j DROP"):
 
 def test_documented_nft_rules_allow_published_ports(wired: tuple[Space, Space]) -> None:
     server, clients = wired
-    (block,) = re.findall(r"```\n(chain input \{.*?)```", PAGE.read_text(), re.DOTALL)
+    (block,) = re.findall(r"# swarm.nft\n(chain input \{.*?)```", PAGE.read_text(), re.DOTALL)
     for hook in ("input", "forward"):
         block = block.replace(f"chain {hook} {{", f"chain {hook} {{\ntype filter hook {hook} priority 0; policy drop;")
     server.run("nft", "-f", "-", stdin=f"table inet own {{\n{block}\n}}\n")
@@ -172,7 +172,7 @@ def test_documented_nft_rules_allow_published_ports(wired: tuple[Space, Space]) 
 
 def test_documented_nft_rules_restrict_port_to_allowed_clients(wired: tuple[Space, Space]) -> None:
     server, clients = wired
-    (block,) = re.findall(r"clients.nft <<'END_OF_RULES'\n(.*?)END_OF_RULES", PAGE.read_text(), re.DOTALL)
+    (block,) = re.findall(r"# clients.nft\n(.*?)```", PAGE.read_text(), re.DOTALL)
     block = block.replace("eth0", "wire").replace("10.0.0.9", BANNED).replace("8080", "80").replace("10.0.0.0", SERVER)
     run_scenario(server, LEAD)
     server.run("nft", "-f", "-", stdin=block)

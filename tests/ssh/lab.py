@@ -122,10 +122,12 @@ class SshLab:
         self.network.run("ip", "addr", "add", f"{PUBLIC_PREFIX}254/24", "dev", "wire")
         self.network.run("nft", _FIREWALL)
 
-    def add(self, name: str, tree: Tree = Tree.EMPTY, *, host_name: str = "", files: Mapping[str, str] = {}) -> Node:
+    def add(
+        self, name: str, tree: Tree = Tree.EMPTY, *, host_name: str = "", files: Mapping[str, str] = {}, number: int = 0
+    ) -> Node:
         """Boot a new machine, and wait for its services. Of its additional `files`, /etc/rc.local runs at every boot."""
         lower = build_tree(TREES, tree)
-        node = self._hardware.create_machine(f"{self.name}.{name}", lower)
+        node = self._hardware.create_machine(f"{self.name}.{name}", lower, number)
         (node.folder / "before").write_text(_BOOT.format(address=get_public_address(node)))
         systemd = f"#!{PYTHON} -IS\n{Path(__file__).with_name('systemd.py').read_text()}"
         all_files = {
@@ -142,10 +144,10 @@ class SshLab:
         self.power_on(name)
         return node
 
-    def add_workstation(self, name: str, *, files: Mapping[str, str] = {}) -> Node:
+    def add_workstation(self, name: str, *, files: Mapping[str, str] = {}, number: int = 0) -> Node:
         """Boot a machine whose user `alice` can use Docker, and SSH to the machines so far. Port 4242 is closed to it."""
         keys = {f"/home/alice/.ssh/{path.name}": path.read_text() for path in self.home.glob(".ssh/*")}
-        node = self.add(name, Tree.WORKSTATION, files={**keys, **files})
+        node = self.add(name, Tree.WORKSTATION, files={**keys, **files}, number=number)
         node.run("usermod --append --groups docker alice && chown -R alice: ~alice && chmod -R go= ~alice/.ssh")
         Space(node.space).run("nft", _FIREWALL)
         return node

@@ -58,7 +58,7 @@ WRONG_KEY_ERROR = SwarmError(
     "the unlock key does not match this manager",
     {
         "hint": "if the key was replaced while this manager was offline, enter the previous key; if that key is "
-        "lost, use another manager to remove this node, then join the host again; see docs/locked-managers.md",
+        "lost, use another manager to remove this node, then join the host again; see docs/access.md#lock-the-managers",
     },
 )
 

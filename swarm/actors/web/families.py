@@ -1,7 +1,7 @@
 """Builds the metric families for `/metrics` from a node's measurements. Pure.
 
 Names follow the Prometheus conventions: `swarm_`, the subsystem, what is measured, and the unit. Only the leader
-reports cluster-wide metrics, so that a sum over all nodes counts them once. `docs/metrics.md` describes the
+reports cluster-wide metrics, so that a sum over all nodes counts them once. `docs/reference/conditions.md` describes the
 families.
 """
 

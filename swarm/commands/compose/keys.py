@@ -1,4 +1,4 @@
-"""Lists every Compose key and its support level. `docs/compose-reference.md` prints this matrix.
+"""Lists every Compose key and its support level. `docs/reference/compose.md` prints this matrix.
 
 Every key that the parser reads must be listed here as supported, and an unlisted key is an error, so nothing is dropped
 silently. Keys that start with `x-` are user extensions, although a service or label may also have such a name.
@@ -68,14 +68,11 @@ _ADDRESSES_NOTE = "nodes assign the addresses of their tasks"
 _UNAVAILABLE_NOTE = "this setting is not available in the cluster"
 _CLUSTER_NAME_NOTE = "the name in the cluster; by default the key, prefixed with the stack's name"
 _REPLICATION_NOTE = (
-    "other nodes [keep a copy](volume-replication.md); if this key is omitted, the settings from `swarm volume update` "
-    "are kept"
+    "other nodes [keep a copy](../volumes.md#keep-a-copy); if this key is omitted, the current settings are kept"
 )
-_BACKUP_NOTE = (
-    "the volume is [backed up](#backups); `false` turns that off; if this key is omitted, the current settings are kept"
-)
+_BACKUP_NOTE = "the volume is [backed up](#backups)"
 _CLUSTER_SPEC_NOTE = (
-    "the volume is created by its [driver](csi-volumes.md); the syntax is the same as for `docker stack deploy`"
+    "the volume is created by its [driver](storage.md#csi-volumes); the syntax is that of `docker stack deploy`"
 )
 _WRITERS_NOTE = (
     "`one` or `many`: how many servers may write at a time; by default one for a database, and otherwise many"
@@ -118,30 +115,31 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             extends="a service in the same file, or in another local file with `service` and `file`",
             shm_size="a tmpfs at `/dev/shm`",
             pid="`host`",
-            devices="paths or CDI names; see [devices](gpus.md#cdi-devices) for where tasks run",
+            devices="paths or CDI names; tasks run on nodes that have the device",
             **{field.compose.name: field.compose.note for field in PLAIN_FIELDS if field.compose},
-            gpus="`all`, the number of [GPUs](gpus.md) that each task reserves, or a list of device requests",
+            gpus="`all`, the number of [GPUs](../services.md#use-gpus) that each task reserves, or a list of "
+            "device requests",
             depends_on="the cluster [starts services in order](#start-order), also after a failure",
             **{
                 "x-routes": "the [hosts](#routes) under which the service is served over HTTPS",
-                "x-autoscale": "the service [scales automatically](scaling.md)",
-                "x-time-limit": "a duration: a job's run that takes longer [is stopped and fails](jobs.md#set-a-time-limit)",
-                "x-at-most-one": "a task [never runs concurrently with its replacement](at-most-one.md)",
+                "x-autoscale": "the service [scales automatically](../services.md#scale-automatically)",
+                "x-time-limit": "a duration: a job's run that takes longer is stopped and fails",
+                "x-at-most-one": "a task [never overlaps with its replacement](storage.md#at-most-one-instance)",
             },
         ),
         **_mark_keys(
             SupportLevel.DIFFERS,
-            build="`swarm stack deploy --build` builds first, and the [nodes distribute the images](images.md); "
+            build="`swarm stack deploy --build` builds first, and the [nodes distribute the images](#images); "
             "without `image` the name is `STACK-SERVICE`, as in Docker Compose",
             **dict.fromkeys(("cpu_quota", "cpu_period"), "the quota divided by the period is used as `cpus`"),
-            container_name="a [DNS name](service-discovery.md#name-conflicts) on the service's networks; each container "
-            "is still named after its task",
+            container_name="a DNS name on the service's networks; each container is still named after its task",
             volumes_from="copies the [named volumes and bind mounts](#volumes-of-another-service) of a service in the file",
             links="the service starts after the linked services, but does not restart with them; an alias is ignored; "
             "both cause a warning",
             network_mode="`host`, `none`, or `bridge` for the network of the task's engine; with `service:NAME`, tasks "
-            "in the same slot run on the same node and share a network namespace; `container:NAME` is a service's "
-            "`container_name`, or a container on the node; any other name is a network, external unless the file declares it",
+            "in the same slot run on the same node and share NAME's network namespace, ports and hostname; "
+            "`container:NAME` is a service's `container_name`, or a container on the node; any other name is a "
+            "network, external unless the file declares it",
         ),
         **_mark_keys(
             SupportLevel.IGNORED,
@@ -173,19 +171,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         **_mark_rejected("cgroup_parent cgroupns_mode mac_address", _UNAVAILABLE_NOTE, is_ignored_by_docker_swarm=True),
     },
     "services.NAME.x-routes[]": _mark_supported(
-        "host path",
-        port="the port on which the tasks listen",
-        protocol="`http`, or `h2c` for gRPC",
-        share="the percentage of another service's route that this service receives",
-        auth="one of the file's `secrets`, with `user:password` lines",
-        allow="a client address range, or a list of them",
-        redirect="another host, instead of `port`",
-        tls="`off` for plain HTTP",
-        auth_scope="the path that `auth` protects, or a list of them; by default the whole host",
-        allow_scope="the same for `allow`",
-        strip_prefix="`true` removes `path` from requests",
-        timeout="how long a response or a WebSocket may be idle",
-        compress="`true` compresses text responses",
+        "host path port protocol share auth allow redirect tls auth_scope allow_scope strip_prefix timeout compress"
     ),
     "services.NAME.x-autoscale": _mark_supported("", replicas="`2..10`", metrics="same syntax as `--autoscale-on`"),
     "services.NAME.depends_on.SERVICE": _mark_supported(
@@ -199,10 +185,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
     "services.NAME.deploy": _mark_supported(
         "replicas labels placement resources restart_policy update_config rollback_config",
         mode="`replicated`, `global`, `replicated-job`, `global-job`",
-        endpoint_mode=(
-            "`vip` for new services; [`svc update --endpoint-mode`](service-discovery.md#names) changes the mode of an "
-            "existing service"
-        ),
+        endpoint_mode="`vip` (the default) or `dnsrr`; only `svc update --endpoint-mode vip` returns a service to `vip`",
     ),
     "services.NAME.deploy.placement": _mark_supported("constraints preferences max_replicas_per_node"),
     "services.NAME.deploy.placement.preferences[]": _mark_supported(
@@ -211,7 +194,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
     "services.NAME.deploy.resources": _mark_supported("limits reservations"),
     "services.NAME.deploy.resources.limits": _mark_supported("cpus memory pids"),
     "services.NAME.deploy.resources.reservations": _mark_supported(
-        "cpus memory generic_resources", devices="[GPUs](gpus.md) and CDI devices"
+        "cpus memory generic_resources", devices="[GPUs](../services.md#use-gpus) and CDI devices"
     ),
     "services.NAME.deploy.resources.reservations.devices[]": {
         **_mark_supported(
@@ -262,7 +245,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         **_mark_supported(
             "propagation",
             recursive="`enabled` or `disabled`",
-            create_host_path="without this option, the path must exist on each node that may run a task",
+            create_host_path="without this option, tasks run only on nodes that have the path",
         ),
         **_mark_keys(SupportLevel.IGNORED, selinux=SELINUX_HINT),
     },
@@ -287,7 +270,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             name=_CLUSTER_NAME_NOTE,
             driver_opts="`com.docker.network.driver.mtu`; `encrypted`: tasks on the network run only on nodes with WireGuard; "
             "`com.docker.network.bridge.name` is ignored; other bridge options are accepted with their default values",
-            enable_ipv6="containers have [IPv6 addresses](networks.md#ipv6) too",
+            enable_ipv6="containers have IPv6 addresses too",
         ),
         **_mark_keys(
             SupportLevel.DIFFERS,
@@ -338,7 +321,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         "",
         to="the name of a backup target; required",
         schedule="a cron expression, or `none` for backups only on request; `H 3 * * *` by default",
-        keep="a string or list such as `5,7d,4w,6m`, which is the default, or `all`",
+        keep="a [string or list](storage.md#schedules-and-retention) such as `5,7d,4w,6m`, which is the default, or `all`",
         verify="a cron expression for verifying the newest backup, or `none`, which is the default",
     ),
     "volumes.NAME.x-cluster-spec": _mark_supported(

@@ -67,7 +67,7 @@ async def query(server: Server, parse: Callable[[Any], T], *arguments: str) -> T
     try:
         return parse(json.loads(result.stdout))
     except (KeyError, TypeError, ValueError):
-        remedy = "this server's version of swarm is not supported: maintain it by hand (docs/upgrade.md)"
+        remedy = "this server's version of swarm is not supported: maintain it by hand (docs/upgrade-notes.md)"
         raise StepFailed(server, f"reading the output of `swarm {' '.join(arguments)}`", "", remedy) from None
 
 

@@ -249,7 +249,7 @@ def _undo_on_request(node: ProjectNode, options: ImportOptions) -> None:
     if not record.is_unfinished:
         exit_with_error(
             f"the import of {name} has finished, so its volumes have newer data than the project's directories",
-            hint='to return to Compose with that data, see "Go back" in docs/compose-migration.md',
+            hint="to return to Compose with that data, see docs/deploying.md#go-back",
         )
     _require_volumes_on_node(node, record)
     effects = [f"The containers of {name} on {node.project.hostname} start again."]

@@ -33,6 +33,9 @@ def add(
 
     Slack, Mattermost, Discord (append /slack to the URL) and ntfy work without further settings. The URL is a secret
     and is never shown again.
+
+    For basic authentication, use https://USER:PASSWORD@HOST/PATH. Redirects are not followed, and the managers must
+    trust the receiver's certificate. Messages name nodes, services and volumes, and quote their errors.
     """
     from swarm.commands.diagnostics import alerts
 

@@ -140,7 +140,11 @@ def cluster_update(
     default_addr_pool: DefaultAddrPool = None,
     default_addr_pool_mask_length: DefaultAddrPoolMaskLength = None,
 ) -> None:
-    """Update the cluster's settings; changes take effect immediately."""
+    """Update the cluster's settings; changes take effect immediately.
+
+    Changing --acme-url replaces all automatic certificates. Authorities that require external account binding are not
+    supported. The authority always connects to port 80, so with --ingress-ports, forward that port to the HTTP port.
+    """
     from swarm.commands.cluster import settings
 
     values = {
@@ -297,7 +301,15 @@ def ca_rotate(
         ),
     ] = None,
 ) -> None:
-    """Rotate the root certificate, its key and all node certificates, without interrupting tasks or connections."""
+    """Rotate the root certificate, its key and all node certificates, without interrupting tasks or connections.
+
+    Your own root must be self-signed and valid for another year. Its key must be ECDSA, or RSA with at least 2048 bits,
+    without a passphrase. The key is copied to every manager, so do not use your company's root.
+
+    With --external-ca, a CFSSL server holds the key, as in https://ca.example:8888/api/v1/cfssl/sign. Anyone who can
+    reach that server can become a manager. Its TLS certificate must be signed by the same root. While it is down, no
+    node can join or renew its certificate. docs/design/identity.md has its signing profiles.
+    """
     from swarm.commands.cluster import ca
 
     ca.rotate_root(context, cert, key, external_ca or (), grace, wait)
@@ -315,7 +327,10 @@ def unlock(
     socket: Socket = None,
     state_dir: StateDir = None,
 ) -> None:
-    """Unlock this machine's manager after a restart."""
+    """Unlock this machine's manager after a restart.
+
+    Until then, commands on this manager exit with code 5.
+    """
     from swarm.commands.cluster import locks
     from swarm.commands.common.context import choose_socket
 

@@ -132,6 +132,8 @@ def run_one_off_task(
     The task has the service's environment, secrets, configs, networks and volumes, and gets no traffic. Exits with the
     command's exit code. The task is removed when the command or swarm run exits. With --detach, it runs on, and its logs
     and exit code are kept.
+
+    A service's last 20 detached tasks are kept for seven days. For a global service, SERVICE.NODE chooses the node.
     """
     import shlex
 
@@ -174,6 +176,9 @@ def cp(
 
     NAME is a service (any task), a slot such as web.2, a task ID, or volume/VOLUME for a volume that no task is using.
     The task or volume can be on any node.
+
+    Files that are copied into a container belong to root unless you pass -a. Devices, setuid bits and file capabilities
+    are not copied out, and a container's tmpfs mounts cannot be copied.
     """
     from swarm.commands.exec import copying
 

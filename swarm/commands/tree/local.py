@@ -117,7 +117,12 @@ def up(
     default_addr_pool: DefaultAddrPool = None,
     default_addr_pool_mask_length: DefaultAddrPoolMaskLength = None,
 ) -> None:
-    """Start this machine's node, creating a new cluster on first use."""
+    """Start this machine's node, creating a new cluster on first use.
+
+    Under systemd, --log-level and environment variables last only until the daemon restarts. To keep a variable such as
+    DOCKER_HOST, set it with `systemctl edit swarm`. Without systemd, a detached daemon logs to swarm.log in the state
+    directory.
+    """
     from swarm.commands.local import daemon
     from swarm.commands.local.options import StartOptions
 

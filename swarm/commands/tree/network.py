@@ -48,7 +48,11 @@ def create(
         bool, typer.Option("--attachable", help="Enable manual container attachment on every node")
     ] = False,
 ) -> None:
-    """Create a network, which services join with --network NAME."""
+    """Create a network, which services join with --network NAME.
+
+    An IPv4 subnet can be /8 to /28, and an IPv6 subnet /48 to /96 within fc00::/7. With --attachable, `docker run
+    --network NAME` can join the network through the cluster's Docker socket.
+    """
     from swarm.commands import networks
 
     networks.create(

@@ -200,7 +200,13 @@ def node_update(
     ] = None,
     refuse: Refuse = None,
 ) -> None:
-    """Update a node's labels, availability, role or refused host privileges."""
+    """Update a node's labels, availability, role or refused host privileges.
+
+    If several nodes have the same host name, write HOSTNAME/ID-PREFIX. To change a manager's address, stop it and start
+    it with `swarm up --advertise`, one manager at a time.
+
+    --refuse does not stop running tasks, and cannot lift a restriction from `swarm up` or `swarm join`.
+    """
     from swarm.commands.cluster import nodes
 
     nodes.update(context, name, label_add or (), label_rm or (), availability, role, refuse)

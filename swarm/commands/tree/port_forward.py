@@ -35,6 +35,9 @@ def forward_ports(
     """Forward local ports to a running task on any node.
 
     The ports need not be published. The command runs until it is interrupted.
+
+    Anyone who can connect to the local port reaches the task with your permissions. Up to 64 connections can be open.
+    UDP, and runtimes with their own network stack such as gVisor, are not supported.
     """
     from swarm.commands.exec import port_forward
 

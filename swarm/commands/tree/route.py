@@ -66,6 +66,12 @@ def logs(
 
     Only failed requests are logged, unless the cluster has `--access-log`. The fields are: time, client, host, method,
     path, status, bytes, milliseconds, HAProxy's termination state, and connection retries.
+
+    The termination state is `--` for a normal end. `SH` means that the task closed the connection before its response,
+    `SD` that it did so during the response, and `sH` that it timed out. A state that begins with `C` means that the
+    client closed the connection. With `PR` and `LR`, the proxy refused or answered the request itself.
+
+    The command reads the last megabyte of each node's proxy.log, which is rotated at 8 MB.
     """
     from swarm.commands.ingress.access_log import show_access_log
 

@@ -220,7 +220,11 @@ def rm(
 @app.command("export")
 @pass_context
 def export(context: Context, name: StackName) -> None:
-    """Export a stack as a Compose file that docker stack deploy also accepts."""
+    """Export a stack as a Compose file that docker stack deploy also accepts.
+
+    Secrets, configs and CSI volumes are declared as external. For `docker stack deploy`, you may have to remove keys
+    that only Docker Compose supports.
+    """
     from swarm.commands.stacks import stack
 
     stack.export(context, name)

@@ -56,7 +56,24 @@ def svc_create(
     *,
     flags: dict[str, Any],
 ) -> None:
-    """Create a service and wait until it is running."""
+    """Create a service and wait until it is running.
+
+    Without --timeout, the command fails once tasks have crashed five times in a row, or have had no node for 30
+    seconds. The service remains, and the cluster keeps trying.
+
+    --secret and --config also accept source=NAME,target=PATH,uid=N,gid=N,mode=0400. --publish
+    published=8080,target=80,mode=host opens a port only on the tasks' nodes. Further options of --mount are writers=one
+    or many, bind-create-src, bind-propagation, bind-nonrecursive, volume-nocopy, volume-opt and volume-label.
+
+    In a container, a secret is at /run/secrets/NAME and a config at /NAME by default. --env NAME without a value reads
+    the variable from your environment.
+
+    In --schedule, H, H(0-29) and H/15 derive a value from the service's name, and the prefix CRON_TZ=ZONE sets the time
+    zone. --autoscale-on total='COMMAND'=100 scales on one value for the whole service, such as a queue's length.
+
+    By default, a health check runs every 30 seconds, may take 30 seconds, and must fail three times. A container finds
+    the items of a --generic-resource in DOCKER_RESOURCE_KIND.
+    """
     from swarm.commands.services.create import create_service
 
     create_service(context.copy_with_message(message), flags, command or (), plan, wait)
@@ -76,7 +93,12 @@ def svc_update(
     flags: dict[str, Any],
     yes: Yes = False,
 ) -> None:
-    """Update a service and wait until its tasks are updated."""
+    """Update a service and wait until its tasks are updated.
+
+    Values have the same syntax as in `swarm svc create`. --publish-rm TARGET removes every mapping to that port, and
+    --gpus 0 removes the request for GPUs. --autoscale-on replaces all existing metrics. A published port keeps its mode
+    unless you state one, such as mode=ingress.
+    """
     from swarm.commands.services import services
 
     services.update(context.copy_with_message(message), name, flags, command or (), plan, wait, is_confirmed=yes)
@@ -188,7 +210,10 @@ def svc_logs(
     socket: Socket = None,
     format: Format = "table",
 ) -> None:
-    """Fetch the logs of a service or task."""
+    """Fetch the logs of a service or task.
+
+    With --format json, a line that is not valid UTF-8 has `encoding` set to base64.
+    """
     from swarm.commands.services.logs import LogsQuery, show_logs
 
     query = LogsQuery(name, follow, tail, since, timestamps, raw, text=grep, run=run)
@@ -206,7 +231,11 @@ def svc_why(name: Name, socket: Socket = None, format: Format = "table") -> None
 @app.command("history")
 @pass_context
 def svc_history(context: Context, name: Name) -> None:
-    """List a service's revisions, with who changed what and when."""
+    """List a service's revisions, with who changed what and when.
+
+    Ten revisions are kept. The author is `@anna` for a cluster user, `m1` for root on that node, `anna@m1` for a Unix
+    user, and `managers` for an automatic change.
+    """
     from swarm.commands.services import details
 
     details.show_history(context, name)

@@ -78,7 +78,12 @@ def rebalance(
         ),
     ] = None,
 ) -> None:
-    """Move tasks, one at a time, to where the scheduler would place them now."""
+    """Move tasks, one at a time, to where the scheduler would place them now.
+
+    Global services, jobs and services that are being updated never move. With `swarm cluster update --rebalance auto`,
+    the leader moves up to a tenth of a service's tasks each hour, once the set of nodes has been stable for ten
+    minutes.
+    """
     from swarm.commands.cluster import rebalance
     from swarm.commands.common.context import parse_name_argument
 

@@ -168,6 +168,10 @@ def login(
     """Log in to a cluster from a machine that is not a node.
 
     An admin gets the complete command from swarm user add.
+
+    Through SSH, the command connects to 127.0.0.1:4242. If the manager listens elsewhere, append its address, as in
+    ssh://HOST/10.0.0.1:4300. Each command makes one SSH connection. To share one, set ControlMaster, ControlPath and
+    ControlPersist in ~/.ssh/config. To give a context another server, log in again with its address and --name CONTEXT.
     """
     from swarm.commands.common.context import exit_with_usage_error, read_secret
     from swarm.commands.users import login as logins

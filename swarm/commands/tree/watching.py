@@ -121,6 +121,9 @@ def audit(
     """Show the audit log: changes, logins, exec, file copies and denied requests.
 
     Only admins can read it. Records are shown oldest first, and must match every filter.
+
+    The result `ok` means that a change was committed, and `allowed` that a request was authorized before it ran.
+    `dropped` counts the records over the rate limit, and `x3` stands for three identical requests.
     """
     from swarm.commands.diagnostics import audit
 

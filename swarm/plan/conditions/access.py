@@ -25,7 +25,7 @@ from swarm.plan.formatting import format_list
 
 @condition("excess-privileges", SERVICE, Check.ACCESS)
 def assess_privileges(view: StoreView, service: Service, now: Instant) -> Iterator[Problem]:
-    """Yield a problem if the service still has a setting that its deployer is no longer allowed to add."""
+    """Report a service with a setting that its deployer may no longer use."""
     problem: Problem | None = None
     former: ServiceSpec | None = None
     for revision in view.revisions_of(service.id):

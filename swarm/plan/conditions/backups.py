@@ -49,7 +49,7 @@ def assess_last_attempt(view: StoreView, health: BackupHealth, now: Instant) -> 
 
 @condition("backup-overdue", BACKUPS, Check.BACKUP, alert=Feature.ALERTS)
 def assess_schedule(view: StoreView, health: BackupHealth, now: Instant) -> Evaluation:
-    """Report a scheduled backup that is missing."""
+    """Report a scheduled backup that is an hour late. A running upload gets a day, and the first one a week."""
     if problem := _find_problem(view, health, BackupProblemKind.OVERDUE, BACKUP_GRACE_S):
         return problem
     # A running upload extends the deadline, but only a complete backup may resolve the alert.
@@ -75,7 +75,7 @@ def assess_maintenance(view: StoreView, health: BackupHealth, now: Instant) -> E
 
 @condition("backup-at-risk", BACKUPS, Check.BACKUP, alert=Feature.CONDITIONS)
 def assess_risks(view: StoreView, health: BackupHealth, now: Instant) -> Evaluation | Iterator[Problem]:
-    """Report the backup problems that have no alert of their own. A more severe problem raises a new alert."""
+    """Report another backup problem that may prevent a restore. A more severe problem raises a new alert."""
     problems = [it for it in health.problems if it.kind not in _KINDS_WITH_OWN_ALERT and it.is_certain(now)]
     if not problems:
         return Healthy("the backups are no longer at risk", expires_at=health.changes_at)
@@ -84,13 +84,13 @@ def assess_risks(view: StoreView, health: BackupHealth, now: Instant) -> Evaluat
 
 @condition("backup-doubtful", BACKUPS, Check.BACKUP)
 def assess_doubts(view: StoreView, health: BackupHealth, now: Instant) -> Iterator[Problem]:
-    """Report the states that leave data unprotected, but that may be intended."""
+    """Report a backup problem that may be intended."""
     return (_describe(health, it, Level.WARNING) for it in health.problems if not it.is_certain(now))
 
 
 @condition("restore-needs-node", BACKUPS, Check.BACKUP)
 def assess_restore_node(view: StoreView, health: BackupHealth, now: Instant) -> Iterator[Problem]:
-    """Report a backup that could be restored only on another node than that of its volumes."""
+    """Report a backup that only another node has room to restore."""
     shortage = find_shortage(view, health.volumes, health.latest)
     if shortage is not None and shortage.other_nodes:
         advice = f"free up disk space, or restore with `--node {shortage.other_nodes[0]}`"
@@ -118,7 +118,7 @@ def _find_problem(view: StoreView, health: BackupHealth, kind: BackupProblemKind
 
 @condition("slots-unprotected", SERVICE, Check.BACKUP)
 def assess_slot_backups(view: StoreView, service: Service, now: Instant) -> Iterator[Problem]:
-    """Report a service that has a volume for each slot, if only some of these volumes are backed up.
+    """Report per-slot volumes of which only some are backed up.
 
     A policy that is set by hand applies to only one of the existing slots. That may be intended, as for the replicas of
     a database.
@@ -145,7 +145,7 @@ def assess_slot_backups(view: StoreView, service: Service, now: Instant) -> Iter
 
 @condition("volumes-unprotected", CLUSTER, Check.BACKUP)
 def assess_unprotected_volumes(view: StoreView, cluster: Cluster, now: Instant) -> Iterator[Problem]:
-    """Report the volumes in use that have no backups, if the cluster has a target to write to.
+    """Report volumes in use that have no backups, unless the cluster has no target to write to.
 
     Adding a target backs up only the cluster's state, which is easy to mistake for a backup of everything.
     """
@@ -169,7 +169,7 @@ def assess_unprotected_volumes(view: StoreView, cluster: Cluster, now: Instant) 
 
 @condition("databases-unprotected", CLUSTER, Check.BACKUP)
 def assess_unprotected_databases(view: StoreView, cluster: Cluster, now: Instant) -> Iterator[Problem]:
-    """Report the running databases that `volumes-unprotected` does not cover: there is no target, or no named volume."""
+    """Report databases that lack a backup target or a named volume. `volumes-unprotected` covers the others."""
     mounts = [it for it in view.data_mounts.all() if it.is_database and it.is_in_use and not it.is_disposable]
     named = sorted({it.source for it in mounts if it.kind is DataMountKind.NAMED})
     if named and not view.backups.list_targets():

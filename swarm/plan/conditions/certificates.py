@@ -30,7 +30,7 @@ renewal needs time to catch up.
 
 @condition("renewal-failed", CERTIFICATE, Check.ROUTE, alert=Feature.ALERTS)
 def assess_renewal(view: StoreView, certificate: HostCertificate, now: Instant) -> Evaluation:
-    """Report a renewal that has been failing for longer than most outages of a CA."""
+    """Report a renewal that has been failing for 1% of the certificate's lifetime. Most outages of a CA are shorter."""
     if not is_renewal_failing(certificate):
         return Healthy("renewal no longer fails")
     if now < (due_at := get_renewal_alert_time(certificate)):
@@ -40,14 +40,14 @@ def assess_renewal(view: StoreView, certificate: HostCertificate, now: Instant) 
 
 @condition("renewal-delayed", CERTIFICATE, Check.ROUTE)
 def assess_recent_renewal(view: StoreView, certificate: HostCertificate, now: Instant) -> Iterator[Problem]:
-    """Report a renewal that has only begun to fail."""
+    """Report a certificate renewal that has only begun to fail."""
     if is_renewal_failing(certificate) and now < get_renewal_alert_time(certificate):
         yield Problem(Level.WARNING, "certificate renewal fails", describe_expiry(certificate, now))
 
 
 @condition("certificate-expiring", CERTIFICATE, Check.ROUTE, alert=Feature.ALERTS)
 def assess_expiry(view: StoreView, certificate: HostCertificate, now: Instant) -> Evaluation:
-    """Report an automatic or custom certificate that has expired or is about to."""
+    """Report a host's certificate with under 10% of its lifetime left."""
     if now < (due_at := get_expiring_time(certificate)):
         return Healthy("the certificate was replaced", expires_at=due_at)
     text, since = describe_expiry(certificate, now), due_at if certificate.is_custom else None

@@ -74,7 +74,7 @@ def assess_reboot(view: StoreView, node: Node, now: Instant) -> Iterator[Problem
 
 @condition("disk-low", NODE, Check.DISK_ROOM, alert=Feature.ALERTS)
 def assess_disks(view: StoreView, node: Node, now: Instant) -> Evaluation:
-    """Report a node that has a nearly full disk."""
+    """Report a disk with under 10% and under 10 GiB free, or under 5% of its inodes."""
     disks = node.description.low_disks
     if not disks:
         return Healthy("the disk has enough free space again", RECOVERY_HOLD_S)

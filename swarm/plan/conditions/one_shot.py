@@ -21,7 +21,7 @@ LOOP_PERIOD_MAX_S = 600.0
 
 @condition("tasks-looping", SERVICE, Check.SERVICE)
 def assess_exit_loop(view: StoreView, service: Service, now: Instant) -> Iterator[Problem]:
-    """Report a service whose tasks have exited with code 0 twice in a row, and were restarted each time.
+    """Report a service that keeps exiting with code 0 and being restarted. Two exits in a row count.
 
     With `restart: always`, a worker may exit on purpose every few minutes, so only short runs count.
     """

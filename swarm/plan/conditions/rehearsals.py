@@ -18,7 +18,7 @@ from swarm.plan.rehearsals import is_rehearsal
 
 @condition("rehearsal", CLUSTER, Check.STATE)
 def assess_rehearsal(view: StoreView, cluster: Cluster, now: Instant) -> Iterator[Problem]:
-    """Report that the cluster is a rehearsal, so that nobody mistakes it for the real one."""
+    """Report a cluster that is a rehearsal. Nobody should mistake it for the real one."""
     if cluster.is_rehearsal:
         text = f"this cluster is a rehearsal: {HELD_BACK_TEXT}; {END_REHEARSAL_HINT}"
         yield Problem(Level.NOTICE, "rehearsal", text, "swarm status")

@@ -14,7 +14,7 @@ from swarm.plan.conditions.subjects import STACK
 
 @condition("release-failed", STACK, Check.STACK, alert=Feature.ALERTS)
 def assess_releases(view: StoreView, stack: Stack, now: Instant) -> Evaluation:
-    """Report a stack whose last deploy or rollback failed, even if the stack has returned to the release before it."""
+    """Report a stack whose last deploy or rollback failed. An automatic rollback does not end the problem."""
     releases = [
         it for it in view.stacks.list_releases(stack.name) if it.kind in (ReleaseKind.DEPLOY, ReleaseKind.ROLLBACK)
     ]

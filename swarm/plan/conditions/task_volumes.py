@@ -62,7 +62,7 @@ def assess_second_servers(view: StoreView, service: Service, now: Instant) -> It
 
 @condition("data-misplaced", SERVICE, Check.VOLUME)
 def assess_misplaced_data(view: StoreView, service: Service, now: Instant) -> Iterator[Problem]:
-    """Report each anonymous volume that has data that belongs in one of the service's named volumes."""
+    """Report an anonymous volume whose data belongs in a named volume."""
     for text in list_misplaced_data_warnings(view, service):
         mounts = view.data_mounts.list_for_service(service.spec.name)
         level = Level.WARNING if any(it.is_anonymous and it.is_essential for it in mounts) else Level.SUGGESTION

@@ -42,7 +42,7 @@ the operator may have decided to leave the volume in place.
 
 @condition("volume-blocked", VOLUME, Check.VOLUME, alert=Feature.CONDITIONS)
 def assess_data(view: StoreView, volume: Volume, now: Instant) -> Iterator[Problem]:
-    """Report a volume that no task may start with, because its data is missing, stale, unconfirmed or diverged."""
+    """Report a volume whose data is missing, stale, unconfirmed or diverged. No task may start with it."""
     if problem := find_volume_problem(view, volume):
         # A remedy must be a command that can be pasted. Choosing a directory is the operator's decision, so that advice
         # goes in the text.
@@ -77,7 +77,7 @@ def assess_primary_nodes(view: StoreView, volume: Volume, now: Instant) -> Itera
 
 @condition("move-failed", VOLUME, Check.VOLUME)
 def assess_move(view: StoreView, volume: Volume, now: Instant) -> Iterator[Problem]:
-    """Report a move that has an error or was aborted."""
+    """Report a volume move that has an error or was aborted."""
     if (move := volume.move) is not None and move.error:
         text = f"cannot be moved to {format_node_name(view, move.target)}: {move.error}"
         yield _make_problem(volume, Level.WARNING, "move failed", text, [move.source, move.target])
@@ -128,7 +128,7 @@ def assess_copy_count(view: StoreView, volume: Volume, now: Instant) -> Iterator
 
 @condition("copy-overdue", VOLUME, Check.VOLUME, alert=Feature.ALERTS)
 def assess_newest_copy(view: StoreView, volume: Volume, now: Instant) -> Evaluation:
-    """Report a replicated volume whose newest copy is too old, or whose first copy does not arrive."""
+    """Report a volume with no copy newer than two intervals plus five minutes."""
     health = assess_replicas(view, volume)
     if health is None:
         return Healthy("the volume is no longer copied")

@@ -76,6 +76,7 @@ def explain_unreachable_holders(
     prefix = f"waiting for image {format_image_name(image)}: "
     if ready_holders:
         have = "have" if ready_holders[1:] else "has"
-        return f"{prefix}{join_with_and(ready_holders)} {have} the image, but TCP port {port} is not reachable; see docs/ports.md"
+        problem = f"TCP port {port} is not reachable; see docs/install.md"
+        return f"{prefix}{join_with_and(ready_holders)} {have} the image, but {problem}"
     only = ", the only node that has the image, does" if not unreachable_holders[1:] else ", which have the image, do"
     return f"{prefix}{join_with_and(unreachable_holders)}{only} not respond"

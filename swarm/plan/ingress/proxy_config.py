@@ -2,7 +2,7 @@
 
 Only port numbers, the user to run as, the limit on open files and the availability of IPv6 vary. Everything that users
 choose is data in one map (`proxy_map.py`), so no user's text enters the configuration. File names are relative to the
-proxy's directory. `docs/design/proxy.md` explains the rules, and `docs/limits.md` lists the limits that they set.
+proxy's directory. `docs/design/proxy.md` explains the rules, and `docs/reference/guarantees.md` their limits.
 """
 
 from __future__ import annotations

@@ -103,8 +103,8 @@ def iter_system_problems(facts: ServerFacts) -> Iterator[str]:
         yield f"{server} has only {free} free in /var/lib: make room for {format_size(FREE_DISK_BYTES_MIN)}"
     if facts.is_in_docker_swarm:
         yield (
-            f"{server} is in Docker's swarm mode, which uses the same UDP port: run `docker swarm leave` there, or "
-            "follow docs/docker-swarm-migration.md to keep its services"
+            f"{server} is in Docker's swarm mode: run `docker swarm leave` there, or "
+            "follow docs/docker-swarm.md#migrate to keep its services"
         )
     if facts.is_on_standby:
         yield f"{server} runs a daemon on standby: run `swarm stop` there"

@@ -22,7 +22,7 @@ from swarm.model.node_versions import make_version_key
 from swarm.plan.servers.cluster_state import DaemonStatus
 from swarm.plan.servers.program import Installation, Program, check_program
 
-_BY_HAND = "upgrade by hand (docs/upgrade.md)"
+_BY_HAND = "upgrade by hand (docs/upgrade-notes.md#upgrade-by-hand)"
 
 
 class Change(StrEnum):
@@ -150,7 +150,7 @@ def _check_protocol(nodes: Sequence[NodeFacts], program: Program, is_final: bool
         yield Refusal(
             f"the program to install has protocol {program.protocol}, and could not read the state of {newest.name}, "
             f"which has protocol {get_stored_protocol(newest)}",
-            "use a newer `swarm` command or --package; to go back, see Downgrade in docs/upgrade.md",
+            "use a newer `swarm` command or --package; to go back, see docs/upgrade-notes.md#downgrade",
         )
 
 
@@ -178,16 +178,16 @@ def _check_starting_point(node: NodeFacts, program: Program, is_final: bool) -> 
 def plan_undo(nodes: Sequence[NodeFacts]) -> UpgradePlan:
     """Plan the return of each node to its previous program. A held node whose daemon is stopped is started too."""
     if is_finalizing(nodes):
-        remedy = "complete it with `swarm cluster upgrade --finalize`; to go back, see Downgrade in docs/upgrade.md"
+        remedy = "complete it with `swarm cluster upgrade --finalize`; to go back, see docs/upgrade-notes.md#downgrade"
         return UpgradePlan(refusals=(Refusal("the upgrade cannot be undone, because finalizing has begun", remedy),))
     if not any(node.undo_target or node.is_undone for node in nodes):
         text = "there is no upgrade to undo: no node has kept a previous program"
-        remedy = "an upgrade that was finalized, or done by hand, cannot be undone; see Downgrade in docs/upgrade.md"
+        remedy = "an upgrade that was finalized, or done by hand, cannot be undone; see docs/upgrade-notes.md#downgrade"
         return UpgradePlan(refusals=(Refusal(text, remedy),))
     refusals = [
         Refusal(
             f"{node.name} is not held, and may have stored data that its previous program cannot read",
-            "see Downgrade in docs/upgrade.md",
+            "see docs/upgrade-notes.md#downgrade",
         )
         for node in nodes
         if node.installation.previous_digest and not node.is_held

@@ -1,6 +1,6 @@
 """Opens the host's other firewalls for published ports, and marks IPv6 packets so that those firewalls recognize them.
 
-Custom nftables rules written by the host's owner are left alone; docs/ports.md explains what they must allow.
+Custom nftables rules written by the host's owner are left alone; docs/install.md explains what they must allow.
 """
 
 from __future__ import annotations

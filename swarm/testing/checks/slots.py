@@ -3,7 +3,7 @@
 Both the managers' decisions and the tasks on the hosts are checked. Reasons given by planners are not trusted, and a
 task's reason and origin are ignored. When a task is created or allowed to run, the checker uses the node records and
 the clocks to decide whether a node was drained, or has been lost for as long as the service tolerates. Each start on a
-host is then checked: any other task still running in the slot must fall under an exception in docs/guarantees.md.
+host is then checked: any other task still running in the slot must fall under an exception in docs/reference/guarantees.md.
 """
 
 from __future__ import annotations

@@ -12,6 +12,7 @@ from swarm.model.specs import ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService
 from tests.actors.web.clients import get
+from tests.manual.metrics import list_metrics
 
 ROOT = Path(__file__).parents[3]
 OPENMETRICS = ("Accept", "application/openmetrics-text; version=1.0.0")
@@ -47,6 +48,12 @@ def test_leader_reports_cluster_metrics_and_each_node_its_own() -> None:
         assert [each.get("swarm_raft_has_leader") for each in every] == [1, 1, 1, None]
         assert sum("swarm_dispatcher_sessions" in each for each in every) == 1
         assert not any(re.search(r"task/\w", name) for each in every for name in each), "no series for each task"
+        reporters = {metric.series: metric.reporter for metric in list_metrics()}
+        for samples, expected in ((counted, {"node", "manager", "leader"}), (every[-1], {"node"})):
+            series = {
+                re.sub(r'\{le="[^"]*"\}|="[^"]*"', "", it) for it in samples if not it.endswith(("_sum", "_count"))
+            }
+            assert {reporters[it] for it in series} == expected, "the manual has the real names and labels"
 
     assert run_world("metrics", story).violations == []
 
@@ -85,4 +92,5 @@ def test_metrics_are_not_collected_without_scrapes() -> None:
 def test_manual_documents_every_metric_family() -> None:
     source = "".join(path.read_text() for path in (ROOT / "swarm/actors/web").glob("*families.py"))
     names = set(re.findall(r'"(swarm_[a-z_]+)"', source)) - {"swarm_node"}
-    assert names and names <= set(re.findall(r"`(swarm_[a-z_]+)`", (ROOT / "docs/metrics.md").read_text()))
+    page = (ROOT / "docs/reference/conditions.md").read_text()
+    assert names and names <= set(re.findall(r"`(swarm_[a-z_]+?)(?:_total|_bucket)?[`{]", page))

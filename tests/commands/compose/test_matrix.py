@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,7 +16,7 @@ from swarm.commands.compose.source.syntax import parse_documents
 from swarm.commands.compose.source.text import ComposeError, SourceText, Value
 from swarm.commands.compose.stack import ComposeFile, Stack, read_stack
 
-DOCUMENT = Path(__file__).parents[3] / "docs" / "compose-reference.md"
+DOCUMENT = Path(__file__).parents[3] / "docs" / "reference/compose.md"
 MARK = "<!-- The rest is written by tests/commands/compose/test_matrix.py --rewrite -->\n"
 FILES = {
     "/here/vars.env": b"FROM_FILE=1",
@@ -188,17 +189,27 @@ KEYS = [(section, key) for section, keys in SECTIONS.items() for key in keys if 
 """All (section, key) pairs, except for keys that have a section of their own."""
 
 
-def matrix() -> Iterator[str]:
-    """Yield the lines of the table in `docs/compose-reference.md` by section, with equally treated keys in one row."""
-    yield from ("| Section | Keys | Support | Notes |", "|---|---|---|---|")
+def iter_matrix_blocks() -> Iterator[str]:
+    """Yield each section's paragraph with the keys that need no note, and then the list of its other keys."""
     for name, section in SECTIONS.items():
-        rows: dict[ComposeKey, list[str]] = {}
+        groups: dict[ComposeKey, list[str]] = {}
         for key, about in section.items():
-            rows.setdefault(about, []).append(f"`{key}`")
-        title = f"`{name}`" if name else "Top level"
-        for about in sorted(rows, key=lambda about: list(SupportLevel).index(about.fate)):
-            yield f"| {title} | {', '.join(rows[about])} | {about.fate} | {about.workaround} |"
-            title = ""
+            groups.setdefault(about, []).append(f"`{key}`")
+        title = f"**`{name}`**" if name else "**Top level**"
+        plain = groups.pop(ComposeKey(SupportLevel.WORKS), [])
+        yield wrap(f"{title}: {', '.join(plain)}")
+        if groups:
+            ordered = sorted(groups, key=lambda about: list(SupportLevel).index(about.fate))
+            yield "\n".join(format_item(groups[about], about) for about in ordered)
+
+
+def format_item(keys: list[str], about: ComposeKey) -> str:
+    level = "" if about.fate is SupportLevel.WORKS else f" (*{about.fate}*)"
+    return wrap(f"- {', '.join(keys)}{level}: {about.workaround}", indent="  ")
+
+
+def wrap(text: str, indent: str = "") -> str:
+    return textwrap.fill(text, 120, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
 
 
 def tree(text: str) -> Any:
@@ -276,4 +287,10 @@ def test_each_key_behaves_as_documented(section: str, key: str) -> None:
 
 def test_documented_matrix_is_up_to_date(golden: Any) -> None:
     head = DOCUMENT.read_text().partition(MARK)[0]
-    golden("../../docs/compose-reference.md", head + MARK + "\n".join(matrix()) + "\n")
+    golden("../../docs/reference/compose.md", head + MARK + "".join(f"\n{block}\n" for block in iter_matrix_blocks()))
+
+
+def test_every_route_key_is_explained() -> None:
+    routes = DOCUMENT.read_text().partition("\n## Routes\n")[2].partition("\n#")[0]
+    explained = " ".join(line.split("|")[1] for line in routes.splitlines() if line.startswith("|"))
+    assert [key for key in SECTIONS["services.NAME.x-routes[]"] if f"`{key}`" not in explained] == []

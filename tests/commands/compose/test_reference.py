@@ -25,5 +25,5 @@ def test_generated_file_is_parsed_like_docker_compose(case: dict[str, Any]) -> N
 
 
 def test_known_differences_are_documented() -> None:
-    published = (TESTS.parent / "docs" / "compose-reference.md").read_text().replace("\n  ", " ")  # unwrap list items
+    published = (TESTS.parent / "docs" / "reference/compose.md").read_text().replace("\n  ", " ")  # unwrap list items
     assert [it.about for it in DIFFERENCES if f"- {it.about}.\n" not in published] == []

@@ -12,8 +12,8 @@ IMAGE = "app:2@sha256:" + "1" * 64
 @pytest.mark.parametrize(
     ("ready", "silent", "text"),
     [
-        (["m1"], [], "m1 has the image, but TCP port 4243 is not reachable; see docs/ports.md"),
-        (["m1", "m3"], ["w1"], "m1 and m3 have the image, but TCP port 4243 is not reachable; see docs/ports.md"),
+        (["m1"], [], "m1 has the image, but TCP port 4243 is not reachable; see docs/install.md"),
+        (["m1", "m3"], ["w1"], "m1 and m3 have the image, but TCP port 4243 is not reachable; see docs/install.md"),
         ([], ["m1"], "m1, the only node that has the image, does not respond"),
         ([], ["m1", "w1", "w2"], "m1, w1 and w2, which have the image, do not respond"),
     ],

@@ -1,4 +1,4 @@
-"""Tests the limits of `docs/limits.md` and the connection pool with the real HAProxy."""
+"""Tests the limits of `docs/reference/guarantees.md` and the connection pool with the real HAProxy."""
 
 from __future__ import annotations
 

@@ -82,7 +82,7 @@ async def recover_from_backup(
 
 
 def _has_newer_root(world: World, node: SimNode) -> bool:
-    """Return whether a node has left the backup's root CA behind. It must join again (docs/backup.md)."""
+    """Return whether a node has left the backup's root CA behind. It must join again (docs/reference/storage.md)."""
     cluster, renewer = world.checkers.store.cluster, node.find_actor("node/renewer")
     if cluster is None or renewer is None:
         return False
