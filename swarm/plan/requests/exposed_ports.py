@@ -37,12 +37,12 @@ def _describe_exposures(spec: ServiceSpec) -> Iterator[str]:
     for target in sorted({port.target for port in ports}):
         if target in protected:
             yield (
-                f"port {target} is published to everyone who can reach a node, which bypasses the `auth` and `allow` "
+                f"target port {target} is published to everyone who can reach a node, which bypasses the `auth` and `allow` "
                 "rules of its route; a route needs no published port"
             )
         elif database := _DATABASES_BY_PORT.get(target):
             yield (
-                f"port {target} ({database}) is published to everyone who can reach a node, even if the node's firewall "
+                f"target port {target} ({database}) is published to everyone who can reach a node, even if the node's firewall "
                 "denies incoming traffic by default; services on the same network and `swarm port-forward` need no "
                 "published port"
             )
