@@ -41,7 +41,7 @@ class Story(Guide):
     def confirm(self) -> None:
         self.reader.answers = ["y"]
 
-    @at("Confirm that they are off")
+    @at("Confirm that the lost servers are off")
     def confirm_twice(self) -> None:
         self.reader.answers = ["y", "y"]
 
