@@ -30,12 +30,15 @@ COSTLY = {
     "tests/actors/engine_api/users/test_canaries.py": ("test_",),
     "tests/actors/engine_api/users/test_users.py": ("test_",),
     "tests/ci/test_setup_retries.py": ("test_",),
-    "tests/commands/servers/test_reboot.py": ("test_killed_run_",),
+    "tests/commands/servers/test_reboot.py": ("test_",),
     "tests/commands/servers/test_setup.py": ("test_a_second_run_",),
-    "tests/commands/servers/test_upgrade.py": ("test_any_command_may_follow_", "test_no_sequence_of_killed_"),
+    "tests/commands/servers/test_upgrade.py": ("test_",),
     "tests/docker_api/fields/test_service.py": ("test_any_odd_value_",),
     "tests/plan/cron/test_runs.py": ("test_over_a_year_",),
     "tests/plan/images/test_needs.py": ("test_needed_image_never_loses_",),
+    "tests/plan/stacks/test_revocations.py": ("test_",),
+    "tests/test_message_parsing.py": ("test_",),
+    "tests/test_needs.py": ("test_",),
 }
 """The name prefixes of slow tests outside `SLOW`, by file. They take seconds of CPU time, mostly to simulate a cluster
 or to try every case. `make test` leaves them to `make test-all`, and the gate always selects them.
