@@ -9,6 +9,9 @@ Tests under `tests/ports` have the fixtures; others import them from here.
 
 A power loss is the shutdown ioctl without a log flush, as in xfstests, followed by a remount. It discards everything that the
 file system has not yet written to its device. It does not model a disk that loses the contents of its own write cache.
+
+Many kernels lack that ioctl for btrfs. There, the image is copied before the unmount flushes it, and the copy is mounted.
+The copy is consistent, because btrfs overwrites nothing that its last commit refers to.
 """
 
 from __future__ import annotations
@@ -53,15 +56,10 @@ class LoopDisk:
 
     def lose_power(self) -> None:
         """Discard all unflushed writes and mount the file system again. No file on it may be open."""
-        descriptor = os.open(self.path, os.O_RDONLY)
-        try:
-            fcntl.ioctl(descriptor, _FS_IOC_SHUTDOWN, struct.pack("I", _SHUTDOWN_NOLOGFLUSH))
-        except OSError as error:
-            if error.errno == errno.ENOTTY:
-                raise OSError(f"this kernel cannot shut down {self.file_system}") from error
-            raise
-        finally:
-            os.close(descriptor)
+        written = self.image
+        if not self._shut_down():
+            written = self.image.with_name("written")
+            _run("cp", "--sparse=always", self.image, written)
         self.unmount()
         # Mounting before the old superblock is gone would attach to it again, still shut down.
         deadline = time.monotonic() + RELEASE_S_MAX
@@ -69,7 +67,21 @@ class LoopDisk:
             if time.monotonic() > deadline:
                 raise OSError(f"{self.path} is still in use; is a file on it open?")
             time.sleep(0.01)
+        written.replace(self.image)
         self.mount()
+
+    def _shut_down(self) -> bool:
+        """Stop all writes to the device. Return False if this is btrfs, and the kernel cannot do that."""
+        descriptor = os.open(self.path, os.O_RDONLY)
+        try:
+            fcntl.ioctl(descriptor, _FS_IOC_SHUTDOWN, struct.pack("I", _SHUTDOWN_NOLOGFLUSH))
+        except OSError as error:
+            if error.errno == errno.ENOTTY and self.file_system == "btrfs":
+                return False
+            raise
+        finally:
+            os.close(descriptor)
+        return True
 
     def mount(self) -> None:
         """Create the mount point and mount the image."""
