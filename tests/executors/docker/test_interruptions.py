@@ -1,6 +1,7 @@
 """Tests on a real engine that a stop from outside is recognized, whether or not an executor was running at the time."""
 
 import signal
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -129,10 +130,12 @@ async def test_restart_in_place_on_a_slow_engine_is_not_taken_for_docker_restart
         controller, handle_event = executor.controller(workload), executor._events._started
         monkeypatch.setattr(TaskContainer, "inspect", inspect_slowly)
         executor._events._started = lambda *event: None
+        # The engine's own start event can end the subscription at once, so watch for the call.
+        executor._changes.subscribe = subscribe = Mock(wraps=executor._changes.subscribe)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(controller.restart, ())
             # Deliver the start event while the controller inspects the container that it has started.
-            await wait_until(lambda: workload.task_id in executor._changes._waiting)
+            await wait_until(lambda: subscribe.called)
             executor._changes.notify(workload.task_id)
             handle_event(workload.task_id, workload.name)
         assert await controller.is_running()
