@@ -31,6 +31,7 @@ FOREIGN_TEXTS: dict[str, str] = {
     "commands/servers/packages.py": "apt and dpkg",
     "executors/docker/cluster_networks/static_addresses.py": "Docker",
     "executors/docker/connection/engine.py": "the operating system",
+    "executors/docker/container_exec.py": "Docker",
     "executors/docker/creation.py": "Docker",
     "executors/docker/host_checks.py": "Docker",
     "executors/docker/inspection.py": "Docker",

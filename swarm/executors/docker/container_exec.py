@@ -41,6 +41,10 @@ OUTPUT_BYTES_MAX = 64 * 1024
 """The maximum number of bytes of a command's output to keep. Any further output is discarded."""
 KILL_TIMEOUT_S = 5.0
 """Seconds allowed for running `kill` inside the container."""
+PAUSE_WAIT_S = 15.0
+"""Seconds to wait for a paused container. A volume's copy or backup pauses it for at most 10 seconds."""
+PAUSED_REFUSAL = "unpause the container"
+"""Part of the engine's refusal to create or start an exec process in a paused container. Its status is not specific."""
 EXEC_TAG_VARIABLE = "SWARM_EXEC"
 """The environment variable that identifies an exec process inside its container."""
 DETACH_KEYS = ",".join(["ctrl-^", *["ctrl-_", "ctrl-]", "ctrl-@"] * 5])
@@ -63,6 +67,17 @@ class ContainerExecRunner:
 
     async def run(self, container: str, program: ExecSpec) -> ContainerExecProcess:
         """Start an exec process. If the caller is canceled during startup, the process is terminated."""
+        deadline = trio.current_time() + PAUSE_WAIT_S
+        while True:
+            try:
+                return await self._start(container, program)
+            except ExecutorError as error:
+                # A refused process has not run, so another attempt cannot repeat its effects.
+                if PAUSED_REFUSAL not in str(error) or trio.current_time() > deadline:
+                    raise
+            await trio.sleep(POLL_INTERVAL_MAX_S)
+
+    async def _start(self, container: str, program: ExecSpec) -> ContainerExecProcess:
         process = await self.create(container, program)
         async with AsyncExitStack() as cleanup:
             cleanup.push_async_callback(run_shielded, process.aclose)

@@ -155,3 +155,36 @@ async def test_timed_out_command_is_killed_in_container(harness: DockerHarness) 
         with pytest.raises(trio.TooSlowError):
             await executor.answer(task, "sleep 4321", 1)
         assert "4321" not in await executor.answer(task, "cat /proc/[0-9]*/cmdline | tr '\\0' ' '", 60)
+
+
+@pytest.mark.parametrize("refused", ["/exec", "/start"])
+@pytest.mark.parametrize("pause_s", [10, 3600])
+async def test_exec_waits_for_the_pause_of_a_snapshot_but_not_forever(refused, pause_s, autojump_clock) -> None:
+    class PausedEngine(Engine):
+        async def answer(self, request: HttpRequest) -> HandlerResult:
+            if request.path.endswith(refused) and trio.current_time() < pause_s:
+                return HttpRejection(409, "Container c is paused, unpause the container before exec")
+            return await super().answer(request)
+
+    async with trio.open_nursery() as nursery:
+        runner = ContainerExecRunner(RawEngineClient(PausedEngine(nursery, output=b"rows").dial))
+        if pause_s == 10:
+            assert await runner.capture_output("c", "dump") == "rows"
+        else:
+            with pytest.raises(ExecutorError, match="is paused"):
+                await runner.capture_output("c", "dump")
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.needs("engine")
+async def test_exec_runs_once_the_engine_has_unpaused_the_container(harness: DockerHarness) -> None:
+    task, executor = harness.container(sh(harness, "sleep 1000")), harness.executor()
+
+    async def unpause() -> None:
+        await trio.sleep(1)
+        await harness.engine.call(lambda api: api.unpause(task.name))
+
+    async with started_controller(harness, task), trio.open_nursery() as nursery:
+        await harness.engine.call(lambda api: api.pause(task.name))
+        nursery.start_soon(unpause)
+        assert await executor.answer(task, "echo 7", 60) == "7"

@@ -126,8 +126,8 @@ class HijackedEngineConnection:
         return b""
 
     async def read_to_end(self) -> bytes:
-        """Read and return all remaining data."""
-        data = b""
-        while part := await self.receive():
+        """Read and return the response's body. After a body of known length, the engine may keep the connection open."""
+        data, length = b"", self.get_header("Content-Length")
+        while not (length.isdecimal() and len(data) >= int(length)) and (part := await self.receive()):
             data += part
         return data
