@@ -24,6 +24,7 @@ from swarm.ports.ingress.proxy_process import find_processes as find_proxy_proce
 from swarm.ports.network.free_ports import free_port
 from swarm.ports.storage.paths import NODE_FILE
 from swarm.ports.storage.task_files import list_task_file_roots
+from swarm.ports.system import processes
 
 COMMAND_TIMEOUT_S = 180.0
 """Seconds after which a command is considered hung and is killed."""
@@ -129,10 +130,8 @@ class LocalCluster:
 
 def is_process_alive(pid: int) -> bool:
     """Return True if the process is running. A zombie does not count."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except (OSError, IndexError):
-        return False
+    status = processes.stat(pid)
+    return status is not None and status.is_alive
 
 
 def wait_until(holds: Callable[[], object], what: str, timeout_s: float = 120.0) -> None:

@@ -25,6 +25,7 @@ from swarm.commands.common.progress import Done, Goal, Pending, WaitOptions, pol
 from swarm.model.text.quantities import pluralize
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
 from swarm.ports.network.free_ports import free_port, is_port_free
+from swarm.ports.system import processes
 
 MANAGERS = ("manager-1", "manager-2", "manager-3")
 WORKERS = ("worker-1", "worker-2")
@@ -175,11 +176,8 @@ def _iter_process_sessions() -> Iterator[tuple[int, int]]:
 
 def _get_session_id(pid: int) -> int:
     """Return a process's session ID, or 0 if the process is gone or a zombie."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except OSError:
-        return 0
-    return 0 if fields[0] == "Z" else int(fields[3])
+    status = processes.stat(pid)
+    return status.session if status is not None and status.is_alive else 0
 
 
 def fetch_page(port: int) -> str:

@@ -122,16 +122,16 @@ def _wait_for_exit(socket: str, pid: int, is_done: Callable[[], bool] = lambda: 
 
 def _is_running(pid: int) -> bool:
     """Return True if the process is still running. A zombie counts as exited."""
+    from swarm.ports.system import processes
+
     try:
         os.kill(pid, 0)
     except ProcessLookupError:
         return False
     except PermissionError:
         pass
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except (OSError, IndexError):
-        return True
+    status = processes.stat(pid)
+    return status is None or status.is_alive  # /proc may hide the processes of other users
 
 
 def _stop_proxy(state_dir: Path) -> None:

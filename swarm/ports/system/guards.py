@@ -35,7 +35,8 @@ CLOSE_ON_EXEC = os.O_CLOEXEC
 
 # A task's processes are identified by its environment variable, its file lock limit (executors/process/process_tag.py) or its
 # cgroup. Supervising shells are spared, because they record how the task exited. The killer keeps scanning for a while,
-# since a daemon that was frozen may be starting the task right now.
+# since a daemon that was frozen may be starting the task right now. A process whose main thread has exited is identified
+# by another of its threads.
 KILLER_SCRIPT = """\
 import os, resource, signal, sys, time
 variable, badge, group = sys.argv[1].encode(), int(sys.argv[2]), sys.argv[3].encode()
@@ -45,8 +46,15 @@ def read(pid, name):
             return file.read()
     except OSError:
         return b""
+def list_threads(pid):
+    try:
+        return [int(name) for name in os.listdir(f"/proc/{pid}/task")]
+    except OSError:
+        return []
+def is_running(pid):
+    return read(pid, "stat").rpartition(b") ")[2][:1] not in (b"", b"Z", b"X")
 def belongs(pid):
-    if read(pid, "stat").rpartition(b") ")[2][:1] in (b"", b"Z", b"X"):
+    if not is_running(pid) and not (pid := next(filter(is_running, list_threads(pid)), 0)):
         return False
     if read(pid, "cmdline").split(b"\\0")[3:4] in ([b"swarm-task"], [b"swarm-guard"]):
         return False

@@ -28,6 +28,7 @@ _STAT_START_FIELD = 19
 field 3).
 """
 _STAT_FLAGS_FIELD = 6
+_STAT_THREADS_FIELD = 17
 _KERNEL_THREAD_FLAG = 0x00200000
 """The `PF_KTHREAD` flag, which identifies kernel threads. Checking for a session ID of 0 is not enough, because
 processes that entered this PID namespace from outside also have session ID 0.
@@ -56,17 +57,18 @@ class ProcessStat:
 
     id: ProcessId
     state: str
-    """The one-letter process state: R, S, D, T, Z (exited but not yet reaped) or X."""
+    """The one-letter state of the main thread: R, S, D, T, Z (exited but not yet reaped) or X."""
     parent: int
     group: int
     session: int
     is_kernel: bool
     """Whether this is a kernel thread, which has no program of its own."""
+    thread_count: int = 1
 
     @property
     def is_alive(self) -> bool:
-        """Whether the process is still running. A zombie is not."""
-        return self.state not in ("Z", "X")
+        """Whether any thread is still running, and so keeps the process's files open. The main thread may exit first."""
+        return self.state not in ("Z", "X") or self.thread_count > 1
 
 
 @frozen
@@ -93,7 +95,7 @@ def parse_stat(text: str) -> ProcessStat:
     identity = ProcessId(int(pid), int(fields[_STAT_START_FIELD]))
     is_kernel = bool(int(fields[_STAT_FLAGS_FIELD]) & _KERNEL_THREAD_FLAG)
     parent, group, session = map(int, fields[1:4])
-    return ProcessStat(identity, state=fields[0], parent=parent, group=group, session=session, is_kernel=is_kernel)
+    return ProcessStat(identity, fields[0], parent, group, session, is_kernel, int(fields[_STAT_THREADS_FIELD]))
 
 
 def read_stat_line(pid: int) -> str:

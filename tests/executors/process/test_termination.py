@@ -22,6 +22,7 @@ from swarm.model.specs import NO_RESOURCES, Resources
 from swarm.model.states import TaskState
 from swarm.plan.nodes.task_step import mark_exited
 from swarm.ports.system import processes
+from swarm.ports.system.guards import TaskProcessMarkers, seconds_since_boot, start_guard
 from tests.executors.process.world import shell, started_controller, task, wait_for_lines
 
 pytestmark = pytest.mark.integration
@@ -371,6 +372,7 @@ async def test_unrelated_process_with_reused_pid_is_not_killed(executor: Process
 INIT = """
 import subprocess, sys, time
 from swarm.ports.system import processes
+from swarm.ports.system.guards import TaskProcessMarkers, seconds_since_boot, start_guard
 script = 'ulimit -S -w 77 2>/dev/null || ulimit -S -x 77; (sleep 0.1 &) ; (sleep 0.1 &)'
 subprocess.run(["sh", "-c", script], check=True)
 awaited = subprocess.Popen(["sh", "-c", "exit 5"])
@@ -391,3 +393,55 @@ async def test_node_running_as_pid_1_reaps_orphans() -> None:
     command = ["unshare", "--pid", "--fork", "--mount-proc", sys.executable, "-c", INIT]
     done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
     assert done.stdout.decode().split() == ["3", "True", "5"], done.stderr.decode()
+
+
+# --- processes whose main thread has exited -----------------------------------------------------------------------------------
+WITHOUT_MAIN_THREAD = """
+import ctypes, os, threading, time
+def report():
+    while open("/proc/self/stat").read().rpartition(")")[2].split()[0] != "Z":
+        time.sleep(0.01)
+    print(os.getpid(), flush=True)
+    time.sleep(120)
+threading.Thread(target=report).start()
+ctypes.CDLL(None).pthread_exit(0)
+"""
+CHILD_TASK_ID = f"without-main-thread-{os.getpid()}"
+
+
+@pytest.fixture
+def child():
+    command, environment = [sys.executable, "-c", WITHOUT_MAIN_THREAD], {**os.environ, "SWARM_TASK_ID": CHILD_TASK_ID}
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE) as process:
+        process.stdout.readline()
+        yield process
+        process.kill()
+
+
+async def test_process_has_exited_only_with_its_last_thread(child) -> None:
+    """Until then it keeps its ports and locks. A killed process also passes through this state."""
+    process = processes.stat(child.pid).id
+    with trio.move_on_after(0.1) as waiting:
+        await processes.wait_for_exit(process)
+    assert waiting.cancelled_caught
+    assert processes.signal_process(process, signal.SIGKILL)
+    await processes.wait_for_exit(process)
+    assert not processes.is_alive(process) and child.poll() == -signal.SIGKILL
+
+
+@pytest.mark.parametrize("ends", ["shutdown", "terminate", "remove"])
+async def test_task_without_main_thread_is_stopped(executor: ProcessExecutor, ends: str) -> None:
+    async with started_controller(executor, task(sys.executable, "-c", WITHOUT_MAIN_THREAD)) as (controller, _):
+        (pid,) = await wait_for_lines(controller, 1)
+        with trio.fail_after(60):
+            await getattr(controller, ends)()
+        status = processes.stat(int(pid))
+        assert status is None or status.thread_count <= 1
+
+
+def test_guard_kills_task_without_main_thread(child) -> None:
+    guard = start_guard(CHILD_TASK_ID, seconds_since_boot(), TaskProcessMarkers("", f"SWARM_TASK_ID={CHILD_TASK_ID}"))
+    try:
+        assert child.wait(30) == -signal.SIGKILL
+    finally:
+        guard.stop()
