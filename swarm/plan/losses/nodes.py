@@ -7,10 +7,13 @@ from swarm.model.reports.losses import DataLoss, LossKind, limit_losses
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.losses.locations import locate_record
+from swarm.plan.volumes.replacements import find_data_before_restore
 
 
 def list_node_losses(view: StoreView, node_id: NodeId) -> tuple[DataLoss, ...]:
-    """Return the host paths, anonymous volumes and per-node volumes in which services have data on this node."""
+    """Return the host paths, anonymous volumes and per-node volumes in which services have data on this node, and
+    the data there to which a restore can still be undone.
+    """
     node, losses = format_node_name(view, node_id), list[DataLoss]()
     for record in view.data_mounts.list_for_node(node_id):
         volume = view.volumes.get_by_name(record.source)
@@ -25,6 +28,14 @@ def list_node_losses(view: StoreView, node_id: NodeId) -> tuple[DataLoss, ...]:
             text = (
                 f"removing {node} abandons {content} of service {record.service_name} in {locate_record(record)}, "
                 f"mounted at {record.target}; no task on another node can use it"
+            )
+            losses.append(DataLoss(LossKind.LEFT_BEHIND, node, text))
+    for volume in view.volumes.all():
+        replaced = find_data_before_restore(volume)
+        if replaced is not None and replaced.node_id == node_id and not replaced.is_empty:
+            text = (
+                f"removing {node} abandons the data that volume {volume.name} had before it was restored; "
+                f"`swarm volume restore {volume.name} --undo` will no longer work"
             )
             losses.append(DataLoss(LossKind.LEFT_BEHIND, node, text))
     return limit_losses(losses)

@@ -8,6 +8,7 @@ from attrs import evolve
 from swarm.actors.control.user_permissions import authorize_message
 from swarm.model.errors import SwarmError
 from swarm.model.states import Availability, NodeState
+from swarm.plan.losses.nodes import list_node_losses
 from swarm.plan.requests.volume_directories import preview_promotion, promote_directory
 from swarm.plan.volumes.directories import format_directory_id
 from swarm.plan.volumes.replacements import find_data_before_restore
@@ -69,6 +70,15 @@ def test_volume_that_was_restored_alone_returns_alone():
     request = build_request(world, find_data_before_restore(world.volume()).token)
     assert request.companions == {}
     assert preview_promotion(world.store, world.volume(), request.directory).unchanged == ("logs",)
+
+
+def test_node_removal_lists_the_data_that_a_restore_replaced():
+    world = RestoreWorld("data")
+    assert list_node_losses(world.store, "w1") == ()
+    world.restore_now()
+    (loss,) = list_node_losses(world.store, "w1")
+    assert loss.needs_confirmation and "swarm volume restore data --undo" in loss.text
+    assert list_node_losses(world.store, "w2") == ()
 
 
 def test_only_the_volumes_that_the_user_saw_are_changed():
