@@ -15,6 +15,7 @@ from swarm.docker_api.network_json import OVERLAY_DRIVER, parse_network_spec
 from swarm.docker_api.object_index import BRIDGE_NETWORK, HOST_NETWORK
 from swarm.model.addresses.subnets import NetworkSpec
 from swarm.model.ingress.label import qualify_auth_secrets
+from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import STOP_GRACE_S, ContainerSpec, Mount, Port, Replicated, ServiceSpec
 from swarm.model.states import FileKind, MountType, PublishMode
 from swarm.model.volumes.mounts import is_local_volume, is_writable_data_mount
@@ -50,6 +51,8 @@ class ImportableService:
     """The service's ID in the Docker Swarm."""
     runs_on: tuple[str, ...] = ()
     """The hostnames of the Docker Swarm nodes that currently run the service."""
+    secret_stacks: Mapping[str, str] = field(factory=dict, hash=False)
+    """The stack of each secret that belongs to one."""
 
 
 @frozen
@@ -84,6 +87,10 @@ class _DockerSwarmNames:
         if file is None:
             raise SwarmError(ErrorCode.NOT_FOUND, f"{kind} {name_or_id} no longer exists")
         return str(file["Spec"]["Name"])
+
+    def get_secret_stack(self, name: str) -> str:
+        labels = self.files[FileKind.SECRET].get(name, {}).get("Spec", {}).get("Labels") or {}
+        return str(labels.get(STACK_LABEL, ""))
 
 
 def convert_services(swarm_state: DockerSwarmState) -> list[ImportableService | UnimportableService]:
@@ -141,6 +148,7 @@ def _convert_service(spec: Mapping[str, Any], names: _DockerSwarmNames) -> Impor
                 ]
             ),
             tuple(dict.fromkeys(uses[FileKind.SECRET])),
+            secret_stacks={name: stack for name in uses[FileKind.SECRET] if (stack := names.get_secret_stack(name))},
         )
     except SwarmError as error:
         return UnimportableService(str(spec["Name"]), error.text)

@@ -6,6 +6,7 @@ Existing objects are left unchanged, so the command can be run again after the u
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -27,6 +28,7 @@ from swarm.docker_api.swarm_import import (
     pin_to_volume_node,
 )
 from swarm.model.cron.swarm_cronjob import convert_cronjob_service
+from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import FileKind
 from swarm.ports.network.engine_net import get_engine_address, strip_own_docker_host
@@ -123,10 +125,10 @@ class _Importer:
             missing = [name for name in service.secrets if name.casefold() not in self._existing["secret"]]
             for name in missing:
                 if self._is_first_occurrence("secret", name):
-                    hint = (
-                        f"the secret's content cannot be read: run `swarm secret create {name} FILE`, then repeat "
-                        "this command"
-                    )
+                    command = ["swarm", "secret", "create", name, "FILE"]
+                    if name in service.secret_stacks:
+                        command += ["--label", f"{STACK_LABEL}={service.secret_stacks[name]}"]
+                    hint = f"the secret's content cannot be read: run `{shlex.join(command)}`, then repeat this command"
                     yield ImportResult("secret", name, "missing", hint)
             name = service.spec.name
             if missing:

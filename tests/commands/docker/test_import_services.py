@@ -85,6 +85,23 @@ def test_service_is_not_imported_until_its_secrets_exist(capsys: pytest.CaptureF
     ]
 
 
+@pytest.mark.parametrize(
+    ("labels", "options"),
+    [
+        (None, ""),
+        ({"com.docker.stack.namespace": "wiki", "note": "a b"}, " --label com.docker.stack.namespace=wiki"),
+        ({"com.docker.stack.namespace": "a;b"}, " --label 'com.docker.stack.namespace=a;b'"),
+    ],
+)
+def test_hint_keeps_a_secret_in_its_stack(monkeypatch, capsys, labels, options) -> None:
+    """Otherwise the next deploy refuses the secret, because it belongs to no stack."""
+    source = evolve(SWARM, secrets=[{"ID": "w6nq0", "Spec": {"Name": "pw", "Labels": labels}}])
+    monkeypatch.setattr(SourceSwarm, "read", lambda self: source)
+    with pytest.raises(SystemExit, match="1"):
+        import_services.import_docker(Daemon(""), ("web",), None, plan_only=False)
+    assert f"`swarm secret create pw FILE{options}`" in capsys.readouterr().out
+
+
 def test_a_plan_creates_nothing(capsys: pytest.CaptureFixture[str]) -> None:
     daemon = Daemon("", secrets=("pw",))
     import_services.import_docker(daemon, (), None, plan_only=True)
