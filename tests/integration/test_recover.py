@@ -20,6 +20,8 @@ def test_cluster_is_recovered_from_a_moved_target_and_the_command_resumes(tmp_pa
     with local_cluster() as cluster:
         cluster.start("m1")
         cluster.run("svc", "create", "--name", "keep", "--", "sleep", "600", node="m1")
+        cluster.run("node", "update", "m1", "--label-add", "edge=true", node="m1")
+        cluster.run("cluster", "update", "--ingress-constraint", "node.labels.edge==true", node="m1")
         cluster.run("backup-target", "add", "offsite", str(target), node="m1", env=secret)
         cluster.run("backup-target", "backup", "offsite", node="m1")
         cluster.run("leave", "--force", node="m1")
@@ -30,6 +32,7 @@ def test_cluster_is_recovered_from_a_moved_target_and_the_command_resumes(tmp_pa
         options += ["--executor", "process", "--read-only"]
         begun = cluster.attempt("recover", str(moved), *options, "--detach", env=secret)
         assert begun.returncode == 0 and "treated as lost, and are refused if they return: m1" in begun.stderr
+        assert "node.labels.edge" in begun.stderr and "--label-add" in begun.stderr
         assert PASSWORD.encode() not in Path(f"/proc/{cluster.pid('new')}/environ").read_bytes()
         cluster.kill("new")
         resumed = cluster.attempt("recover", str(moved), *options, "--format", "json")
