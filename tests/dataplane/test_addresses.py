@@ -52,6 +52,13 @@ class VirtualIpSetup:
         """Flush the container's neighbor cache, so that it resolves addresses again."""
         self.machine.run(*at, "ip", "neigh", "flush", "all")
 
+    def describe_path(self) -> str:
+        """Return the state of the kernels that carry the client's requests, and the log of the remote task's node."""
+        script = f"ip neigh; ss -tan; bridge fdb show br {BRIDGE}; grep -v TIME_WAIT /proc/net/nf_conntrack; true"
+        places = {"client": self.client, "a": (), "b": self.nodes.on["b"].inside}
+        states = [f"--- {name}\n{self.machine.run(*inside, 'sh', '-c', script)}" for name, inside in places.items()]
+        return "\n".join([*states, self.nodes.cluster.log("b")])
+
     def foreign_answers(self, address: str) -> int:
         """Count the ARP or neighbor discovery replies that arrive from other nodes when the client resolves the address."""
         ipv4, ipv6 = ANSWERS
@@ -63,7 +70,7 @@ class VirtualIpSetup:
         try:
             for _ in range(QUESTIONS):
                 self.forget_neighbours(self.client)
-                assert not self.nodes.ask(address, 80, 1, at=self.client).failed
+                assert not self.nodes.ask(address, 80, 1, at=self.client).failed, self.describe_path()
             listed = self.machine.run("nft", "list", "table", "bridge", "counted")
         finally:
             self.machine.run("nft", "delete", "table", "bridge", "counted")
