@@ -160,7 +160,7 @@ _SWITCHING_PRELUDE = (
     + WAIT_FOR_RENEWAL
     + CARRY_FILES
     + r"""
-stop_node() {
+stop_daemon() {
     for tree in $home $home.staged $home.previous; do
         is_running && ls $tree/lib/python3*/site-packages/swarm/actors/networks/standby.py >/dev/null 2>&1 || continue
         ! is_python_broken $tree || continue
@@ -179,12 +179,23 @@ stop_node() {
     timeout 120 $tree/bin/python3 -P -m swarm stop --state-dir $state
 }
 
+# On a slow server, the interim resolver is still importing the tree's files when the daemon exits. Once it runs, it closes
+# a connection that makes no request (`ports/system/dns_handover.py`).
+stop_node() {
+    stop_daemon || return
+    [ ! -S $state/agent/dns ] || timeout 30 $home/bin/python3 -IBS -c 'import socket, sys
+resolver = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+resolver.connect(sys.argv[1])
+resolver.shutdown(socket.SHUT_WR)
+resolver.recv(1)' $state/agent/dns 2>/dev/null || true
+}
+
 # The units of earlier releases count as started before the daemon has loaded, so ask the daemon too.
 start_node() {
     [ -e $state/node.json ] || return 0
     systemctl reset-failed swarm.service 2>/dev/null || true
-    deadline=$(($(date +%s) + 120))
     timeout 120 systemctl start swarm.service || return
+    deadline=$(($(date +%s) + 120))
     while systemctl is-active --quiet swarm.service && [ "$(date +%s)" -lt $deadline ]; do
         # Asking any sooner would take CPU time from the starting daemon.
         [ -S $state/swarm.sock ] || { sleep 0.2; continue; }
@@ -286,7 +297,7 @@ switch_to() {
 """
 )
 _START_REMEDY = "see `journalctl -u swarm` on the server, fix the cause, and run the command again"
-_SWITCH_TIMEOUT_S = 900.0
+_SWITCH_TIMEOUT_S = 1200.0
 
 ACTIVATE = Step("starting the new program", _SWITCHING_PRELUDE + "switch_to staged", _START_REMEDY, _SWITCH_TIMEOUT_S)
 REVERT = Step(

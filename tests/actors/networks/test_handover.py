@@ -30,7 +30,7 @@ from swarm.ports.network.dns_net import GatewaySockets, SystemDnsNet
 from swarm.ports.network.free_ports import free_port
 from swarm.ports.storage.paths import NODE_FILE, SOCKET_NAME
 from swarm.ports.system import processes
-from swarm.ports.system.dns_handover import INTERIM_MODULE, MemoryJournal, stop_interim_resolver
+from swarm.ports.system.dns_handover import HANDOVER_SOCKET, INTERIM_MODULE, MemoryJournal, stop_interim_resolver
 from swarm.testing.doubles.dns_client import make_query, parse_reply
 
 pytestmark = pytest.mark.integration
@@ -123,6 +123,17 @@ async def test_interim_resolver_imports_nothing_from_the_daemons_working_directo
     async with node.run_daemon() as (server, _):
         await server.hand_over()
     assert await node.look_up() == ["127.0.9.1"]
+
+
+async def test_connection_without_a_request_leaves_the_interim_resolver_running(node: Node) -> None:
+    """An upgrade waits for the resolver's start in this way."""
+    async with node.run_daemon():
+        pass
+    with trio.fail_after(TIMEOUT_S), trio.socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as probe:
+        await probe.connect(str(node.directory / HANDOVER_SOCKET))
+        probe.shutdown(socket.SHUT_WR)
+        assert await probe.recv(1) == b""
+    assert await node.look_up() == await node.look_up(by_tcp=True) == ["127.0.9.1"]
 
 
 async def test_table_of_another_node_is_not_adopted(node: Node) -> None:
