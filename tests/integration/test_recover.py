@@ -29,7 +29,7 @@ def test_cluster_is_recovered_from_a_moved_target_and_the_command_resumes(tmp_pa
 
         state = cluster.directory / "new"
         options = ["--state-dir", str(state), "--listen", f"127.0.0.1:{free_port()}", "--hostname", "new"]
-        options += ["--executor", "process", "--read-only"]
+        options += ["--executor", "process", "--read-only", "--label", "edge=true"]
         begun = cluster.attempt("recover", str(moved), *options, "--detach", env=secret)
         assert begun.returncode == 0 and "treated as lost, and are refused if they return: m1" in begun.stderr
         assert "node.labels.edge" in begun.stderr and "--label-add" in begun.stderr
@@ -39,5 +39,7 @@ def test_cluster_is_recovered_from_a_moved_target_and_the_command_resumes(tmp_pa
         assert resumed.returncode == 0, resumed.stderr + cluster.log("new")
         assert json.loads(resumed.stdout) == [], resumed.stdout
         wait_until(lambda: "1/1" in cluster.run("svc", "ls", node="new"), "the service runs")
+        (view,) = json.loads(cluster.run("node", "ls", "--format", "json", node="new"))
+        assert view["node"]["spec"]["labels"] == {"edge": "true"}
         assert str(moved) in cluster.run("backup-target", "ls", node="new")
         assert "already belongs to a node" in cluster.attempt("recover", str(moved), *options).stderr

@@ -107,7 +107,10 @@ async def restore_state(
         serial = ports.entropy.bytes(SERIAL_RANDOM_BYTES)
         ask = make_external_ca_post(ports.make_internet(), lambda: Credentials(b"", b"", b""))
         leaf = await issue_certificate(cluster, create_csr(key), node_id, PeerRole.MANAGER, now, serial, ask)
-        spec, status = NodeSpec(desired_role=Role.MANAGER), ManagerStatus(raft_id, advertise)
+        spec, status = (
+            NodeSpec(desired_role=Role.MANAGER, labels=config.labels or {}),
+            ManagerStatus(raft_id, advertise),
+        )
         manager = Node(node_id, spec, role=Role.MANAGER, manager=status, created_at=now)
         manager = evolve(manager, description=record_hold(manager.description, state.load_hold()))
         hostname = config.hostname or ports.hostname()
@@ -129,6 +132,7 @@ async def restore_state(
             listen=config.listen or DEFAULT_LISTEN_ADDRESS,
             advertise=advertise,
             executors=() if config.executor in (None, "auto") else (config.executor,),
+            labels=spec.labels,
             raft_id=raft_id,
             joined_at=now,
         )

@@ -207,11 +207,11 @@ def _create_manager(options: StartOptions, flags: RecoverFlags, until: Instant, 
         )
     output.note(f"the backup is from {output.format_time(header.created_at)}")
     output.note(f"cluster {header.cluster_id}: {pluralize(restored.services, 'service')}")
-    if constraints := get_ingress_settings(state).constraints:
+    if (constraints := get_ingress_settings(state).constraints) and not flags.is_cluster_only:
         warning = (
-            f"only nodes that match {', '.join(constraints)} serve your sites, and this node has no labels; if it does "
-            "not match, run `swarm node update NODE --label-add NAME=VALUE`, or change the constraints with "
-            "`swarm cluster update --ingress-constraint`"
+            f"only nodes that match {', '.join(constraints)} serve your sites, and node labels are not recovered; if "
+            "this node does not match, run `swarm node update NODE --label-add NAME=VALUE`, or change the constraints "
+            "with `swarm cluster update --ingress-constraint`"
         )
         output.warn([warning])
     if flags.is_rehearsal:
