@@ -372,7 +372,6 @@ async def test_unrelated_process_with_reused_pid_is_not_killed(executor: Process
 INIT = """
 import subprocess, sys, time
 from swarm.ports.system import processes
-from swarm.ports.system.guards import TaskProcessMarkers, seconds_since_boot, start_guard
 script = 'ulimit -S -w 77 2>/dev/null || ulimit -S -x 77; (sleep 0.1 &) ; (sleep 0.1 &)'
 subprocess.run(["sh", "-c", script], check=True)
 awaited = subprocess.Popen(["sh", "-c", "exit 5"])
