@@ -95,7 +95,7 @@ class Story(Guide):
     def add_managers(self) -> None:
         self._add_servers("m5", "m6")
 
-    @at("Add both to your DNS records")
+    @at("Add both new servers to your DNS records")
     def check_managers(self) -> None:
         self._check_cluster("m1", "m5", "m6")
 
