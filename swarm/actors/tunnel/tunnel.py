@@ -61,6 +61,8 @@ class _TunnelState:
     """The inputs and results of one reconciliation of the tunnels."""
 
     wanted: frozenset[tuple[str, TunnelRequirements]] = frozenset()
+    is_complete: bool = False
+    """Whether all subsystems had declared their requirements when `wanted` was read."""
     own: tuple[TunnelKeyPair, ...] = ()
     remotes: Mapping[NodeId, TunnelRemote] | None = None
     """The nodes at the other end of the tunnels, or None if their addresses must be resolved."""
@@ -162,7 +164,7 @@ class TunnelActor(Actor):
         if self._underlay.why_not:
             return None
         jump = self._state.jump.observe(self._clock.now(), self._clock.monotonic())
-        self._state = evolve(self._state, own=self._keys.own, jump=jump)
+        self._state = evolve(self._state, own=self._keys.own, jump=jump, is_complete=self._underlay.is_complete)
         requirements = frozenset(self._underlay.wanted.items())
         if requirements != self._state.wanted or self._clock.monotonic() >= self._resolved_at + REFRESH_INTERVAL_S:
             self._resolved_at = self._clock.monotonic()
@@ -184,7 +186,7 @@ class TunnelActor(Actor):
         """
         devices, seen = self._devices, await self._devices.inspect()
         # Keep the tunnels of an earlier daemon until all subsystems have declared what they need.
-        if seen and not self._underlay.is_complete:
+        if seen and not state.is_complete:
             return seen, state
         step = plan_tunnel_changes(
             state.me, state.own, tuple(remotes.values()), seen, state.jump.adjust_time(self._clock.now())
@@ -271,7 +273,7 @@ class TunnelActor(Actor):
         )
         if task.ways and self._echo_job is None:
             self._echo_job = self.job(self._serve_probes)
-        is_whole = self._underlay.is_complete or not seen
+        is_whole = task.is_complete or not seen
         if is_whole and self._keys.rotate_if_due(tuple(remotes.values()), seen, now):
             self._changed_at = self._clock.monotonic()
             self._reconciler.trigger()

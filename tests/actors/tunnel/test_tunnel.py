@@ -103,3 +103,26 @@ async def test_tunnels_connect_despite_ufw_style_drop_policy(three: list[Box]) -
         run(*node.inside, "iptables", "-A", "INPUT", "-s", "198.18.0.0/16", "-j", "ACCEPT")
     async with open_scope("test") as scope, cluster(scope, three):
         await wait_for_condition(lambda: is_fully_connected(three), "all nodes reach each other")
+
+
+async def test_tunnels_stay_if_the_requirements_arrive_during_a_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A restarted daemon begins its first check without requirements."""
+    with boxes(2) as two:
+        async with open_scope("test") as scope, cluster(scope, two) as managers:
+            await wait_for_condition(lambda: is_fully_connected(two), "the nodes reach each other")
+            underlay, inspect, seen = two[0].underlay, two[0].devices.inspect, []
+            managers.boxes.clear()
+            underlay.is_complete, requirements = False, underlay.wanted.pop("networks")
+
+            async def inspect_slowly():
+                seen.append(await inspect())
+                if len(seen) == 3:  # The first two may belong to a check that had already begun.
+                    underlay.set_requirements("networks", requirements)
+                    underlay.mark_complete()
+                underlay.on_want()
+                return seen[-1]
+
+            monkeypatch.setattr(two[0].devices, "inspect", inspect_slowly)
+            underlay.on_want()
+            await wait_for_condition(lambda: len(seen) >= 5, "further checks have run")
+            assert all(seen), "the device was removed"
