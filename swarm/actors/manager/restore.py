@@ -107,10 +107,8 @@ async def restore_state(
         serial = ports.entropy.bytes(SERIAL_RANDOM_BYTES)
         ask = make_external_ca_post(ports.make_internet(), lambda: Credentials(b"", b"", b""))
         leaf = await issue_certificate(cluster, create_csr(key), node_id, PeerRole.MANAGER, now, serial, ask)
-        spec, status = (
-            NodeSpec(desired_role=Role.MANAGER, labels=config.labels or {}),
-            ManagerStatus(raft_id, advertise),
-        )
+        spec = NodeSpec(desired_role=Role.MANAGER, labels=config.labels or {})
+        status = ManagerStatus(raft_id, advertise)
         manager = Node(node_id, spec, role=Role.MANAGER, manager=status, created_at=now)
         manager = evolve(manager, description=record_hold(manager.description, state.load_hold()))
         hostname = config.hostname or ports.hostname()

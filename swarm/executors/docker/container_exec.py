@@ -44,7 +44,9 @@ KILL_TIMEOUT_S = 5.0
 PAUSE_WAIT_S = 15.0
 """Seconds to wait for a paused container. A volume's copy or backup pauses it for at most 10 seconds."""
 PAUSED_REFUSAL = "unpause the container"
-"""Part of the engine's refusal to create or start an exec process in a paused container. Its status is not specific."""
+"""Part of the engine's refusal to create or start an exec process in a paused container. Other refusals have the
+same HTTP status, so only the text identifies it.
+"""
 EXEC_TAG_VARIABLE = "SWARM_EXEC"
 """The environment variable that identifies an exec process inside its container."""
 DETACH_KEYS = ",".join(["ctrl-^", *["ctrl-_", "ctrl-]", "ctrl-@"] * 5])
