@@ -32,7 +32,7 @@ def test_cluster_is_recovered_from_a_moved_target_and_the_command_resumes(tmp_pa
         options += ["--executor", "process", "--read-only", "--label", "edge=true"]
         begun = cluster.attempt("recover", str(moved), *options, "--detach", env=secret)
         assert begun.returncode == 0 and "treated as lost, and are refused if they return: m1" in begun.stderr
-        assert "node.labels.edge" in begun.stderr and "--label-add" in begun.stderr
+        assert "node.labels.edge" not in begun.stderr, "the new node has the label"
         assert PASSWORD.encode() not in Path(f"/proc/{cluster.pid('new')}/environ").read_bytes()
         cluster.kill("new")
         resumed = cluster.attempt("recover", str(moved), *options, "--format", "json")
@@ -43,3 +43,8 @@ def test_cluster_is_recovered_from_a_moved_target_and_the_command_resumes(tmp_pa
         assert view["node"]["spec"]["labels"] == {"edge": "true"}
         assert str(moved) in cluster.run("backup-target", "ls", node="new")
         assert "already belongs to a node" in cluster.attempt("recover", str(moved), *options).stderr
+
+        cluster.run("leave", "--force", node="new")
+        unlabeled = cluster.attempt("recover", str(moved), *options[:-2], "--cluster-only", env=secret)
+        assert unlabeled.returncode == 0, unlabeled.stderr
+        assert "node.labels.edge" in unlabeled.stderr and "--label-add" in unlabeled.stderr

@@ -33,10 +33,12 @@ from swarm.model.ids import Instant, NodeId, RaftId, Version
 from swarm.model.objects import ManagerStatus, Node
 from swarm.model.specs import NodeSpec
 from swarm.model.states import Role
+from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.store import Store
 from swarm.model.users import User
 from swarm.plan.backups.lost_cluster import RecoveryOptions
 from swarm.plan.holds import record_hold
+from swarm.plan.ingress.nodes import matches_ingress_constraints
 from swarm.plan.rehearsals import mark_as_rehearsal, separate_volumes
 from swarm.plan.restore import restore_cluster_state
 from swarm.ports.entropy import Entropy
@@ -73,6 +75,8 @@ class RestoreResult:
     """The names of the backup targets to which the restored cluster will write."""
     ended_hold: int = 0
     """The version at which the backed-up cluster was held, if the restored one is not held. Otherwise 0."""
+    unmatched_ingress_constraints: tuple[str, ...] = ()
+    """The ingress constraints, if neither the new manager nor a remaining worker matches them."""
 
 
 async def restore_state(
@@ -153,9 +157,18 @@ async def restore_state(
             webhooks,
             targets,
             ended_hold,
+            _list_unmatched_ingress_constraints(store, manager, hostname),
         )
     finally:
         state.close()
+
+
+def _list_unmatched_ingress_constraints(store: Store, manager: Node, hostname: str) -> tuple[str, ...]:
+    """Return the ingress constraints if no node matches them. The new manager has not reported its hostname yet."""
+    settings = get_ingress_settings(store)
+    nodes = [node for node in store.nodes() if node.id != manager.id]
+    nodes.append(evolve(manager, description=evolve(manager.description, hostname=hostname)))
+    return () if any(matches_ingress_constraints(settings, node) for node in nodes) else settings.constraints
 
 
 def _check_hold(store: Store, state: StateDir) -> None:

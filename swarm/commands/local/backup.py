@@ -113,6 +113,7 @@ def restore(options: StartOptions, file: str, passphrase: str | None, keeps_webh
             "only a rehearsal, leave them running: nothing has changed for them. Before you use the restored cluster "
             "in their place, stop them for good; their machines can rejoin with a token after `swarm leave --force`"
         )
+    warn_about_unserved_routes(restored)
     warn_about_restored_access(header, restored)
     if restored.writable_targets:
         output.note(
@@ -122,6 +123,17 @@ def restore(options: StartOptions, file: str, passphrase: str | None, keeps_webh
     output.print_lines([restored.node.node_id])
     output.note(f"start the node: swarm up --state-dir {shlex.quote(str(config.state_dir))}")
     output.note(WORKERS_HINT)
+
+
+def warn_about_unserved_routes(restored: RestoreResult) -> None:
+    """Warn if the restored cluster has no ingress node."""
+    if constraints := restored.unmatched_ingress_constraints:
+        warning = (
+            f"only nodes that match {', '.join(constraints)} serve your sites, and none does yet, because the new node "
+            "inherits no labels; run `swarm node update NODE --label-add NAME=VALUE`, or change the constraints with "
+            "`swarm cluster update --ingress-constraint`"
+        )
+        output.warn([warning])
 
 
 def warn_about_restored_access(header: backup.BackupHeader, restored: RestoreResult, is_recovery: bool = False) -> None:

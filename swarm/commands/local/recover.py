@@ -167,7 +167,6 @@ def _create_manager(options: StartOptions, flags: RecoverFlags, until: Instant, 
     from swarm.actors.manager.restore import load_backup_state, restore_state
     from swarm.actors.node.system_ports import SystemPorts
     from swarm.commands.local.recovery_site import check_rehearsal_site, find_listening_managers
-    from swarm.model.store.route_checks import get_ingress_settings
 
     config, connection = build_node_config(options, None), read_connection(flags.url, flags.connection)
     access = RepositoryAccess(connection, CLUSTER_REPOSITORY, require_password(flags.password))
@@ -207,13 +206,7 @@ def _create_manager(options: StartOptions, flags: RecoverFlags, until: Instant, 
         )
     output.note(f"the backup is from {output.format_time(header.created_at)}")
     output.note(f"cluster {header.cluster_id}: {pluralize(restored.services, 'service')}")
-    if (constraints := get_ingress_settings(state).constraints) and not flags.is_cluster_only:
-        warning = (
-            f"only nodes that match {', '.join(constraints)} serve your sites, and node labels are not recovered; if "
-            "this node does not match, run `swarm node update NODE --label-add NAME=VALUE`, or change the constraints "
-            "with `swarm cluster update --ingress-constraint`"
-        )
-        output.warn([warning])
+    backup.warn_about_unserved_routes(restored)
     if flags.is_rehearsal:
         _warn_about_held_services(state, restored)
         return
