@@ -14,7 +14,7 @@ from functools import partial
 from random import Random
 from typing import Protocol
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from tests.careless.checkouts import Checkouts
 from tests.careless.databases import Database
@@ -118,7 +118,11 @@ class CarelessOperator:
         self._run("node", "activate", *NODES)
         for stack in sorted(self._stacks - {self._first.stack}):
             self._run("stack", "rm", stack)
-        if (output := self._deploy(self._first, "--prune", f"--timeout={RECOVERY_S}s")).code:
+        flags = "--prune", f"--timeout={RECOVERY_S}s"
+        output = self._deploy(self._first, *flags)
+        if output.code and f"could mean its earlier volume {self._first.volume_name} " in output.text:
+            output = self._deploy(evolve(self._first, path_kind="volume"), *flags)  # as the error advises
+        if output.code:
             self._ledger.fail(f"no way back: deploying the first file failed: {output.text[-400:]}")
         self._wait_for_original("no way back")
         for history in self._ledger.histories[1:]:

@@ -55,6 +55,8 @@ class StackFile:
     replicas: int = 1
     order: str = "stop-first"
     node: str = ""
+    path_kind: str = ""
+    """The setting under `x-paths` for the database's relative path."""
 
     @property
     def service_name(self) -> str:
@@ -92,7 +94,8 @@ class StackFile:
             services["dump"] = {**web, "image": image, "command": WORK, "volumes": self._render_mounts()}
         volume = {"name": self.volume} if self.has_fixed_volume_name else {}
         volumes = {} if self.storage is Storage.PATH else {self.volume: volume}
-        return json.dumps({"services": services, "volumes": volumes})
+        paths = {"x-paths": {f"./{self.volume}": self.path_kind}} if self.path_kind else {}
+        return json.dumps({"services": services, "volumes": volumes, **paths})
 
     def _render_database(self) -> dict[str, Any]:
         update = {"order": self.order, "monitor": "1s"}

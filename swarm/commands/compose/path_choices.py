@@ -203,7 +203,7 @@ class _Chooser:
         if path.kind is PathKind.FILES:
             return self._ship(path)
         if mount is not None and mount.type is MountType.BIND:
-            return self._keep_bind(path, mount)
+            return self._refuse_ambiguous_bind(path, mount) or self._keep_bind(path, mount)
         if path.kind is PathKind.BIND:
             return BindChoice(path.path)
         if isinstance(deployed, str):
@@ -286,6 +286,20 @@ class _Chooser:
         )
 
     # --- bind mounts -----------------------------------------------------------------------------------------------
+    def _refuse_ambiguous_bind(self, path: ProjectPath, mount: Mount) -> Refusal | None:
+        """Refuse to choose between a path's volume and a bind mount whose source only ends like the path.
+
+        That source is either the same path in another checkout, or an absolute path that the file no longer has.
+        """
+        volume = self.stored_volumes.get(path.key)
+        if volume is None or path.kind is not None or mount.source == path.path:
+            return None
+        return Refusal(
+            f"could mean its earlier volume {volume} or the deployed host path {mount.source}",
+            f"to use the volume, set {format_setting(path.key, PathKind.VOLUME)}; to keep the host path, write "
+            f"{mount.source} instead of {path.key}",
+        )
+
     def _keep_bind(self, path: ProjectPath, mount: Mount) -> BindChoice:
         """Keep a deployed bind mount. It follows another checkout only if that has content, and a node has it."""
         has_moved = (

@@ -244,6 +244,28 @@ def test_volume_that_was_declared_by_name_returns_to_its_path_unless_it_is_still
     assert isinstance(choice, VolumeChoice) and choice.volume != "shop_data"
 
 
+@pytest.mark.parametrize("local", [MISSING, DIRECTORY, DATABASE])
+@pytest.mark.parametrize("host_paths", [[], ["/anna/shop/data"]])
+def test_path_with_a_volume_is_not_taken_for_a_similar_host_path(local: SourceKind, host_paths: list[str]) -> None:
+    cluster = Cluster(may_bind=True)
+    first = cluster.deploy(["./data"])
+    cluster.deploy(["/srv/data"])
+    cluster.host_paths = host_paths
+    refusal = cluster.deploy(["./data"], {"./data": local})["./data"]
+    assert isinstance(refusal, Refusal) and "shop_data" in refusal.reason and "/srv/data" in refusal.reason
+    assert cluster.deploy(["./data"], {"./data": local}, "x-paths: {./data: volume}") == first
+    assert cluster.deploy(["./data"], {"./data": local}) == first
+
+
+def test_bind_mount_does_not_return_to_its_former_volume_from_another_checkout() -> None:
+    cluster, as_bind = Cluster(may_bind=True), "x-paths: {./data: bind}"
+    cluster.deploy(["./data"])
+    bound = cluster.deploy(["./data"], more=as_bind)
+    assert cluster.deploy(["./data"]) == bound
+    assert isinstance(cluster.deploy(["./data"], checkout="/ci/shop")["./data"], Refusal)
+    assert cluster.deploy(["./data"], more=as_bind, checkout="/ci/shop") == bound
+
+
 def test_declared_config_and_path_of_the_same_name_stay_apart() -> None:
     cluster = Cluster()
     cluster.deploy(["./conf"], {"./conf": FILE}, "configs: {conf: {content: x}}")
