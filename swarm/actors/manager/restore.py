@@ -164,7 +164,7 @@ async def restore_state(
 
 
 def _list_unmatched_ingress_constraints(store: Store, manager: Node, hostname: str) -> tuple[str, ...]:
-    """Return the ingress constraints if no node matches them. The new manager has not reported its hostname yet."""
+    """Return the ingress constraints if no node matches them. The new manager's address and platform are not known yet."""
     settings = get_ingress_settings(store)
     nodes = [node for node in store.nodes() if node.id != manager.id]
     nodes.append(evolve(manager, description=evolve(manager.description, hostname=hostname)))

@@ -126,12 +126,12 @@ def restore(options: StartOptions, file: str, passphrase: str | None, keeps_webh
 
 
 def warn_about_unserved_routes(restored: RestoreResult) -> None:
-    """Warn if the restored cluster has no ingress node."""
+    """Warn if the restored cluster may have no ingress node."""
     if constraints := restored.unmatched_ingress_constraints:
         warning = (
-            f"only nodes that match {', '.join(constraints)} serve your sites, and none does yet, because the new node "
-            "inherits no labels; run `swarm node update NODE --label-add NAME=VALUE`, or change the constraints with "
-            "`swarm cluster update --ingress-constraint`"
+            f"only nodes that match {', '.join(constraints)} serve your sites, and none is known to match; if the new "
+            "node does not, change the constraints with `swarm cluster update --ingress-constraint`, or add a missing "
+            "label with `swarm node update NODE --label-add NAME=VALUE`"
         )
         output.warn([warning])
 
