@@ -291,11 +291,11 @@ class _Chooser:
 
         That source is either the same path in another checkout, or an absolute path that the file no longer has.
         """
-        volume = self.stored_volumes.get(path.key)
-        if volume is None or path.kind is not None or mount.source == path.path:
+        earlier = self._find_volume(path, None)
+        if earlier is None or not self._exists(earlier.volume) or path.kind is not None or mount.source == path.path:
             return None
         return Refusal(
-            f"could mean its earlier volume {volume} or the deployed host path {mount.source}",
+            f"could mean its earlier volume {earlier.volume} or the deployed host path {mount.source}",
             f"to use the volume, set {format_setting(path.key, PathKind.VOLUME)}; to keep the host path, write "
             f"{mount.source} instead of {path.key}",
         )

@@ -78,7 +78,8 @@ def build_report(
     locate: LocatePath,
 ) -> PathReport:
     """Return the report on choices without refusals. `contents` has the paths that were examined, by key."""
-    existing = {*facts.volumes, *find_stored_volumes(stack, facts).values()}
+    stored = find_stored_volumes(stack, facts)
+    existing = {*facts.volumes, *stored.values()}
     volumes, shipped = dict[str, ReleaseStep](), dict[tuple[str, str], ReleaseStep]()
     notes, warnings, risks, unknown = list[str](), list[str](), list[str](), list[str]()
     for path in stack.paths:
@@ -103,6 +104,7 @@ def build_report(
                     notes += _describe_read_only_copy(stack, facts, path, choice.source)
             case BindChoice():
                 notes += _describe_bind(facts, path, choice, mount, locate)
+                warnings += _warn_about_earlier_volume(path, choice, stored.get(path.key))
                 warnings += [f"{path.where}: options z and Z are ignored: {SELINUX_HINT}"] * path.has_selinux_option
         if not isinstance(choice, BindChoice) and (
             ignored := sorted({option for use in path.uses for option in use.options} - {BIND_CREATE_SOURCE})
@@ -200,6 +202,15 @@ def _describe_bind(
             + (f", because {reason}" if is_unknown else "")
             + "; it is not moved with its tasks or backed up, unless you set "
             + f"{format_setting(path.key, PathKind.FILES)} or `{PathKind.VOLUME}`"
+        )
+
+
+def _warn_about_earlier_volume(path: ProjectPath, choice: BindChoice, volume: str | None) -> Iterator[str]:
+    """Yield a warning if a bind mount has replaced a path's volume, and the file no longer asks for that."""
+    if path.kind is None and volume is not None:
+        yield (
+            f"{path.key} stays a bind mount of {choice.host_path}, and does not return to its earlier volume {volume}; "
+            f"to choose one, set {format_setting(path.key, PathKind.VOLUME)} or `{PathKind.BIND}`"
         )
 
 

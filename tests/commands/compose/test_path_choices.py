@@ -21,6 +21,7 @@ from swarm.commands.compose.path_choices import (
     find_stored_volumes,
 )
 from swarm.commands.compose.path_mounts import apply_choices
+from swarm.commands.compose.path_report import build_report
 from swarm.commands.compose.project_paths import ProjectPath, find_subpath, get_mounts
 from swarm.commands.compose.service import validate_spec
 from swarm.commands.compose.shipping import ship_source
@@ -42,6 +43,8 @@ class Cluster:
     may_bind: bool = False
     host_paths: Collection[str] = ()
     facts: ClusterFacts = field(factory=ClusterFacts)
+    warnings: tuple[str, ...] = ()
+    """The warnings of the last deploy that was applied."""
 
     def deploy(
         self, keys: Collection[str], local: Mapping[str, SourceKind] = {}, more: str = "", checkout: str = "/anna/shop"
@@ -80,6 +83,7 @@ class Cluster:
                 for key, it in choices.items()
                 if isinstance(it, FilesChoice)
             }
+            self.warnings = build_report(stack, self.facts, choices, shipments, {}, locate).warnings
             stack = apply_choices(stack, choices, shipments, find_stored_volumes(stack, self.facts))
             assert not [problem for spec in stack.services for problem in validate_spec(spec)]
             mounts = [mount for spec in stack.services for mount in get_mounts(spec) if mount.labels]
@@ -257,11 +261,20 @@ def test_path_with_a_volume_is_not_taken_for_a_similar_host_path(local: SourceKi
     assert cluster.deploy(["./data"], {"./data": local}) == first
 
 
+def test_part_of_a_volume_is_not_taken_for_a_similar_host_path() -> None:
+    cluster, keys = Cluster(may_bind=True), ["./data", "./data/pg"]
+    first = cluster.deploy(keys)
+    cluster.deploy(["./data", "/srv/data/pg"])
+    assert isinstance(cluster.deploy(keys)["./data/pg"], Refusal)
+    assert cluster.deploy(keys, more="x-paths: {./data/pg: volume}") == first
+
+
 def test_bind_mount_does_not_return_to_its_former_volume_from_another_checkout() -> None:
     cluster, as_bind = Cluster(may_bind=True), "x-paths: {./data: bind}"
     cluster.deploy(["./data"])
     bound = cluster.deploy(["./data"], more=as_bind)
-    assert cluster.deploy(["./data"]) == bound
+    assert not cluster.warnings
+    assert cluster.deploy(["./data"]) == bound and "earlier volume shop_data" in cluster.warnings[0]
     assert isinstance(cluster.deploy(["./data"], checkout="/ci/shop")["./data"], Refusal)
     assert cluster.deploy(["./data"], more=as_bind, checkout="/ci/shop") == bound
 
