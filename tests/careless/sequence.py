@@ -120,7 +120,7 @@ class CarelessOperator:
             self._run("stack", "rm", stack)
         flags = "--prune", f"--timeout={RECOVERY_S}s"
         output = self._deploy(self._first, *flags)
-        if output.code and f"could mean its earlier volume {self._first.volume_name} " in output.text:
+        if output.code and f"could mean volume {self._first.volume_name} " in output.text:
             output = self._deploy(evolve(self._first, path_kind="volume"), *flags)  # as the error advises
         if output.code:
             self._ledger.fail(f"no way back: deploying the first file failed: {output.text[-400:]}")

@@ -78,6 +78,9 @@ class VolumeChoice:
     root: str
     subpath: str = ""
 
+    def describe(self) -> str:
+        return f"{self.subpath} in volume {self.volume}" if self.subpath else f"volume {self.volume}"
+
 
 @frozen
 class FilesChoice:
@@ -90,6 +93,8 @@ class BindChoice:
     host_path: str
     creates_source: bool = False
     """Whether to create the source although the file does not say so."""
+    unused: VolumeChoice | BindChoice | None = field(default=None, eq=False)
+    """Another place that the path may stand for, and that may have data. It only causes a warning."""
 
 
 @frozen
@@ -203,7 +208,7 @@ class _Chooser:
         if path.kind is PathKind.FILES:
             return self._ship(path)
         if mount is not None and mount.type is MountType.BIND:
-            return self._refuse_ambiguous_bind(path, mount) or self._keep_bind(path, mount)
+            return self._keep_bind(path, mount)
         if path.kind is PathKind.BIND:
             return BindChoice(path.path)
         if isinstance(deployed, str):
@@ -286,31 +291,35 @@ class _Chooser:
         )
 
     # --- bind mounts -----------------------------------------------------------------------------------------------
-    def _refuse_ambiguous_bind(self, path: ProjectPath, mount: Mount) -> Refusal | None:
-        """Refuse to choose between a path's volume and a bind mount whose source only ends like the path.
-
-        That source is either the same path in another checkout, or an absolute path that the file no longer has.
-        """
-        earlier = self._find_volume(path, None)
-        if earlier is None or not self._exists(earlier.volume) or path.kind is not None or mount.source == path.path:
-            return None
-        return Refusal(
-            f"could mean its earlier volume {earlier.volume} or the deployed host path {mount.source}",
-            f"to use the volume, set {format_setting(path.key, PathKind.VOLUME)}; to keep the host path, write "
-            f"{mount.source} instead of {path.key}",
-        )
-
-    def _keep_bind(self, path: ProjectPath, mount: Mount) -> BindChoice:
+    def _keep_bind(self, path: ProjectPath, mount: Mount) -> BindChoice | Refusal:
         """Keep a deployed bind mount. It follows another checkout only if that has content, and a node has it."""
+        is_created = BIND_CREATE_SOURCE in mount.options and isinstance(self._find_enclosing(path), BindChoice)
+        if path.kind is None and (volume := self._find_volume(path, None)) and self._exists(volume.volume):
+            if mount.source != path.path:
+                return self._refuse_ambiguous_bind(path, mount, volume)
+            return BindChoice(mount.source, is_created, unused=volume)
         has_moved = (
             mount.source != path.path
             and (location := self.locate(path.path)) is not None
             and self._may_be_on_node(location)
             and self._read(path).kind not in _WITHOUT_CONTENT
-            and not self._would_swap_database(path, mount)
         )
-        is_created = BIND_CREATE_SOURCE in mount.options and isinstance(self._find_enclosing(path), BindChoice)
+        if has_moved and self._would_swap_database(path, mount):
+            return BindChoice(mount.source, is_created, unused=BindChoice(path.path))
         return BindChoice(path.path if has_moved else mount.source, is_created)
+
+    def _refuse_ambiguous_bind(self, path: ProjectPath, mount: Mount, volume: VolumeChoice) -> Refusal:
+        """Refuse to choose between a path's volume and a bind mount whose source has the same suffix as the path.
+
+        That source is either the same path in another checkout, or an absolute path that the file no longer has.
+        """
+        alternative = f"to use the volume, set {format_setting(path.key, PathKind.VOLUME)}"
+        if self._read(path).kind is SourceKind.FILE:
+            alternative = f"to ship the local file, set {format_setting(path.key, PathKind.FILES)}"
+        return Refusal(
+            f"could mean {volume.describe()} or the deployed host path {mount.source}",
+            f"to keep a bind mount, set {format_setting(path.key, PathKind.BIND)}; {alternative}",
+        )
 
     def _would_swap_database(self, path: ProjectPath, mount: Mount) -> bool:
         """Return True if this checkout may have a database of its own, while the deployed one is still there."""

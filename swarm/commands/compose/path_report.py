@@ -78,8 +78,7 @@ def build_report(
     locate: LocatePath,
 ) -> PathReport:
     """Return the report on choices without refusals. `contents` has the paths that were examined, by key."""
-    stored = find_stored_volumes(stack, facts)
-    existing = {*facts.volumes, *stored.values()}
+    existing = {*facts.volumes, *find_stored_volumes(stack, facts).values()}
     volumes, shipped = dict[str, ReleaseStep](), dict[tuple[str, str], ReleaseStep]()
     notes, warnings, risks, unknown = list[str](), list[str](), list[str](), list[str]()
     for path in stack.paths:
@@ -104,7 +103,7 @@ def build_report(
                     notes += _describe_read_only_copy(stack, facts, path, choice.source)
             case BindChoice():
                 notes += _describe_bind(facts, path, choice, mount, locate)
-                warnings += _warn_about_earlier_volume(path, choice, stored.get(path.key))
+                warnings += _warn_about_unused_data(path, choice)
                 warnings += [f"{path.where}: options z and Z are ignored: {SELINUX_HINT}"] * path.has_selinux_option
         if not isinstance(choice, BindChoice) and (
             ignored := sorted({option for use in path.uses for option in use.options} - {BIND_CREATE_SOURCE})
@@ -144,7 +143,7 @@ def _describe_volume(
 ) -> Iterator[str]:
     if mount is None or not get_project_path(mount) or mount.source != choice.volume:
         if choice.subpath:
-            yield f"{path.key} is {choice.subpath} in volume {choice.volume}, which holds {choice.root}"
+            yield f"{path.key} is {choice.describe()}, which holds {choice.root}"
         elif exists:
             yield f"{path.key} is the existing volume {choice.volume}"
     if path.kind is None and source is not None and source.kind is SourceKind.DIRECTORY:
@@ -205,13 +204,15 @@ def _describe_bind(
         )
 
 
-def _warn_about_earlier_volume(path: ProjectPath, choice: BindChoice, volume: str | None) -> Iterator[str]:
-    """Yield a warning if a bind mount has replaced a path's volume, and the file no longer asks for that."""
-    if path.kind is None and volume is not None:
-        yield (
-            f"{path.key} stays a bind mount of {choice.host_path}, and does not return to its earlier volume {volume}; "
-            f"to choose one, set {format_setting(path.key, PathKind.VOLUME)} or `{PathKind.BIND}`"
-        )
+def _warn_about_unused_data(path: ProjectPath, choice: BindChoice) -> Iterator[str]:
+    """Yield a warning if a path stays a bind mount, although the file may mean data in another place."""
+    start = f"{path.key} stays a bind mount of {choice.host_path}, and does not use"
+    match choice.unused:
+        case VolumeChoice() as volume:
+            setting = format_setting(path.key, PathKind.BIND)
+            yield f"{start} {volume.describe()}; to choose one, set {setting} or `{PathKind.VOLUME}`"
+        case BindChoice() as other:
+            yield f"{start} the data in {other.host_path}; to choose one, write its absolute path in every mount"
 
 
 def _warn_about_separate_content(stack: Stack, path: ProjectPath, choices: Mapping[str, Choice]) -> Iterator[str]:

@@ -269,12 +269,43 @@ def test_part_of_a_volume_is_not_taken_for_a_similar_host_path() -> None:
     assert cluster.deploy(keys, more="x-paths: {./data/pg: volume}") == first
 
 
+@pytest.mark.parametrize(("local", "kind"), [(MISSING, "volume"), (FILE, "files")])
+def test_ambiguous_path_is_offered_settings_that_cover_all_its_mounts(local: SourceKind, kind: str) -> None:
+    for setting in ("x-paths: {./data: bind}", f"x-paths: {{./data: {kind}}}"):
+        cluster = Cluster(may_bind=True)
+        cluster.deploy(["./data"])
+        cluster.deploy(["/srv/data"])
+        assert setting in cluster.deploy(["./data"], {"./data": local})["./data"].remedy
+        choice = cluster.deploy(["./data"], {"./data": local}, setting)["./data"]
+        assert not isinstance(choice, Refusal) and (choice == BindChoice("/srv/data")) == ("bind" in setting)
+
+
+def test_bind_mount_that_hides_a_part_of_a_volume_gets_a_warning() -> None:
+    cluster, keys = Cluster(may_bind=True), ["./data", "./data/pg"]
+    cluster.deploy(keys)
+    cluster.deploy(["./data", "/anna/shop/data/pg"])
+    assert cluster.deploy(keys)["./data/pg"] == BindChoice("/anna/shop/data/pg")
+    assert "does not use pg in volume shop_data" in cluster.warnings[0]
+
+
+def test_reverted_bind_mount_warns_that_the_first_database_stays_unused() -> None:
+    cluster, local = Cluster(True, ["/anna/shop/data", "/srv/data"]), {"./data": DATABASE}
+    first = cluster.deploy(["./data"], local)
+    cluster.deploy(["/srv/data"])
+    assert cluster.deploy(["./data"], local, checkout="/laptop") == {"./data": BindChoice("/srv/data")}
+    assert not cluster.warnings
+    assert cluster.deploy(["./data"], local) == {"./data": BindChoice("/srv/data")}
+    assert "does not use the data in /anna/shop/data" in cluster.warnings[0]
+    cluster.deploy(["/anna/shop/data"])
+    assert cluster.deploy(["./data"], local) == first and not cluster.warnings
+
+
 def test_bind_mount_does_not_return_to_its_former_volume_from_another_checkout() -> None:
     cluster, as_bind = Cluster(may_bind=True), "x-paths: {./data: bind}"
     cluster.deploy(["./data"])
     bound = cluster.deploy(["./data"], more=as_bind)
     assert not cluster.warnings
-    assert cluster.deploy(["./data"]) == bound and "earlier volume shop_data" in cluster.warnings[0]
+    assert cluster.deploy(["./data"]) == bound and "volume shop_data" in cluster.warnings[0]
     assert isinstance(cluster.deploy(["./data"], checkout="/ci/shop")["./data"], Refusal)
     assert cluster.deploy(["./data"], more=as_bind, checkout="/ci/shop") == bound
 
