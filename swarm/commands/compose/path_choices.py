@@ -313,12 +313,15 @@ class _Chooser:
 
         That source is either the same path in another checkout, or an absolute path that the file no longer has.
         """
-        alternative = f"to use the volume, set {format_setting(path.key, PathKind.VOLUME)}"
+        # The remedy does not offer `bind`, which may follow this checkout to a third place.
+        alternative = (
+            f"to use the volume, which may be empty or outdated, set {format_setting(path.key, PathKind.VOLUME)}"
+        )
         if self._read(path).kind is SourceKind.FILE:
             alternative = f"to ship the local file, set {format_setting(path.key, PathKind.FILES)}"
         return Refusal(
             f"could mean {volume.describe()} or the deployed host path {mount.source}",
-            f"to keep a bind mount, set {format_setting(path.key, PathKind.BIND)}; {alternative}",
+            f"to keep the host path, write {mount.source} instead of {path.key} in every mount; {alternative}",
         )
 
     def _would_swap_database(self, path: ProjectPath, mount: Mount) -> bool:

@@ -209,8 +209,10 @@ def _warn_about_unused_data(path: ProjectPath, choice: BindChoice) -> Iterator[s
     start = f"{path.key} stays a bind mount of {choice.host_path}, and does not use"
     match choice.unused:
         case VolumeChoice() as volume:
-            setting = format_setting(path.key, PathKind.BIND)
-            yield f"{start} {volume.describe()}; to choose one, set {setting} or `{PathKind.VOLUME}`"
+            yield (
+                f"{start} {volume.describe()}, which may be empty or outdated; "
+                f"to choose one, set {format_setting(path.key, PathKind.BIND)} or `{PathKind.VOLUME}`"
+            )
         case BindChoice() as other:
             yield f"{start} the data in {other.host_path}; to choose one, write its absolute path in every mount"
 

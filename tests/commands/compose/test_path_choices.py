@@ -269,15 +269,16 @@ def test_part_of_a_volume_is_not_taken_for_a_similar_host_path() -> None:
     assert cluster.deploy(keys, more="x-paths: {./data/pg: volume}") == first
 
 
-@pytest.mark.parametrize(("local", "kind"), [(MISSING, "volume"), (FILE, "files")])
-def test_ambiguous_path_is_offered_settings_that_cover_all_its_mounts(local: SourceKind, kind: str) -> None:
-    for setting in ("x-paths: {./data: bind}", f"x-paths: {{./data: {kind}}}"):
-        cluster = Cluster(may_bind=True)
-        cluster.deploy(["./data"])
-        cluster.deploy(["/srv/data"])
-        assert setting in cluster.deploy(["./data"], {"./data": local})["./data"].remedy
-        choice = cluster.deploy(["./data"], {"./data": local}, setting)["./data"]
-        assert not isinstance(choice, Refusal) and (choice == BindChoice("/srv/data")) == ("bind" in setting)
+@pytest.mark.parametrize(("local", "kind"), [(MISSING, "volume"), (DIRECTORY, "volume"), (FILE, "files")])
+def test_remedy_for_an_ambiguous_path_leads_to_no_third_place(local: SourceKind, kind: str) -> None:
+    cluster, setting = Cluster(may_bind=True), f"x-paths: {{./data: {kind}}}"
+    cluster.deploy(["./data"])
+    cluster.deploy(["/srv/data"])
+    cluster.host_paths = ["/srv/data", "/anna/shop/data"]
+    remedy = cluster.deploy(["./data"], {"./data": local})["./data"].remedy
+    assert "write /srv/data instead of ./data in every mount" in remedy and setting in remedy
+    choice = cluster.deploy(["./data"], {"./data": local}, setting)["./data"]
+    assert isinstance(choice, FilesChoice) if local is FILE else choice == VolumeChoice("shop_data", "./data")
 
 
 def test_bind_mount_that_hides_a_part_of_a_volume_gets_a_warning() -> None:
@@ -285,7 +286,7 @@ def test_bind_mount_that_hides_a_part_of_a_volume_gets_a_warning() -> None:
     cluster.deploy(keys)
     cluster.deploy(["./data", "/anna/shop/data/pg"])
     assert cluster.deploy(keys)["./data/pg"] == BindChoice("/anna/shop/data/pg")
-    assert "does not use pg in volume shop_data" in cluster.warnings[0]
+    assert "does not use pg in volume shop_data, which may be empty" in cluster.warnings[0]
 
 
 def test_reverted_bind_mount_warns_that_the_first_database_stays_unused() -> None:
