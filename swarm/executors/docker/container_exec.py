@@ -47,6 +47,10 @@ PAUSED_REFUSAL = "unpause the container"
 """Part of the engine's refusal to create or start an exec process in a paused container. Other refusals have the
 same HTTP status, so only the text identifies it.
 """
+RUNTIME_PAUSED_REFUSAL = "cannot exec in a paused"
+"""Part of the refusal of containerd or runc, if the pause began after the engine's own check."""
+NOT_STARTED_EXIT_CODE = 126
+"""The engine's exit code for a process that could not start. After some refusals, it records no code at all."""
 EXEC_TAG_VARIABLE = "SWARM_EXEC"
 """The environment variable that identifies an exec process inside its container."""
 DETACH_KEYS = ",".join(["ctrl-^", *["ctrl-_", "ctrl-]", "ctrl-@"] * 5])
@@ -87,6 +91,7 @@ class ContainerExecRunner:
             # Engines before 23.0 ignore `ConsoleSize`.
             if program.has_terminal and program.rows:
                 await process.resize(program.rows, program.columns)
+            await process.check_not_paused()
             cleanup.pop_all()
         return process
 
@@ -160,6 +165,30 @@ class ContainerExecProcess:
         if await self._opened.read_head() >= 300:
             raise ExecutorError(format_engine_refusal(await self._opened.read_to_end()))
 
+    async def check_not_paused(self) -> None:
+        """Raise `ExecutorError` if a pause kept the process from starting, although `start` succeeded."""
+        refusal = ""
+        with suppress(ExecutorError), trio.move_on_after(PAUSE_WAIT_S):  # if in doubt, deliver the output
+            refusal = (await self._peek_late_refusal()).decode(errors="replace")
+        if PAUSED_REFUSAL in refusal or RUNTIME_PAUSED_REFUSAL in refusal:
+            raise ExecutorError(f"the container is paused; {PAUSED_REFUSAL}, and try again")
+
+    async def _peek_late_refusal(self) -> bytes:
+        """Wait until the process has started, and return nothing. If it cannot start, return the reason.
+
+        The engine accepts the request before it starts the process, and sends a later refusal as the process's output.
+        """
+        connection, backoff = self._connection, Backoff(POLL_INTERVAL_MIN_S, POLL_INTERVAL_MAX_S)
+        has_responded = False
+        while not (exec_info := await self._programs.engine.ask("GET", f"/exec/{self._id}/json")).get("Pid"):
+            if has_responded:
+                is_refused = not exec_info["Running"] and exec_info["ExitCode"] in (None, NOT_STARTED_EXIT_CODE)
+                return connection.early if is_refused else b""
+            with trio.move_on_after(backoff.next_delay_s()):
+                connection.early = await connection.receive()
+                has_responded = True
+        return b""
+
     def lend(self, offer: DescriptorOffer) -> bytes | None:
         descriptor = self._connection.fileno()
         if not self._has_terminal or descriptor is None or not offer(descriptor):
@@ -176,7 +205,7 @@ class ContainerExecProcess:
         # The Engine API has no call that waits for the end of an exec process, so poll.
         while (exec_info := await self._programs.engine.ask("GET", f"/exec/{self._id}/json"))["Running"]:  # noqa: ASYNC110
             await trio.sleep(backoff.next_delay_s())
-        self._code = int(exec_info["ExitCode"] or 0)
+        self._code = NOT_STARTED_EXIT_CODE if exec_info["ExitCode"] is None else int(exec_info["ExitCode"])
         return self._code
 
     async def send(self, data: bytes) -> None:

@@ -188,3 +188,32 @@ async def test_exec_runs_once_the_engine_has_unpaused_the_container(harness: Doc
         await harness.engine.call(lambda api: api.pause(task.name))
         nursery.start_soon(unpause)
         assert await executor.answer(task, "echo 7", 60) == "7"
+
+
+@pytest.mark.parametrize(
+    ("text", "code", "pid", "is_repeated"),
+    [
+        (b"OCI runtime exec failed: exec failed: cannot exec in a paused container", 126, 0, True),
+        (b"Container c is paused, unpause the container before exec", None, 0, True),
+        (b"cannot exec in a paused container", 126, 7, False),  # the program's own output
+        (b"OCI runtime exec failed: runc did not terminate successfully", 126, 0, False),
+        (b"Container c is not running", None, 0, False),
+    ],
+)
+async def test_refusal_in_the_output_is_repeated_only_after_a_pause(text, code, pid, is_repeated, autojump_clock):
+    class LateEngine(Engine):
+        async def answer(self, request: HttpRequest) -> HandlerResult:
+            if request.path == "/exec/0/start":
+                return ConnectionTakeover(self._run(text, False))
+            if request.path == "/exec/0/json":
+                return json_response({"Running": False, "ExitCode": code, "Pid": pid, "ContainerID": "c"})
+            return await super().answer(request)
+
+    async with trio.open_nursery() as nursery:
+        runner = ContainerExecRunner(RawEngineClient(LateEngine(nursery, output=b"rows").dial))
+        if is_repeated:
+            assert await runner.capture_output("c", "dump") == "rows"
+        else:
+            with pytest.raises(ExecutorError, match=f"exit code 126: {text.decode()}"):
+                await runner.capture_output("c", "dump")
+        nursery.cancel_scope.cancel()
