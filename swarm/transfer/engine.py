@@ -7,9 +7,9 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import AsyncGenerator, AsyncIterable, Collection, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 from urllib.parse import quote, urlencode
 
 import trio
@@ -22,12 +22,15 @@ from swarm.model.image import PINNED_IMAGE_HOST, parse_registry_image
 from swarm.model.specs import ImagePlatforms
 from swarm.model.volumes.prune_guard import PRUNE_GUARD_OPTIONS, strip_prune_guard
 from swarm.ports.storage import disk
+from swarm.ports.system.runtime_execs import kill_runtime_execs
 from swarm.transfer.messages import UnusedImage
 
 ENGINE_CALL_TIMEOUT_S = 600.0
 """The timeout in seconds of ordinary engine calls. It is long so that a backup or a transfer outlasts a stalled engine."""
 PAUSE_CALL_TIMEOUT_S = 30.0
 """The timeout in seconds for pausing or unpausing a container. Other containers may be paused meanwhile."""
+UNPAUSE_STUCK_S = 1.0
+"""Seconds after which an unanswered request to unpause a container may be deadlocked."""
 PROGRESS_TIMEOUT_S = 600.0
 """Seconds without progress after which a push, a pull or a load fails. The timeout is long because engines report
 nothing while unpacking a layer.
@@ -252,7 +255,25 @@ class LocalEngine:
 
     async def unpause(self, container: str) -> None:
         """Resume a paused container. Raises `EngineError` if it is not paused."""
-        await self._call_engine("POST", f"/containers/{quote(container)}/unpause", timeout_s=PAUSE_CALL_TIMEOUT_S)
+        target, failure = f"/containers/{quote(container)}/unpause", None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._break_unpause_deadlock, container)
+            try:
+                await self._call_engine("POST", target, timeout_s=PAUSE_CALL_TIMEOUT_S)
+            except EngineError as error:
+                failure = error  # the nursery would wrap it in a group
+            nursery.cancel_scope.cancel()
+        if failure is not None:
+            raise failure
+
+    async def _break_unpause_deadlock(self, container: str) -> NoReturn:
+        while True:
+            await trio.sleep(UNPAUSE_STUCK_S)
+            with suppress(EngineError, OSError):
+                # Inspecting the container would wait for the lock that the request to unpause holds.
+                for summary in await self.list_containers():
+                    if summary["State"] == "paused" and f"/{container}" in (summary["Names"] or ()):
+                        kill_runtime_execs(summary["Id"])
 
     # --- networks --------------------------------------------------------------------------------------------------
     async def list_networks(self) -> list[dict[str, Any]]:
