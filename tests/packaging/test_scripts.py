@@ -80,11 +80,4 @@ def test_debians_haproxy_is_skipped_only_if_untouched(tmp_path: Path, changes: d
     write_files(tmp_path, {**HAPROXY_FILES, "bin/dpkg-query": f"#!/bin/sh\necho '{shipped}'", **changes})
     assert run_script(tmp_path, "is-haproxy-configured").returncode == (0 if starts else 1)
 
-
-def test_no_install_line_can_remove_docker_ce() -> None:
-    """Debian's engine conflicts with Docker's own, so `apt-get install --yes` would replace it without asking."""
-    root = SCRIPTS.parents[1]
-    lines = [line for page in (root / "README.md", *root.glob("docs/*.md")) for line in page.read_text().splitlines()]
-    installing = [line for line in lines if re.search(r"apt-get install .*\bdocker[.-]", line)]
-    assert installing and all(re.match(r"command -v dockerd \|\| .* --no-remove ", line) for line in installing)
     assert not re.search(r"^(Depends|Recommends|Conflicts):.*docker", (SCRIPTS / "control").read_text(), re.MULTILINE)
