@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import io
 import secrets
 import socket
@@ -32,6 +33,7 @@ def client() -> Iterator[Any]:
         client = docker.DockerClient(base_url=f"unix://{path}", timeout=180)
         yield client
         client.close()
+    gc.collect()  # while this module's filter applies, or a later test would fail for these sockets
 
 
 @pytest.fixture
