@@ -126,6 +126,10 @@ class NetworksActor(Actor):
                 self._request_disconnect(before.place.number)
             self._request_connection(state)
             self._state_writer.mark_changed(change.name)
+            # The peer retires its old key once this node has switched. A daemon that restarts after a crash must not
+            # switch back.
+            if any(len(peer.keys) > 1 for peer in change.peers):
+                self.call_soon(self._state_writer.save)
             if (change.entries or change.gone) and self._attachments[state.place.number].is_served:
                 self._notify_balancer(state.place)
         left_networks: Iterable[str] = message.left

@@ -18,7 +18,7 @@ from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.guarded import GuardedExecutor
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
-from swarm.model.specs import ContainerSpec, NetworkAttachment, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, NetworkAttachment, ServiceSpec, TaskSpec, TunnelKey
 from swarm.plan.networks.names import NameTable, NetworkChange, NetworkEndpoint, NetworkPeer
 from swarm.runtime import open_scope
 from swarm.testing.doubles.task_store import MemoryTaskStore
@@ -245,6 +245,17 @@ async def test_leftover_networks_are_removed_after_the_first_full_assignment(aut
         await node.tell(WHOLE, full=True)
         await trio.sleep(1)
         assert node.machine.bridges == [1]
+
+
+async def test_new_key_of_a_peer_is_saved_at_once(autojump_clock: Any) -> None:
+    node, old, new = Node(), TunnelKey(1, "old"), TunnelKey(2, "new")
+    async with node.life():
+        await node.tell(WHOLE, full=True)
+        for keys in ((old,), (old, new)):
+            assert not node.store.known
+            await node.tell(NetworkChange("backend", peers=(NetworkPeer(NodeId("other"), "192.0.2.9", keys=keys),)))
+            await trio.sleep(0.1)
+        assert any(new in peer.keys for peer in node.store.known["backend"].peers)
 
 
 async def test_names_are_restored_after_a_restart_without_a_manager(autojump_clock: Any) -> None:
