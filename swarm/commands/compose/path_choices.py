@@ -94,7 +94,7 @@ class BindChoice:
     creates_source: bool = False
     """Whether to create the source although the file does not say so."""
     unused: VolumeChoice | BindChoice | None = field(default=None, eq=False)
-    """Another place that the path may stand for, and that may have data. It only causes a warning."""
+    """A volume or host directory that may hold this path's earlier data. The plan warns that it is not mounted."""
 
 
 @frozen

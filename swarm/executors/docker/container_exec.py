@@ -48,7 +48,7 @@ PAUSED_REFUSAL = "unpause the container"
 same HTTP status, so only the text identifies it.
 """
 RUNTIME_PAUSED_REFUSAL = "cannot exec in a paused"
-"""Part of the refusal of containerd or runc, if the pause began after the engine's own check."""
+"""A substring of the error from containerd or runc if the container is paused after the engine accepted the exec."""
 NOT_STARTED_EXIT_CODE = 126
 """The engine's exit code for a process that could not start. After some refusals, it records no code at all."""
 EXEC_TAG_VARIABLE = "SWARM_EXEC"
@@ -174,7 +174,7 @@ class ContainerExecProcess:
             raise ExecutorError(f"the container is paused; {PAUSED_REFUSAL}, and try again")
 
     async def _peek_late_refusal(self) -> bytes:
-        """Wait until the process has started, and return nothing. If it cannot start, return the reason.
+        """Return the engine's error message if the process fails to start, or empty bytes once it has started.
 
         The engine accepts the request before it starts the process, and sends a later refusal as the process's output.
         """

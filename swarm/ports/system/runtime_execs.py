@@ -22,10 +22,10 @@ def is_runtime_exec(command_line: bytes, container_id: str) -> bool:
 
 
 def kill_runtime_execs(container_id: str) -> None:
-    """Make the pending starts fail, so that their commands never run. Commands that already run are not affected.
+    """Kill each `runc exec` for the container that has not started its command yet, together with its children.
 
-    containerd reports a killed runtime with the container's previous error. That may be a refusal after which the caller
-    repeats the command.
+    containerd reports a killed runtime with the container's previous error. If that says "paused", `swarm exec` retries,
+    so a surviving child would run the command a second time.
     """
     running = list(processes.iter_processes())
     for runtime in (it.id for it in running if is_runtime_exec(processes.read_command_line(it.id.pid), container_id)):
