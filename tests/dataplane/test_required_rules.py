@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import socket
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 
@@ -10,6 +11,7 @@ import pytest
 
 from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, MESH_TABLE_NAME
 from swarm.plan.published_ports.rules import build_mesh_rules
+from swarm.ports.network import netlink
 from tests.dataplane.lab import NODES, Lab
 from tests.executors.docker.machines import Machine
 
@@ -47,12 +49,22 @@ def temporarily_delete_rule(nodes: Lab, names: str, chain: str, part: str) -> It
     """Temporarily replace a routing mesh rule on these nodes with one that does nothing."""
     with ExitStack() as stack:
         for name in names:
+            # A connection that failed without the rule keeps its translation for two minutes. A later connection with
+            # the same source port would inherit it, and fail although the rule is back.
+            stack.callback(flush_conntrack_table, nodes.on[name])
             listed = nodes.on[name].run("nft", "-a", "list", "chain", "ip", MESH_TABLE_NAME, chain)
             (handle,) = re.findall(rf"{re.escape(part)}.*# handle (\d+)", listed)
             (rule,) = [line for line in build_mesh_rules().splitlines() if part in line]
             replace = f"nft replace rule ip {MESH_TABLE_NAME} {chain} handle {handle}"
             stack.enter_context(temporary_change(nodes.on[name], f"{replace} continue", f"{replace} {rule}"))
         yield
+
+
+def flush_conntrack_table(machine: Machine) -> None:
+    """Delete the host's IPv4 conntrack entries."""
+    delete_all = netlink.NetlinkMessage(netlink.CONNTRACK << 8 | 2, b"")
+    with machine.space.entered(), netlink.open_socket() as link:
+        list(netlink.send_request(link, socket.AF_INET, delete_all, netlink.ACK))
 
 
 @contextmanager
