@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import io
 import secrets
 import socket
@@ -15,12 +14,7 @@ import pytest
 
 from swarm.testing.daemons import local_cluster
 
-pytestmark = [
-    pytest.mark.needs("engine"),
-    pytest.mark.integration,
-    # The library leaves the sockets of attached streams to the garbage collector.
-    pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
-]
+pytestmark = [pytest.mark.needs("engine"), pytest.mark.integration]
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +27,6 @@ def client() -> Iterator[Any]:
         client = docker.DockerClient(base_url=f"unix://{path}", timeout=180)
         yield client
         client.close()
-    gc.collect()  # while this module's filter applies, or a later test would fail for these sockets
 
 
 @pytest.fixture
@@ -53,7 +46,7 @@ def test_attach_delivers_all_input_and_returns_all_output(client: Any, container
     received = b""
     while data := attached._sock.recv(65_536):
         received += data
-    attached.close()
+    attached._response.close()  # `attached.close()` would leave the connection open
     output = b""
     while received:  # multiplexed frames: a stream ID byte, three zeros, and the length
         size = int.from_bytes(received[4:8], "big")

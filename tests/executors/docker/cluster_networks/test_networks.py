@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager
@@ -259,9 +258,6 @@ async def test_tunnels_work_between_nodes_with_ipv6_addresses(two: list[Machine]
     await other.disconnect(1)
 
 
-@pytest.mark.filterwarnings(
-    "ignore::pytest.PytestUnraisableExceptionWarning"
-)  # The SDK leaks the sockets of failed connections.
 async def test_tunnel_deleted_during_engine_restart_is_recreated(two: list[Machine]) -> None:
     here, there = two
     one, other = here.executor("n1"), there.executor("n2")
@@ -285,7 +281,6 @@ async def test_tunnel_deleted_during_engine_restart_is_recreated(two: list[Machi
         nursery.cancel_scope.cancel()
     await one.disconnect(1)
     await other.disconnect(1)
-    gc.collect()
 
 
 async def test_container_can_attach_to_several_networks(two: list[Machine]) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import shutil
 from pathlib import Path
@@ -123,7 +122,6 @@ class EngineProxy:
             pass
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # the SDK drops its sockets unclosed
 @pytest.mark.needs(probe=lambda: "the engine is not at the default socket" if "DOCKER_HOST" in os.environ else "")
 async def test_exit_during_engine_outage_is_reported_after_reconnect(harness: DockerHarness, tmp_path: Path) -> None:
     cable = EngineProxy(tmp_path / "engine.sock")
@@ -159,7 +157,6 @@ async def test_exit_during_engine_outage_is_reported_after_reconnect(harness: Do
             assert exit.code == 8
             await controller.remove()
             nursery.cancel_scope.cancel()
-        gc.collect()
 
 
 async def test_node_finds_and_stops_stray_container_of_another_node(harness: DockerHarness, busybox_image: str) -> None:

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import math
 import subprocess
 import sys
+import warnings
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
 import pytest
 import trio
 from attrs import evolve
+from docker import APIClient
 from docker.context.config import get_meta_file
 
 from swarm.executors.base import (
@@ -114,7 +117,6 @@ async def slow_engine(path: Path, info_s: float, asked: list[bytes] | None = Non
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # the SDK drops its sockets unclosed
 async def test_hanging_info_requests_do_not_block_task_calls(tmp_path: Path) -> None:
     """Regression test: each abandoned request held one of the threads that stop containers, until none was left."""
     async with slow_engine(tmp_path, math.inf) as executor:
@@ -126,7 +128,6 @@ async def test_hanging_info_requests_do_not_block_task_calls(tmp_path: Path) -> 
         assert await executor.known_tasks() == frozenset()
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 async def test_late_info_response_is_delivered_to_next_caller(tmp_path: Path) -> None:
     """Regression test: an engine that always responded slightly after the timeout was never detected."""
     asked: list[bytes] = []
@@ -183,3 +184,13 @@ def test_engine_address_is_resolved_from_docker_context(tmp_path: Path, monkeypa
     assert apply_docker_context({}) == {"DOCKER_HOST": "unix:///run/user/1000/docker.sock"}
     assert apply_docker_context({"DOCKER_HOST": "unix:///x"}) == {"DOCKER_HOST": "unix:///x"}
     assert apply_docker_context({"DOCKER_CONTEXT": "default"}) == {"DOCKER_CONTEXT": "default"}
+
+
+def test_failed_connection_leaves_no_socket_to_fail_a_later_test(tmp_path: Path) -> None:
+    """Tests the fixture `close_failed_sdk_connections`."""
+    with warnings.catch_warnings(record=True, action="always", category=ResourceWarning) as caught:
+        api = APIClient(f"unix://{tmp_path}/absent.sock", version="1.41")
+        with closing(api), pytest.raises(OSError, match="No such file"):
+            api.ping()
+        gc.collect()
+    assert [str(warning.message) for warning in caught] == []
