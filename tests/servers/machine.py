@@ -112,8 +112,9 @@ class Server:
         network = (
             f"[Match]\nName=eth0\n[Network]\nAddress={self.address}/24\nGateway={self.gateway}\nDNS={self.gateway}\n"
         )
+        # With `norandmaps`, a program's addresses recur, and QEMU starts small programs two to four times as fast.
         kernel_options = (
-            "root=/dev/vda rw console=ttyS0 quiet mitigations=off net.ifnames=0 systemd.ssh_auto=no "
+            "root=/dev/vda rw console=ttyS0 quiet mitigations=off norandmaps net.ifnames=0 systemd.ssh_auto=no "
             f"systemd.hostname={self.name} "
             f"systemd.set_credential_binary=network.network.10-lan:{base64.b64encode(network.encode()).decode()}"
         )
