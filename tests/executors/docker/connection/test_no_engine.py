@@ -188,6 +188,7 @@ def test_engine_address_is_resolved_from_docker_context(tmp_path: Path, monkeypa
 
 def test_failed_connection_leaves_no_socket_to_fail_a_later_test(tmp_path: Path) -> None:
     """Tests the fixture `close_failed_sdk_connections`."""
+    gc.collect()  # so that only this test's sockets are recorded
     with warnings.catch_warnings(record=True, action="always", category=ResourceWarning) as caught:
         api = APIClient(f"unix://{tmp_path}/absent.sock", version="1.41")
         with closing(api), pytest.raises(OSError, match="No such file"):
