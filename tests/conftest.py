@@ -26,6 +26,8 @@ from tests.ci.progress import ProgressReporter
 from tests.ci.setup_retries import SetupRetrier
 from tests.needs import NeedsPlugin
 
+pytest_plugins = ("tests.budget",)
+
 TESTDATA = Path(__file__).parent / "testdata"
 SEPARATOR = "----"
 
@@ -46,6 +48,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--require", default="", metavar="NEED,...", help="fail instead of skipping if these needs are not met"
     )
+    parser.addoption("--soak", action="store_true", help="include the tests that are marked `soak`")
     parser.addoption("--disk-seeds", type=int, default=3, help="random power loss tests for each file system")
     parser.addoption("--chaos-minutes", help="how long tests/chaos draws faults (SWARM_CHAOS_MINUTES); by default 25 s")
     parser.addoption("--chaos-seed", help="the schedule of faults of tests/chaos (SWARM_CHAOS_SEED)")
@@ -217,6 +220,8 @@ def close_failed_sdk_connections() -> Iterator[None]:
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects by marker
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Mark the slow tests, and schedule long tests first when running with several workers."""
+    if not config.getoption("--soak"):
+        items[:] = [item for item in items if not item.get_closest_marker("soak")]
     for item in filter(order.is_slow, items):
         item.add_marker("slow")
     if hasattr(config, "workerinput"):

@@ -71,6 +71,8 @@ class Scheduler(LoadFileScheduling):
 def is_slow(item: pytest.Item) -> bool:
     """Return whether `make test` leaves out this test."""
     file, _, name = item.nodeid.partition("::")
+    if item.get_closest_marker("lab") or item.get_closest_marker("stories"):
+        return True
     if name.startswith(COSTLY.get(file, ())):
         return True
     return item.nodeid.startswith(SLOW) and not item.nodeid.startswith(SMOKE)
