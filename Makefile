@@ -94,28 +94,28 @@ disks: $(STAMP)
 
 # Debian 11, 12, 13 and sid, and several firewalls, as one cluster. Root, and half an hour the first time.
 machines: $(STAMP)
-	$(BIN)/python -m tests.machines
+	$(BIN)/python -m tests.lab.distributions
 
 # Executes docs/tutorial.md and the README's HTTPS example on lab machines. Needs root, debootstrap, nft, ssh and micromamba.
 journey: $(STAMP)
-	$(BIN)/python -m tests.journey
+	$(BIN)/python -m tests.lab.journey
 
 # Executes the other guides of the manual in the same way. GUIDES can select some, such as `volumes backups`.
 guides: $(STAMP)
-	$(BIN)/python -m tests.journey $(or $(GUIDES),guides)
+	$(BIN)/python -m tests.lab.journey $(or $(GUIDES),guides)
 
 # The manual as a searchable site, in build/site. A broken link fails the build.
 site: $(SITE_STAMP)
 	$(SITE_VENV)/bin/zensical build --clean --strict
 
 # The commands that work over SSH, on lab machines with real sshd. Needs root, debootstrap, nft, ssh and what `package` needs.
-# SCENARIOS can select files tests/ssh/scenario_NAME.py by their NAME.
+# SCENARIOS can select files tests/lab/ssh/scenario_NAME.py by their NAME.
 ssh: $(STAMP)
-	$(BIN)/python -m tests.ssh check $(SCENARIOS)
+	$(BIN)/python -m tests.lab.ssh check $(SCENARIOS)
 
 # Fifty good and bad releases of two sites on three lab machines, under requests. Needs root, debootstrap and curl.
 releases: $(STAMP)
-	$(BIN)/python -m tests.releases
+	$(BIN)/python -m tests.lab.releases
 
 # Mistakes with backups on two lab machines, with PostgreSQL and restic. Needs root, debootstrap and restic.
 backups: $(STAMP)
@@ -124,15 +124,15 @@ backups: $(STAMP)
 # Small projects under `docker compose up` and on two nodes, compared. Needs root, Docker Engine and docker-compose.
 # PROJECTS can select projects, such as `file data`.
 differential: $(STAMP)
-	$(BIN)/python -m tests.differential $(PROJECTS)
+	$(BIN)/python -m tests.lab.differential $(PROJECTS)
 # WordPress, Gitea and Miniflux are imported from Docker Compose, updated, drained and restored. Needs root, debootstrap and micromamba.
 applications: $(STAMP)
-	$(BIN)/python -m tests.applications
+	$(BIN)/python -m tests.lab.applications
 
 # The Debian package on an emulated server with systemd: reboots, power cuts, an upgrade. Needs root and micromamba, and installs QEMU.
 # STEPS can select steps, such as `reboot memory`.
 servers: $(STAMP)
-	$(BIN)/python -m tests.servers $(STEPS)
+	$(BIN)/python -m tests.lab.qemu $(STEPS)
 
 # Line and branch coverage of the decision logic and the transport, per package, from their tests and a few simulated clusters.
 coverage: $(STAMP)

@@ -72,7 +72,7 @@ step_missing_tools() {
 # Published ports with the nft of Debian 11.
 step_old_nft() {
     use_tools
-    SWARM_LAB=$lab run .venv/bin/python -m tests.machines nft bullseye
+    SWARM_LAB=$lab run .venv/bin/python -m tests.lab.distributions nft bullseye
 }
 
 # The proxy's tests with the HAProxy of Debian 13 and the two newer ones that Debian has. `root` uses the machine's own.
@@ -147,7 +147,7 @@ keep_journey_logs() {
 }
 
 # Builds the machines and images for `journey` in advance.
-step_lab() { run_in_lab .venv/bin/python -m tests.journey --build-only; }
+step_lab() { run_in_lab .venv/bin/python -m tests.lab.journey --build-only; }
 
 # The tutorial on lab machines.
 step_journey() {
@@ -178,10 +178,10 @@ step_careless_lab() { run_in_lab .venv/bin/python -m tests.careless "$seed" --se
 step_backups_lab() { run_in_lab .venv/bin/python -m tests.careless "$seed" --seeds 2 --jobs 2 --story backups; }
 
 # Good, empty and truncated backups of a real PostgreSQL server, with both restic versions and an S3 server.
-step_verify_lab() { run_in_lab .venv/bin/python -m tests.verification; }
+step_verify_lab() { run_in_lab .venv/bin/python -m tests.lab.verification; }
 
 # Good and bad releases of two real sites under requests. `make releases` runs fifty.
-step_releases_lab() { run_in_lab .venv/bin/python -m tests.releases "$seed" --count 6; }
+step_releases_lab() { run_in_lab .venv/bin/python -m tests.lab.releases "$seed" --count 6; }
 
 # What programs observe under Docker Compose and on two nodes, and the import of a running project. Debian 12 has only Compose 1.
 step_differential() {
@@ -190,8 +190,8 @@ step_differential() {
     use_tools
     run micromamba create -q -y -p "$state/compose" -c conda-forge --no-deps docker-compose=5.5.1
     export PATH="$state/compose/bin:$PATH"
-    run .venv/bin/python -m tests.differential --logs "$SWARM_CI_LOGS/differential" || status=1
-    run make unit TESTERS=2 PYTEST_ARGS="--require=own-engine,docker-compose tests/differential" || status=1
+    run .venv/bin/python -m tests.lab.differential --logs "$SWARM_CI_LOGS/differential" || status=1
+    run make unit TESTERS=2 PYTEST_ARGS="--require=own-engine,docker-compose tests/lab/differential" || status=1
     return "$status"
 }
 

@@ -27,7 +27,7 @@ from swarm.executors.docker.connection.engine import suggest_remedy
 from swarm.ports.network.engine_net import get_engine_address
 from swarm.ports.network.sockets import probe_socket_address
 from tests.chaos import net
-from tests.ports.spaces import new_space
+from tests.lab.network import new_space
 from tests.ports.storage import loop_disks
 
 Need: TypeAlias = str | Callable[[], str]

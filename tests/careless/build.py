@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from tests.machines.lab import APT_INSTALL, ROOT, debootstrap, prepare_apt, run_in_tree, run_long
+from tests.lab.machines import APT_INSTALL, ROOT, debootstrap, prepare_apt, run_in_tree, run_long
 
 ENTRYPOINT = Path(__file__).with_name("entrypoint.sh")
 IMAGE_ARCHIVE = "image.tar"

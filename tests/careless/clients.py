@@ -20,7 +20,7 @@ from docker.errors import NotFound
 
 from tests.careless.databases import Database
 from tests.careless.ledger import Ledger
-from tests.machines.lab import Node
+from tests.lab.machines import Node
 
 POLL_INTERVAL_S = 0.5
 WRITE_INTERVAL_S = 0.2

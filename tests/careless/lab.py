@@ -16,7 +16,7 @@ from tests.careless.build import IMAGE_ARCHIVE
 from tests.careless.databases import DATABASES, TAGS, WEB_IMAGE, Database
 from tests.careless.sequence import NODES, RECOVERY_S, Output
 from tests.careless.stack_file import BIND_ROOT
-from tests.machines.lab import Lab, Node
+from tests.lab.machines import Lab, Node
 
 IMAGE_PATH = "/usr/lib/postgresql/17/bin:/usr/local/bin:/usr/sbin:/usr/bin"
 DISTURBANCES = (

@@ -22,7 +22,7 @@ from tests.careless.backup_site import SERVICE, Damage
 from tests.careless.databases import POSTGRES, TAGS
 from tests.careless.lab import RESET, build_environment, open_machines
 from tests.careless.sequence import RECOVERY_S, Output
-from tests.machines.lab import Lab, Node
+from tests.lab.machines import Lab, Node
 
 SHARED = "/mnt/shared"
 """The machines' mount point of the lab's shared directory."""

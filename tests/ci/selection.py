@@ -33,7 +33,7 @@ IN_OTHER_STEPS = ("tests/sim/", "tests/benchmarks/", "tests/chaos/test_random.py
 EXTRA_STEPS = {
     "benchmarks": ("benchmarks/", "tests/benchmarks/"),
     "missing-tools": ("tests/missing_tools.py", "tests/needs.py", ".ci/bare"),
-    "old-nft": ("swarm/plan/published_ports/", "swarm/ports/published_ports/", "tests/machines/"),
+    "old-nft": ("swarm/plan/published_ports/", "swarm/ports/published_ports/", "tests/lab/distributions/"),
 }
 """The steps that run only after a change to one of their paths."""
 MARKERS = re.compile(r"mark\.(needs|slow)\b|loop_disk|ports\.backups\.repositories")

@@ -25,8 +25,8 @@ from attrs import define, field
 
 from tests.compose.projects import Project, read_project
 from tests.compose.stand_ins import BUSYBOX, add_default_tag, build_images, get_check_path
-from tests.differential.hosts import LAPTOP, NODES, Hosts, User, open_hosts
-from tests.executors.docker.machines import Machine
+from tests.lab.differential.hosts import LAPTOP, NODES, Hosts, User, open_hosts
+from tests.lab.engines import Machine
 
 DEPLOY_TIMEOUT_S = 300
 DEPLOY_TIMEOUT_PER_SERVICE_S = 10

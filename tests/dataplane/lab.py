@@ -23,7 +23,7 @@ from attrs import frozen
 
 from swarm.model.addresses.published_ports import TUNNEL_DEVICES
 from swarm.testing.daemons import LocalCluster, local_cluster, wait_until
-from tests.executors.docker.machines import WORLD, Machine, create_lan
+from tests.lab.engines import WORLD, Machine, create_lan
 
 NODES = ("a", "b", "c")
 """The names of the managers, which are also a lab's default nodes."""

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from swarm.testing.daemons import wait_until
 from tests.conftest import TEST_IMAGE, build_busybox
 from tests.dataplane.lab import HEALTH, NODES, ON_HOST, READY_S, SERVE, Lab, RequestResults, lab
-from tests.executors.docker.machines import why_not
+from tests.lab.engines import why_not
 
 PORT = 8400
 RATE = 30

@@ -19,7 +19,7 @@ from attrs import frozen
 from swarm.testing.daemons import wait_until
 from tests.conftest import TEST_IMAGE, build_busybox
 from tests.dataplane.lab import HEALTH, ON_HOST, SERVE, Lab, RequestResults, lab
-from tests.executors.docker.machines import why_not
+from tests.lab.engines import why_not
 
 TASKS = 10
 PORT = 8300

@@ -22,7 +22,7 @@ from typing import Any
 
 from swarm.testing.daemons import wait_until
 from tests.dataplane.lab import READY_S, Lab, lab
-from tests.executors.docker.machines import Machine, why_not
+from tests.lab.engines import Machine, why_not
 
 NAMES = ("a", "b", "c", "d", "e")
 PORT = 8080

@@ -18,7 +18,7 @@ from attrs import frozen
 from swarm.testing.daemons import wait_until
 from tests.conftest import TEST_IMAGE
 from tests.dataplane.lab import ON_HOST, QUICK, READY_S, SERVE, Lab
-from tests.executors.docker.machines import Machine
+from tests.lab.engines import Machine
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 

@@ -14,7 +14,7 @@ from swarm.ports.system.netns_probe import open_socket_in_namespace
 from swarm.testing.daemons import wait_until
 from tests.conftest import TEST_IMAGE, build_busybox
 from tests.dataplane.lab import QUICK, READY_S, Lab, lab
-from tests.executors.docker.machines import PREFIX_IPV6, Machine
+from tests.lab.engines import PREFIX_IPV6, Machine
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine", "wg")]
 

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.ports.spaces import new_space
+from tests.lab.network import new_space
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("netns")]
 

@@ -11,7 +11,7 @@ import pytest
 
 from swarm.testing.daemons import wait_until
 from tests.dataplane.lab import CLIENT, ENOUGH, NODES, QUICK, SERVE, Lab
-from tests.executors.docker.machines import PREFIX_IPV6
+from tests.lab.engines import PREFIX_IPV6
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 

@@ -6,6 +6,7 @@ import re
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from itertools import count, islice
 
 import pytest
 
@@ -13,12 +14,14 @@ from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, MESH_TABLE_N
 from swarm.plan.published_ports.rules import build_mesh_rules
 from swarm.ports.network import netlink
 from tests.dataplane.lab import NODES, Lab
-from tests.executors.docker.machines import Machine
+from tests.lab.engines import Machine
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 
 MANY = 24
 """The number of requests needed to reach another node when half of them go there, in all but one of 10^7 runs."""
+SOURCE_PORTS = count(20_000)
+"""Source ports that no connection has had yet. They are below the kernel's ephemeral range."""
 UPLOAD = """
 import socket, sys
 with socket.create_connection((sys.argv[1], 8080), 10) as stream:
@@ -114,6 +117,23 @@ def test_requests_fail_without_each_required_rule(nodes: Lab, what: str) -> None
     with taken(nodes):
         assert nodes.ask(address, 8080, MANY, "--timeout", 0.5, at=at).failed
     assert not nodes.ask(address, 8080, MANY, at=at).failed
+
+
+@pytest.mark.parametrize("what", NEEDS)
+def test_source_port_that_failed_without_a_rule_works_once_the_rule_is_back(nodes: Lab, what: str) -> None:
+    """The kernel reuses such a port only by chance, so a leftover conntrack entry would make other tests fail rarely."""
+    at, host, taken = NEEDS[what]
+    client, address = nodes.on[at] if at else nodes.client, (nodes.on[host].address, 8080)
+
+    def can_connect(source_port: int, timeout_s: float) -> bool:
+        with client.space.entered(), socket.socket() as connection:
+            connection.settimeout(timeout_s)
+            connection.bind(("", source_port))
+            return not connection.connect_ex(address)
+
+    with taken(nodes):
+        failed_port = next(port for port in islice(SOURCE_PORTS, MANY) if not can_connect(port, 0.5))
+    assert can_connect(failed_port, 10)
 
 
 def test_large_packets_fit_the_tunnel_when_icmp_is_blocked(nodes: Lab) -> None:

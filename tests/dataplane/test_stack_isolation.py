@@ -14,7 +14,7 @@ from attrs import frozen
 from swarm.testing.daemons import wait_until
 from tests.conftest import TEST_IMAGE, build_busybox
 from tests.dataplane.lab import COMMAND_S, HEALTH, QUICK, READY_S, Lab, lab
-from tests.executors.docker.machines import WORLD
+from tests.lab.engines import WORLD
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 

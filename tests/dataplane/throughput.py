@@ -18,7 +18,7 @@ from collections.abc import Sequence
 
 from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, TUNNEL_PORTS
 from tests.dataplane.lab import Lab, lab
-from tests.executors.docker.machines import why_not
+from tests.lab.engines import why_not
 
 PORT = 8080
 SECONDS = 30.0

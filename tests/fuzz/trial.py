@@ -43,7 +43,7 @@ def generate_input(decoder: Decoder, seed: str, number: int) -> bytes:
 
 
 def run_fuzz_case(decoder: Decoder, seed: str, number: int) -> None:
-    """Feed one input to the decoder. If it misbehaves, raise `FuzzFailure` with the command that reproduces the failure."""
+    """Feed one input to the decoder. If it misbehaves, raise `FuzzFailure` with the input."""
     data = generate_input(decoder, seed, number)
     before, began = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss, time.process_time()
     problem, cause = "", None
@@ -61,5 +61,4 @@ def run_fuzz_case(decoder: Decoder, seed: str, number: int) -> None:
         problem = f"took {grown >> 20} MiB of memory"
     if problem:
         shown = repr(data) if len(data) <= 300 else f"{data[:200]!r}... ({len(data)} bytes)"
-        again = f"python -m tests.fuzz --seed {seed} --number {number} {decoder.name}"
-        raise FuzzFailure(f"{decoder.name} {problem}\n  input: {shown}\n  again: {again}") from cause
+        raise FuzzFailure(f"{decoder.name} {problem}\n  input {number} of seed {seed}: {shown}") from cause

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from swarm.testing.daemons import LocalCluster, local_cluster, wait_until
-from tests.executors.docker.machines import WHO, WORLD, Machine, machines
+from tests.lab.engines import WHO, WORLD, Machine, machines
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 

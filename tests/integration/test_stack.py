@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from swarm.testing.daemons import local_cluster, wait_until
-from tests.executors.docker.machines import machines
+from tests.lab.engines import machines
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 

@@ -14,8 +14,8 @@ from swarm.plan.volumes.node_rules import decode_marker
 from swarm.ports.volumes.procedures import get_marker_name
 from swarm.ports.volumes.storage import DATA
 from swarm.testing.daemons import local_cluster, wait_until
-from tests.executors.docker.machines import machines
 from tests.integration.test_networks import IMAGE, MultiHostCluster
+from tests.lab.engines import machines
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.journey.guide import GUIDES
+from tests.lab.journey.guide import GUIDES
 
 DOCS = Path(__file__).parents[2] / "docs"
 BUDGETS_WORDS = {

@@ -19,7 +19,7 @@ import tempfile
 from pathlib import Path
 
 import swarm
-from tests.machines.lab import ROOT, debootstrap, run_long
+from tests.lab.machines import ROOT, debootstrap, run_long
 from tests.readme import README, extract_commands
 
 EXAMPLE = Path(__file__).with_name("example.sh")

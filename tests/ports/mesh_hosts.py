@@ -15,7 +15,7 @@ from swarm.model.ids import NodeNumber, ServiceId
 from swarm.plan.published_ports.elements import NftMapContent, build_nft_transaction, build_port_elements
 from swarm.plan.published_ports.entries import Backend, PortMapping
 from swarm.plan.published_ports.rules import build_hidden_port_elements, build_mesh_rules
-from tests.ports.spaces import Space, new_space
+from tests.lab.network import Space, new_space
 
 PUBLISHED, HIDDEN, TARGET = 61001, 61000, 80
 BRIDGE = "swarm-7"

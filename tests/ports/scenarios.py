@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from tests.ports.spaces import Space
+from tests.lab.network import Space
 
 OPENING = """
 import subprocess, trio

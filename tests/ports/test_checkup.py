@@ -24,7 +24,7 @@ from swarm.ports.system.kernel_tables import (
     list_joined_networks,
     read_kernel_tables,
 )
-from tests.ports.spaces import new_space
+from tests.lab.network import new_space
 
 RANGE = "32768\t32867\n"
 """An ephemeral port range of 100 ports."""

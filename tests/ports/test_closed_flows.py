@@ -21,6 +21,7 @@ from swarm.ports.network.netlink import CONNTRACK, NetlinkMessage, pack_nested, 
 from swarm.ports.network.tools import LinkError
 from swarm.ports.published_ports import system_plane
 from swarm.testing.daemons import wait_until
+from tests.lab.network import Space
 from tests.ports.mesh_hosts import (
     BRIDGE,
     HIDDEN,
@@ -34,7 +35,6 @@ from tests.ports.mesh_hosts import (
     build_content,
     create_mesh_hosts,
 )
-from tests.ports.spaces import Space
 
 VIP, PROXY_SOURCE = "10.64.0.5", ("127.0.0.1", 40_000)
 _GET, _DELETE = CONNTRACK << 8 | 1, CONNTRACK << 8 | 2

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.ports.spaces import Space, new_space
+from tests.lab.network import Space, new_space
 
 pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")
 

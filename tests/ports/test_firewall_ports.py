@@ -21,7 +21,7 @@ from swarm.ports.published_ports.flows import delete_conntrack_flows
 from swarm.ports.published_ports.port_probe import is_port_taken
 from swarm.ports.published_ports.reservations import HostPortReservations
 from swarm.ports.published_ports.table_watcher import NftTableWatcher
-from tests.ports.spaces import Space, new_space
+from tests.lab.network import Space, new_space
 
 pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")
 

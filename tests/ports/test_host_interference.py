@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from swarm.ports.wireguard import WireGuard
+from tests.lab.network import Space, new_space
 from tests.ports.scenarios import run_scenario
-from tests.ports.spaces import Space, new_space
 
 pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")
 

@@ -13,8 +13,8 @@ from attrs import frozen
 
 from swarm.ports.published_ports.other_firewalls import CALLS_PER_LEGACY_REREAD
 from swarm.testing.daemons import wait_until
+from tests.lab.network import Space, new_space
 from tests.ports.scenarios import run_scenario
-from tests.ports.spaces import Space, new_space
 
 pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")
 

@@ -18,8 +18,8 @@ from swarm.plan.networks.overlay_filter import PROVEN_SET, Overlay, ProbeTarget,
 from swarm.ports.network import overlay_filters
 from swarm.ports.network.links import NetworkDevices, build_inet_table
 from swarm.ports.network.overlay_filters import OverlayFilters, inspect_overlay_filters
+from tests.lab.network import Space, new_space
 from tests.ports.mesh_hosts import run_ip
-from tests.ports.spaces import Space, new_space
 
 pytestmark = pytest.mark.needs("netns", "bridge")
 

@@ -24,8 +24,8 @@ from swarm.ports.published_ports.relay import PortRelay
 from swarm.ports.published_ports.relay_plane import RelayPlane
 from swarm.ports.published_ports.relay_process import RelayProcess
 from swarm.ports.system import processes
+from tests.lab.network import new_space
 from tests.ports.mesh_hosts import HIDDEN, HOST, OLD_TASK, RELAY, build_content, create_mesh_hosts, run_ip
-from tests.ports.spaces import new_space
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(60)]
 

@@ -51,7 +51,7 @@ from swarm.ports import wireguard
 from swarm.ports.network.links import build_inet_table
 from swarm.ports.network.rehearsal_firewall import build_rehearsal_rules
 from swarm.ports.published_ports import machine_settings
-from tests.ports.spaces import Space, new_space
+from tests.lab.network import Space, new_space
 
 LAB = Path(os.environ.get("SWARM_LAB", ".lab")).absolute()
 TREES = sorted(tree.parents[2] for tree in LAB.glob("trees/*/usr/sbin/nft"))

@@ -1,4 +1,4 @@
-"""Tests the tunnel with a stand-in for `ssh`, and the real relay. `tests/ssh/scenario_login.py` uses the real `ssh`."""
+"""Tests the tunnel with a stand-in for `ssh`, and the real relay. `tests/lab/ssh/scenario_login.py` uses the real `ssh`."""
 
 import fcntl
 import os

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from swarm.plan.published_ports.addresses import build_vip_rules
+from tests.lab.network import Space, new_space
 from tests.ports.scenarios import run_scenario
-from tests.ports.spaces import Space, new_space
 
 pytestmark = pytest.mark.needs("netns", "iptables", "sysctl")
 

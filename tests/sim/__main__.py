@@ -1,7 +1,4 @@
-"""Runs random scenarios in simulated clusters, and prints the failing seeds and a summary.
-
-Usage: `python -m tests.sim [SEED] [--seeds N] [--jobs J] ...`
-"""
+"""Replays random stories in simulated clusters. To shrink a failing story, lower its nodes, minutes or features."""
 
 from __future__ import annotations
 
@@ -10,58 +7,56 @@ import sys
 import time
 from collections.abc import Sequence
 
+from attrs import evolve
+
 from swarm.testing.sim.machine import WireLevel
-from swarm.testing.world import SimulationResult
 from tests.sim.plants import plants
-from tests.sim.runner import CARELESS_STORIES, GENERAL, VOLUMES, Progress, Setting, run_seeds
-from tests.sim.storm.features.catalog import FEATURES, NONE, RANDOM, select_features
+from tests.sim.runner import CARELESS_STORIES, GENERAL, VOLUMES, Setting, Totals
+from tests.sim.storm.features.catalog import FEATURES, RANDOM, select_features
+from tests.sim.trace import print_trace
 
 
 def main() -> int:
     """Run the simulator and return the exit code, which is 1 if a seed failed."""
     arguments = parse_arguments(sys.argv[1:])
-    setting = build_setting(arguments)
-    if arguments.plant:
-        seeds = make_seeds(arguments.seed, arguments.seeds or plants.SEEDS_MAX)
-        return plants.find_all(arguments.plant, setting, seeds, arguments.jobs)
-    seeds = make_seeds(arguments.seed, arguments.seeds or 1)
-    progress = Progress(len(seeds))
-
-    def tell(outcome: SimulationResult) -> None:
-        progress.step(outcome)
-        if outcome.violations:
-            print(setting.failure(outcome), flush=True)
-        elif arguments.verbose:
-            text = f"{outcome.virtual_s:.0f} s in {outcome.wall_s / outcome.told:.1f} s {outcome.hash}"
-            print(f"ok seed {outcome.seed} {text}", flush=True)
-
-    began = time.monotonic()
-    totals = run_seeds(setting, seeds, arguments.jobs, tell)
+    setting, seeds = build_setting(arguments), make_seeds(arguments.seed or "1", arguments.seeds)
+    if name := arguments.plant:
+        setting = evolve(plants.get_setting(name), log=setting.log, level=setting.level)
+        outcome = plants.find_plant(name, setting, seeds if arguments.seed else plants.list_seeds(name))
+        print(f"found with seed {outcome.seed} {outcome.violations[0]}")
+        return 0
+    if arguments.trace:
+        for seed in seeds:
+            print_trace(setting, seed)
+        return 0
+    totals, began = Totals(), time.monotonic()
+    for outcome in setting.run_seeds(seeds):
+        totals.add(outcome)
+        passed = f"ok seed {outcome.seed} {outcome.virtual_s:.0f} s in {outcome.wall_s / outcome.told:.1f} s"
+        print(setting.failure(outcome) if outcome.violations else f"{passed} {outcome.hash}", flush=True)
     print("\n".join(totals.lines(time.monotonic() - began)))
     return 1 if totals.failed else 0
 
 
 def build_setting(arguments: argparse.Namespace) -> Setting:
     """Return the simulation setting that the command-line arguments specify."""
-    features = arguments.features or (NONE if arguments.plant else RANDOM)
     return Setting(
-        *arguments.nodes, arguments.minutes, arguments.log, arguments.level, arguments.idle, features, arguments.brief,
-        arguments.story,
+        *arguments.nodes, arguments.minutes, arguments.log, arguments.level, arguments.idle, arguments.features,
+        arguments.brief, arguments.story,
     )  # fmt: skip
 
 
 def parse_arguments(words: Sequence[str]) -> argparse.Namespace:
     """Parse the command line. On an invalid argument, exit with a message that lists the valid values."""
     parser = argparse.ArgumentParser(prog="python -m tests.sim", description=__doc__)
-    parser.add_argument("seed", nargs="?", default="1", help="the first seed, a number or any text (default: 1)")
+    parser.add_argument("seed", nargs="?", help="the first seed, a number or any text (default: 1)")
     parser.add_argument(
         "--seeds",
         type=parse_count,
+        default=1,
         metavar="N",
-        help="how many, counted up from SEED, or SEED-1 to SEED-N when it is a text "
-        f"(default: 1; with --plant {plants.SEEDS_MAX} at the most)",
+        help="how many, counted up from SEED, or SEED-1 to SEED-N when it is a text (default: 1)",
     )
-    parser.add_argument("--jobs", type=parse_count, default=1, help="so many processes share the seeds (default: 1)")
     parser.add_argument(
         "--level",
         choices=[level.value for level in WireLevel],
@@ -75,8 +70,9 @@ def parse_arguments(words: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "--features",
         type=parse_features,
+        default=RANDOM,
         metavar="NAME,...",
-        help=f"random (a subset for each seed; the default), none (the default with --plant), all, {', '.join(FEATURES)}",
+        help=f"random (a subset for each seed; the default), none, all, {', '.join(FEATURES)}",
     )
     parser.add_argument("--brief", action="store_true", help="cheaper stories, which end once the cluster has healed")
     parser.add_argument(
@@ -91,13 +87,12 @@ def parse_arguments(words: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--idle", action="store_true", help="nothing changes and nothing fails: what a cluster costs")
     parser.add_argument(
         "--plant",
-        type=parse_plants,
-        default=(),
-        metavar="NAME,...|all",
-        help="plant known bugs, one at a time, and see whether they are found",
+        choices=sorted(plants.PLANTS),
+        metavar="NAME",
+        help="plant a known bug and run the story that finds it, by default with its known seed",
     )
     parser.add_argument("--log", action="store_true", help="every log line of every node, with virtual time")
-    parser.add_argument("--verbose", action="store_true", help="a line for seeds that pass, too")
+    parser.add_argument("--trace", action="store_true", help="also every task step, turn, message and planned key")
     return parser.parse_args(words)
 
 
@@ -123,15 +118,6 @@ def parse_features(text: str) -> str:
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
     return text
-
-
-def parse_plants(text: str) -> list[str]:
-    """Parse the argument of `--plant` into the names of planted bugs."""
-    names = list(plants.PLANTS) if text == "all" else text.split(",")
-    for name in names:
-        if name not in plants.PLANTS:
-            raise argparse.ArgumentTypeError(f"{name!r} is none; there are all, {', '.join(sorted(plants.PLANTS))}")
-    return names
 
 
 def make_seeds(first: str, count: int) -> list[str]:

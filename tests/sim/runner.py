@@ -1,25 +1,14 @@
-"""Runs many seeds, sequentially or in subprocesses, and collects one result per seed in seed order.
-
-A subprocess runs this module, reads seeds from its standard input, and writes one JSON line per seed to its standard
-output. A result must not depend on which process ran the seed or on what that process ran before, so the summary is the
-same for any number of jobs.
-"""
+"""Runs a random story of any kind for a seed, and sums up the results of several seeds."""
 
 from __future__ import annotations
 
-import json
 import math
 import shlex
-import sys
-import time
-from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from functools import partial
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from hashlib import blake2b
-from subprocess import PIPE
 from typing import Any
 
-import attrs
 import trio
 from attrs import define, field
 
@@ -38,8 +27,6 @@ CARELESS_STORIES = {CARELESS: CarelessStory, RELEASES: ReleasesStory, BACKUPS: B
 """The scenarios of the careless operator, in which the seed chooses the nodes and the duration."""
 TWICE_ONE_IN = 20
 """One in this many seeds is run twice, and both runs must produce the same hash."""
-LIFE_SIGN_S = 10.0
-"""Seconds between two progress lines."""
 
 
 @define(frozen=True)
@@ -95,6 +82,11 @@ class Setting:
                 outcome.violations.append(f"run twice, the hashes differ: {outcome.hash} and {again.hash}")
         return outcome
 
+    def run_seeds(self, seeds: Iterable[str]) -> Iterator[SimulationResult]:
+        """Yield the outcome of each seed. The first one is among those that run twice, so that a replay does, too."""
+        for number, seed in enumerate(seeds):
+            yield self.checked(seed, twice=number % TWICE_ONE_IN == 0)
+
     def replay(self, seed: str) -> str:
         """Return the command that replays a seed."""
         if self.story in CARELESS_STORIES:
@@ -126,7 +118,7 @@ class Totals:
     virtual_s: float = 0.0
     """The virtual seconds of all scenarios, including repeated runs."""
     busy_s: float = 0.0
-    """The wall-clock seconds of work, summed over all processes."""
+    """The wall-clock seconds that the scenarios took."""
     faults: Counter[str] = field(factory=Counter)
     probes: Counter[str] = field(factory=Counter)
     _hash: Any = field(factory=lambda: blake2b(digest_size=8))
@@ -150,100 +142,7 @@ class Totals:
         hours = self.virtual_s / 3600
         return [
             f"{self.seeds} seeds, {len(self.failed)} failed, {hours:.2f} virtual hours, {wall_s:.0f} wall seconds,",
-            f"{speed:.0f} virtual seconds per second of one process, schedule hash {self._hash.hexdigest()}",
+            f"{speed:.0f} virtual seconds per second, schedule hash {self._hash.hexdigest()}",
             f"faults: {faults}",
             f"probes: {probes}",
         ]
-
-
-@define
-class Progress:
-    """A progress reporter that prints the number of finished seeds and the estimated remaining time to stderr."""
-
-    seeds: int
-    done: int = 0
-    failed: int = 0
-    _began: float = field(factory=time.monotonic)
-    _spoke: float = field(factory=time.monotonic)
-
-    def step(self, outcome: SimulationResult) -> None:
-        """Record that a seed has finished."""
-        self.done += 1
-        self.failed += bool(outcome.violations)
-        now = time.monotonic()
-        if now - self._spoke >= LIFE_SIGN_S and self.done < self.seeds:
-            self._spoke = now
-            left_s = (now - self._began) / self.done * (self.seeds - self.done)
-            text = (
-                f"sim: {self.done} of {self.seeds} seeds, {self.failed} failed, about {left_s / 60:.1f} minutes to go"
-            )
-            print(text, file=sys.stderr, flush=True)
-
-
-def run_seeds(setting: Setting, seeds: Sequence[str], jobs: int, tell: Callable[[SimulationResult], None]) -> Totals:
-    """Run all seeds in `jobs` processes. Call `tell` with each outcome as it arrives, and return the totals,
-    accumulated in seed order.
-    """
-    work = [(seed, number % TWICE_ONE_IN == 0) for number, seed in enumerate(seeds)]
-    outcomes: dict[str, SimulationResult] = {}
-
-    def take(outcome: SimulationResult) -> None:
-        outcomes[outcome.seed] = outcome
-        tell(outcome)
-
-    if jobs == 1:
-        for seed, twice in work:
-            take(setting.checked(seed, twice=twice))
-    else:
-        trio.run(_run_in_subprocesses, setting, work, jobs, take)
-    totals = Totals()
-    for seed in seeds:
-        totals.add(outcomes[seed])
-    return totals
-
-
-async def _run_in_subprocesses(
-    setting: Setting, work: Sequence[tuple[str, bool]], jobs: int, take: Callable[[SimulationResult], None]
-) -> None:
-    waiting = deque(work)
-    async with trio.open_nursery() as nursery:
-        for _ in range(min(jobs, len(work))):
-            nursery.start_soon(_run_worker_process, setting, waiting, take)
-
-
-async def _run_worker_process(
-    setting: Setting, waiting: deque[tuple[str, bool]], take: Callable[[SimulationResult], None]
-) -> None:
-    """Run one subprocess, and send it the next seed whenever it finishes one. It inherits this process's stderr."""
-    command = [sys.executable, "-m", "tests.sim.runner", json.dumps(attrs.asdict(setting))]
-    run = partial(trio.run_process, command, stdin=PIPE, stdout=PIPE)
-    async with trio.open_nursery() as nursery:
-        process: trio.Process = await nursery.start(run)
-        assert process.stdin is not None and process.stdout is not None, "both are pipes"
-        while waiting:
-            seed, twice = waiting.popleft()
-            await process.stdin.send_all(json.dumps([seed, twice]).encode() + b"\n")
-            take(SimulationResult(**json.loads(await _read_line(process.stdout))))
-        await process.stdin.aclose()
-
-
-async def _read_line(stream: trio.abc.ReceiveStream) -> bytes:
-    """Read the one-line reply to the pending request. The subprocess sends nothing more until the next request."""
-    line = b""
-    while not line.endswith(b"\n"):
-        data = await stream.receive_some()
-        if not data:
-            raise RuntimeError("a process of the simulation ended before it had answered")
-        line += data
-    return line
-
-
-def serve(setting: Setting, orders: Iterable[str]) -> None:
-    """Run the subprocess's main loop: reply to each request, a JSON line `[seed, twice]`, with its outcome."""
-    for order in orders:
-        seed, twice = json.loads(order)
-        print(json.dumps(attrs.asdict(setting.checked(seed, twice=twice))), flush=True)
-
-
-if __name__ == "__main__":
-    serve(Setting(**json.loads(sys.argv[1])), sys.stdin)

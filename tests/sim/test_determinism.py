@@ -23,11 +23,11 @@ STORIES = {
 }
 DISTURBED_TRACE = """
 from swarm.testing.sim import deterministic
-from tests.sim import runner, trace
+from tests.sim import __main__, runner
 
 runner.Setting(1, 1, 0.05, features="all", is_brief=True).run("fills caches and advances counters")
 deterministic.GC_THRESHOLDS = (700, 5, 20)
-trace.main()
+__main__.main()
 """
 STALL_S = 0.1
 """Longer than any time slice that code might measure with a real clock."""
@@ -65,9 +65,9 @@ def describe_divergence(first: Path, second: Path) -> str:
 
 @pytest.mark.parametrize("story", STORIES)
 def test_trace_is_the_same_under_load_and_another_hash_seed(story: str, tmp_path: Path) -> None:
-    options, plain, disturbed = STORIES[story].split(), tmp_path / "plain", tmp_path / "disturbed"
+    options, plain, disturbed = [*STORIES[story].split(), "--trace"], tmp_path / "plain", tmp_path / "disturbed"
     with (
-        start_python(["-m", "tests.sim.trace", *options], 1, plain) as first,
+        start_python(["-m", "tests.sim", *options], 1, plain) as first,
         start_python(["-c", DISTURBED_TRACE, *options], 4, disturbed) as second,
     ):
         stall_until_exit(second)

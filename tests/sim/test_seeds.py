@@ -1,10 +1,7 @@
-"""Runs a short version of `python -m tests.sim`: a few seeds, the seeds that once failed, and one seed twice. Set
-SWARM_SIM_SEEDS=N to run more.
-"""
+"""Runs random stories: every kind under a time budget, a few fixed seeds, and the seeds that once failed."""
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 from pkgutil import resolve_name
 
@@ -15,13 +12,32 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.faults import heal
 from swarm.testing.sim.machine import WireLevel
 from swarm.testing.world import World, run_world
-from tests.sim.runner import Setting, Totals, run_seeds
+from tests.sim.runner import BACKUPS, CARELESS, RELEASES, VOLUMES, Setting, Totals
+from tests.sim.storm.features.catalog import RANDOM
 from tests.sim.storm.limits import LIMITS
 from tests.sim.storm.storm import Storm
 
 SEEDS_FILE = Path(__file__).parent / "seeds.txt"
-SEEDS = int(os.environ.get("SWARM_SIM_SEEDS", "2"))
 MINUTES = 1.0
+STORIES = {
+    "plain": (Setting(3, 4, 1.5), 45),
+    "features": (Setting(3, 4, 1.5, features=RANDOM), 60),
+    "brief": (Setting(1, 2, 0.25, features=RANDOM, is_brief=True), 60),
+    "volumes": (Setting(1, 3, 1.0, features=RANDOM, story=VOLUMES), 50),
+    "reboots": (Setting(1, 3, 1.0, features="reboots", story=VOLUMES), 20),
+    # In these, the seed chooses the nodes and the duration.
+    "careless": (Setting(0, 0, 0.0, story=CARELESS), 120),
+    "releases": (Setting(0, 0, 0.0, story=RELEASES), 50),
+    "backups": (Setting(0, 0, 0.0, story=BACKUPS), 60),
+}
+"""The setting of each kind of story, and its budget in seconds."""
+
+
+@pytest.mark.stories
+@pytest.mark.parametrize(("setting", "budget_s"), STORIES.values(), ids=STORIES)
+def test_stories_violate_no_invariant(setting: Setting, budget_s: float, seeds) -> None:
+    for outcome in setting.run_seeds(map(str, seeds(budget_s))):
+        assert not outcome.violations, setting.failure(outcome)
 
 
 def read_regression_seeds() -> list[tuple[str, int, int, float]]:
@@ -35,7 +51,7 @@ def read_regression_seeds() -> list[tuple[str, int, int, float]]:
     return rows
 
 
-@pytest.mark.parametrize("seed", [str(number) for number in range(1, SEEDS + 1)])
+@pytest.mark.parametrize("seed", ["1", "2"])
 def test_cluster_survives_a_random_scenario(seed: str) -> None:
     outcome = run_world(seed, Storm(3, 2, MINUTES))
     assert outcome.violations == [], f"replay: python -m tests.sim {seed} --nodes 3,2 --minutes {MINUTES:g}"
@@ -69,18 +85,6 @@ def test_same_seed_gives_same_schedule_over_real_tls() -> None:
     runs = [run_world("twin", Storm(1, 1, 0.1), level=WireLevel.BYTES) for _ in range(2)]
     assert runs[0].violations == []
     assert runs[0].hash == runs[1].hash
-
-
-def test_totals_do_not_depend_on_the_number_of_jobs() -> None:
-    setting, seeds = Setting(1, 1, 0.1), ["31", "32", "33"]
-    told: list[str] = []
-    alone, shared = (run_seeds(setting, seeds, jobs, lambda outcome: told.append(outcome.seed)) for jobs in (1, 2))
-    assert sorted(told) == sorted(2 * seeds)
-    assert alone.lines(0.0)[0] == shared.lines(0.0)[0]
-    assert [line.rpartition(", ")[2] for line in alone.lines(0)] == [
-        line.rpartition(", ")[2] for line in shared.lines(0)
-    ]
-    assert alone.failed == []
 
 
 def test_failed_seed_is_counted_in_the_totals() -> None:

@@ -1,6 +1,6 @@
-"""Prints everything that happens in a story, to find where two runs diverge. Takes the options of `python -m tests.sim`.
+"""Prints everything that happens in a story, to find where two runs diverge.
 
-    diff <(PYTHONHASHSEED=1 python -m tests.sim.trace 7) <(PYTHONHASHSEED=2 python -m tests.sim.trace 7) | head
+    diff <(PYTHONHASHSEED=1 python -m tests.sim 7 --trace) <(PYTHONHASHSEED=2 python -m tests.sim 7 --trace) | head
 
 `SimulationResult.hash` covers only actors' turns. The trace also has every task step, network message, planned key and log
 line, so it shows a difference in order or content even if that does not change the turns of this story.
@@ -20,7 +20,6 @@ from swarm.testing.sim import virtual_time
 from swarm.testing.sim.daemon_logs import CURRENT_NODE
 from swarm.testing.sim.net import SimPipe
 from swarm.testing.sim.turns import TurnRecorder
-from tests.sim.__main__ import build_setting, make_seeds, parse_arguments
 from tests.sim.runner import Setting
 
 
@@ -55,13 +54,3 @@ def print_trace(setting: Setting, seed: str) -> None:
     ):
         result = evolve(setting, log=True).run(seed)
     print(evolve(result, wall_s=0.0))
-
-
-def main() -> None:
-    arguments = parse_arguments(sys.argv[1:])
-    for seed in make_seeds(arguments.seed, arguments.seeds or 1):
-        print_trace(build_setting(arguments), seed)
-
-
-if __name__ == "__main__":
-    main()

@@ -1,17 +1,10 @@
-"""Compares template expansion with Go's. Running this module needs Go 1.23 or later; the tests do not.
-
-python -m tests.templates.compare --count 100000 --seed 1    # print each difference, then a summary
-python -m tests.templates.compare --record                   # rewrite the answers that the tests use
-"""
+"""Compares template expansion with Go's."""
 
 from __future__ import annotations
 
-import argparse
 import base64
 import json
 import subprocess
-import sys
-from collections import Counter
 from collections.abc import Sequence
 from enum import Enum
 from pathlib import Path
@@ -20,13 +13,10 @@ from swarm.model.text.templates import ExpansionBudget, TemplateError, TemplateL
 from swarm.model.text.templates.evaluator import Evaluator
 from swarm.model.text.templates.parser import parse_template
 from swarm.model.text.templates.values import decode_text, encode_text
-from tests.templates.examples import EXAMPLES
-from tests.templates.generator import TABLES, VALUES, generate_templates
+from tests.templates.generator import TABLES, VALUES
 
 ANSWERS_PATH = Path(__file__).parents[1] / "testdata" / "go_templates.jsonl"
 """Go's answers. Each line is `[template, output]`, and the output is null if Go fails."""
-RECORDED_COUNT = 1500
-RECORDED_LENGTH_MAX = 160
 
 
 class Outcome(Enum):
@@ -64,30 +54,3 @@ def ask_go(templates: Sequence[str]) -> list[str | None]:
     command = ["go", "run", str(Path(__file__).parent / "oracle" / "main.go")]
     lines = subprocess.run(command, input=request, stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines()
     return [None if answer is None else decode_text(base64.b64decode(answer)) for answer in map(json.loads, lines)]
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--count", type=int, default=20_000)
-    parser.add_argument("--seed", type=int, default=0)
-    parser.add_argument("--record", action="store_true")
-    options = parser.parse_args()
-    generated = list(dict.fromkeys(generate_templates(options.seed, options.count)))
-    if options.record:
-        generated = [text for text in generated if len(text) <= RECORDED_LENGTH_MAX][:RECORDED_COUNT]
-    templates = [*EXAMPLES, *generated]
-    pairs = list(zip(templates, ask_go(templates), strict=True))
-    if options.record:
-        ANSWERS_PATH.write_text("".join(f"{json.dumps(pair)}\n" for pair in pairs))
-    outcomes: Counter[Outcome] = Counter()
-    for text, answer in pairs:
-        outcome, result = compare_with_answer(text, answer)
-        outcomes[outcome] += 1
-        if outcome is Outcome.DIFFERENT:
-            print(f"{text!r}\n    Go:    {answer!r}\n    swarm: {result!r}")
-    print(f"{len(pairs)} templates:", ", ".join(f"{outcome.value}: {outcomes[outcome]}" for outcome in Outcome))
-    return 1 if outcomes[Outcome.DIFFERENT] else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

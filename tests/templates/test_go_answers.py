@@ -1,21 +1,53 @@
-"""Tests template expansion against Go's recorded answers. `compare.py` records them."""
+"""Tests template expansion against Go's recorded answers, and against Go itself. `--rewrite` records the answers."""
 
 from __future__ import annotations
 
 import json
+import re
+import shutil
+import subprocess
 from collections import Counter
 from contextlib import suppress
+
+import pytest
 
 from swarm.model.text.templates import ExpansionBudget, TemplateError, expand_template
 from swarm.model.text.templates.basic import BasicEvaluator
 from swarm.model.text.templates.checker import Checker
 from swarm.model.text.templates.parser import parse_template
 from swarm.model.text.templates.values import decode_text
-from tests.templates.compare import ANSWERS_PATH, Outcome, compare_with_answer
+from tests.templates.compare import ANSWERS_PATH, Outcome, ask_go, compare_with_answer
 from tests.templates.examples import EXAMPLES
-from tests.templates.generator import TABLES, VALUES
+from tests.templates.generator import TABLES, VALUES, generate_templates
 
 ANSWERS: dict[str, str | None] = dict(map(json.loads, ANSWERS_PATH.read_text().splitlines()))
+RECORDED_COUNT = 1500
+RECORDED_LENGTH_MAX = 160
+
+
+def probe_go() -> str:
+    output = subprocess.getoutput("go version") if shutil.which("go") else ""
+    version = re.search(r"go1\.(\d+)", output)
+    return "" if version and int(version[1]) >= 23 else "Go 1.23 or later is not installed"
+
+
+@pytest.mark.stories
+@pytest.mark.needs(probe=probe_go)
+def test_random_templates_expand_as_in_go(seeds) -> None:
+    for seed in seeds(budget_s=10):
+        templates = [*EXAMPLES, *generate_templates(seed, 2000)]
+        for text, answer in zip(templates, ask_go(templates), strict=True):
+            outcome, result = compare_with_answer(text, answer)
+            assert outcome is not Outcome.DIFFERENT, f"{text!r}: Go gives {answer!r}, and swarm {result!r}"
+
+
+@pytest.mark.slow
+@pytest.mark.needs(probe=probe_go)
+def test_recorded_answers_are_those_of_go(golden) -> None:
+    short = [text for text in dict.fromkeys(generate_templates(0, 20_000)) if len(text) <= RECORDED_LENGTH_MAX]
+    templates = [*EXAMPLES, *short[:RECORDED_COUNT]]
+    pairs = zip(templates, ask_go(templates), strict=True)
+    golden(ANSWERS_PATH.name, "".join(f"{json.dumps(pair)}\n" for pair in pairs))
 
 
 def test_generated_templates_expand_as_in_go_or_are_refused_by_name() -> None:

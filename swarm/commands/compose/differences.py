@@ -1,6 +1,6 @@
 """Tells how new services will behave differently than under `docker compose up`, as notes of a plan. Pure.
 
-`tests/differential` runs projects both ways, and fails for a difference that the plan does not name. A difference that
+`tests/lab/differential` runs projects both ways, and fails for a difference that the plan does not name. A difference that
 has a warning or a row of its own, such as a read-only shipped directory, is not repeated here.
 """
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from email.utils import formatdate
-from functools import partial, wraps
+from functools import wraps
 from typing import Any
 
 import pytest
@@ -21,7 +21,6 @@ from swarm.testing.doubles.acme_ca import DAY_S, HOUR_S, LIMITS, FakeAcmeCa, Ref
 from swarm.testing.doubles.certificate_signer import make_test_key
 from swarm.testing.doubles.internet import Server, SimInternet
 from tests.actors.certificates.harness import ADDRESS, HOST, Harness, run_harness
-from tests.actors.certificates.year import simulate_year
 
 OTHER_ADDRESS = "198.51.100.9"
 CA_HOST = "acme-v02.api.letsencrypt.org"
@@ -554,7 +553,3 @@ async def test_lasting_refusal_by_the_store_is_logged_and_retried_slowly(
     ]
     await trio.sleep(62)
     assert harness.get().chain
-
-
-def test_no_certificate_expires_in_a_year_of_daily_leader_changes() -> None:
-    run_harness(partial(simulate_year, hosts=2, days=365, lifetime_s=64 * DAY_S))

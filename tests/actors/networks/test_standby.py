@@ -31,7 +31,7 @@ from swarm.ports.system import processes
 from swarm.ports.system.dns_handover import STANDBY_MODULE, stop_standby_resolver
 from swarm.testing.daemons import wait_until
 from swarm.testing.doubles.dns_client import make_query, parse_reply
-from tests.ports.spaces import Space, new_space
+from tests.lab.network import Space, new_space
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("netns")]
 

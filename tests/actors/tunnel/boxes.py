@@ -29,8 +29,8 @@ from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.links import NetworkDevices
 from swarm.ports.wireguard import WireGuard
 from swarm.runtime import Ref, Scope
-from tests.executors.docker.machines import run
-from tests.ports.spaces import Space
+from tests.lab.engines import run
+from tests.lab.network import Space
 
 NETWORK, DEVICE = 7, "swarm4-7"
 MTU = 1370

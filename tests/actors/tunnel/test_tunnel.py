@@ -12,7 +12,7 @@ from swarm.model.addresses.subnets import NodeNetwork
 from swarm.runtime import open_scope
 from tests.actors.tunnel.boxes import Box, boxes, cluster, is_fully_connected, wait_for_condition
 from tests.actors.tunnel.load import rotate_under_load
-from tests.executors.docker.machines import run
+from tests.lab.engines import run
 
 pytestmark = pytest.mark.needs("wireguard")
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from swarm.testing.daemons import wait_until
 from tests.dataplane.lab import NODES, READY_S, BackgroundRequests, Lab, RequestResults, lab
 from tests.dataplane.voting.images import build
-from tests.executors.docker.machines import why_not
+from tests.lab.engines import why_not
 
 STACK = Path(__file__).parent / "stack.yaml"
 

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from swarm.testing.daemons import is_process_alive, wait_until
-from tests.executors.docker.dead_runs import remove_dead_runs
+from tests.lab.dead_runs import remove_dead_runs
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 
 RUN = """
 import subprocess, time
-from tests.executors.docker.machines import create_lan
+from tests.lab.engines import create_lan
 with create_lan(1) as (hub, machines):
     task = subprocess.Popen([*machines[0].inside, "sleep", "1000"])
     print(hub.directory.parent, machines[0].inside[-1].rpartition("/")[2], task.pid, flush=True)

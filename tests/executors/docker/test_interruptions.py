@@ -13,8 +13,8 @@ from swarm.executors.docker.executor import RESTART_CHECK_DELAY_S
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import NetworkMode
 from swarm.ports.system import processes
-from tests.executors.docker.machines import create_lan
 from tests.executors.docker.world import DockerHarness, running_executor
+from tests.lab.engines import create_lan
 
 pytestmark = pytest.mark.needs("own-engine")
 

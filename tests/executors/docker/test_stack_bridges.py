@@ -30,7 +30,7 @@ from tests.executors.docker.cluster_networks.test_networks import (
     run_container,
     workload,
 )
-from tests.executors.docker.machines import WORLD, Machine, machines
+from tests.lab.engines import WORLD, Machine, machines
 
 NODE = NodeId("n1")
 needs_engine = pytest.mark.needs("own-engine")

@@ -17,6 +17,7 @@ from swarm.model.backups.targets import RepositoryAccess, TargetConnection
 from swarm.ports.backups.restic import ResticError, ResticErrorKind
 from swarm.ports.backups.restic_process import StallLimits
 from swarm.ports.backups.system_restic import SystemRestic
+from tests.lab.network import Space, new_space
 from tests.ports.backups.repositories import (
     AT,
     PASSWORD,
@@ -29,7 +30,6 @@ from tests.ports.backups.repositories import (
 )
 from tests.ports.backups.s3 import S3_PORT, S3Server, run_s3_server
 from tests.ports.backups.s3_proxy import PROXY_PORT, S3Proxy, run_s3_proxy
-from tests.ports.spaces import Space, new_space
 
 pytestmark = pytest.mark.needs("netns")
 

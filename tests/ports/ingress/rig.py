@@ -32,7 +32,7 @@ from swarm.plan.ingress.proxy_state import ProxySettings, ProxyState, RouteTarge
 from swarm.ports.ingress.haproxy import HAProxy
 from swarm.ports.ingress.location import find_proxy_directory
 from swarm.ports.ingress.proxy_process import ProxyProcess, find_processes
-from tests.ports.spaces import Space, new_space
+from tests.lab.network import Space, new_space
 
 TIMEOUT_S = 60
 

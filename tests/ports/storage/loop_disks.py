@@ -113,17 +113,17 @@ def mount_new_disk(file_system: str, directory: Path) -> Iterator[LoopDisk]:
         disk.image.unlink()
 
 
-_PARAMS = [pytest.param(name, marks=pytest.mark.needs(name)) for name in FILE_SYSTEMS]
+FILE_SYSTEM_PARAMS = [pytest.param(name, marks=pytest.mark.needs(name)) for name in FILE_SYSTEMS]
 
 
-@pytest.fixture(params=_PARAMS)
+@pytest.fixture(params=FILE_SYSTEM_PARAMS)
 def loop_disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LoopDisk]:
     """Run the test once on each file system."""
     with mount_new_disk(request.param, tmp_path / "loop-disk") as disk:
         yield disk
 
 
-@pytest.fixture(params=_PARAMS)
+@pytest.fixture(params=FILE_SYSTEM_PARAMS)
 def other_loop_disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LoopDisk]:
     """Provide a second disk. A test that takes both runs on all nine pairs of file systems."""
     with mount_new_disk(request.param, tmp_path / "other-loop-disk") as disk:

@@ -1,7 +1,4 @@
-"""Volume moves and replicas on real ext4, XFS and btrfs: durability across a power loss, and extended attributes.
-
-`make disks` runs the random test with more seeds.
-"""
+"""Volume moves and replicas on real ext4, XFS and btrfs: durability across a power loss, and extended attributes."""
 
 from __future__ import annotations
 
@@ -24,18 +21,13 @@ from swarm.ports.volumes import arrivals, procedures, replica_records, tree_copy
 from swarm.ports.volumes.disk import open_folder_storage
 from swarm.ports.volumes.tree_copy import TreeSender
 from swarm.ports.volumes.tree_receiver import TreeReceiver
-from tests.ports.storage.loop_disks import LoopDisk, mount_new_disk
+from tests.ports.storage.loop_disks import FILE_SYSTEM_PARAMS, LoopDisk, mount_new_disk
 from tests.ports.volumes.test_tree_copy import apply_random_change, content, copy, group_hard_links
 
 DATE = "2026-12-24"
 ACCESS_ACL, DEFAULT_ACL = "system.posix_acl_access", "system.posix_acl_default"
 NET_BIND_SERVICE = struct.pack("<5I", 0x2000001, 1 << 10, 0, 0, 0)
 """A value of `security.capability`."""
-
-
-def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    if "seed" in metafunc.fixturenames:
-        metafunc.parametrize("seed", range(metafunc.config.getoption("--disk-seeds")))
 
 
 @pytest.fixture(autouse=True)
@@ -206,14 +198,23 @@ def change_randomly(root: Path, draw: random.Random) -> None:
             os.setxattr(path, name, encode_acl(draw.randrange(100)))
 
 
-def test_random_transfers_survive_power_loss(loop_disk: LoopDisk, tmp_path: Path, seed: int) -> None:
-    run_random_transfers(tmp_path, loop_disk, seed)
+@pytest.mark.parametrize("file_system", FILE_SYSTEM_PARAMS)
+def test_random_transfers_survive_power_loss(file_system: str, tmp_path: Path, seeds) -> None:
+    for seed in seeds(budget_s=5):
+        # A new disk for each seed, so that a seed can be repeated alone.
+        with mount_new_disk(file_system, tmp_path / f"target-{seed}") as target:
+            run_random_transfers(tmp_path, target, seed)
 
 
 @pytest.mark.needs("btrfs")
-def test_random_transfers_from_btrfs_survive_power_loss(loop_disk: LoopDisk, tmp_path: Path, seed: int) -> None:
-    with mount_new_disk("btrfs", tmp_path / "source") as source_disk:
-        run_random_transfers(source_disk.path, loop_disk, seed)
+@pytest.mark.parametrize("file_system", FILE_SYSTEM_PARAMS)
+def test_random_transfers_from_btrfs_survive_power_loss(file_system: str, tmp_path: Path, seeds) -> None:
+    for seed in seeds(budget_s=5):
+        with (
+            mount_new_disk("btrfs", tmp_path / f"source-{seed}") as source,
+            mount_new_disk(file_system, tmp_path / f"target-{seed}") as target,
+        ):
+            run_random_transfers(source.path, target, seed)
 
 
 @pytest.mark.needs("btrfs", "xfs")

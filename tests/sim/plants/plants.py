@@ -1,23 +1,22 @@
 """Plants bugs at run time in order to test the tests. Every plant must be found; a missed one reveals a gap in the
 checkers.
 
-    python -m tests.sim --plant all            run every plant and print the number of seeds needed to find it
-    python -m tests.sim --plant double-slot    run one plant
+    pytest tests/sim/plants -m stories               find every plant
+    python -m tests.sim --plant double-slot --log    replay one plant
 
 A plant is a list of (object, attribute or key, replacement) tuples. The production code is unaware of plants.
 """
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import count, islice
 from typing import Any
 
-import trio
 from attrs import evolve
 
+from swarm.testing.world import SimulationResult
 from tests.careless.simulated_backups import BackupsStory
 from tests.careless.simulated_site import ReleasesStory
 from tests.sim.elections import elect_with_stale_follower, elections, kill_leader_after_commit, read_from_deposed_leader
@@ -57,14 +56,13 @@ from tests.sim.runner import VOLUMES, Setting
 from tests.sim.storm.volume_storm import draw_theme
 
 Patch = tuple[Any, Any, Any]
-BATCH_SIZE = 6
-"""The number of plants that share a process. Starting a process takes longer than finding most plants."""
 SEEDS_MAX = 200
 """The maximum number of seeds to try per plant.
 
 All plants need far fewer. The margin exists because every change to the product changes the scenario that a seed
 generates.
 """
+GENERAL_SETTING = Setting(3, 2, 1.0)
 VOLUME_SETTING = Setting(1, 3, 1.0, story=VOLUMES)
 OUTDATED = ("AttributeError", "NameError", "TypeError")
 """The exceptions that a plant raises when the code that it patches has changed. They do not count as finding the bug."""
@@ -156,9 +154,14 @@ STORIES = {
 }
 """Dedicated scenarios for the plants that random scenarios trigger rarely or never."""
 VOLUME_SEEDS = {name: seed for name, seed in _VOLUME_PLANTS.items() if isinstance(seed, str)}
-"""The plants for the random volume scenarios, each with a seed that has found it. That seed is tried first."""
+"""The plants for the random volume scenarios, each with a seed that has found it."""
 BACKUP_SEEDS = {name: seed for name, seed in _BACKUP_PLANTS.items() if isinstance(seed, str)}
 """The same for the plants that need the feature `volume-backups`."""
+KNOWN_SEEDS = {
+    **VOLUME_SEEDS,
+    **BACKUP_SEEDS,
+}
+"""The seed that is tried first for a plant. The default is 1."""
 
 
 @contextmanager
@@ -181,72 +184,35 @@ def plant_bug(name: str) -> Iterator[None]:
             one()
 
 
-def count_seeds_to_find(name: str, setting: Setting, seeds: Sequence[str]) -> tuple[int, str]:
-    """Return the number of seeds needed to find a plant (0 if it was not found), and the violation that exposed it.
+def list_seeds(name: str) -> list[str]:
+    """Return the seeds to try for a plant, beginning with the known one."""
+    known = KNOWN_SEEDS.get(name, "1")
+    others = (seed for seed in map(str, count(1)) if seed != known)
+    if name in VOLUME_SEEDS:  # most other themes lack the actions that a rare bug needs
+        others = (seed for seed in others if draw_theme(seed) == draw_theme(known))
+    return [known, *islice(others, SEEDS_MAX - 1)]
+
+
+def get_setting(name: str) -> Setting:
+    """Return the setting in which a plant is searched for."""
+    if name in BACKUP_SEEDS:
+        return evolve(VOLUME_SETTING, features="volume-backups")
+    return VOLUME_SETTING if name in VOLUME_SEEDS else GENERAL_SETTING
+
+
+def find_plant(name: str, setting: Setting, seeds: Sequence[str]) -> SimulationResult:
+    """Return the outcome of the first seed that exposes a plant. Raise `AssertionError` if none does.
 
     Without the plant, the same seed must pass up to the same virtual time.
     """
     story = STORIES.get(name)
-    if name in VOLUME_SEEDS:
-        setting, seeds = evolve(VOLUME_SETTING, log=setting.log), _list_similar_seeds(VOLUME_SEEDS[name], len(seeds))
-    elif name in BACKUP_SEEDS:
-        setting, seeds = (
-            evolve(VOLUME_SETTING, log=setting.log, features="volume-backups"),
-            [BACKUP_SEEDS[name], *seeds[1:]],
-        )
-    for number, seed in enumerate(seeds, 1):
+    for seed in seeds:
         with plant_bug(name):
             outcome = setting.run(seed, story)
-        if not outcome.violations:
-            continue
-        if any(error in outcome.violations[0] for error in OUTDATED):
-            return 0, f"it no longer fits the code: {outcome.violations[0]}"
-        if others := setting.run(seed, story, until_s=outcome.virtual_s).violations:
-            return 0, f"seed {seed} fails without it, too: {others[0]}"
-        return number, f"seed {seed} {outcome.violations[0]}"
-    return 0, ""
-
-
-def _list_similar_seeds(recorded: str, size: int) -> list[str]:
-    """Return the recorded seed, then others with its theme. Most other themes lack the actions that a rare bug needs."""
-    others = (seed for seed in map(str, count(1)) if seed != recorded and draw_theme(seed) == draw_theme(recorded))
-    return [recorded, *islice(others, size - 1)]
-
-
-def find_all(names: Sequence[str], setting: Setting, seeds: Sequence[str], jobs: int) -> int:
-    """Plant each bug in turn and return the exit code, which is 1 if any bug was not found."""
-    if len(names) > 1 and jobs > 1:
-        missed = trio.run(_find_in_parallel, names, jobs)
-    else:
-        missed = sum(not _find(name, setting, seeds) for name in names)
-    print(f"{len(names)} plants, {missed} not found")
-    return 1 if missed else 0
-
-
-def _find(name: str, setting: Setting, seeds: Sequence[str]) -> bool:
-    took, by = count_seeds_to_find(name, setting, seeds)
-    verdict = f"found after {took} seed{'s' if took > 1 else ''}" if took else f"NOT FOUND in {len(seeds)} seeds"
-    print(f"{name:30} {verdict:24} {by[:140]}", flush=True)
-    return bool(took)
-
-
-async def _find_in_parallel(names: Sequence[str], jobs: int) -> int:
-    """Run batches of plants in processes, with otherwise the same command line. Return the number of plants not found."""
-    room, missed = trio.CapacityLimiter(jobs), 0
-
-    async def find(batch: Sequence[str]) -> None:
-        nonlocal missed
-        command = [sys.executable, "-m", "tests.sim", *sys.argv[1:], "--jobs", "1", "--plant", ",".join(batch)]
-        async with room:
-            done = await trio.run_process(command, capture_stdout=True, check=False)
-        # A process that crashes reports nothing about its remaining plants, so they count as not found.
-        reported = {line.partition(" ")[0]: line for line in done.stdout.decode().splitlines()}
-        lines = [reported.get(name, f"{name:30} NOT RUN: exit code {done.returncode}") for name in batch]
-        missed += sum(line.split()[1] != "found" for line in lines)
-        print(*lines, sep="\n", flush=True)
-
-    size = min(BATCH_SIZE, max(1, len(names) // jobs))
-    async with trio.open_nursery() as nursery:
-        for start in range(0, len(names), size):
-            nursery.start_soon(find, names[start : start + size])
-    return missed
+        if outcome.violations:
+            violation = outcome.violations[0]
+            assert not any(error in violation for error in OUTDATED), f"{name} no longer fits the code: {violation}"
+            others = setting.run(seed, story, until_s=outcome.virtual_s).violations
+            assert not others, f"seed {seed} fails without {name}, too: {others[0]}"
+            return outcome
+    raise AssertionError(f"{name} was not found in {len(seeds)} seeds")

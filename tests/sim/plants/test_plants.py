@@ -1,8 +1,9 @@
-"""Tests the search for planted bugs, which `make plants` runs, and the simulator's command line."""
+"""Finds every planted bug, and tests the search itself and the simulator's command line."""
 
 from __future__ import annotations
 
 import inspect
+import warnings
 from types import SimpleNamespace
 from typing import Any
 
@@ -15,8 +16,19 @@ from swarm.testing.checks.checkers import Checkers
 from swarm.testing.world import SimulationResult, World, run_world
 from tests.sim.__main__ import make_seeds, parse_arguments
 from tests.sim.plants.late import exhaust_restarts_across_leaders
-from tests.sim.plants.plants import PLANTS, STORIES, count_seeds_to_find, plant_bug
+from tests.sim.plants.plants import PLANTS, STORIES, find_plant, get_setting, list_seeds, plant_bug
 from tests.sim.runner import Setting
+
+
+@pytest.mark.stories
+@pytest.mark.timeout(1800)  # for the search, after a change to the product has moved the seed
+@pytest.mark.filterwarnings("default:record the seed")
+@pytest.mark.parametrize("name", sorted(PLANTS))
+def test_plant_is_found(name: str) -> None:
+    candidates = list_seeds(name)
+    seed = find_plant(name, get_setting(name), candidates).seed
+    if seed != candidates[0]:
+        warnings.warn(f'record the seed in KNOWN_SEEDS to save the search: "{name}": "{seed}"', stacklevel=1)
 
 
 @pytest.mark.parametrize("name", sorted(PLANTS))
@@ -50,16 +62,20 @@ def test_seed_that_also_fails_without_the_plant_does_not_count(monkeypatch: pyte
 
     monkeypatch.setitem(PLANTS, "nothing", list)
     monkeypatch.setitem(STORIES, "nothing", broken)
-    seeds, by = count_seeds_to_find("nothing", Setting(1, 0, 0.1), ["1"])
-    assert seeds == 0
-    assert "seed 1 fails without it, too" in by and "whatever is planted" in by
+    with pytest.raises(AssertionError, match=r"seed 1 fails without nothing, too: .*whatever is planted"):
+        find_plant("nothing", Setting(1, 0, 0.1), ["1"])
+
+
+def test_plant_that_no_seed_exposes_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(PLANTS, "nothing", list)
+    with pytest.raises(AssertionError, match="not found in 2 seeds"):
+        find_plant("nothing", Setting(1, 0, 0.01, idle=True), ["1", "2"])
 
 
 def test_outdated_plant_does_not_count_as_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(PLANTS, "outdated", lambda: [(Reporter, "_flush", lambda self: self.renamed)])
-    seeds, by = count_seeds_to_find("outdated", Setting(1, 0, 0.1), ["1"])
-    assert seeds == 0
-    assert "no longer fits" in by and "renamed" in by
+    with pytest.raises(AssertionError, match=r"(?s)no longer fits.*renamed"):
+        find_plant("outdated", Setting(1, 0, 0.1), ["1"])
 
 
 def test_restart_count_survives_leader_change() -> None:
@@ -86,7 +102,7 @@ async def test_checkers_reject_change_proposed_after_term_ended(term_then: int, 
     [
         (["--nodes", "3"], "'3' is not M,W"),
         (["--nodes", "0,3"], "one manager at least"),
-        (["--plant", "nonsense"], "'nonsense' is none; there are all, a-bug-ends-its-planner, "),
+        (["--plant", "nonsense"], "a-bug-ends-its-planner"),
         (["--seeds", "0"], "'0' is not a number from 1 on"),
     ],
 )

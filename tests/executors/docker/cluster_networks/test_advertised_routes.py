@@ -11,7 +11,7 @@ import trio
 from swarm.ports.network import router_advertisements
 from tests.executors.docker.cluster_networks.test_networks import place
 from tests.executors.docker.cluster_networks.test_networks_ipv6 import BACKEND
-from tests.executors.docker.machines import Machine, create_lan
+from tests.lab.engines import Machine, create_lan
 
 pytestmark = pytest.mark.needs("own-engine")
 

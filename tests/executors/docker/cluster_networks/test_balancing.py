@@ -17,7 +17,7 @@ from swarm.model.addresses.subnets import NodeNetwork
 from swarm.ports.network.links import NetworkDevices
 from swarm.ports.network.rule_tables import RuleTable
 from tests.executors.docker.cluster_networks.test_networks import BACKEND, place, run_container, workload
-from tests.executors.docker.machines import Machine, machines
+from tests.lab.engines import Machine, machines
 
 pytestmark = pytest.mark.needs("own-engine")
 

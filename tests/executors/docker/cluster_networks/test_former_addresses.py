@@ -10,7 +10,7 @@ import pytest
 from swarm.executors.base import TemporaryError
 from swarm.model.objects import Network
 from tests.executors.docker.cluster_networks.test_networks import place, run_container, workload
-from tests.executors.docker.machines import machines
+from tests.lab.engines import machines
 
 pytestmark = pytest.mark.needs("own-engine")
 

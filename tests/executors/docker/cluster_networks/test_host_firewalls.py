@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from tests.executors.docker.cluster_networks.test_networks_ipv6 import BACKEND, WEB, nodes, two, wait_for_response
-from tests.executors.docker.machines import Machine
+from tests.lab.engines import Machine
 
 pytestmark = pytest.mark.needs("own-engine")
 

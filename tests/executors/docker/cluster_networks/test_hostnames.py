@@ -19,7 +19,7 @@ from swarm.model.objects import Network
 from swarm.model.specs import Confinement, ContainerSpec, Port, Route
 from swarm.model.states import PublishMode
 from tests.executors.docker.cluster_networks.test_networks import place, run_container, workload
-from tests.executors.docker.machines import Machine, machines
+from tests.lab.engines import Machine, machines
 
 pytestmark = pytest.mark.needs("own-engine")
 

@@ -23,7 +23,7 @@ from swarm.model.states import PublishMode
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.links import NetworkDevices
 from swarm.ports.network.tools import LinkError
-from tests.executors.docker.machines import WHO, WORLD, Machine, machines, run
+from tests.lab.engines import WHO, WORLD, Machine, machines, run
 
 pytestmark = pytest.mark.needs("own-engine")
 

@@ -16,7 +16,7 @@ from swarm.executors.docker.cluster_networks import networks
 from swarm.model.objects import Network, TaskAddress
 from swarm.model.specs import ContainerSpec
 from tests.executors.docker.cluster_networks.test_networks import place, run_container, workload
-from tests.executors.docker.machines import PREFIX_IPV6, Machine, machines
+from tests.lab.engines import PREFIX_IPV6, Machine, machines
 
 pytestmark = pytest.mark.needs("own-engine")
 

@@ -16,8 +16,8 @@ from swarm.executors.base import ExecutorError
 from swarm.executors.docker.cluster_networks.config import build_guard_rules, check_routes, get_tunnel_names
 from swarm.model.addresses.subnets import VXLAN_PORT, NodeNetwork, format_bridge_name
 from swarm.ports.network.links import NetworkDevices
-from tests.executors.docker.machines import run
-from tests.ports.spaces import Space
+from tests.lab.engines import run
+from tests.lab.network import Space
 
 pytestmark = pytest.mark.needs("netns", "bridge", "busybox")
 

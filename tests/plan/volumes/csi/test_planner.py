@@ -6,8 +6,6 @@ import itertools
 
 import pytest
 from attrs import evolve
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from swarm.model.changes import Delete, Kind, Update
 from swarm.model.ids import NodeId
@@ -21,7 +19,6 @@ from swarm.plan.scheduler.explain import explain_pending_task
 from swarm.plan.volumes.csi import node_affinity, steps
 from swarm.plan.volumes.csi.node_affinity import format_volume_status
 from swarm.plan.volumes.csi.planner import CsiVolumesPlanner
-from tests.plan.volumes.csi.histories import history
 from tests.plan.volumes.csi.world import World, database
 from tests.plan.world import list_remaining_changes
 
@@ -304,12 +301,6 @@ def test_block_that_needs_user_action_comes_with_advice(volume: dict[str, object
 
 
 # --- everything at once --------------------------------------------------------------------------------------------
-@settings(max_examples=60)
-@given(st.integers(0, 1 << 32))
-def test_single_node_volume_is_never_on_two_nodes(seed: int) -> None:
-    history(seed)
-
-
 def test_planner_tracks_created_and_removed_services() -> None:
     world = world_with_running_database()
     world.create(database("late", read_only=True))

@@ -1,0 +1,249 @@
+"""Defines what happens to the server. Each step asserts states and their order, and never a duration."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable
+from typing import Any
+
+from swarm.model.features import VERSION
+from tests.integration.test_live_upgrade import RELEASED_VERSION
+from tests.lab.qemu.shop import FOLDER, Shop
+
+DRAIN_S = 100
+"""Seconds that web takes to stop at the reboot. systemd's default timeout is 90."""
+UNIT_CGROUP = "0::/system.slice/swarm.service"
+OOM_KILLS = 3
+"""The number of processes that the kernel must kill before the memory is released."""
+READ_BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
+READ_DATABASE_LOGS = (
+    "docker ps --all --quiet --filter name=shop_db | "
+    "xargs -n 1 docker logs --since $(sed -n 's/^btime //p' /proc/stat) 2>&1"
+)
+"""Prints what db's containers have logged since the boot. While an emulated server boots, the first one may lose its lease."""
+RESTART_NETWORKD = (
+    "ip monitor rule >/tmp/rules & systemctl restart systemd-networkd && networkctl reconfigure eth0 && "
+    "/usr/lib/systemd/systemd-networkd-wait-online --interface=eth0; code=$?; kill $!; cat /tmp/rules; exit $code"
+)
+"""Restarts networkd, and prints the changes to routing rules."""
+
+
+def set_up(shop: Shop, *, is_released: bool) -> None:
+    """Boot the server, set it up over SSH with the last release or the checkout, and deploy the stack."""
+    shop.log("booting")
+    shop.server.power_on()
+    shop.prepare_server()
+    package = shop.artifacts.released_package if is_released else shop.artifacts.package
+    shop.client.run("setup", shop.client.destination, f"--package={package}")
+    _assert_unit_runs_node(shop)
+    shop.retry(lambda: shop.swarm("cluster", "update", "--heartbeat-period=10s"))
+    if is_released:  # The release replaces the tasks of a slow engine.
+        shop.swarm("cluster", "update", "--replace-after=10m")
+    shop.deploy()
+
+
+def upgrade(shop: Shop) -> None:
+    """Upgrade to the client's wheel, undo that, upgrade to the package, and finalize. No task restarts."""
+    tasks = _list_lasting_tasks(shop)
+    for flags, protocols in (
+        ((), (RELEASED_VERSION, VERSION)),
+        (("--undo",), (RELEASED_VERSION, RELEASED_VERSION)),
+        ((f"--package={shop.artifacts.package}",), (RELEASED_VERSION, VERSION)),
+        (("--finalize", "--yes"), (VERSION, VERSION)),
+    ):
+        daemon = _get_daemon_pid(shop)
+        shop.client.run("cluster", "upgrade", *flags)
+        assert _read_protocols(shop) == protocols, f"the node's and the program's protocols are not {protocols}"
+        assert _get_daemon_pid(shop) != daemon, "the old daemon still runs"
+        _assert_unit_runs_node(shop)
+        shop.wait_for_declared_state()
+        assert _list_lasting_tasks(shop) == tasks, "tasks were replaced"
+    shop.swarm("cluster", "update", "--replace-after=default")
+
+
+def check_unit(shop: Shop) -> None:
+    """The daemon, the proxy and plain processes belong to the unit. Only tasks are exposed to the OOM killer."""
+    protected = {"the daemon": _get_daemon_pid(shop), **{f"proxy {pid}": pid for pid in _list_proxy_pids(shop)}}
+    clock, worker = (shop.server.run(f"pgrep -of '^[^ ]*sh {FOLDER}/shop.sh {name}$'") for name in ("clock", "worker"))
+    for name, pid in {**protected, "clock": clock, "worker": worker}.items():
+        cgroup, score = shop.server.run(f"cat /proc/{pid}/cgroup /proc/{pid}/oom_score_adj").split()
+        shop.log(f"{name}: {cgroup}, oom_score_adj {score}")
+        assert cgroup.startswith(UNIT_CGROUP) or name == "worker", f"{name} is in {cgroup}"
+        assert int(score) < 0 if name in protected else int(score) == 0, f"{name} has oom_score_adj {score}"
+
+
+def reboot(shop: Shop) -> None:
+    """Reboot over SSH. Dependents stop first, each with its own signal and its whole grace period, and names still resolve."""
+    shop.run(f"echo {DRAIN_S} >{FOLDER}/drain-seconds")
+    earlier = len(shop.read_events())
+    boot_id = shop.server.run(READ_BOOT_ID)
+    shop.client.run("node", "reboot", "--all", "--stop-jobs", meanwhile=shop.server.complete_reboot)
+    assert shop.server.run(READ_BOOT_ID) != boot_id, "the server did not reboot"
+    spec = _inspect_node(shop)["spec"]
+    assert (spec["availability"], spec["labels"]) == ("active", {}), f"the reboot left the node with {spec}"
+    shop.run(f"rm {FOLDER}/drain-seconds")
+    shop.wait_for_declared_state()
+    events = shop.read_events()[earlier:]
+    shop.log(f"events: {', '.join(events)}")
+    for name, expected in {
+        "web": ["got USR1", "reached db", "stopped", "started"],
+        "clock": ["got USR1", "stopped", "started"],
+        "worker": ["got TERM", "stopped", "started"],
+        "migrate": ["got TERM", "stopped", "started"],
+    }.items():
+        recorded = [event.removeprefix(f"{name} ") for event in events if event.startswith(f"{name} ")]
+        assert recorded == expected, f"{name} recorded {recorded}, not {expected}"
+    database_log = shop.server.run(READ_DATABASE_LOGS)
+    assert "database system was shut down at" in database_log, f"db was not stopped cleanly:\n{database_log}"
+
+
+def cut_power(shop: Shop) -> None:
+    """Cut the power while rows are being written."""
+    shop.log("cutting the power, and booting")
+    shop.server.power_off()
+    shop.server.power_on()
+    shop.wait_for_declared_state()
+
+
+def restart_docker(shop: Shop) -> None:
+    """Restart the Docker Engine, which stops all containers."""
+    shop.run("systemctl restart docker")
+    shop.wait_for_declared_state()
+
+
+def restart_nftables(shop: Shop) -> None:
+    """Restart nftables, which deletes all rules, including those with which the engine masquerades containers."""
+    tasks = _list_lasting_tasks(shop)
+    shop.run("nft add table inet canary && systemctl restart nftables && ! nft list table inet canary")
+    shop.wait_for_declared_state()
+    assert _list_lasting_tasks(shop) == tasks, "tasks were replaced"
+
+
+def restart_networkd(shop: Shop) -> None:
+    """Restart systemd-networkd, which deletes the routing rules that it takes for leftovers."""
+    tasks = _list_lasting_tasks(shop)
+    changes = shop.run(RESTART_NETWORKD)
+    shop.wait_for_declared_state()
+    assert "Deleted" not in changes, f"networkd deleted rules:\n{changes}"
+    assert _list_lasting_tasks(shop) == tasks, "tasks were replaced"
+
+
+def exhaust_memory(shop: Shop) -> None:
+    """Run a container that takes all memory. The kernel spares the daemon and the proxy."""
+    daemon, proxies, kills = _get_daemon_pid(shop), _list_proxy_pids(shop), _count_oom_kills(shop)
+    # Like a pre-forking server, it has many processes, and each is smaller than the daemon.
+    grow = "dd if=/dev/zero bs=30M count=1 2>/dev/null | sleep 9999 & sleep 0.3"
+    hog = f"until [ $(grep ^oom_kill /proc/vmstat | cut -c 10-) -ge {kills + OOM_KILLS} ]; do {grow}; done"
+    shop.run(f"docker run --rm --network none busybox:lab sh -c '{hog}' || true")
+    shop.wait_for_declared_state()
+    assert _count_oom_kills(shop) > kills, "the server did not run out of memory"
+    assert _get_daemon_pid(shop) == daemon, "the daemon was restarted"
+    killed = shop.server.run("dmesg | grep -o 'Killed process [0-9]*' | cut -d ' ' -f 3").split()
+    assert not set(proxies) & set(killed), "the kernel killed the proxy"
+
+
+def finish_job(shop: Shop) -> None:
+    """Let the job finish at last. Only now does the service that waits for it start."""
+    shop.run(f"touch {FOLDER}/may-finish")
+    shop.declared = shop.declared - {"shop_migrate"} | {"shop_report"}
+    shop.wait_for_declared_state()
+
+
+def create_cluster(shop: Shop) -> None:
+    """Leave, and create a new cluster. `up --detach` starts the unit, and the next command works."""
+    shop.run("swarm leave --force")
+    shop.run("swarm up --detach --hostname fresh")
+    assert "fresh" in shop.swarm("node", "ls"), "the node ignored --hostname"
+    _assert_unit_runs_node(shop)
+
+
+def join_cluster(shop: Shop) -> None:
+    """Leave, and join a second node. Published ports work between them, with strict `rp_filter` and across networkd."""
+    server = shop.server
+    manager = shop.lab.add_machine(f"manager-{os.getpid()}", shop.artifacts.tree)
+    manager.run("cat >/swarm.deb && dpkg --install /swarm.deb", stdin=shop.artifacts.package.read_bytes())
+    manager.wait_for_engine()
+    manager.run(f"swarm up --detach --advertise {manager.address}:4242")
+    manager.run("swarm cluster update --heartbeat-period 10s")
+    shop.run("swarm leave --force")
+    shop.run("echo 'net.ipv4.conf.*.rp_filter=1' >/etc/sysctl.d/90-strict.conf && systemctl restart systemd-sysctl")
+    shop.run(f"swarm join --detach --token {manager.run('swarm token worker -q')} {manager.address}:4242")
+    shop.swarm("status")
+    _assert_unit_runs_node(shop)
+
+    options = f"--publish 8080:80 --constraint node.hostname=={server.name} --no-resolve-image --image busybox:lab"
+    manager.run(f"swarm svc create --detach --name files {options} -- httpd -f -h /etc")
+    url = f"http://{manager.address}:8080/hostname"
+    shop.retry(lambda: shop.fetch(url))
+    changes = shop.run(RESTART_NETWORKD)
+    assert "Deleted" not in changes, f"networkd deleted rules:\n{changes}"
+    shop.fetch(url)
+    shop.run("systemctl restart systemd-sysctl")  # This makes the filter strict on the node's own devices too.
+    shop.retry(lambda: shop.fetch(url))
+
+
+def set_up_from_wheel(shop: Shop) -> None:
+    """Remove the package, and set the server up again with the client's own wheel, as `swarm setup` does by default."""
+    shop.run("swarm leave --force && dpkg --purge trio-swarm")
+    shop.client.run("setup", shop.client.destination, "--name=wheel")
+    _assert_unit_runs_node(shop)
+    shop.client.run("node", "reboot", "--all", "--plan")  # It refuses a node that would not start at boot.
+    shop.client.run("svc", "create", "--name=idle", "--", "sleep", "9999")
+    cgroup = shop.server.run("cat /proc/$(pgrep -nfx '[^ ]*sleep 9999')/cgroup")
+    assert cgroup.startswith(UNIT_CGROUP), f"the task is in {cgroup}"
+
+
+def _inspect_node(shop: Shop) -> dict[str, Any]:
+    (view,) = json.loads(shop.swarm("node", "ls", "--format=json"))
+    return view["node"]
+
+
+def _read_protocols(shop: Shop) -> tuple[int, int]:
+    """Return the protocol version that the node reports, and that of its program."""
+    description = _inspect_node(shop)["description"]
+    return description["version"], description["program_protocol_version"] or description["version"]
+
+
+def _assert_unit_runs_node(shop: Shop) -> None:
+    state = shop.server.run("systemctl show --value --property ActiveState swarm")
+    assert state == "active", f"the unit is {state}"
+    strays = shop.server.run("ps -e -o cgroup:200=,args= | grep -E '^0::/user.slice.*/(usr/lib|opt)/[s]warm' || true")
+    assert not strays, f"processes stayed in the SSH session:\n{strays}"
+
+
+def _list_lasting_tasks(shop: Shop) -> set[str]:
+    """Return the IDs of the running tasks, except db's: an emulated daemon takes longer to restart than a lease lasts."""
+    return {view["task"]["id"] for view in shop.list_running_tasks() if view["service_name"] != "shop_db"}
+
+
+def _get_daemon_pid(shop: Shop) -> str:
+    return shop.server.run("systemctl show --value --property MainPID swarm")
+
+
+def _list_proxy_pids(shop: Shop) -> list[str]:
+    return shop.server.run("pgrep -f '^[^ ]*haproxy .*/run/swarm/'").split()
+
+
+def _count_oom_kills(shop: Shop) -> int:
+    return int(shop.server.run("grep '^oom_kill ' /proc/vmstat").split()[1])
+
+
+STACK_STEPS: dict[str, Callable[[Shop], None]] = {
+    "upgrade": upgrade,
+    "unit": check_unit,
+    "reboot": reboot,
+    "power-cut": cut_power,
+    "docker": restart_docker,
+    "nftables": restart_nftables,
+    "networkd": restart_networkd,
+    "memory": exhaust_memory,
+    "job": finish_job,
+}
+"""The steps that begin and end with the stack in its declared state."""
+CLUSTER_STEPS: dict[str, Callable[[Shop], None]] = {
+    "up": create_cluster,
+    "join": join_cluster,
+    "wheel": set_up_from_wheel,
+}
+"""The steps that replace the server's cluster, and therefore come last."""

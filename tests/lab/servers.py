@@ -1,0 +1,288 @@
+"""A lab of new Debian 13 servers with real sshd and sudo, for the commands that work over SSH. It needs root.
+
+    with open_lab("setup", ["m1", "m2", "m3"], Tree.PREPARED) as lab:
+        lab.swarm("setup", "root@m1", "admin@m2", "admin@m3").check_returncode()
+        lab["m1"].run("systemctl is-active swarm")
+
+The machines are those of `tests/lab/machines.py`, with a stand-in for systemd (`systemd.py`). Machine N has the private
+address 10.0.0.N and the public address 203.0.113.N. The lab has no route out.
+
+The client is this checkout's `swarm` with the host's `ssh`. It runs in the lab's network, with its own home directory.
+It knows the machines' names, by their public addresses, and their host keys. Port 4242 is closed to it. Its key logs in
+as these users:
+
+| User | sudo |
+|---|---|
+| `root` (the default) | |
+| `admin` | without a password |
+| `alice` | with `SUDO_PASSWORD` |
+| `guest` | not allowed |
+
+Labs with different names can run at the same time.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+import uuid
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from attrs import frozen
+
+from swarm.testing.daemons import wait_until
+from tests.lab.engines import run
+from tests.lab.machines import ENVIRONMENT, IMAGE, ROOT, START_S, Lab, Node, build_busybox_image
+from tests.lab.network import Space
+from tests.lab.trees import PYTHON, SUDO_PASSWORD, Tree, build_tree
+
+__all__ = ["IMAGE", "SUDO_PASSWORD", "SshLab", "Tree", "get_public_address", "open_lab"]
+
+CACHE = Path(os.environ.get("SWARM_LAB", ".lab")).absolute() / "ssh"
+TREES = CACHE / "trees"
+PUBLIC_PREFIX = "203.0.113."
+COMMAND_TIMEOUT_S = 1200
+"""The limit for one command of the client. It only ends a hang."""
+_HOMES = {"root": "root", "admin": "home/admin", "alice": "home/alice", "guest": "home/guest"}
+_SYSTEMD_PROGRAMS = ("sbin/init", "bin/systemctl", "bin/journalctl", "sbin/reboot", "sbin/poweroff")
+_SMALL_STAND_INS = {
+    "/usr/sbin/policy-rc.d": "#!/bin/sh\n",  # The tree's keeps packages from starting their services.
+    "/usr/sbin/runlevel": "#!/bin/sh\necho N 5\n",
+    "/usr/bin/logger": "#!/bin/sh\n",
+}
+_BOOT = """
+umount /var/lib/swarm && rmdir --ignore-fail-on-non-empty /var/lib/swarm
+mkdir /run/haproxy; chmod 755 /run; chmod 1777 /run/lock
+hostname --file /etc/hostname
+printf '127.0.0.1 localhost\\n127.0.1.1 %s\\n' "$(hostname)" >/etc/hosts
+ip addr add {address}/24 dev eth0
+[ ! -e /etc/rc.local ] || sh /etc/rc.local
+exec env -i PATH=/usr/sbin:/usr/bin /usr/sbin/init
+"""
+# The stand-in has no socket activation. With its own cgroup, each machine's containers get a fair share of a busy host.
+_DOCKER_DROP_IN = """[Service]
+ExecStart=
+ExecStart=/usr/sbin/dockerd --containerd=/run/containerd/containerd.sock --exec-opt native.cgroupdriver=cgroupfs \
+--cgroup-parent=/{cgroup}
+"""
+_FIREWALL = "table inet lab { chain output { type filter hook output priority 0; tcp dport 4242 drop; }; }"
+# `ssh` finds the home directory in /etc/passwd, and ignores HOME.
+_AS_CLIENT = 'for file in passwd hosts resolv.conf; do mount --bind "$0/$file" /etc/$file || exit; done; exec "$@"'
+
+
+@frozen
+class SshLab:
+    """A lab. All of its state is in its directory, so another process can use it by its name."""
+
+    name: str
+
+    @property
+    def folder(self) -> Path:
+        return CACHE / "labs" / self.name
+
+    @property
+    def home(self) -> Path:
+        """The client's home directory, with `.ssh/config` and `.ssh/known_hosts`."""
+        return self.folder / "home"
+
+    @property
+    def network(self) -> Space:
+        """The client's network namespace. Use `with lab.network.entered()` to send requests to the machines."""
+        return Space(f"ssh-{self.name}")
+
+    @property
+    def machines(self) -> dict[str, Node]:
+        return {node.name.removeprefix(f"{self.name}."): node for node in self._hardware.nodes}
+
+    @property
+    def _hardware(self) -> Lab:
+        return Lab(self.folder, prefix="10.0.0.", checkout=None, outside=self.network.name)
+
+    def __getitem__(self, name: str) -> Node:
+        return self.machines[name]
+
+    def create(self) -> None:
+        """Create the network and the client, in place of any earlier lab of this name."""
+        self.remove()
+        for directory in (self.home / ".ssh", self.folder / "etc", self.folder / "shared"):
+            directory.mkdir(parents=True)
+        _generate_key(self.home / ".ssh/id_ed25519")
+        (self.home / ".ssh/config").touch(0o600)
+        (self.folder / "etc/passwd").write_text(f"root:x:0:0::{self.home}:/bin/sh\n")
+        (self.folder / "etc/hosts").write_text("127.0.0.1 localhost\n")
+        (self.folder / "etc/resolv.conf").write_text(f"nameserver {PUBLIC_PREFIX}254\n")
+        self._hardware.create_network()
+        self.network.run("ip", "link", "set", "lo", "up")
+        self.network.run("ip", "addr", "add", f"{PUBLIC_PREFIX}254/24", "dev", "wire")
+        self.network.run("nft", _FIREWALL)
+
+    def add(
+        self, name: str, tree: Tree = Tree.EMPTY, *, host_name: str = "", files: Mapping[str, str] = {}, number: int = 0
+    ) -> Node:
+        """Boot a new machine, and wait for its services. Of its additional `files`, /etc/rc.local runs at every boot."""
+        lower = build_tree(TREES, tree)
+        node = self._hardware.create_machine(f"{self.name}.{name}", lower, number)
+        (node.folder / "before").write_text(_BOOT.format(address=get_public_address(node)))
+        systemd = f"#!{PYTHON} -IS\n{Path(__file__).with_name('systemd.py').read_text()}"
+        all_files = {
+            "/etc/hostname": f"{host_name or name}\n",
+            "/etc/machine-id": f"{uuid.uuid4().hex}\n",
+            "/usr/lib/systemd/system/docker.service.d/lab.conf": _DOCKER_DROP_IN.format(cgroup=node.space),
+            **_SMALL_STAND_INS,
+            **{f"/usr/{program}": systemd for program in _SYSTEMD_PROGRAMS},
+            **files,
+        }
+        for path, text in all_files.items():
+            _write_file(node, path, text)
+        self._exchange_keys(name, node)
+        self.power_on(name)
+        return node
+
+    def add_workstation(self, name: str, *, files: Mapping[str, str] = {}, number: int = 0) -> Node:
+        """Boot a machine whose user `alice` can use Docker, and SSH to the machines so far. Port 4242 is closed to it."""
+        keys = {f"/home/alice/.ssh/{path.name}": path.read_text() for path in self.home.glob(".ssh/*")}
+        node = self.add(name, Tree.WORKSTATION, files={**keys, **files}, number=number)
+        node.run("usermod --append --groups docker alice && chown -R alice: ~alice && chmod -R go= ~alice/.ssh")
+        Space(node.space).run("nft", _FIREWALL)
+        return node
+
+    def _exchange_keys(self, name: str, node: Node) -> None:
+        for home in _HOMES.values():
+            _write_file(node, f"/{home}/.ssh/authorized_keys", (self.home / ".ssh/id_ed25519.pub").read_text())
+        _write_file(node, "/etc/ssh/sshd_config.d/lab.conf", "HostKey /etc/ssh/ssh_host_ed25519_key\n")
+        host_key = _generate_key(node.folder / "upper/etc/ssh/ssh_host_ed25519_key")
+        with (self.home / ".ssh/known_hosts").open("a") as known_hosts:
+            known_hosts.write(f"{name},{node.address},{get_public_address(node)} {host_key}")
+        with (self.folder / "etc/hosts").open("a") as hosts:
+            hosts.write(f"{get_public_address(node)} {name}\n")
+
+    def import_image(self, name: str) -> None:
+        """Give a machine's Docker Engine the BusyBox image `IMAGE`."""
+        image = build_busybox_image(Path(shutil.which("busybox") or "/bin/busybox"))
+        self[name].run("docker", "import", "--change", 'CMD ["sh"]', "-", IMAGE, stdin=image)
+
+    def open_port(self) -> None:
+        """Let the client connect to port 4242."""
+        self.network.run("nft", "delete table inet lab")
+
+    def build_client_command(self, *command: str) -> list[str]:
+        """Return the command line that runs a program as the client. The process is the program's own, so it can be killed."""
+        path = f"PATH={Path(sys.executable).parent}:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+        environment = (*ENVIRONMENT, path, f"HOME={self.home}", f"PYTHONPATH={ROOT}", "LANG=C.UTF-8")
+        private_files = ("unshare", "--mount", "sh", "-c", _AS_CLIENT, str(self.folder / "etc"))
+        return [*self.network.inside, *private_files, *environment, *command]
+
+    def run_client(self, *command: str, stdin: str = "", cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
+        """Run a program as the client, without a terminal, and return its result even if it fails."""
+        options = {"capture_output": True, "text": True, "timeout": COMMAND_TIMEOUT_S, "start_new_session": True}
+        return subprocess.run(self.build_client_command(*command), input=stdin, cwd=cwd or self.home, **options)
+
+    def swarm(self, *arguments: str, stdin: str = "", cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
+        """Run this checkout's `swarm` as the client."""
+        return self.run_client("swarm", *arguments, stdin=stdin, cwd=cwd)
+
+    def power_on(self, name: str) -> None:
+        """Boot a machine that is off, and wait until its enabled services have started or failed."""
+        node = self[name]
+        self._boot(node)
+        is_booted = "test -e /run/lab/booted && systemctl is-system-running"
+        wait_until(lambda: not node.attempt(is_booted).returncode, f"{name} has booted", START_S)
+
+    def _boot(self, node: Node) -> None:
+        self._hardware.power_off(node)
+        (node.folder / "upper/var/lib/reboot-requested").unlink(missing_ok=True)
+        self._hardware.power_on(node)
+
+    def power_off(self, name: str) -> None:
+        """Cut a machine's power."""
+        self._hardware.power_off(self[name])
+
+    def keep_off(self, name: str) -> None:
+        """Keep a machine from returning from its next reboot, until `power_on`."""
+        (self[name].folder / "stays-off").touch()
+
+    def complete_reboots(self) -> None:
+        """Disconnect the machines that have shut down, and boot those that asked for it. Call this several times a second."""
+        for node in self._hardware.nodes:
+            request, stays_off = node.folder / "upper/var/lib/reboot-requested", node.folder / "stays-off"
+            if not request.exists() or node.is_running:
+                continue
+            if stays_off.exists():
+                self._hardware.power_off(node)
+                request.unlink()
+                stays_off.unlink()
+            else:
+                self._boot(node)
+
+    def remove(self) -> None:
+        """Stop all machines, and delete the lab. The logs of their services stay in `CACHE/logs/NAME`."""
+        for node in self._hardware.nodes:
+            self._hardware.power_off(node)
+            logs = CACHE / "logs" / self.name / node.name
+            shutil.rmtree(logs, ignore_errors=True)
+            with suppress(FileNotFoundError):
+                shutil.copytree(node.folder / "upper/var/log/units", logs)
+            _remove_cgroups(node.space)
+        self._hardware.down()
+        shutil.rmtree(self.folder, ignore_errors=True)
+
+
+@contextmanager
+def open_lab(name: str, servers: Sequence[str] = (), tree: Tree = Tree.EMPTY) -> Iterator[SshLab]:
+    """Boot new servers, and remove them when the block exits."""
+    lab, is_closed = SshLab(name), threading.Event()
+
+    def watch_reboots() -> None:
+        while not is_closed.wait(0.3):
+            lab.complete_reboots()
+
+    if threading.current_thread() is threading.main_thread():
+        signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the machines are removed
+    watcher = threading.Thread(target=watch_reboots)
+    lab.create()
+    watcher.start()
+    try:
+        for server in servers:
+            lab.add(server, tree)
+        yield lab
+    finally:
+        is_closed.set()
+        watcher.join()
+        lab.remove()
+
+
+def get_public_address(node: Node) -> str:
+    return f"{PUBLIC_PREFIX}{node.number}"
+
+
+def _generate_key(path: Path) -> str:
+    """Write a new SSH key, and return its public half."""
+    run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "lab", "-f", str(path))
+    return path.with_suffix(".pub").read_text()
+
+
+def _write_file(node: Node, path: str, text: str) -> None:
+    """Write a file to the disk of a machine that is off. It is executable if it begins with `#!`."""
+    file = node.folder / "upper" / path.lstrip("/")
+    for parent in reversed(Path(path.lstrip("/")).parents):
+        upper, lower = node.folder / "upper" / parent, node.folder / "tree" / parent
+        upper.mkdir(exist_ok=True)
+        if lower.exists():  # The upper directory's owner and mode replace those of the tree's.
+            shutil.copymode(lower, upper)
+            os.chown(upper, lower.stat().st_uid, lower.stat().st_gid)
+    file.write_text(text)
+    file.chmod(0o755 if text.startswith("#!") else 0o644)
+
+
+def _remove_cgroups(name: str) -> None:
+    cgroups = Path("/sys/fs/cgroup")
+    for top in (cgroups / name, *cgroups.glob(f"*/{name}")):
+        for directory, _, _ in os.walk(top, topdown=False):
+            with suppress(OSError):
+                os.rmdir(directory)
