@@ -1,4 +1,7 @@
-"""Simulates the Internet that the tutorial assumes, in the lab's outside namespace, which has no route out.
+"""Simulates the Internet in the client's namespace of a lab of servers, which has no route out.
+
+    with open_servers("shop") as lab, run_internet(lab, [build_postgres()]) as internet:
+        lab.add("m1", files=internet.files)
 
 | Service | Stand-in |
 |---|---|
@@ -7,14 +10,14 @@
 | S3 | SeaweedFS |
 | The image registry, and the chat's webhook | `_Handler` |
 
-HAProxy terminates TLS for all of them, with a certificate from a CA that the machines trust.
+HAProxy terminates TLS for all of them, with a certificate from a CA that the machines trust. The programs are the
+host's, so a test has the marker `needs(*NEEDS)`.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
-import os
 import shutil
 import ssl
 import subprocess
@@ -33,10 +36,12 @@ from swarm.model.specs.routes import LETS_ENCRYPT_URL
 from swarm.testing.daemons import wait_until
 from tests.dataplane.https import PrivateCa
 from tests.dataplane.pebble import ACME_PORT, DNS_MANAGEMENT_PORT, MANAGEMENT_PORT, UNUSED_DNS_SERVER_FEATURES
-from tests.lab.journey.build import MANIFEST_TYPE, Artifacts
-from tests.lab.servers import PUBLIC_PREFIX
+from tests.lab.images import MANIFEST_TYPE, Image
+from tests.lab.network import Space
+from tests.lab.servers import PUBLIC_PREFIX, SshLab
 from tests.ports.backups.s3 import S3_PORT, S3Server, run_s3_server
 
+NEEDS = ("pebble", "haproxy", "seaweedfs")
 ADDRESS = f"{PUBLIC_PREFIX}254"
 REGISTRY_HOST, S3_HOST, WEBHOOK_HOST = "mirror.example.com", "s3.example.com", "chat.example.com"
 ACME_HOST = urlsplit(LETS_ENCRYPT_URL).netloc
@@ -64,17 +69,27 @@ backend handler
 
 @frozen
 class Internet:
+    space: Space
     roots: str
     """The root certificates that a machine needs to trust all servers and the shop, in PEM format."""
     s3: S3Server
     chat: list[str]
     """The messages that the webhook has received."""
 
+    @property
+    def files(self) -> dict[str, str]:
+        """The files that connect a machine to these servers."""
+        return {
+            "/etc/rc.local": f"echo nameserver {ADDRESS} >/etc/resolv.conf\n",
+            "/etc/ssl/certs/ca-certificates.crt": self.roots,
+            "/etc/docker/daemon.json": json.dumps({"registry-mirrors": [f"https://{REGISTRY_HOST}"]}),
+        }
+
     def set_records(self, host: str, addresses: Iterable[str]) -> None:
         """Replace the A records of a host."""
         for action in ("clear-a", "add-a"):
             body = json.dumps({"host": host, "addresses": list(addresses)}).encode()
-            _fetch(f"http://127.0.0.1:{DNS_MANAGEMENT_PORT}/{action}", body)
+            _fetch(self.space, f"http://127.0.0.1:{DNS_MANAGEMENT_PORT}/{action}", body)
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -114,33 +129,44 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def run_internet(directory: Path, artifacts: Artifacts) -> Iterator[Internet]:
-    """Run the servers, with their files in `directory`. The calling thread must be in the lab's network."""
+def run_internet(lab: SshLab, images: Iterable[Image] = ()) -> Iterator[Internet]:
+    """Run the servers, with a registry that serves `images` as a mirror of Docker Hub."""
+    space, directory, logs = lab.network, lab.folder / "internet", lab.hardware.logs
     ca = _write_configuration(directory)
+    _link_images(directory / "registry", images)
     chat: list[str] = []
     dns = (f"-dns01={ADDRESS}:53", f"-defaultIPv4={ADDRESS}", f"-management=127.0.0.1:{DNS_MANAGEMENT_PORT}")
     commands = (
         ("pebble-challtestsrv", *dns, *UNUSED_DNS_SERVER_FEATURES),
-        ("pebble", "-config=pebble.json", f"-dnsserver={ADDRESS}:53"),
+        ("env", "PEBBLE_VA_NOSLEEP=1", "pebble", "-config=pebble.json", f"-dnsserver={ADDRESS}:53"),
         ("haproxy", "-db", "-f", "haproxy.cfg"),
     )
     with ExitStack() as stack:
-        log = stack.enter_context((directory / "servers.log").open("w"))
+        log = stack.enter_context((logs / "internet.log").open("w"))
+        prefix = (*space.inside, "setpriv", "--pdeathsig", "KILL")
         for command in commands:
-            # The programs are those of a Debian tree, so the host needs none of them.
-            in_tree = 'mount --bind . "$0/mnt" && exec chroot "$0" env -C /mnt PEBBLE_VA_NOSLEEP=1 "$@"'
-            prefix = ("setpriv", "--pdeathsig", "KILL", "unshare", "--mount", "sh", "-c", in_tree, artifacts.tree)
             server = stack.enter_context(subprocess.Popen([*prefix, *command], cwd=directory, stdout=log, stderr=log))
             stack.callback(server.kill)
-        handler = ThreadingHTTPServer(("127.0.0.1", HANDLER_PORT), partial(_Handler, artifacts.registry, chat))
+        with space.entered():
+            handler = ThreadingHTTPServer(("127.0.0.1", HANDLER_PORT), partial(_Handler, directory / "registry", chat))
         stack.enter_context(handler)
         threading.Thread(target=handler.serve_forever).start()
         stack.callback(handler.shutdown)
-        os.environ["PATH"] += f":{artifacts.programs}"
-        s3 = stack.enter_context(run_s3_server(directory / "s3", ()))
-        wait_until(lambda: _fetch_pebble_root(ca), "Pebble has started")
-        yield Internet(ca.root + _fetch_pebble_root(ca), s3, chat)
-    shutil.rmtree(directory / "s3")
+        s3 = stack.enter_context(run_s3_server(directory / "s3", space.inside))
+        stack.callback(shutil.copy, directory / "s3/weed.log", logs)
+        wait_until(lambda: _fetch_pebble_root(space, ca), "Pebble has started")
+        yield Internet(space, ca.root + _fetch_pebble_root(space, ca), s3, chat)
+
+
+def _link_images(registry: Path, images: Iterable[Image]) -> None:
+    """Link the images' files under the paths of the registry's HTTP API."""
+    for image in images:
+        name = image.reference.rpartition(":")[0]
+        for file in image.folder.glob("*/*"):
+            link = registry / "v2" / (name if "/" in name else f"library/{name}") / file.relative_to(image.folder)
+            link.parent.mkdir(parents=True, exist_ok=True)
+            if not link.exists():  # Two tags may share a layer.
+                link.symlink_to(file)
 
 
 def _write_configuration(directory: Path) -> PrivateCa:
@@ -162,14 +188,15 @@ def _write_configuration(directory: Path) -> PrivateCa:
     return ca
 
 
-def _fetch_pebble_root(ca: PrivateCa) -> str:
+def _fetch_pebble_root(space: Space, ca: PrivateCa) -> str:
     """Return the root certificate that Pebble has generated, or an empty string if Pebble is not listening yet."""
     with suppress(OSError):
-        return _fetch(f"https://127.0.0.1:{MANAGEMENT_PORT}/roots/0", roots=ca.root)
+        return _fetch(space, f"https://127.0.0.1:{MANAGEMENT_PORT}/roots/0", roots=ca.root)
     return ""
 
 
-def _fetch(url: str, body: bytes | None = None, roots: str | None = None) -> str:
+def _fetch(space: Space, url: str, body: bytes | None = None, roots: str | None = None) -> str:
     https = urllib.request.HTTPSHandler(context=ssl.create_default_context(cadata=roots) if roots else None)
-    with urllib.request.build_opener(urllib.request.ProxyHandler({}), https).open(url, body, timeout=30) as response:
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), https)
+    with space.entered(), opener.open(url, body, timeout=30) as response:
         return response.read().decode()
