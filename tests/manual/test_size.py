@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.journey.guide import GUIDES
+from tests.lab.journey.page import ANCHORS
 
 DOCS = Path(__file__).parents[2] / "docs"
 BUDGETS_WORDS = {
@@ -32,14 +33,14 @@ BUDGETS_WORDS = {
     "reference/guarantees": 2300,
     "reference/compatibility": 1300,
 }
-"""Words as `wc -w` counts them, so code and table borders count too."""
+"""Words as `wc -w` counts them, so code and table borders count too. The tests' anchors do not."""
 TOLERANCE = 1.05
 WARNINGS_MAX = 12
 WITHOUT_BUDGET = {"commands", "benchmarks", "compose-coverage", "executors-guide", "glossary", "upgrade-notes"}
 
 
 def _read(name: str) -> str:
-    return (DOCS / f"{name}.md").read_text()
+    return ANCHORS.sub("", (DOCS / f"{name}.md").read_text())
 
 
 @pytest.mark.parametrize("name", BUDGETS_WORDS)

@@ -1,58 +1,84 @@
-"""Follows the guides of the manual. Each has a story in `guides`, which acts by hand and checks what the prose claims."""
+"""The base of the pages' stories. A story does what the reader does by hand, and checks what the prose claims.
+
+Each public method of a story runs at the anchor of its name (see `page.py`), which its page must have exactly once,
+unless `occurs` says otherwise. So an edit of the page cannot drop a check unnoticed.
+"""
 
 from __future__ import annotations
 
-import importlib
-import re
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
-from functools import partial
+import inspect
+import itertools
+import ssl
+from collections.abc import Callable
+from contextlib import ExitStack, closing
 
-from tests.lab.journey import tutorial
-from tests.lab.journey.build import Artifacts
-from tests.lab.journey.page import Step, keep_sections, parse_steps
-from tests.lab.journey.reader import SERVERS, JourneyError, Reader, open_reader
-from tests.lab.machines import ROOT
-from tests.lab.servers import Tree, get_public_address
+from swarm.testing.daemons import wait_until
+from tests.lab.journey.page import Step, check_anchors, parse_steps, read_page
+from tests.lab.journey.reader import HOST, PATIENCE_S, JourneyError, Reader
+from tests.lab.ledger import Ledger
+from tests.lab.traffic import Browser, run_traffic
 
-LABS = {
-    "installation": ("install",),
-    "applications": ("monitoring", "services", "networking", "troubleshooting"),
-    "migrations": ("deploying", "docker-swarm"),
-    "operations": ("access", "cluster"),
-    "data": ("volumes", "backups", "recovery"),
-}
-"""The guides that share a lab, in the order in which they run there. Each of them also runs alone."""
-GUIDES = tuple(name for names in LABS.values() for name in names)
-SHOP_SECTIONS = ("1. Create the cluster", "2. Set up backups and alerts", "3. Write the application", "4. Deploy")
-"""The part of the tutorial on which the guides' examples build."""
+SHOP_LABS = (
+    ("monitoring", "services", "networking", "troubleshooting"),
+    ("deploying", "docker-swarm"),
+    ("access", "cluster"),
+    ("volumes", "backups", "recovery"),
+)
+"""The guides that share a lab with the tutorial's shop, in the order in which they run there. Each also runs alone."""
+SHOP_GUIDES = tuple(name for names in SHOP_LABS for name in names)
+GUIDES = ("install", *SHOP_GUIDES)
 
 Action = Callable[..., str | None]
 
 
-def at(*sentences: str) -> Callable[[Action], Action]:
-    """Run the decorated method at each of these sentences of the page."""
+def occurs(times: int) -> Callable[[Action], Action]:
+    """Declare how many anchors of the page name the decorated method."""
 
     def mark(action: Action) -> Action:
-        action.sentences = (*getattr(action, "sentences", ()), *sentences)
+        action.times = times
         return action
 
     return mark
 
 
 class Guide:
-    has_shop = True
-    """Whether the guide begins with the tutorial's shop, and not with empty servers."""
-
     def __init__(self, reader: Reader) -> None:
-        self.reader = reader
+        self.reader, self.ledger = reader, Ledger()
+        self._traffic = ExitStack()
 
     @classmethod
-    def list_actions(cls) -> dict[str, Action]:
-        return {sentence: action for action in vars(cls).values() for sentence in getattr(action, "sentences", ())}
+    def read_steps(cls, page: str) -> list[Step]:
+        """Return the steps of the named page. Raise `PageError` if its anchors do not match this story."""
+        steps, methods = parse_steps(read_page(page)), filter(inspect.isfunction, vars(cls).values())
+        counts = {method.__name__: getattr(method, "times", 1) for method in methods}
+        check_anchors(steps, {name: count for name, count in counts.items() if not name.startswith("_")})
+        return steps
 
-    def follow(self, steps: Sequence[Step]) -> None:
-        self.reader.follow(steps, {sentence: partial(action, self) for sentence, action in self.list_actions().items()})
+    def follow(self, page: str) -> None:
+        self.reader.report(f"{page}.md")
+        with self._traffic:
+            self.reader.follow(self.read_steps(page), self)
+        self.reader.check_no_daemon_raised()
+
+    def start_orders(self) -> None:
+        """Keep placing orders, each on a new, verified HTTPS connection to the next of the shop's DNS records."""
+        tls, turns = ssl.create_default_context(cadata=self.reader.internet.roots), itertools.count()
+
+        def place_order(item: str) -> None:
+            addresses = self.reader.records[HOST]
+            with closing(Browser(HOST, addresses[next(turns) % len(addresses)], tls)) as browser:
+                browser.fetch("/orders", {"item": item})
+
+        self._traffic.enter_context(run_traffic(self.reader.lab.network, self.ledger, place_order))
+
+    def stop_orders(self) -> None:
+        self._traffic.close()
+
+    def wait_for_message(self, *parts: str) -> str:
+        """Wait until a message in the chat has all the parts, and return all messages."""
+        chat = self.reader.internet.chat
+        wait_until(lambda: any(all(it in text for it in parts) for text in chat), f"the chat shows {parts}", PATIENCE_S)
+        return "\n".join(chat)
 
     def run(self, commands: str) -> str:
         """Run commands on the workstation, and return their output. They must succeed."""
@@ -63,40 +89,3 @@ class Guide:
 
     def expect(self, commands: str, text: str) -> None:
         self.reader.wait_for_output(commands, text)
-
-
-def load_story(name: str) -> type[Guide]:
-    return importlib.import_module(f"tests.lab.journey.guides.{name.replace('-', '_')}").Story
-
-
-def read_steps(name: str) -> list[Step]:
-    return parse_steps((ROOT / "docs" / f"{name}.md").read_text(), load_story(name).list_actions())
-
-
-def read_shop_steps() -> list[Step]:
-    return parse_steps(keep_sections(tutorial.PAGE.read_text(), SHOP_SECTIONS), ())
-
-
-@contextmanager
-def open_shop(artifacts: Artifacts, title: str) -> Iterator[Reader]:
-    """Boot a lab, and deploy the tutorial's shop in it."""
-    with open_reader(artifacts, title, Tree.PREPARED) as reader:
-        reader.internet.set_records(tutorial.HOST, [get_public_address(reader.machines[name]) for name in SERVERS])
-        for step in read_shop_steps():
-            reader.follow([step], {})
-            if password := re.search(r"^Store this password.*\n(\S+)$", reader.last_output, re.MULTILINE):
-                reader.placeholders["YOUR-BACKUP-PASSWORD"] = password[1]
-        yield reader
-
-
-def follow(title: str, artifacts: Artifacts) -> None:
-    """Follow one guide, or those of one of the `LABS`, on fresh machines."""
-    names = LABS.get(title, (title,))
-    with (open_shop if load_story(names[0]).has_shop else open_reader)(artifacts, title) as reader:
-        for name in names:
-            story = load_story(name)(reader)
-            reader.report(f"{name}.md")
-            story.run("cd ~/shop" if story.has_shop else "cd ~/swarm")
-            story.follow(read_steps(name))
-            reader.check_no_daemon_raised()
-            reader.report(f"{name}.md passed")

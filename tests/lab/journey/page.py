@@ -6,26 +6,31 @@ Every code block must be one of three kinds, so that none can be skipped by acci
 - A file: a block whose first line names the file, as in `# compose.yaml`. With `(add)`, it is merged into that YAML file.
 - A sample: a `text` block with output of the step before it.
 
-A sentence that asks the reader to do something by hand, or makes a claim, becomes a step if the story has an action for it.
+Where a paragraph asks the reader to do something by hand, or makes a claim, the line before it has *anchors*, as in
+`<!-- test: power_off, check_order -->`. Each names a method of the page's story.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 import yaml
 from attrs import evolve, frozen
 
+from tests.lab.host import ROOT
+
+ANCHORS = re.compile(r"^<!-- test: (.*) -->\n", re.MULTILINE)
 _BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _ANY_FENCE = re.compile(r"^[ >]*(```|~~~)", re.MULTILINE)
-_INDENTED_CODE = re.compile(r"\n\n(    |\t)")
+_INDENTED_CODE = re.compile(r"(\n|-->)\n(    |\t)")
 _DURATION = re.compile(r"\b\d+(\.\d+)? ?(ms|s|min|seconds?|minutes?)\b")
 
 
 class PageError(Exception):
-    """The page has a part that the journey cannot execute, or lacks a sentence that the story relies on."""
+    """The page has a part that the journey cannot execute, or its anchors do not match its story."""
 
 
 @frozen(kw_only=True)
@@ -56,27 +61,27 @@ class File(Step):
 
 
 @frozen(kw_only=True)
-class Sentence(Step):
-    pass
+class Anchor(Step):
+    """A call of the story's method that `text` names."""
 
 
-def parse_steps(page: str, sentences: Iterable[str]) -> list[Step]:
-    """Return the steps of a page in order. Each of `sentences` must occur exactly once, however its lines are wrapped."""
+def read_page(name: str) -> str:
+    return (ROOT / "docs" / f"{name}.md").read_text()
+
+
+def parse_steps(page: str) -> list[Step]:
+    """Return the steps of a page in order."""
     prose = _BLOCK.sub(lambda block: "-" * len(block[0]), page)
     if stray := _ANY_FENCE.search(prose) or _INDENTED_CODE.search(prose):
         raise PageError(f"line {_count_lines(page, stray.end())}: a code block must be fenced with ``` in column 1")
     found: list[tuple[int, str | None, str]] = [(block.start(), *block.groups()) for block in _BLOCK.finditer(page)]
-    for sentence in sentences:
-        matches = list(re.finditer(r"\s+".join(map(re.escape, sentence.split())), prose))
-        if len(matches) != 1:
-            raise PageError(f"the story expects this text once, but it occurs {len(matches)} times: {sentence}")
-        found.append((matches[0].start(), None, sentence))
+    found += [(line.start(), None, name) for line in ANCHORS.finditer(prose) for name in line[1].split(", ")]
 
     steps: list[Step] = []
     for offset, language, text in sorted(found, key=lambda item: item[0]):
         line = _count_lines(page, offset)
         if language is None:
-            steps.append(Sentence(line=line, text=text))
+            steps.append(Anchor(line=line, text=text))
         elif language in ("sh", "bash"):
             steps.append(Commands(line=line, text=text))
         elif file := re.match(r"# (\S+)( \(add\))?\n", text):
@@ -86,6 +91,19 @@ def parse_steps(page: str, sentences: Iterable[str]) -> list[Step]:
         else:
             raise PageError(f"line {line}: mark the block as `sh`, or start it with `# FILE`")
     return steps
+
+
+def parse_blocks(page: str) -> list[Step]:
+    """Return the commands and files of a page, for use without its story."""
+    return parse_steps(ANCHORS.sub("\n", page))
+
+
+def check_anchors(steps: Iterable[Step], expected: Mapping[str, int]) -> None:
+    """Raise `PageError` unless the steps have exactly these anchors, each as often as expected."""
+    found = Counter(step.text for step in steps if isinstance(step, Anchor))
+    for name in (*found, *expected):
+        if found[name] != (count := expected.get(name, 0)):
+            raise PageError(f"the story expects the anchor {name} {count} times, but it occurs {found[name]} times")
 
 
 def keep_sections(page: str, titles: Collection[str]) -> str:

@@ -1,24 +1,34 @@
-"""Plays the reader of a page: types its commands into a terminal on the workstation, and compares the output."""
+"""Plays the reader of a page: types its commands into a terminal on the workstation, and compares the output.
+
+The workstation reaches three servers (`tests/lab/servers.py`) through real sshd, and not on port 4242. They run real
+Docker Engines, HAProxy, restic and PostgreSQL. The Internet's services, the official images and systemd are stand-ins.
+The machines share the host's kernel, so powering one off does not lose its unflushed writes.
+"""
 
 from __future__ import annotations
 
-import json
 import re
 import shlex
-import shutil
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TextIO
 
-from tests.lab.internet import ADDRESS, REGISTRY_HOST, Internet, run_internet
-from tests.lab.journey.build import Artifacts
-from tests.lab.journey.page import Commands, File, Step, find_mismatch, merge_yaml
-from tests.lab.journey.terminal import converse, wrap_in_terminal
-from tests.lab.machines import ROOT, Node
-from tests.lab.servers import CACHE, SshLab, Tree, open_lab
+import pytest
 
+from tests.lab.host import ROOT
+from tests.lab.images import Image, build_busybox, build_postgres, build_python
+from tests.lab.internet import NEEDS, Internet, run_internet
+from tests.lab.journey.page import Commands, File, Step, find_mismatch, merge_yaml, parse_blocks, read_page
+from tests.lab.journey.terminal import converse, wrap_in_terminal
+from tests.lab.machines import Node
+from tests.lab.servers import SshLab, get_public_address, open_servers
+from tests.lab.trees import Tree
+
+needs_reader = pytest.mark.needs(*NEEDS, "git", "ssh-keygen")
+
+HOST = "shop.example.com"
 SERVERS = ("m1", "m2", "m3")
 WORKSTATION = "workstation"
 WORKSTATION_NUMBER = 100
@@ -37,7 +47,7 @@ set -e -o pipefail
 """Runs before each block. It keeps the working directory and exported variables from one block to the next."""
 
 
-class JourneyError(Exception):
+class JourneyError(AssertionError):
     """The cluster did not behave as the page says."""
 
 
@@ -45,6 +55,8 @@ class Reader:
     def __init__(self, lab: SshLab, internet: Internet, transcript: TextIO) -> None:
         self.lab, self.internet = lab, internet
         self.placeholders = {"YOUR-ACCESS-KEY": internet.s3.access_key, "YOUR-SECRET-KEY": internet.s3.secret_key}
+        self.records: dict[str, list[str]] = {}
+        """The current addresses of each DNS name."""
         self.last_output = ""
         """The output of the last block of commands."""
         self._reset_next_block()
@@ -57,15 +69,15 @@ class Reader:
     def machines(self) -> dict[str, Node]:
         return self.lab.machines
 
-    def follow(self, steps: Sequence[Step], actions: Mapping[str, Callable[[], str | None]]) -> None:
-        """Perform the steps of a page. The action for a sentence may return output for the sample that follows."""
+    def follow(self, steps: Sequence[Step], story: object = None) -> None:
+        """Perform the steps of a page. The story's method for an anchor may return output for the sample that follows."""
         for step in steps:
             self.report(f"line {step.line}: {step.text.splitlines()[0][:100]}")
             if isinstance(step, Commands):
                 self._run_commands(step)
             elif isinstance(step, File):
                 self.write_file(step)
-            elif mismatch := find_mismatch(step.sample, output := actions[step.text]() or ""):
+            elif mismatch := find_mismatch(step.sample, output := getattr(story, step.text)() or ""):
                 raise JourneyError(f"{mismatch}\n{output}")
 
     def write_file(self, file: File) -> None:
@@ -94,12 +106,17 @@ class Reader:
 
     def report(self, message: str) -> None:
         line = f"{time.monotonic() - self._began_at:4.0f} s  {message}"
-        print(f"{self.lab.name:<16} {line}", flush=True)
+        print(line, flush=True)
         print(f"\n=== {line}", file=self._transcript, flush=True)
+
+    def set_records(self, servers: Sequence[str] = SERVERS, host: str = HOST) -> None:
+        """Point a DNS name at these servers."""
+        self.records[host] = [get_public_address(self.machines[name]) for name in servers]
+        self.internet.set_records(host, self.records[host])
 
     def add_server(self, name: str, tree: Tree = Tree.PREPARED) -> Node:
         """Boot another server, to which the workstation can log in."""
-        node = self.lab.add(name, tree, files=_list_files(self.internet))
+        node = self.lab.add(name, tree, files=self.internet.files)
         host_key = (self.lab.home / ".ssh/known_hosts").read_text().splitlines()[-1]
         self.type_in(f"echo {shlex.quote(host_key)} >>~alice/.ssh/known_hosts").check_returncode()
         return node
@@ -175,35 +192,31 @@ class Reader:
 
 
 @contextmanager
-def open_reader(artifacts: Artifacts, title: str, tree: Tree = Tree.EMPTY) -> Iterator[Reader]:
+def open_reader(title: str, tree: Tree = Tree.PREPARED) -> Iterator[Reader]:
     """Boot servers and a workstation, whose terminal is in a copy of this checkout. Remove them afterward.
 
-    The transcript and the machines' logs stay in the directory `TITLE/logs`.
+    The transcript stays with the lab's logs.
     """
-    logs, name = artifacts.folder / title / "logs", f"journey-{title}"
-    shutil.rmtree(logs, ignore_errors=True)
-    logs.mkdir(parents=True)
-    (CACHE / "logs" / name).mkdir(parents=True, exist_ok=True)
-    (logs / "machines").symlink_to(CACHE / "logs" / name)
     with (
-        open_lab(name) as lab,
-        lab.network.entered(),
-        run_internet(logs, artifacts) as internet,
-        (logs / "transcript").open("w") as transcript,
+        open_servers(f"journey-{title}") as lab,
+        run_internet(lab, build_images()) as internet,
+        (lab.hardware.logs / "transcript").open("w") as transcript,
     ):
         for server in SERVERS:
-            lab.add(server, tree, files=_list_files(internet))
-        _copy_checkout(lab.add_workstation(WORKSTATION, files=_list_files(internet), number=WORKSTATION_NUMBER))
+            lab.add(server, tree, files=internet.files)
+        _copy_checkout(lab.add_workstation(WORKSTATION, files=internet.files, number=WORKSTATION_NUMBER))
         yield Reader(lab, internet, transcript)
 
 
-def _list_files(internet: Internet) -> dict[str, str]:
-    """Return the files that connect a machine to the simulated Internet."""
-    return {
-        "/etc/rc.local": f"echo nameserver {ADDRESS} >/etc/resolv.conf\n",
-        "/etc/ssl/certs/ca-certificates.crt": internet.roots,
-        "/etc/docker/daemon.json": json.dumps({"registry-mirrors": [f"https://{REGISTRY_HOST}"]}),
-    }
+def read_shop_files() -> dict[str, File]:
+    """Return the files that the tutorial writes, by name."""
+    return {step.name: step for step in parse_blocks(read_page("tutorial")) if isinstance(step, File)}
+
+
+def build_images() -> list[Image]:
+    """Return the images that the pages pull."""
+    requirements = read_shop_files()["requirements.txt"].text.splitlines()[1:]
+    return [build_python(*requirements), build_postgres(), build_busybox("busybox:latest")]
 
 
 def _copy_checkout(workstation: Node) -> None:

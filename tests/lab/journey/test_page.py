@@ -1,28 +1,28 @@
-"""The tutorial can be executed, and the journey notices what it is meant to notice. These tests need no lab."""
+"""The journey notices what it is meant to notice. These tests need no lab."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 
-from tests.lab.journey import guide, readme, tutorial
-from tests.lab.journey.customer import Order, find_lost
-from tests.lab.journey.page import Commands, File, PageError, Sentence, Step, find_mismatch, merge_yaml, parse_steps
+from tests.lab.journey.page import (
+    Anchor,
+    Commands,
+    File,
+    PageError,
+    check_anchors,
+    find_mismatch,
+    merge_yaml,
+    parse_steps,
+)
 from tests.lab.journey.terminal import converse
-
-
-@pytest.mark.parametrize("read_steps", [tutorial.read_steps, readme.read_steps])
-def test_page_can_be_executed_and_begins_with_setup(read_steps: Callable[[], list[Step]]) -> None:
-    lines = [line for step in read_steps() if isinstance(step, Commands) for line in step.text.splitlines()]
-    assert [line.split()[:2] for line in lines[:2]] == [["pipx", "install"], ["swarm", "setup"]]
+from tests.lab.ledger import Order, find_lost
 
 
 def test_steps_are_in_the_order_of_the_page() -> None:
-    page = "```ini\n# a.env\nA=1\n```\nPower\noff.\n```sh\nls\n```\n```text\nerror: no\n```\n"
-    file, sentence, commands = parse_steps(page, ["Power off"])
+    page = "```ini\n# a.env\nA=1\n```\n<!-- test: power_off, check -->\nPower off.\n```sh\nls\n```\n```text\nerror: no\n```\n"
+    file, *anchors, commands = parse_steps(page)
     assert file == File(line=1, text="# a.env\nA=1\n", name="a.env")
-    assert sentence == Sentence(line=5, text="Power off")
+    assert anchors == [Anchor(line=5, text="power_off"), Anchor(line=5, text="check")]
     assert isinstance(commands, Commands) and commands.must_fail
 
 
@@ -36,17 +36,22 @@ def test_steps_are_in_the_order_of_the_page() -> None:
         "1. Run:\n   ```sh\n   ls\n   ```",
         "~~~sh\nls\n~~~",
         "Run:\n\n    ls",
+        "<!-- test: check -->\n    ls",
     ],
 )
 def test_block_that_would_not_be_executed_is_refused(rest: str) -> None:
     with pytest.raises(PageError):
-        parse_steps(f"```sh\nls\n```\n\n{rest}\n", [])
+        parse_steps(f"```sh\nls\n```\n\n{rest}\n")
 
 
-@pytest.mark.parametrize("page", ["Switch off.", "Power off. Power off."])
-def test_sentence_must_occur_exactly_once(page: str) -> None:
+@pytest.mark.parametrize(
+    "names", ["check, check", "stop, check", "stop, stop, check, check", "stop, check, check, other"]
+)
+def test_anchors_must_match_the_story(names: str) -> None:
+    expected = {"stop": 1, "check": 2}
+    check_anchors(parse_steps("<!-- test: check, stop, check -->\n"), expected)
     with pytest.raises(PageError):
-        parse_steps(page, ["Power off"])
+        check_anchors(parse_steps(f"<!-- test: {names} -->\n"), expected)
 
 
 @pytest.mark.parametrize(
@@ -69,15 +74,6 @@ def test_order_may_be_missing_only_within_a_loss_window() -> None:
     assert find_lost([kept, before, during, after], {kept.item}, [(3, 5)]) == [before, after]
 
 
-@pytest.mark.parametrize("name", guide.GUIDES)
-def test_guide_can_be_executed_and_has_a_story(name: str) -> None:
-    assert {Commands, Sentence} <= {type(step) for step in guide.read_steps(name)}
-
-
-def test_shop_of_the_guides_is_deployed_by_the_tutorial() -> None:
-    assert any("swarm stack deploy shop" in step.text for step in guide.read_shop_steps())
-
-
 @pytest.mark.parametrize(
     ("first_line", "servers"), [("# On m1", ["m1"]), ("# On m2 and w1, as root", ["m2", "w1"]), ("ssh m1", [])]
 )
@@ -86,7 +82,7 @@ def test_first_line_names_the_servers(first_line: str, servers: list[str]) -> No
 
 
 def test_addition_merges_mappings_and_replaces_lists() -> None:
-    (file,) = parse_steps("```yaml\n# compose.yaml (add)\nweb: {ports: [2]}\n```\n", [])
+    (file,) = parse_steps("```yaml\n# compose.yaml (add)\nweb: {ports: [2]}\n```\n")
     assert (file.name, file.is_addition) == ("compose.yaml", True)
     assert merge_yaml("web: {image: a, ports: [1]}", file.text) == "web:\n  image: a\n  ports:\n  - 2\n"
 

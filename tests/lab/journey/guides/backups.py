@@ -4,43 +4,36 @@ from __future__ import annotations
 
 import re
 
-from tests.lab.journey.guide import Guide, at
+from tests.lab.journey.guide import Guide, occurs
 
 SQL = "swarm exec shop_db -- psql -U shop -Atc"
 
 
 class Story(Guide):
-    @at("You need an S3 bucket")
     def save_compose_file(self) -> None:
         self.run("cp compose.yaml ~/before-backups.yaml")
 
-    @at("The schedule is a cron expression")
     def check_schedule(self) -> None:
         self.expect("swarm volume inspect shop_pgdata", "8,14d,4w,12m")
 
-    @at("List the backups, newest first")
     def place_later_order(self) -> None:
         self.run(f"""{SQL} "insert into orders (item) values ('quinces')" """)
 
-    @at("by its ID")
     def choose_backup(self) -> None:
         self.reader.placeholders["BACKUP-ID"] = re.findall(r"^(\w+) .* vault ", self.reader.last_output, re.MULTILINE)[
             0
         ]
 
-    @at("you get the newest", "If the restore was a mistake")
+    @occurs(2)
     def confirm(self) -> None:
         self.reader.answers = ["y"]
 
-    @at("ready again on the restored data")
     def check_restore(self) -> None:
         assert self._list_items() & {"apples", "quinces"} == {"apples"}
 
-    @at("The later writes are back")
     def check_undo(self) -> None:
         assert self._list_items() >= {"apples", "quinces"}
 
-    @at("Another cluster writes to the target")
     def return_to_first_target(self) -> None:
         """Leave the shop as the next guide expects it."""
         self.run("mv ~/before-backups.yaml compose.yaml; swarm stack deploy shop; swarm backup-target rm vault")

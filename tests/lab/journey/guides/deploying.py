@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
-from tests.lab.journey.guide import Guide, at
-from tests.lab.journey.reader import SERVERS, JourneyError
+from tests.lab.journey.guide import Guide
+from tests.lab.journey.reader import JourneyError
 from tests.lab.servers import get_public_address
 
 COMPOSE_PLUGIN = "/usr/libexec/docker/cli-plugins/docker-compose"
@@ -24,52 +24,40 @@ POSTS = "/data/posts /media/posts"
 
 
 class Story(Guide):
-    @at("The plan also reports")
     def check_plan_changed_nothing(self) -> None:
         self._expect_variable("CURRENCY", "")
 
-    @at("Only the services that differ")
     def check_release(self) -> None:
         self._expect_variable("CURRENCY", "EUR")
         self.expect("swarm stack history shop", "Show prices in euros")
 
-    @at("A rollback is itself a release")
     def check_rollback(self) -> None:
         self.expect("swarm stack history shop", "rollback to")
 
-    @at("The next deploy applies the file again")
     def check_service_rollback(self) -> None:
         self._expect_variable("LOG_LEVEL", "")
 
-    @at("The command asks for the password")
     def type_password(self) -> None:
         self.reader.answers = ["registry-password"]
 
-    @at("Point the new host name at your servers")
     def prepare_staging(self) -> None:
-        addresses = [get_public_address(self.reader.machines[name]) for name in SERVERS]
-        self.reader.internet.set_records("staging.example.com", addresses)
+        self.reader.set_records(host="staging.example.com")
 
-    @at("Staging starts with an empty database")
     def check_separate_data(self) -> None:
         self.expect("curl -sS https://staging.example.com/orders/1", "404 Not Found")
         self.expect("curl -sS https://shop.example.com/orders/1", "apples")
 
-    @at("Save the deployed stack")
     def check_promotion(self) -> None:
         (digest, *_) = re.findall(r"sha256:\w+", self.run("swarm svc inspect staging_web"))
         self.expect("swarm svc inspect shop_web", digest)
 
-    @at("Then import the project")
     def confirm(self) -> None:
         self.reader.answers = ["y"]
 
-    @at("The removal keeps the volumes")
     def check_removal(self) -> None:
         self.expect("swarm volume ls", "staging_pgdata")
         self.expect("swarm stack config -f staging-export.yaml", "staging.example.com")
 
-    @at("In this example, the project")
     def start_project(self) -> None:
         m1 = self.reader.machines["m1"]
         m1.run(f"mkdir -p /srv/blog/data $(dirname {COMPOSE_PLUGIN}) && cat >/srv/blog/compose.yaml", stdin=BLOG)
@@ -77,17 +65,14 @@ class Story(Guide):
         m1.run("cd /srv/blog && docker compose up --detach")
         m1.run(f"docker exec blog-app-1 sh -c 'echo before | tee {POSTS}'")
 
-    @at("The import deletes no container or file")
     def write_to_stack(self) -> None:
         self.reader.machines["m1"].run("docker inspect blog-app-1 && test -s /srv/blog/data/posts")
         self.run(f"swarm exec blog_app -- sh -c 'echo after | tee -a {POSTS}'")
 
-    @at("fails instead of starting a second server")
     def check_compose_cannot_start(self) -> None:
         if not self.reader.machines["m1"].attempt("cd /srv/blog && docker compose up --detach").returncode:
             raise JourneyError("Docker Compose started the project beside the stack")
 
-    @at("everything that the stack wrote")
     def check_returned_data(self) -> None:
         posts = self.reader.machines["m1"].run(f"docker exec blog-app-1 cat {POSTS}")
         if posts.split() != ["before", "after"] * 2:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm.testing.daemons import wait_until
-from tests.lab.journey.guide import Guide, at
+from tests.lab.journey.guide import Guide, occurs
 from tests.lab.journey.reader import PATIENCE_S, JourneyError
 
 # With `dnsrr`, Docker Swarm does not need IPVS in the host's kernel.
@@ -32,7 +32,6 @@ FETCH_PAGES = "import urllib.request as r; print(r.urlopen('http://db:8000/pages
 
 
 class Story(Guide):
-    @at("This example moves the stack")
     def start_docker_swarm(self) -> None:
         m1 = self.reader.machines["m1"]
         m1.run("mkdir -p /srv/wiki && cd /srv/wiki && printf secret >password.txt && cat >compose.yaml", stdin=WIKI)
@@ -41,13 +40,11 @@ class Story(Guide):
         self._wait_for_replicas("1/1")
         m1.run(f"docker exec $({FIND_CONTAINER}) sh -c 'echo before >/data/pages'")
 
-    @at("Volumes are not copied")
     def check_move(self) -> None:
         self._wait_for_replicas("0/0")
         self.expect(f'swarm exec wiki_web -- python -c "{FETCH_PAGES}"', "before")
         self.run("swarm exec wiki_db -- sh -c 'echo after >>/data/pages'")
 
-    @at("When nothing runs in Docker Swarm anymore")
     def check_return_and_remove_stack(self) -> None:
         m1 = self.reader.machines["m1"]
         self._wait_for_replicas("1/1")
@@ -55,7 +52,7 @@ class Story(Guide):
             raise JourneyError(f"the service lacks some of its data:\n{pages}")
         m1.run("docker service rm wiki_db wiki_web")
 
-    @at("Docker does not reveal", "You can then enable")
+    @occurs(2)
     def check_shop(self) -> None:
         self.expect("curl -sS https://shop.example.com/orders/1", "apples")
 

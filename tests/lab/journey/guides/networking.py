@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 
 from tests.dataplane.https import PrivateCa
-from tests.lab.journey.guide import Guide, at
+from tests.lab.journey.guide import Guide, occurs
 from tests.lab.journey.reader import SERVERS
 from tests.lab.servers import get_public_address
 
@@ -17,80 +17,66 @@ class Story(Guide):
     def addresses(self) -> list[str]:
         return [get_public_address(self.reader.machines[name]) for name in SERVERS]
 
-    @at("The examples use")
     def save_compose_file(self) -> None:
         self.run("cp compose.yaml ~/before-networking.yaml")
 
-    @at("one DNS A record for each")
     def add_wiki_records(self) -> None:
-        self.reader.internet.set_records("wiki.example.com", self.addresses)
+        self.reader.set_records(host="wiki.example.com")
 
-    @at("Every node now serves the host")
     def check_route(self) -> None:
         for address in self.addresses:
             self._expect_status(f"--resolve wiki.example.com:443:{address} https://wiki.example.com", 200)
         self._expect_status("http://wiki.example.com", 308)
 
-    @at("which needs DNS records too")
     def add_www_records(self) -> None:
-        self.reader.internet.set_records("www.example.com", self.addresses)
+        self.reader.set_records(host="www.example.com")
 
-    @at("Remove the canary")
     def check_canary_share(self) -> None:
         # Only the canary serves /usr, and therefore has /local.
         statuses = self.run("curl -sS -o /dev/null -w '%{http_code} ' 'https://wiki.example.com/local/?[1-200]'")
         assert 0 < statuses.split().count("200") < 60, statuses
 
-    @at("A request without a login")
     def check_login_is_required(self) -> None:
         self._expect_status("https://wiki.example.com", 401)
         self._expect_status("https://shop.example.com/help/", 404)
 
-    @at("Visitors now get a notice")
     def check_maintenance(self) -> None:
         self._expect_status("https://shop.example.com", 503)
 
-    @at("For a wildcard, or a host", "Once both have it", "For a service that cannot use a route")
+    @occurs(3)
     def check_all_nodes_serve(self) -> None:
         for address in self.addresses:
             self._expect_status(f"--resolve shop.example.com:443:{address} https://shop.example.com", 200)
 
-    @at("Save it with its intermediates")
     def save_certificate(self) -> None:
         for name, text in zip(("chain.pem", "key.pem"), PrivateCa().issue("*.intranet.example.com"), strict=True):
             self.run(f"printf %s {shlex.quote(text)} >{name}")
 
-    @at("on either port")
     def check_health_over_https(self) -> None:
         self._expect_status(f"--insecure https://{self.addresses[0]}{HEALTH_PATH}", 200)
 
-    @at("The other nodes close ports")
     def check_ingress_nodes(self) -> None:
         self.expect(f'curl -s http://{self.addresses[2]}{HEALTH_PATH} || echo "exit code $?"', "exit code 7")
         for address in self.addresses[:2]:
             self._expect_status(f"http://{address}{HEALTH_PATH}", 200)
 
-    @at("Every node accepts connections on port 8090")
     def check_published_port(self) -> None:
         for address in self.addresses:
             self._expect_status(f"http://{address}:8090", 200)
         client = self.run(f"curl -sS -o /dev/null -w '%{{local_ip}}' http://{self.addresses[0]}:8090")
         self.expect("swarm svc logs shop_downloads", client)
 
-    @at("Containers resolve these names")
     def check_names(self) -> None:
         script = "import socket, sys; [print(*socket.gethostbyname_ex(name)[2]) for name in sys.argv[1:]]"
         output = self.run(f"swarm exec shop_wiki -- python -c '{script}' web shop_web tasks.shop_web shop_web.2")
         short, full, tasks, slot = (set(line.split()) for line in output.splitlines())
         assert short == full and full.isdisjoint(tasks) and slot < tasks, output
 
-    @at("With the built-in pools")
     def check_address_pool(self) -> None:
         self.run("swarm network create from-pool")
         self.expect("swarm network inspect from-pool", "172.24.0.0/20")
         self.run("swarm network rm from-pool")
 
-    @at("keeps its default route")
     def restore_shop(self) -> None:
         self.run("swarm cluster update --default-addr-pool default --trusted-proxies none --no-proxy-protocol")
         self.run("swarm stack rm billing --yes")

@@ -7,57 +7,39 @@ import re
 import time
 
 from swarm.testing.daemons import wait_until
-from tests.lab.journey.guide import Guide, at
-from tests.lab.journey.page import parse_steps
-from tests.lab.journey.reader import PATIENCE_S
-from tests.lab.journey.tutorial import HOST
-from tests.lab.machines import ROOT
-from tests.lab.servers import Tree, get_public_address
+from tests.lab.journey.guide import Guide, occurs
+from tests.lab.journey.page import parse_blocks, read_page
+from tests.lab.journey.reader import HOST, PATIENCE_S
+from tests.lab.servers import get_public_address
+from tests.lab.trees import Tree
 
 PASSWORD = "YOUR-BACKUP-PASSWORD"
 DELETE_ORDER = "swarm exec shop_db -- psql -U shop -c 'delete from orders where id = 1'"
 
 
 class Story(Guide):
-    @at(
-        "See what is left",
-        "Then see what it held",
-        "Within a minute, the site works again",
-        "Wait until it shows the lost servers",
-        "The site returns as soon as",
-        "Once they have taken effect",
-        "Once its services have started",
-    )
+    @occurs(7)
     def wait_for_output(self) -> None:
         self.reader.repeats_next_block = True
 
-    @at(
-        "asks first, and deletes nothing",
-        "The replaced data is kept",
-        "Fencing does not turn a server off",
-        "Restore only those volumes",
-        "Start the recovery in the same shell",
-    )
+    @occurs(5)
     def confirm(self) -> None:
         self.reader.answers = ["y"]
 
-    @at("Confirm that the lost servers are off")
     def confirm_twice(self) -> None:
         self.reader.answers = ["y", "y"]
 
-    @at("enter the target's password")
     def enter_password(self) -> None:
         self.reader.answers = [PASSWORD]
 
-    @at("The order is back", "The service starts on that data")
+    @occurs(2)
     def check_order(self) -> None:
         self.expect(f"curl -fsS https://{HOST}/orders/1", "apples")
 
-    @at("Restore a backup into a new volume", "the damage has reached it")
+    @occurs(2)
     def lose_order(self) -> None:
         self.run(f"swarm volume backup shop_pgdata; {DELETE_ORDER}")
 
-    @at("If a volume's data has disappeared")
     def lose_volume(self) -> None:
         self._wait_for_new_copy()
         self.run("swarm svc scale shop_db=0")
@@ -65,77 +47,62 @@ class Story(Guide):
         self.reader.machines["m3"].run(f"{containers} | xargs -r docker rm --force; docker volume rm shop_pgdata")
         self.run("swarm svc scale shop_db=1 --detach")
 
-    @at("with its name from the first column")
     def choose_copy(self) -> None:
         self.reader.placeholders["COPY-DIRECTORY"] = re.findall(r"(m\d:\S+) +replica", self.reader.last_output)[0]
 
-    @at("m3 is lost")
     def lose_server(self) -> None:
         self.run("swarm volume move shop_pgdata m3")
         self._wait_for_new_copy()
         self._power_off("m3")
-        self._set_records("m1", "m2")
+        self.reader.set_records(["m1", "m2"])
 
-    @at("Get a new server that you can reach")
     def add_replacement(self) -> None:
         self._add_servers("m4")
 
-    @at("Add the new server to your DNS records")
     def check_replacement(self) -> None:
         self._check_cluster("m1", "m2", "m4")
 
-    @at("m2 and m4 are gone")
     def lose_quorum(self) -> None:
         """Lose the database too, with no copy on the survivor."""
         self.run("swarm volume update shop_pgdata --copies 0; swarm volume move shop_pgdata m2")
         self._power_off("m2", "m4")
-        self._set_records("m1")
+        self.reader.set_records(["m1"])
 
-    @at("Get two new servers")
     def add_managers(self) -> None:
         self._add_servers("m5", "m6")
 
-    @at("Add both new servers to your DNS records")
     def check_managers(self) -> None:
         self._check_cluster("m1", "m5", "m6")
 
-    @at("Here it is m7")
     def lose_cluster(self) -> None:
         self.run("swarm volume update shop_pgdata --copies 1; swarm backup-target backup offsite")
         self._power_off("m1", "m5", "m6")
         self.reader.add_server("m7", Tree.EMPTY)
 
-    @at("Point your DNS records at the new server alone")
     def point_records(self) -> None:
-        self._set_records("m7")
+        self.reader.set_records(["m7"])
 
-    @at("and review the users")
     def add_last_servers(self) -> None:
         self._add_servers("m8", "m9")
 
-    @at("Backups continue in the same target")
     def check_recovered_cluster(self) -> None:
         self._check_cluster("m7", "m8", "m9")
         assert "is in offsite" in self.run("swarm volume backup shop_pgdata")
 
-    @at("The cluster does not depend on your workstation")
     def lose_login(self) -> None:
         self.run("rm -r ~/.config/swarm; ! swarm node ls")
 
-    @at("Store the printed password")
     def store_password(self) -> None:
         """Keep the new password, with which the rehearsal opens the earlier backups."""
         self.reader.placeholders[PASSWORD] = re.findall(r"Store this .*\n(\S+)\n", self.reader.last_output)[0]
 
-    @at("here it is m10")
     def prepare_spare_server(self) -> None:
         """Follow the linked section with the spare server's address."""
         address = get_public_address(self.reader.add_server("m10"))
-        section = (ROOT / "docs/recovery.md").read_text().split("### Prepare the new server")[1].split("###")[0]
-        self.reader.follow(parse_steps(section.replace("203.0.113.7", address), ()), {})
+        section = read_page("recovery").split("### Prepare the new server")[1].split("###")[0]
+        self.reader.follow(parse_blocks(section.replace("203.0.113.7", address)))
         self.enter_password()
 
-    @at("The real cluster and your login are unchanged")
     def check_real_cluster(self) -> None:
         self._check_cluster("m7", "m8", "m9")
 
@@ -147,12 +114,9 @@ class Story(Guide):
         for name in names:
             self.reader.lab.power_off(name)
 
-    def _set_records(self, *names: str) -> None:
-        self.reader.internet.set_records(HOST, [get_public_address(self.reader.machines[name]) for name in names])
-
     def _check_cluster(self, *names: str) -> None:
         """Check from the workstation that exactly these servers are the managers, and that each serves the order."""
-        self._set_records(*names)
+        self.reader.set_records(names)
         nodes = self.run("swarm node ls")
         assert sorted(re.findall(r"(m\d+) +Ready +(?:Leader|Reachable)", nodes)) == sorted(names), nodes
         assert "Down" not in nodes, nodes

@@ -2,62 +2,50 @@
 
 from __future__ import annotations
 
-from tests.lab.journey.guide import Guide, at
+from tests.lab.journey.guide import Guide
 from tests.lab.journey.reader import SERVERS
 
 
 class Story(Guide):
-    @at("Describe the service in the Compose file")
     def save_compose_file(self) -> None:
         self.run("cp compose.yaml ~/before-services.yaml")
         self._web_tasks = self._list_tasks("shop_web")
 
-    @at("Each line is a *task*")
     def check_only_mailer_changed(self) -> None:
         self.expect("swarm svc logs shop_mailer", "checking for mail")
         assert self._list_tasks("shop_web") == self._web_tasks
 
-    @at("put a lasting change in the file")
     def check_scaled(self) -> None:
         assert len(self._list_tasks("shop_web")) == 3
 
-    @at("shows the current load and the target")
     def check_replica_counts(self) -> None:
         self.expect("swarm svc why shop_mailer", "2/2 running")
         self.expect("swarm svc why shop_mailer", "target 70 % per task")
         assert len(self._list_tasks("shop_web")) == 2
 
-    @at("Failures do not count during")
     def check_health_check(self) -> None:
         assert set(self._inspect_web("{{.Config.Healthcheck.Retries}} {{.State.Health.Status}}")) == {"5 healthy"}
 
-    @at("force an update")
     def note_tasks(self) -> None:
         self._web_tasks = self._list_tasks("shop_web")
 
-    @at("sets a fixed delay")
     def check_restarted(self) -> None:
         assert len(self._list_tasks("shop_web") - self._web_tasks) == 2
 
-    @at("the tasks that start from now on")
     def check_stop_settings(self) -> None:
         assert set(self._inspect_web("{{.HostConfig.Init}} {{.Config.StopTimeout}}")) == {"true 60"}
 
-    @at("now runs only on m1 and m2")
     def check_placement(self) -> None:
         assert self._inspect_web("{{.HostConfig.Memory}}", ("m1", "m2")) == [str(512 * 2**20)] * 2
         assert not self._inspect_web("{{.Id}}", ("m3",))
 
-    @at("A world-readable file is stored as")
     def check_shipped_file(self) -> None:
         assert "currency = EUR" in self.run("swarm config cat shop_settings.ini")
         assert "Read-only" in self.run("! swarm exec -u root shop_web -- touch /etc/shop/settings.ini")
 
-    @at("To test the job")
     def check_job_has_not_run(self) -> None:
         assert not self.run("swarm svc ps shop_report --quiet")
 
-    @at("A process is not isolated")
     def restore_shop(self) -> None:
         self.run("mv ~/before-services.yaml compose.yaml; swarm stack deploy shop --prune --yes")
         self.expect("curl -sS https://shop.example.com/orders/1", "apples")
