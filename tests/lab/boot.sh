@@ -1,9 +1,9 @@
 #!/bin/bash
-# Process 1 of a machine: boot.sh TREE FOLDER NAME CHECKOUT. The machine's disk is in FOLDER.
-# The source code in CHECKOUT replaces that of the installed package, unless CHECKOUT is empty.
+# Process 1 of a machine: boot.sh FOLDER CGROUP. FOLDER has the machine's disk, and its containers run below CGROUP.
+# The code in FOLDER/source, if that exists, replaces that of the installed package.
 set -eu
-tree=$1 folder=$2 root=$2/root checkout=$4
-hostname "$3"
+folder=$(realpath "$1") root=$1/root tree=$(readlink "$1/tree") checkout=$(readlink "$1/source" || true)
+hostname "${folder##*/}"
 mount -t overlay overlay -o "lowerdir=$tree,upperdir=$folder/upper,workdir=$folder/work" "$root"
 mount -t proc proc "$root/proc"
 mount -t sysfs sysfs "$root/sys"
@@ -16,28 +16,26 @@ for state in docker swarm; do # an overlay cannot lie on another one
     mkdir -p "$folder/disk/$state" "$root/var/lib/$state"
     mount --bind "$folder/disk/$state" "$root/var/lib/$state"
 done
-if [ -d "$folder/../../shared" ]; then # a directory of the lab, which all of its machines see
-    mkdir -p "$root/mnt/shared"
-    mount --bind "$folder/../../shared" "$root/mnt/shared"
-fi
-mkdir -p "$root/old" "$root/run/lock" "$root/run/checkout"
+mkdir -p "$root"/{old,run/lock,run/checkout,mnt/shared}
+mount --bind "$folder/../../shared" "$root/mnt/shared"
 if [ -n "$checkout" ]; then
     mount --bind "$checkout" "$root/run/checkout"
     for installed in "$root"/{usr/lib,opt}/swarm/lib/python3*/site-packages/swarm; do # the package's Python and libraries stay
         [ ! -d "$installed" ] || mount --bind "$checkout/swarm" "$installed"
     done
 fi
-printf '127.0.0.1 localhost\n127.0.1.1 %s\n' "$3" >"$root/etc/hosts"
+printf '127.0.0.1 localhost\n127.0.1.1 %s\n' "$(hostname)" >"$root/etc/hosts"
 : >"$root/etc/resolv.conf"
 cp "$folder/before" "$root/run/before"
 read -r pid _ </proc/self/stat # as the processes outside know it
-echo "$pid" >"$folder/pid"
+echo "$pid" >"$folder/new-pid"
 cd "$root"
 pivot_root . old
+mv "/old$folder"/{new-pid,pid}
 umount -l /old
 exec /bin/bash -c '
     trap "kill \$(cat /run/docker.pid); swarm stop --processes; exit" TERM
-    engine="exec dockerd"
+    engine="exec dockerd --cgroup-parent=/$0"
     . /run/before >/var/log/before.log 2>&1
     ($engine) >/var/log/engine.log 2>&1 </dev/null &
-    while :; do sleep 3600 & wait $!; done'
+    while :; do sleep 3600 & wait $!; done' "$2"

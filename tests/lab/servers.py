@@ -1,6 +1,6 @@
 """A lab of new Debian 13 servers with real sshd and sudo, for the commands that work over SSH. It needs root.
 
-    with open_lab("setup", ["m1", "m2", "m3"], Tree.PREPARED) as lab:
+    with open_servers("setup", ["m1", "m2", "m3"], Tree.PREPARED) as lab:
         lab.swarm("setup", "root@m1", "admin@m2", "admin@m3").check_returncode()
         lab["m1"].run("systemctl is-active swarm")
 
@@ -25,27 +25,24 @@ from __future__ import annotations
 
 import os
 import shutil
-import signal
 import subprocess
 import sys
 import threading
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from attrs import frozen
 
 from swarm.testing.daemons import wait_until
-from tests.lab.engines import run
-from tests.lab.machines import ENVIRONMENT, IMAGE, ROOT, START_S, Lab, Node, build_busybox_image
+from tests.lab.host import ROOT, run
+from tests.lab.machines import ENVIRONMENT, START_S, Lab, Node, open_lab
 from tests.lab.network import Space
-from tests.lab.trees import PYTHON, SUDO_PASSWORD, Tree, build_tree
+from tests.lab.trees import PYTHON, Tree, build_tree
 
-__all__ = ["IMAGE", "SUDO_PASSWORD", "SshLab", "Tree", "get_public_address", "open_lab"]
-
-CACHE = Path(os.environ.get("SWARM_LAB", ".lab")).absolute() / "ssh"
-TREES = CACHE / "trees"
+CLIENT_NEEDS = ("ssh", "ssh-keygen")
+"""What a test of these servers passes to the `needs` marker."""
 PUBLIC_PREFIX = "203.0.113."
 COMMAND_TIMEOUT_S = 1200
 """The limit for one command of the client. It only ends a hang."""
@@ -84,7 +81,7 @@ class SshLab:
 
     @property
     def folder(self) -> Path:
-        return CACHE / "labs" / self.name
+        return self.hardware.folder
 
     @property
     def home(self) -> Path:
@@ -94,31 +91,27 @@ class SshLab:
     @property
     def network(self) -> Space:
         """The client's network namespace. Use `with lab.network.entered()` to send requests to the machines."""
-        return Space(f"ssh-{self.name}")
+        return self.hardware.network.hub
 
     @property
     def machines(self) -> dict[str, Node]:
-        return {node.name.removeprefix(f"{self.name}."): node for node in self._hardware.nodes}
+        return {node.name: node for node in self.hardware.nodes}
 
     @property
-    def _hardware(self) -> Lab:
-        return Lab(self.folder, prefix="10.0.0.", checkout=None, outside=self.network.name)
+    def hardware(self) -> Lab:
+        return Lab(self.name)
 
     def __getitem__(self, name: str) -> Node:
         return self.machines[name]
 
-    def create(self) -> None:
-        """Create the network and the client, in place of any earlier lab of this name."""
-        self.remove()
-        for directory in (self.home / ".ssh", self.folder / "etc", self.folder / "shared"):
+    def create_client(self) -> None:
+        for directory in (self.home / ".ssh", self.folder / "etc"):
             directory.mkdir(parents=True)
         _generate_key(self.home / ".ssh/id_ed25519")
         (self.home / ".ssh/config").touch(0o600)
         (self.folder / "etc/passwd").write_text(f"root:x:0:0::{self.home}:/bin/sh\n")
         (self.folder / "etc/hosts").write_text("127.0.0.1 localhost\n")
         (self.folder / "etc/resolv.conf").write_text(f"nameserver {PUBLIC_PREFIX}254\n")
-        self._hardware.create_network()
-        self.network.run("ip", "link", "set", "lo", "up")
         self.network.run("ip", "addr", "add", f"{PUBLIC_PREFIX}254/24", "dev", "wire")
         self.network.run("nft", _FIREWALL)
 
@@ -126,14 +119,14 @@ class SshLab:
         self, name: str, tree: Tree = Tree.EMPTY, *, host_name: str = "", files: Mapping[str, str] = {}, number: int = 0
     ) -> Node:
         """Boot a new machine, and wait for its services. Of its additional `files`, /etc/rc.local runs at every boot."""
-        lower = build_tree(TREES, tree)
-        node = self._hardware.create_machine(f"{self.name}.{name}", lower, number)
+        lower = build_tree(tree)
+        node = self.hardware.create_machine(name, lower, number)
         (node.folder / "before").write_text(_BOOT.format(address=get_public_address(node)))
         systemd = f"#!{PYTHON} -IS\n{Path(__file__).with_name('systemd.py').read_text()}"
         all_files = {
             "/etc/hostname": f"{host_name or name}\n",
             "/etc/machine-id": f"{uuid.uuid4().hex}\n",
-            "/usr/lib/systemd/system/docker.service.d/lab.conf": _DOCKER_DROP_IN.format(cgroup=node.space),
+            "/usr/lib/systemd/system/docker.service.d/lab.conf": _DOCKER_DROP_IN.format(cgroup=node.space.name),
             **_SMALL_STAND_INS,
             **{f"/usr/{program}": systemd for program in _SYSTEMD_PROGRAMS},
             **files,
@@ -149,7 +142,7 @@ class SshLab:
         keys = {f"/home/alice/.ssh/{path.name}": path.read_text() for path in self.home.glob(".ssh/*")}
         node = self.add(name, Tree.WORKSTATION, files={**keys, **files}, number=number)
         node.run("usermod --append --groups docker alice && chown -R alice: ~alice && chmod -R go= ~alice/.ssh")
-        Space(node.space).run("nft", _FIREWALL)
+        node.space.run("nft", _FIREWALL)
         return node
 
     def _exchange_keys(self, name: str, node: Node) -> None:
@@ -162,21 +155,14 @@ class SshLab:
         with (self.folder / "etc/hosts").open("a") as hosts:
             hosts.write(f"{get_public_address(node)} {name}\n")
 
-    def import_image(self, name: str) -> None:
-        """Give a machine's Docker Engine the BusyBox image `IMAGE`."""
-        image = build_busybox_image(Path(shutil.which("busybox") or "/bin/busybox"))
-        self[name].run("docker", "import", "--change", 'CMD ["sh"]', "-", IMAGE, stdin=image)
-
     def open_port(self) -> None:
         """Let the client connect to port 4242."""
         self.network.run("nft", "delete table inet lab")
 
     def build_client_command(self, *command: str) -> list[str]:
         """Return the command line that runs a program as the client. The process is the program's own, so it can be killed."""
-        path = f"PATH={Path(sys.executable).parent}:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-        environment = (*ENVIRONMENT, path, f"HOME={self.home}", f"PYTHONPATH={ROOT}", "LANG=C.UTF-8")
         private_files = ("unshare", "--mount", "sh", "-c", _AS_CLIENT, str(self.folder / "etc"))
-        return [*self.network.inside, *private_files, *environment, *command]
+        return [*self.network.inside, *private_files, *build_client_environment(self.home), *command]
 
     def run_client(self, *command: str, stdin: str = "", cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
         """Run a program as the client, without a terminal, and return its result even if it fails."""
@@ -195,13 +181,13 @@ class SshLab:
         wait_until(lambda: not node.attempt(is_booted).returncode, f"{name} has booted", START_S)
 
     def _boot(self, node: Node) -> None:
-        self._hardware.power_off(node)
+        self.hardware.power_off(node)
         (node.folder / "upper/var/lib/reboot-requested").unlink(missing_ok=True)
-        self._hardware.power_on(node)
+        self.hardware.power_on(node)
 
     def power_off(self, name: str) -> None:
         """Cut a machine's power."""
-        self._hardware.power_off(self[name])
+        self.hardware.power_off(self[name])
 
     def keep_off(self, name: str) -> None:
         """Keep a machine from returning from its next reboot, until `power_on`."""
@@ -209,32 +195,20 @@ class SshLab:
 
     def complete_reboots(self) -> None:
         """Disconnect the machines that have shut down, and boot those that asked for it. Call this several times a second."""
-        for node in self._hardware.nodes:
+        for node in self.hardware.nodes:
             request, stays_off = node.folder / "upper/var/lib/reboot-requested", node.folder / "stays-off"
             if not request.exists() or node.is_running:
                 continue
             if stays_off.exists():
-                self._hardware.power_off(node)
+                self.hardware.power_off(node)
                 request.unlink()
                 stays_off.unlink()
             else:
                 self._boot(node)
 
-    def remove(self) -> None:
-        """Stop all machines, and delete the lab. The logs of their services stay in `CACHE/logs/NAME`."""
-        for node in self._hardware.nodes:
-            self._hardware.power_off(node)
-            logs = CACHE / "logs" / self.name / node.name
-            shutil.rmtree(logs, ignore_errors=True)
-            with suppress(FileNotFoundError):
-                shutil.copytree(node.folder / "upper/var/log/units", logs)
-            _remove_cgroups(node.space)
-        self._hardware.down()
-        shutil.rmtree(self.folder, ignore_errors=True)
-
 
 @contextmanager
-def open_lab(name: str, servers: Sequence[str] = (), tree: Tree = Tree.EMPTY) -> Iterator[SshLab]:
+def open_servers(name: str, servers: Sequence[str] = (), tree: Tree = Tree.EMPTY) -> Iterator[SshLab]:
     """Boot new servers, and remove them when the block exits."""
     lab, is_closed = SshLab(name), threading.Event()
 
@@ -242,19 +216,23 @@ def open_lab(name: str, servers: Sequence[str] = (), tree: Tree = Tree.EMPTY) ->
         while not is_closed.wait(0.3):
             lab.complete_reboots()
 
-    if threading.current_thread() is threading.main_thread():
-        signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the machines are removed
-    watcher = threading.Thread(target=watch_reboots)
-    lab.create()
-    watcher.start()
-    try:
-        for server in servers:
-            lab.add(server, tree)
-        yield lab
-    finally:
-        is_closed.set()
-        watcher.join()
-        lab.remove()
+    with open_lab(name):
+        lab.create_client()
+        watcher = threading.Thread(target=watch_reboots)
+        watcher.start()
+        try:
+            for server in servers:
+                lab.add(server, tree)
+            yield lab
+        finally:
+            is_closed.set()
+            watcher.join()
+
+
+def build_client_environment(home: Path) -> list[str]:
+    """Return the command prefix for a clean environment in which `swarm` is this checkout's."""
+    path = f"PATH={Path(sys.executable).parent}:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+    return [*ENVIRONMENT, path, f"HOME={home}", f"PYTHONPATH={ROOT}", "LANG=C.UTF-8"]
 
 
 def get_public_address(node: Node) -> str:
@@ -278,11 +256,3 @@ def _write_file(node: Node, path: str, text: str) -> None:
             os.chown(upper, lower.stat().st_uid, lower.stat().st_gid)
     file.write_text(text)
     file.chmod(0o755 if text.startswith("#!") else 0o644)
-
-
-def _remove_cgroups(name: str) -> None:
-    cgroups = Path("/sys/fs/cgroup")
-    for top in (cgroups / name, *cgroups.glob(f"*/{name}")):
-        for directory, _, _ in os.walk(top, topdown=False):
-            with suppress(OSError):
-                os.rmdir(directory)

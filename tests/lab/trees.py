@@ -1,37 +1,45 @@
-"""Builds and caches the Debian 13 trees from which the machines of the SSH lab boot.
+"""Builds the Debian trees from which the lab's machines boot. Each release is bootstrapped once, and then copied.
 
-The lab has no route out, so each tree contains an apt repository and a wheelhouse, from which `apt-get install` and
-`pip install` really install. A tree never changes once it is complete: another recipe gets another directory. So any
-number of labs can use the cache at once.
+The lab has no route out, so each `Tree` contains an apt repository and a wheelhouse, from which `apt-get install` and
+`pip install` really install.
 """
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import platform
+import shlex
 import shutil
 import sys
 import tomllib
+from collections.abc import Callable
 from enum import StrEnum
 from pathlib import Path
 
-from tests.lab.machines import APT_INSTALL, ROOT, debootstrap, prepare_apt, run_in_tree, run_long
+from tests.lab.cache import build_once
+from tests.lab.host import ROOT, run_long
 
-RECIPE_VERSION = 1
-"""Increase this after a change to this module that must reach the trees, other than to the lists of packages."""
+APT_INSTALL = "apt-get install -q -y --no-install-recommends"
+# The package list of sid expires within days on a mirror. Its signature is still checked.
+APT_UPDATE = "apt-get update -q -o Acquire::Check-Valid-Until=false -o Acquire::Languages=none"
+INSIDE = 'mount --rbind /dev "$0/dev" && mount --rbind /proc "$0/proc" && exec chroot "$0" "$@"'
+"""The shell command that enters the tree `$0`. It needs a mount namespace of its own."""
 SUDO_PASSWORD = "correct horse $taple"
 PYTHON = "/usr/lib/lab/usr/bin/python3.13"
 """The interpreter of the stand-in for systemd. It is not in the `PATH`, since an empty server has no Python."""
 
 
 class Tree(StrEnum):
+    """The Debian 13 trees that several suites use."""
+
     EMPTY = "empty"
     """A new server: sshd and sudo, but no Python, Docker, HAProxy, nftables or restic."""
     PREPARED = "prepared"
     """A server that already has the Debian packages that a node needs, which saves a test their installation."""
     WORKSTATION = "workstation"
     """A developer's machine: pipx, Git, and Docker with Compose."""
+    NODE = "node"
+    """A prepared server with Compose, whose `swarm` command runs the source code that the machine mounts at boot."""
 
 
 # wireguard-go stands in for the kernel's module, which the host may lack.
@@ -58,25 +66,51 @@ for package in *.deb; do dpkg-deb --extract $package /usr/lib/lab; done
 """
 
 
-def build_tree(cache: Path, kind: Tree) -> Path:
+def bootstrap(suite: str = "trixie") -> Path:
+    """Return a minimal tree of a Debian release, whose apt uses Debian's archive and starts no services."""
+
+    def build(tree: Path) -> None:
+        # Without its own mount namespace, debootstrap can leave /proc mounted in the tree.
+        run_long("unshare", "--mount", "debootstrap", "--variant=minbase", suite, str(tree))
+        shutil.copy("/etc/hosts", tree / "etc/hosts")
+        (tree / "etc/dpkg/dpkg.cfg.d/lab").write_text("force-unsafe-io\n")
+        (tree / "usr/sbin/policy-rc.d").write_text("#!/bin/sh\nexit 101\n")
+        (tree / "usr/sbin/policy-rc.d").chmod(0o755)
+        run_in_tree(tree, f"apt-get clean && {APT_UPDATE}")
+
+    return build_once(f"debian-{suite}", build)
+
+
+def derive_tree(
+    name: str, parent: Path, packages: str, configure: Callable[[Path], object] | None = None, *inputs: object
+) -> Path:
+    """Return a copy of a tree with more packages, which `configure` has then changed. `inputs` complete the recipe."""
+
+    def build(tree: Path) -> None:
+        run_long("cp", "--archive", "--reflink=auto", f"{parent}/.", str(tree))
+        run_in_tree(tree, f"{APT_UPDATE} && {APT_INSTALL} {packages} && apt-get clean")
+        if configure:
+            configure(tree)
+
+    return build_once(f"tree-{name}", build, parent, packages, configure, *inputs)
+
+
+def build_tree(kind: Tree) -> Path:
     """Return the directory of a tree, after building it if it is missing."""
-    recipe = (RECIPE_VERSION, _BASE, _ADDED, _ALSO_IN_REPOSITORY, _list_requirements())
-    digest = hashlib.sha256(repr(recipe).encode() + (ROOT / "constraints.txt").read_bytes()).hexdigest()[:12]
-    folder = cache / digest / kind
-    tree, stamp = folder / "trixie", folder / "complete"
-    folder.mkdir(parents=True, exist_ok=True)
-    with (folder / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not stamp.exists():
-            print(f"building the {kind} tree in {folder}", file=sys.stderr, flush=True)
-            if kind is Tree.EMPTY:
-                _build_empty_tree(tree)
-            else:
-                shutil.rmtree(tree, ignore_errors=True)
-                run_long("cp", "--archive", str(build_tree(cache, Tree.EMPTY)), str(tree))
-                run_in_tree(tree, f"{APT_INSTALL} {_ADDED[kind]}")
-            stamp.touch()
-    return tree
+    if kind is Tree.EMPTY:
+        scripts = (_CREATE_USERS, _UNPACK_PYTHON, _build_repository)
+        offered = (_ADDED, _ALSO_IN_REPOSITORY, _ALSO_IN_WHEELHOUSE, list_requirements(), ROOT / "constraints.txt")
+        return derive_tree(kind, bootstrap(), _BASE, _configure_server, *scripts, *offered)
+    if kind is Tree.NODE:
+        packages = f"docker-buildx docker-compose {_ALSO_IN_REPOSITORY}"
+        return derive_tree(kind, build_tree(Tree.PREPARED), packages, _install_swarm)
+    return derive_tree(kind, build_tree(Tree.EMPTY), _ADDED[kind])
+
+
+def run_in_tree(tree: Path, line: str) -> str:
+    """Run a shell command in a tree that no machine uses, with the host's network. Return its output."""
+    line = f"export DEBIAN_FRONTEND=noninteractive; {line}"
+    return run_long("unshare", "--mount", "sh", "-c", INSIDE, str(tree), "sh", "-c", line)
 
 
 def download_wheels(directory: Path, *arguments: str) -> None:
@@ -86,19 +120,27 @@ def download_wheels(directory: Path, *arguments: str) -> None:
     run_long(sys.executable, "-m", "pip", "download", *options, *arguments)
 
 
-def _list_requirements() -> list[str]:
+def list_requirements() -> list[str]:
+    """Return the Python packages that swarm needs on Linux."""
     dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
-    return [*(text for text in dependencies if "sys_platform == 'darwin'" not in text), *_ALSO_IN_WHEELHOUSE]
+    return [text for text in dependencies if "sys_platform == 'darwin'" not in text]
 
 
-def _build_empty_tree(tree: Path) -> None:
-    debootstrap(tree)
-    prepare_apt(tree)
-    (tree / "etc/dpkg/dpkg.cfg.d/lab").write_text("force-unsafe-io\n")
-    run_in_tree(tree, f"set -e; {APT_INSTALL} {_BASE}; apt-get clean {_CREATE_USERS} {_UNPACK_PYTHON}")
+def _configure_server(tree: Path) -> None:
+    run_in_tree(tree, f"set -e {_CREATE_USERS} {_UNPACK_PYTHON}")
     _build_repository(tree)
-    download_wheels(tree / "srv/wheels", f"--constraint={ROOT}/constraints.txt", *_list_requirements())
+    download_wheels(
+        tree / "srv/wheels", f"--constraint={ROOT}/constraints.txt", *list_requirements(), *_ALSO_IN_WHEELHOUSE
+    )
     (tree / "etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /srv/wheels\n")
+
+
+def _install_swarm(tree: Path) -> None:
+    run_in_tree(tree, f"env -i /usr/bin/pip install --break-system-packages {shlex.join(list_requirements())}")
+    (tree / "usr/local/lib/python3.13/dist-packages/swarm.pth").write_text("/run/checkout\n")
+    command = tree / "usr/local/bin/swarm"
+    command.write_text('#!/bin/sh\nexec python3 -P -m swarm "$@"\n')
+    command.chmod(0o755)
 
 
 def _build_repository(tree: Path) -> None:
