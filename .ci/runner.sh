@@ -2,6 +2,7 @@
 # Runs steps and reports their times. The step `a-b` is the function `step_a_b`. The calling script defines:
 #
 #   steps        the steps to run if the command line names none. `NAME&` runs in the background, at the lowest priority.
+#                `NAME!` first waits for the steps in the background.
 #   keep_going   whether to continue after a failed step
 #   set_up, tear_down   functions that run before the first step and at the exit
 #
@@ -64,7 +65,7 @@ run_steps() { # [--dry-run] [NAME...]
     local name failed
     if [ "${1:-}" = --dry-run ]; then is_dry_run=true; shift; fi
     [ $# = 0 ] || steps=("$@")
-    for name in "${steps[@]%&}"; do
+    for name in "${steps[@]%[&!]}"; do
         if ! declare -F "step_${name//-/_}" >/dev/null; then
             echo "unknown step $name; choose from: $(compgen -A function step_ | cut -c 6- | tr _ - | xargs)" >&2
             exit 2
@@ -75,8 +76,9 @@ run_steps() { # [--dry-run] [NAME...]
     : >"$state/results"
     set_up
     for name in "${steps[@]}"; do
+        if [[ $name = *'!' ]]; then finish_background_steps; fi
         if should_stop; then break; fi
-        if [[ $name = *'&' ]]; then start_step "${name%&}"; else run_step "$name"; fi
+        if [[ $name = *'&' ]]; then start_step "${name%&}"; else run_step "${name%!}"; fi
     done
     finish_background_steps
     printf '\n=== %(%T)T finished after %d min %d s\n' -1 $((SECONDS / 60)) $((SECONDS % 60))

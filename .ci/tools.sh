@@ -12,12 +12,11 @@ install() {
 }
 
 prepare_machine() {
-    [ "$(id -u)" = 0 ] || { echo "needs root, to install programs and to hide them" >&2; exit 1; }
-    if [ -n "$whole" ] && ! command -v micromamba >/dev/null; then
-        echo "needs micromamba, for the tutorial's S3 server and the Debian package" >&2
+    if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null || ! command -v micromamba >/dev/null; then
+        echo "this run installs Debian packages and boots machines, so it needs root, apt and micromamba" >&2
+        echo "to run the tests that this machine can run as it is: make unit" >&2
         exit 1
     fi
-    [ -O . ] || chown -R 0:0 .  # root without its powers can write only what belongs to it
     $PYTHON -c 'import ensurepip' 2>/dev/null || missing="python3-venv"
     need make make
     install
@@ -25,8 +24,8 @@ prepare_machine() {
 
 # Gives the current step the project, all tools and an engine. Only the first call installs them.
 use_tools() {
-    export PATH="$state/trixie:$state/prometheus/usr/bin:$PATH:$state/openssh/usr/sbin:$state/seaweedfs/bin"
-    export SWARM_CHAOS_WHOLE=$whole
+    tools=${SWARM_LAB:-/var/cache/swarm-lab}/tools
+    export PATH="$tools/trixie:$tools/prometheus/usr/bin:$tools/compose/bin:$PATH:$tools/openssh-server/usr/sbin:$tools/seaweedfs/bin"
     [ ! -e "$state/has-tools" ] || return 0
     install_project
     run install_tools
@@ -55,26 +54,24 @@ install_tools() {
     need mkfs.btrfs btrfs-progs
     need restic restic
     need musl-gcc musl-tools
+    need git git
+    need systemd-analyze systemd
     need ssh openssh-client
     command -v sshd >/dev/null || missing="$missing libwrap0"
     install
-    if ! command -v sshd >/dev/null; then
-        # Only the program: installing the package would also start a server.
-        (cd "$state" && apt-get download -qq openssh-server 2>/dev/null)
-        dpkg -x "$state"/openssh-server_*.deb "$state/openssh"
-    fi
-    if ! command -v weed >/dev/null && command -v micromamba >/dev/null; then  # Debian has no S3 server
-        micromamba create -q -y -p "$state/seaweedfs" -c conda-forge seaweedfs=4.18 >/dev/null
-    fi
-    if ! command -v prometheus >/dev/null; then
-        # Only its two programs, 19 MB: installing the package would also start a server.
-        (cd "$state" && { apt-get download -qq prometheus || { apt-get update -qq && apt-get download -qq prometheus; }; } 2>/dev/null)
-        dpkg -x "$state"/prometheus_*.deb "$state/prometheus"
-    fi
-    if ! grep -qs renewalInfo "$(command -v pebble)" || ! command -v restic-0.18 >/dev/null; then  # Debian 12's Pebble has no ARI
-        [ -n "$(apt-get indextargets 'Label: Debian')" ] || apt-get update -qq
-        .ci/trixie "$state/trixie" pebble restic
-    fi
+    mkdir -p "$tools"
+    command -v sshd >/dev/null || unpack openssh-server
+    command -v prometheus >/dev/null || unpack prometheus
+    # Debian has no S3 server, and Debian 12 has only Compose 1, and a Pebble without ARI.
+    [ -e "$tools/seaweedfs/bin/weed" ] || micromamba create -q -y -p "$tools/seaweedfs" -c conda-forge seaweedfs=4.18
+    [ -e "$tools/compose/bin/docker-compose" ] || micromamba create -q -y -p "$tools/compose" -c conda-forge --no-deps docker-compose=5.5.1
+    [ -e "$tools/trixie/restic-0.18" ] || { apt-get update -qq; .ci/trixie "$tools/trixie" pebble restic; }
+}
+
+unpack() { # PACKAGE: provides its programs. Installing it would also start a server.
+    apt-get update -qq
+    (cd "$state" && apt-get download -qq -o APT::Sandbox::User=root "$1")
+    dpkg -x "$state/$1"_*.deb "$tools/$1"
 }
 
 start_engine() {

@@ -21,12 +21,14 @@ from typing import Any, TypeAlias
 import pytest
 from hypothesis import HealthCheck, given, settings, strategies
 
-from tests import missing_tools, order, warm
-from tests.ci.progress import ProgressReporter
+from tests import warm
+from tests.ci import missing_tools
+from tests.ci.durations import DurationReporter
+from tests.ci.journal import Journal
 from tests.ci.setup_retries import SetupRetrier
 from tests.needs import NeedsPlugin
 
-pytest_plugins = ("tests.budget",)
+pytest_plugins = ("tests.budget", "tests.ci.tiers")
 
 TESTDATA = Path(__file__).parent / "testdata"
 SEPARATOR = "----"
@@ -46,12 +48,14 @@ Scenario: TypeAlias = Callable[[str, Callable[[str], str]], None]
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="regenerate golden files instead of comparing with them")
     parser.addoption(
-        "--require", default="", metavar="NEED,...", help="fail instead of skipping if these needs are not met"
+        "--require",
+        default="",
+        metavar="NEED,...",
+        help="fail instead of skipping if these needs, or `all`, are not met",
     )
-    parser.addoption("--soak", action="store_true", help="include the tests that are marked `soak`")
-    parser.addoption("--disk-seeds", type=int, default=3, help="random power loss tests for each file system")
-    parser.addoption("--chaos-minutes", help="how long tests/chaos draws faults (SWARM_CHAOS_MINUTES); by default 25 s")
-    parser.addoption("--chaos-seed", help="the schedule of faults of tests/chaos (SWARM_CHAOS_SEED)")
+    parser.addoption("--journal", type=Path, help="record the tests that pass in this file, and do not repeat them")
+    parser.addoption("--record-durations", action="store_true", help="update tests/durations.txt")
+    parser.addoption("--trace-tools", type=Path, help="record the undeclared tools that each test runs in this file")
 
 
 @pytest.fixture
@@ -135,14 +139,6 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 # --- speed --------------------------------------------------------------------------------------------------------------
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    """With `--dist loadfile`, distribute the tests to the workers as `tests/order.py` specifies."""
-    if config.getvalue("dist") != "loadfile":
-        return None
-    config.option.loadscopereorder = False  # the files with the most tests are not the slowest ones
-    return order.Scheduler(config, log)
-
-
 @given(strategies.none())
 def _first_example(_: None) -> None:
     """Make Hypothesis create its random generator before `gc.freeze`. Hypothesis asks the garbage collector for the
@@ -186,8 +182,12 @@ def pytest_configure(config: pytest.Config) -> None:
             signal.signal(number, default)
     config.pluginmanager.register(NeedsPlugin(filter(None, config.getoption("--require").split(","))))
     missing_tools.register_plugins(config)
-    if logs := os.environ.get("SWARM_CI_LOGS"):
-        config.pluginmanager.register(ProgressReporter(config))
+    if journal := config.getoption("--journal"):
+        config.pluginmanager.register(Journal(config, journal))
+    logs = os.environ.get("SWARM_CI_LOGS")
+    if logs or config.getoption("--record-durations"):
+        config.pluginmanager.register(DurationReporter(config))
+    if logs:
         config.pluginmanager.register(SetupRetrier(Path(logs)))
 
 
@@ -215,17 +215,6 @@ def close_failed_sdk_connections() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("docker.transport.unixconn.UnixHTTPConnection.connect", connect)
         yield
-
-
-@pytest.hookimpl(tryfirst=True)  # before `-m` selects by marker
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark the slow tests, and schedule long tests first when running with several workers."""
-    if not config.getoption("--soak"):
-        items[:] = [item for item in items if not item.get_closest_marker("soak")]
-    for item in filter(order.is_slow, items):
-        item.add_marker("slow")
-    if hasattr(config, "workerinput"):
-        items.sort(key=order.get_sort_rank)
 
 
 def build_busybox(api: Any) -> str:

@@ -4,8 +4,9 @@
     @pytest.mark.needs("own-engine", optional=True)  # never skipped; the test does more if the need is met
     @pytest.mark.needs(probe=probe_holes)  # a condition of one module; the function returns the reason to skip, or ""
 
-A need is a name from `TOOLS` or `FEATURES`. A test is skipped if a need is not met, but fails if `--require` names that need.
-Each need is probed once per process, when the first test that has it starts. `tests/missing_tools.py` finds undeclared tools.
+A need is a name from `TOOLS` or `FEATURES`. A test is skipped if a need is not met, but fails if `--require` names that need,
+even an optional one. `--require all` names them all.
+Each need is probed once per process, when the first test that has it starts. `tests/ci/missing_tools.py` finds undeclared tools.
 """
 
 from __future__ import annotations
@@ -26,17 +27,17 @@ from attrs import frozen
 from swarm.executors.docker.connection.engine import suggest_remedy
 from swarm.ports.network.engine_net import get_engine_address
 from swarm.ports.network.sockets import probe_socket_address
-from tests.chaos import net
-from tests.lab.network import new_space
+from tests.lab.network import new_network, new_space
 from tests.ports.storage import loop_disks
 
 Need: TypeAlias = str | Callable[[], str]
 
 TOOLS = (
-    "bash", "bridge", "busybox", "certutil", "curl", "dash", "docker", "docker-compose", "dockerd", "git", "haproxy", "ip",
-    "ip6tables-legacy", "ip6tables-nft", "iptables", "iptables-legacy", "iptables-nft", "mkfs.btrfs", "mkfs.ext4", "mkfs.xfs",
-    "musl-gcc", "nft", "nsenter", "prometheus", "restic", "restic-0.18", "setpriv", "ssh", "sshd", "sysctl", "systemd-analyze",
-    "unshare", "weed", "wg",
+    "bash", "bridge", "busybox", "certutil", "curl", "dash", "debootstrap", "docker", "docker-compose", "dockerd",
+    "git", "haproxy", "ip", "ip6tables-legacy", "ip6tables-nft", "iptables", "iptables-legacy", "iptables-nft",
+    "micromamba", "mkfs.btrfs", "mkfs.ext4", "mkfs.xfs", "musl-gcc", "nft", "nsenter", "patchelf", "prometheus",
+    "qemu-system-x86_64", "restic", "restic-0.18", "setpriv", "ssh", "ssh-keygen", "sshd", "strip", "sysctl",
+    "systemd-analyze", "unshare", "weed", "wg",
 )  # fmt: skip
 """Programs that must be in the PATH."""
 
@@ -62,6 +63,16 @@ def _probe_engine() -> str:
     why = probe_socket_address(address)
     install = "apt-get install docker.io busybox-static, and start dockerd"
     return why and f"no Docker Engine answers at {address} ({why}); {suggest_remedy(why, install)}"
+
+
+def _probe_netns() -> str:
+    try:
+        with new_network() as network:
+            network.add_host(1)
+            network.drop(2, 1)
+    except RuntimeError as error:
+        return str(error)
+    return ""
 
 
 def _probe_wireguard() -> str:
@@ -107,9 +118,11 @@ FEATURES = {
     # The machine's Docker Engine. The test image is built from the machine's busybox.
     "engine": Feature(("busybox",), _probe_engine),
     # Network namespaces on a bridge, with nftables.
-    "netns": Feature(("root", "ip", "nft", "nsenter"), net.why_not),
+    "netns": Feature(("root", "ip", "nft", "nsenter"), _probe_netns),
     # Docker Engines that the test starts in such namespaces.
     "own-engine": Feature(("netns", "dockerd", "docker", "iptables", "bridge", "sysctl", "busybox")),
+    # The machines of `tests/lab`. The `lab` marker implies this need.
+    "lab": Feature(("netns", "debootstrap", "pid-namespace")),
     "wireguard": Feature(("netns", "wg", "iptables", "sysctl", "unshare"), _probe_wireguard),
     "pid-namespace": Feature(
         ("unshare",), partial(probe_command, "unshare", "--pid", "--fork", "--mount-proc", "true")
@@ -165,6 +178,8 @@ class NeedsPlugin:
 
     def __init__(self, required: Iterable[str]) -> None:
         self._required = set(required)
+        if "all" in self._required:
+            self._required = {*TOOLS, *FEATURES}
         expand_needs(self._required)  # a misspelled name would require nothing
 
     def pytest_itemcollected(self, item: pytest.Item) -> None:
@@ -172,7 +187,7 @@ class NeedsPlugin:
 
     @pytest.hookimpl(tryfirst=True)  # before any fixture is set up
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
-        for need in list_needs(item):
+        for need in list_needs(item) + list_needs(item, optional=True):
             if need in self._required and (reason := explain_unmet(need)):
                 pytest.fail(f"--require names {need}, but {reason}", pytrace=False)
         for need in list_needs(item):

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.missing_tools import ROOT, ROOT_TESTS_TO, TOOL_TRACE_TO, Trace, select_tests
+from tests.ci.missing_tools import find_required_tools
+from tests.lab.host import ROOT
 from tests.needs import FEATURES, expand_needs
 
 EXAMPLES = """
@@ -33,9 +34,6 @@ def test_plain():
     if shutil.which("git"):
         subprocess.run(["git", "--version"], env=as_foreign_daemon)
 
-def test_privileged():
-    subprocess.run(["unshare", "--net", "true"])
-
 @pytest.mark.needs("prometheus", optional=True)
 def test_optional():
     pass
@@ -54,7 +52,7 @@ def run_python(directory: Path, *arguments: str, **variables: str) -> subprocess
     """Run Python in a directory that has the example tests and this project's pytest plugins."""
     (directory / "test_examples.py").write_text(EXAMPLES)
     (directory / "pytest.ini").write_text("[pytest]\naddopts = -p tests.conftest\nmarkers = needs\n")
-    environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": "", ROOT_TESTS_TO: "", TOOL_TRACE_TO: ""}
+    environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": ""}
     return subprocess.run(
         [sys.executable, *arguments], cwd=directory, env=environment | variables, capture_output=True, text=True
     )
@@ -85,35 +83,23 @@ def test_unmet_need_skips_unless_it_is_required(tmp_path: Path) -> None:
     assert required.returncode == 1 and "--require names git, but git is not installed" in required.stdout
 
 
-@pytest.mark.needs("git", "unshare", "bash")
+def test_requiring_all_needs_includes_the_optional_ones(tmp_path: Path) -> None:
+    result = run_python(tmp_path, "-m", "pytest", "-k", "test_optional", "--require=all", PATH="/nonexistent")
+    assert result.returncode == 1 and "prometheus is not installed" in result.stdout
+
+
+@pytest.mark.needs("git", "bash")
 @pytest.mark.parametrize("workers", ["0", "1"])
-def test_trace_lists_root_tests_and_undeclared_tools(tmp_path: Path, workers: str) -> None:
-    result = run_python(tmp_path, "-m", "pytest", "-n", workers, **{ROOT_TESTS_TO: "root", TOOL_TRACE_TO: "trace"})
+def test_trace_lists_undeclared_tools(tmp_path: Path, workers: str) -> None:
+    result = run_python(tmp_path, "-m", "pytest", "-n", workers, "--trace-tools=trace")
     assert result.returncode == 0, result.stdout + result.stderr
-    assert re.findall("::(.*)", (tmp_path / "root").read_text()) == ["test_privileged", "test_optional", "test_unmet"]
-    traces = {
-        trace["test"].partition("::")[2]: trace["tools"] for trace in json.loads((tmp_path / "trace").read_text())
-    }
-    assert traces == {"test_undeclared": ["git"], "test_tolerant": ["git"]}
+    tests = ["test_examples.py::test_undeclared", "test_examples.py::test_tolerant"]
+    assert json.loads((tmp_path / "trace").read_text()) == {"git": tests}
 
 
 @pytest.mark.needs("tmpfs", "git", "bash")
-def test_test_that_fails_without_an_undeclared_tool_is_found(tmp_path: Path) -> None:
-    run_python(tmp_path, "-m", "pytest", **{TOOL_TRACE_TO: "trace"})
-    result = run_python(tmp_path, "-m", "tests.missing_tools", "trace")
-    assert result.returncode == 1 and "tests fail without git" in result.stderr, result.stdout + result.stderr
-    assert "FAILED test_examples.py::test_undeclared" in result.stdout and "1 failed, 1 passed" in result.stdout
-
-
-def test_selection_keeps_the_budget_and_reaches_every_test_over_time() -> None:
-    fast = Trace("fast.py::test", ["nft"], 0, 1)
-    slow = [Trace(f"slow{number}.py::test", ["nft"], 0, 30) for number in range(5)]
-    samples = [select_tests([*slow, fast], 50, str(seed))["nft"] for seed in range(50)]
-    assert all(len(sample) == 2 and fast.test in sample for sample in samples)
-    assert {sample[0] for sample in samples} == {trace.test for trace in slow}
-
-
-def test_selection_charges_a_shared_fixture_once_per_tool() -> None:
-    traces = [Trace("a.py::first", ["nft", "wg"], 20, 5), Trace("a.py::second", ["nft", "wg"], 0, 1)]
-    assert select_tests(traces, 19, "") == {}
-    assert select_tests(traces, 100, "") == {tool: ["a.py::first", "a.py::second"] for tool in ("nft", "wg")}
+def test_test_that_fails_without_an_undeclared_tool_is_found(tmp_path: Path, capfd) -> None:
+    run_python(tmp_path, "-m", "pytest", "--trace-tools=trace")
+    assert find_required_tools(tmp_path / "trace", tmp_path) == ["git"]
+    output = capfd.readouterr().out
+    assert "FAILED test_examples.py::test_undeclared" in output and "1 failed, 1 passed" in output

@@ -1,4 +1,4 @@
-"""The program supports Python 3.11 and later, so it uses only the documented standard library API. `make pythons` tests
+"""The program supports Python 3.11 and later, so it uses only the documented standard library API. `make soak` tests
 each version.
 """
 

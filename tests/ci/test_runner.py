@@ -8,7 +8,8 @@ import subprocess
 
 import pytest
 
-from tests.ci.selection import ROOT
+from tests.ci.tiers import Group
+from tests.lab.host import ROOT
 
 pytestmark = pytest.mark.needs("bash")
 
@@ -20,6 +21,7 @@ tear_down() { echo "torn down"; false; }
 step_good() { run echo "good output"; }
 step_very_bad() { echo "bad output"; run false; echo unreachable; }
 step_endless() { sleep 1000; }
+step_late() { sleep 0.2; echo "late output"; }
 step_fine() { :; }
 steps=('fine&' good)
 run_steps "$@"
@@ -52,21 +54,16 @@ def test_failed_step_fails_the_run(keep_going: str, steps: str, results: list[st
 
 def test_unknown_step_is_refused_before_any_step_runs() -> None:
     code, output = run_bash("-c", SCRIPT, "ci", "good", "bad")
-    assert code == 2 and output.startswith("unknown step bad; choose from: endless fine good very-bad")
+    assert code == 2 and output.startswith("unknown step bad; choose from: endless fine good late very-bad")
 
 
-def list_stories(script: str, **variables: str) -> list[tuple[int, str]]:
-    """Return the seed and options of each story that the script would run."""
-    code, output = run_bash(script, "--dry-run", "stories", **variables)
-    runs = re.findall(r"tests.sim (\d+) --seeds (\d+) (.*)", output)
-    assert code == 0 and runs, output
-    return [(int(first) + offset, options) for first, count, options in runs for offset in range(int(count))]
+def test_exclusive_step_waits_for_the_background() -> None:
+    code, output = run_bash("-c", SCRIPT, "ci", "late&", "good!", keep_going="true")
+    assert code == 0 and output.index("late output") < output.index("good output")
 
 
-def test_five_turns_of_the_gate_run_the_stories_of_a_full_run() -> None:
-    stories = [story for turn in range(7, 12) for story in list_stories(".ci/run", SWARM_CI_TURN=str(turn))]
-    assert sorted(stories) == sorted(list_stories(".ci/full", SWARM_CI_SEED="1"))
-
-
-def test_full_run_draws_new_seeds() -> None:
-    assert list_stories(".ci/full", SWARM_CI_SEED="") != list_stories(".ci/full", SWARM_CI_SEED="")
+def test_full_run_has_each_group_once_with_new_seeds() -> None:
+    outputs = [run_bash(".ci/full", "--dry-run", SWARM_CI_SEED="")[1] for _ in range(2)]
+    assert sorted(re.findall(r"--group (\w+)", outputs[0])) == sorted(Group)
+    assert "--share" not in outputs[0] and " -m " not in outputs[0]
+    assert len({re.search(r"--seed \d+", output)[0] for output in outputs}) == 2

@@ -25,7 +25,7 @@ HOST, ALIAS = "shop.example.com", "www.shop.example.com"
 pytestmark = [
     pytest.mark.integration,
     pytest.mark.timeout(900),
-    # The daemons also work without wg. Declaring it keeps `tests.missing_tools` from repeating this slow setup.
+    # The daemons also work without wg. Declaring it keeps `make soak` from repeating this slow setup.
     pytest.mark.needs("own-engine", "wg", "haproxy", "pebble"),
 ]
 
