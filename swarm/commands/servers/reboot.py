@@ -14,7 +14,7 @@ from swarm.commands.common.context import Context, ExitCode
 from swarm.commands.servers.machines import probe_machine, read_machine, read_reboot_age_s
 from swarm.commands.servers.members import Cluster, Member, open_cluster, refuse
 from swarm.commands.servers.reboot_steps import LOGIN_INTERVAL_S, Rebooter, RebootOptions
-from swarm.commands.servers.rolling import QUORUM_TIMEOUT_S, Restart, roll, wait_for_return
+from swarm.commands.servers.rolling import QUORUM_TIMEOUT_S, Restart, ServiceChecks, roll, wait_for_return
 from swarm.commands.servers.session import ConnectionLost, Step, StepFailed, for_each, raise_failures, run_session
 from swarm.commands.servers.unlocking import Unlocker
 from swarm.model.errors import SwarmError
@@ -24,6 +24,7 @@ from swarm.plan.servers.reboot_effects import RebootEffects, describe_effects, d
 from swarm.plan.servers.reboot_progress import (
     REBOOTED_LABEL,
     Stage,
+    find_spared_nodes,
     find_stage,
     is_going_down,
     list_machine_obstacles,
@@ -58,6 +59,7 @@ class RebootRequest:
     sudo_password: str | None = None
     is_plan: bool = False
     is_confirmed: bool = False
+    ignored_services: tuple[str, ...] = ()
 
 
 @frozen
@@ -96,13 +98,18 @@ async def run_reboot(request: RebootRequest) -> RebootPlan:
         members = {str(member.node_id): member for member in cluster.require_members(state, node_ids)}
         run = name_run(None if request.names is None else node_ids)
         rebooter = Rebooter(cluster, request.options, run)
-        ordered = [members[node.id] for node in order_nodes(state, node_ids)]
+        spared_ids = await _read_spared_nodes(cluster, rebooter)
+        ordered = [members[node.id] for node in order_nodes(state, node_ids, spared_ids)]
         plan = await _build_plan(cluster, state, ordered, rebooter, run)
         if not request.is_plan:
             _confirm_plan(plan, request)
             await cluster.claim()
-            await _carry_out(cluster, ordered, rebooter, run, request.options)
+            await _carry_out(cluster, ordered, rebooter, run, request)
         return plan
+
+
+async def _read_spared_nodes(cluster: Cluster, rebooter: Rebooter) -> frozenset[str]:
+    return find_spared_nodes(await rebooter.read_settings(), (await probe_machine(cluster.observer.server)).now)
 
 
 async def _wait_for_earlier_reboots(cluster: Cluster, timeout_s: float) -> None:
@@ -226,8 +233,9 @@ def _confirm_plan(plan: RebootPlan, request: RebootRequest) -> None:
 
 
 async def _carry_out(
-    cluster: Cluster, members: Sequence[Member], rebooter: Rebooter, run: str, options: RebootOptions
+    cluster: Cluster, members: Sequence[Member], rebooter: Rebooter, run: str, request: RebootRequest
 ) -> None:
+    options = request.options
     # Until the claim, another client may have been making progress.
     await _wait_for_earlier_reboots(cluster, options.timeout_s)
     settings = await rebooter.read_settings()
@@ -247,9 +255,14 @@ async def _carry_out(
         done=rebooter.complete,
         return_timeout_s=options.timeout_s,
         excused=rebooter.ended_services,
+        ignored_services=request.ignored_services,
+        spared_ids=await _read_spared_nodes(cluster, rebooter),
     )
+    due = [member for member in members if stages[member] is Stage.REBOOT]
+    if not due:  # Ending the run would erase the labels that keep the next command from spreading a failure.
+        await ServiceChecks(cluster, restart).require_health(cluster.observer)
     try:
-        await roll(cluster, [member for member in members if stages[member] is Stage.REBOOT], restart)
+        await roll(cluster, due, restart)
     except* (SwarmError, KeyboardInterrupt):
         await rebooter.call_off()
         raise

@@ -1,7 +1,8 @@
 """Restarts the nodes of a cluster one at a time, for an upgrade or a reboot, and stops at the first failure.
 
 `plan/servers/rolling.py` has the rules. This module gathers fresh facts for them, and waits. It remembers nothing between
-runs: a second run finds the node that the first one left absent, and the quorum rule makes it wait for that node.
+runs: a second run finds the node that the first one left absent, and the quorum rule makes it wait for that node. The
+caller tells it which nodes an unfinished run has spared, so that repeating a command cannot spread a failure.
 """
 
 from __future__ import annotations
@@ -22,9 +23,11 @@ from swarm.model.errors import SwarmError
 from swarm.plan.servers.cluster_state import ServiceState, describe_transfers, has_running_release
 from swarm.plan.servers.rolling import (
     NO_LEADER,
+    describe_services,
     find_quorum_obstacle,
     find_return_obstacle,
     find_service_obstacle,
+    list_degraded_services,
     list_needed_voters,
     order_nodes,
 )
@@ -49,6 +52,10 @@ REORDERS_MAX = 3
 # No command lists the restores that are downloading, or the leader's work on repositories.
 FIND_RESTIC = Step("looking for running backups", 'grep -qs "^[0-9]* (restic) . $1 " /proc/[0-9]*/stat')
 
+_SERVICES_TITLE = "waiting for services"
+_SEE_SERVICE = "see `swarm svc why SERVICE`"
+_SEE_LIST = "run `swarm svc ls` on a manager"
+
 MemberAction = Callable[[Member], Awaitable[None]]
 
 
@@ -71,6 +78,10 @@ class Restart:
     return_timeout_s: float = RETURN_TIMEOUT_S
     is_repair: bool = False
     """Whether this is an undo, which must proceed even without a leader or while work is stuck."""
+    ignored_services: Collection[str] = ()
+    """The names that the user has passed to `--ignore-service`."""
+    spared_ids: Collection[str] = ()
+    """The nodes that an unfinished run has not reached. They do not restart while a service is unhealthy."""
 
 
 async def roll(cluster: Cluster, members: Sequence[Member], restart: Restart) -> None:
@@ -108,9 +119,14 @@ async def wait_until_clear(
     began_at, clear_since = trio.current_time(), None
     while True:
         obstacle, now = await find_obstacle(), trio.current_time()
-        clear_since = None if obstacle else now if clear_since is None else clear_since
-        if now - began_at >= timeout_s if clear_since is None else now - clear_since >= steady_s:
-            return obstacle
+        if obstacle:
+            clear_since = None
+            if now - began_at >= timeout_s:
+                return obstacle
+        else:
+            clear_since = now if clear_since is None else clear_since
+            if now - clear_since >= steady_s:
+                return ""
         member.server.show(f"{title}: {obstacle}" if obstacle else title)
         await trio.sleep(POLL_INTERVAL_S)
 
@@ -127,7 +143,8 @@ class _Loop:
         self._unconfirmed: list[Member] = []
         """The restarted members that could not return yet, because the managers had no leader."""
         self._given_up: set[str] = set()
-        """The broken services and the stuck work that have been waited for once."""
+        """The stuck work that has been waited for once."""
+        self._services = ServiceChecks(cluster, restart)
 
     def describe_progress(self) -> str:
         groups = {
@@ -151,7 +168,7 @@ class _Loop:
         began_at = trio.current_time()
         while True:
             if (state := await self._cluster.read_state()) is not None:
-                nodes = order_nodes(state, [member.node_id for member in self._pending])
+                nodes = order_nodes(state, [member.node_id for member in self._pending], self._restart.spared_ids)
                 member = (self._cluster.find_member(nodes[0].id) if nodes else None) or self._pending[0]
                 return member, bool(nodes) and not nodes[0].is_absent
             member, waited_s = min(self._pending, key=lambda it: not it.is_manager), trio.current_time() - began_at
@@ -183,7 +200,7 @@ class _Loop:
             await self._confirm_returns()
             await self._wait_for_releases(member)
             await self._wait_for_transfers(member)
-            services = await self._settle_services(member)
+            services = await self._services.wait_before_restart(member, is_first=not self._restarted)
         key = await self._fetch_key(member)
         if self._reorders < REORDERS_MAX and await self._choose_next() != (member, is_serving):
             self._reorders += 1
@@ -201,7 +218,7 @@ class _Loop:
         await wait_for_return(self._cluster, member, restart.return_timeout_s, self._unlocker)
         if restart.finish is not None:
             await restart.finish(member)
-        await self._wait_for_services(member, [it for it in services if it.name not in restart.excused])
+        await self._services.wait_after_restart(member, services)
         if restart.done is not None:
             await restart.done(member)
         self._record_restart(member)
@@ -280,40 +297,88 @@ class _Loop:
         has_restic = status is not None and not (await member.server.attempt(FIND_RESTIC, str(status.pid))).exit_code
         return ["a backup or restore"] if has_restic else []
 
-    async def _read_services(self) -> tuple[ServiceState, ...] | None:
+
+class ServiceChecks:
+    """Waits for the services before and after each restart of a run, and raises `StepFailed` if the run must stop."""
+
+    def __init__(self, cluster: Cluster, restart: Restart) -> None:
+        self._cluster = cluster
+        self._restart = restart
+        self._baseline: tuple[ServiceState, ...] | None = None
+        """The services before the run's first restart. In a repair, before its latest one."""
+        self._latest: tuple[ServiceState, ...] = ()
+        """The services at the last poll, without the ignored and the excused ones."""
+        self._unchecked_names = set(restart.ignored_services)
+
+    async def wait_before_restart(self, member: Member, *, is_first: bool) -> tuple[ServiceState, ...]:
+        """Wait until the services allow the member's restart, and return the state to which they must return."""
+        if member.node_id in self._restart.spared_ids:
+            await self.require_health(member)
+        elif self._baseline is None or is_first or self._restart.is_repair:
+            await self._measure_baseline(member)
+        else:
+            await self.require_health(member, self._baseline)
+        return self._latest
+
+    async def require_health(self, member: Member, baseline: Sequence[ServiceState] = ()) -> None:
+        """Wait until every service is healthy, or no more broken than in the baseline."""
+
+        def advise() -> str:
+            flags = " ".join(f"--ignore-service {it.name}" for it in list_degraded_services(baseline, self._latest))
+            return f"{_SEE_SERVICE}; if the earlier restarts are not the cause, add `{flags}`" if flags else _SEE_LIST
+
+        if obstacle := await self._wait_for_health(member, baseline, BROKEN_AFTER_S):
+            output.note(f"still waiting, because {obstacle}: {advise()}")
+            if obstacle := await self._wait_for_health(member, baseline, SERVICES_TIMEOUT_S - BROKEN_AFTER_S):
+                raise StepFailed(member.server, _SERVICES_TITLE, "", advise(), obstacle)
+
+    async def wait_after_restart(self, member: Member, before: Sequence[ServiceState]) -> None:
+        """Wait until the services have as many ready tasks as before the member's restart."""
+
+        async def find_obstacle() -> str:
+            return find_service_obstacle(before, self._latest) if await self._poll() else NO_LEADER
+
+        if self._restart.is_repair and not all(service.is_healthy for service in before):
+            # A broken service may go on losing tasks on the nodes that the repair has yet to reach.
+            await wait_until_clear(member, _SERVICES_TITLE, find_obstacle, BROKEN_AFTER_S, SERVICES_STEADY_S)
+            before = [service for service in before if service.is_healthy]
+        if before and (
+            obstacle := await wait_until_clear(
+                member, _SERVICES_TITLE, find_obstacle, SERVICES_TIMEOUT_S, SERVICES_STEADY_S
+            )
+        ):
+            raise StepFailed(member.server, _SERVICES_TITLE, "", _SEE_SERVICE, obstacle)
+
+    async def _measure_baseline(self, member: Member) -> None:
+        """Give services that are not ready some time, and then accept them as they are."""
+        known = self._baseline or ()
+        obstacle = await self._wait_for_health(member, known, BROKEN_AFTER_S)
+        if obstacle and not self._restart.is_repair and not await self._poll():
+            raise StepFailed(member.server, "listing the services", "", _SEE_LIST, NO_LEADER)
+        output.warn(
+            f"service {it.name} was not ready before the restart; see `swarm svc why {it.name}`"
+            for it in list_degraded_services(known, self._latest)
+        )
+        self._baseline = self._latest
+
+    async def _wait_for_health(self, member: Member, baseline: Sequence[ServiceState], timeout_s: float) -> str:
+        async def find_obstacle() -> str:
+            if not await self._poll():
+                return NO_LEADER
+            return describe_services(list_degraded_services(baseline, self._latest))
+
+        return await wait_until_clear(member, _SERVICES_TITLE, find_obstacle, timeout_s)
+
+    async def _poll(self) -> bool:
+        """Update `_latest`, and return whether a manager has answered."""
         services = await self._cluster.read_services()
         if services is None and await self._cluster.read_state() is not None:
-            return await self._cluster.read_services()
-        return services
-
-    async def _settle_services(self, member: Member) -> tuple[ServiceState, ...]:
-        """Give services that are not ready some time, and return the state to which the services must return."""
-        services: tuple[ServiceState, ...] | None = None
-
-        def list_unhealthy() -> list[str]:
-            return [it.name for it in services or () if not it.is_healthy and it.name not in self._given_up]
-
-        async def find_obstacle() -> str:
-            nonlocal services
-            services = await self._read_services()
-            return NO_LEADER if services is None else ", ".join(list_unhealthy())
-
-        await wait_until_clear(member, "waiting for services", find_obstacle, BROKEN_AFTER_S)
-        if services is None and not self._restart.is_repair:
-            raise StepFailed(member.server, "listing the services", "", "run `swarm svc ls` on a manager", NO_LEADER)
-        output.warn(
-            f"service {name} was not ready before the restart; see `swarm svc why {name}`" for name in list_unhealthy()
-        )
-        self._given_up.update(list_unhealthy())
-        return services or ()
-
-    async def _wait_for_services(self, member: Member, before: Sequence[ServiceState]) -> None:
-        async def find_obstacle() -> str:
-            services = await self._read_services()
-            return NO_LEADER if services is None else find_service_obstacle(before, services)
-
-        title = "waiting for services"
-        if before and (
-            obstacle := await wait_until_clear(member, title, find_obstacle, SERVICES_TIMEOUT_S, SERVICES_STEADY_S)
-        ):
-            raise StepFailed(member.server, title, "", "see `swarm svc why SERVICE`", obstacle)
+            services = await self._cluster.read_services()
+        skipped = {*self._restart.ignored_services, *self._restart.excused}
+        self._latest = tuple(service for service in services or () if service.name not in skipped)
+        if services is None:
+            return False
+        unknown = sorted(self._unchecked_names - {service.name for service in services})
+        output.warn(f"--ignore-service {name} has no effect: no such service is waited for" for name in unknown)
+        self._unchecked_names.clear()
+        return True

@@ -61,6 +61,7 @@ class UpgradeOptions:
     servers: tuple[str, ...] = ()
     sudo_password: str | None = None
     is_plan: bool = False
+    ignored_services: tuple[str, ...] = ()
 
 
 @frozen
@@ -154,7 +155,7 @@ async def run_upgrade(options: UpgradeOptions, program: Program) -> _Outcome:
             if needs_backup:
                 await _back_up(cluster, keeper, backup)
             remedy = "run the command again to continue" + ("" if is_final else f", or `{command} --undo` to go back")
-            await _roll(cluster, survey, Restart(partial(_activate, holds), remedy))
+            await _roll(cluster, survey, options, Restart(partial(_activate, holds), remedy))
         lines = [f"{'upgraded to' if holds else 'every node already runs'} {name}"]
         if is_final:
             lines.append(f"finalizing has begun: complete it with `{command} --finalize`")
@@ -219,9 +220,8 @@ async def run_undo(options: UpgradeOptions) -> _Outcome:
             if (node := survey.get_node(member)).undo_target not in ("", node.undone_digest):
                 await member.server.run(steps.WRITE_UNDONE, steps.UNDONE_PATH, node.undo_target)
         printed: dict[Server, str] = {}
-        await _roll(
-            cluster, survey, Restart(partial(_revert, printed), "run the command again to continue", is_repair=True)
-        )
+        restart = Restart(partial(_revert, printed), "run the command again to continue", is_repair=True)
+        await _roll(cluster, survey, options, restart)
         for member in cluster.members:
             await _remove_idle_hold(member)
         await for_each(cluster.servers, partial(_clean_up_after_undo, printed))
@@ -281,7 +281,7 @@ async def run_finalize(options: UpgradeOptions, is_confirmed: bool) -> _Outcome:
         if is_open:
             await for_each(cluster.servers, lambda server: server.run(steps.WRITE_MARK, steps.MARK_PATH, ""))
         if not options.is_plan:
-            await _roll(cluster, survey, Restart(_end_hold, "run the command again to continue"))
+            await _roll(cluster, survey, options, Restart(_end_hold, "run the command again to continue"))
         if is_open:
             await for_each(cluster.servers, lambda server: server.run(steps.REMOVE_HOLD, steps.HOLD_PATH))
             await for_each(cluster.servers, programs.discard_previous)
@@ -393,18 +393,21 @@ async def _read_node(member: Member, state: ClusterState | None) -> NodeFacts:
     )
 
 
-async def _roll(cluster: Cluster, survey: _Survey, restart: Restart) -> None:
+async def _roll(cluster: Cluster, survey: _Survey, options: UpgradeOptions, restart: Restart) -> None:
     """Carry out the survey's restarts, if any, and restore the failover delay that this or an earlier run has raised."""
     for text in survey.notes:
         output.note(f"note: {text}")
     members = [member for member in cluster.members if member.node_id in survey.changing_ids]
+    restart = evolve(restart, ignored_services=options.ignored_services, spared_ids=survey.plan.spared_ids)
     async with delay_failover(cluster, is_repair=restart.is_repair) as raise_delay:
         await roll(cluster, members, evolve(restart, prepare=raise_delay))
 
 
 def _build_report(cluster: Cluster, survey: _Survey) -> UpgradeReport:
     changes = {change.node_id: change.change for change in survey.plan.changes}
-    order = [node.id for node in order_nodes(survey.state, changes)] if survey.state is not None else list(changes)
+    order = list(changes)
+    if survey.state is not None:
+        order = [node.id for node in order_nodes(survey.state, changes, survey.plan.spared_ids)]
     members = filter(None, map(cluster.find_member, order))
     restarts = tuple(RestartReport(it.node_id, it.name, str(it.server), changes[it.node_id]) for it in members)
     return UpgradeReport(restarts, notes=survey.notes)

@@ -12,6 +12,7 @@ from swarm.commands.tree.options import (
     DefaultAddrPool,
     DefaultAddrPoolMaskLength,
     Format,
+    IgnoreService,
     Quiet,
     Socket,
     StateDir,
@@ -183,6 +184,7 @@ def cluster_upgrade(
     finalize: Annotated[
         bool, typer.Option("--finalize", help="Switch on the new features; the upgrade can no longer be undone")
     ] = False,
+    ignore_service: IgnoreService = None,
     yes: Yes = False,
     sudo_password: SudoPassword = None,
     plan: Plan = False,
@@ -200,7 +202,7 @@ def cluster_upgrade(
     if undo + finalize + (package is not None) > 1:
         exit_with_usage_error("use only one of --package, --undo and --finalize")
     context = session.build_output_context(format, quiet)
-    options = upgrade.UpgradeOptions(tuple(servers or ()), sudo_password, plan)
+    options = upgrade.UpgradeOptions(tuple(servers or ()), sudo_password, plan, tuple(ignore_service or ()))
     if undo:
         upgrade.undo(context, options)
     elif finalize:

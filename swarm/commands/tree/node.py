@@ -11,6 +11,7 @@ from swarm.commands.tree.decorators import pass_context, pass_list_context, pass
 from swarm.commands.tree.options import (
     GROUP_SETTINGS,
     Format,
+    IgnoreService,
     Quiet,
     Refuse,
     Running,
@@ -135,6 +136,7 @@ def node_reboot(
     timeout: Annotated[
         str, typer.Option("--timeout", help="Time that a node has for its tasks to leave, and then to return")
     ] = "15m",
+    ignore_service: IgnoreService = None,
     yes: Yes = False,
     sudo_password: SudoPassword = None,
     plan: Plan = False,
@@ -155,7 +157,9 @@ def node_reboot(
     if (timeout_s := parse_duration_flag("--timeout", timeout)) < 1:
         exit_with_usage_error("--timeout must be at least one second")
     options = RebootOptions(drain, not stop_jobs, timeout_s)
-    request = reboot.RebootRequest(tuple(names) if names else None, options, sudo_password, plan, yes)
+    request = reboot.RebootRequest(
+        tuple(names) if names else None, options, sudo_password, plan, yes, tuple(ignore_service or ())
+    )
     reboot.reboot(session.build_output_context(format, quiet), request)
 
 

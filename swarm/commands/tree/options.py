@@ -34,6 +34,10 @@ Format = Annotated[
 ]
 Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Only display IDs")]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not prompt for confirmation")]
+IgnoreService = Annotated[
+    list[str] | None,
+    typer.Option("--ignore-service", metavar="SERVICE", help="Continue even if this service is not ready (repeatable)"),
+]
 SudoPassword = Annotated[
     str | None,
     typer.Option(

@@ -107,9 +107,23 @@ def find_stage(node: NodeSettings, machine: Machine, run: str) -> Stage:
     if node.mark is not None:
         has_rebooted = machine.is_stopping or not machine.has_marker
         return Stage.FINISH if has_rebooted and machine.now - node.mark.at < RESUME_WITHIN_S else Stage.REBOOT
-    at, _, earlier_run = node.rebooted.partition(".")
-    is_done = earlier_run == run and at.isdecimal() and machine.now - int(at) < RESUME_WITHIN_S
-    return Stage.SKIP if is_done else Stage.REBOOT
+    return Stage.SKIP if _find_recent_run(node, machine.now) == run else Stage.REBOOT
+
+
+def _find_recent_run(node: NodeSettings, now: int) -> str:
+    """Return the name of the unfinished run that has rebooted the node, or an empty string if none counts."""
+    at, _, run = node.rebooted.partition(".")
+    return run if at.isdecimal() and now - int(at) < RESUME_WITHIN_S else ""
+
+
+def find_spared_nodes(nodes: Mapping[str, NodeSettings], now: int) -> frozenset[str]:
+    """Return the IDs of the nodes that no unfinished run has reached, if one has reached any other (`rolling.py`).
+
+    A run for another selection of nodes counts too, because a script may reboot each node with a command of its own.
+    """
+    marked_ids = {id for id, node in nodes.items() if node.mark and now - node.mark.at < RESUME_WITHIN_S}
+    reached_ids = marked_ids | {id for id, node in nodes.items() if _find_recent_run(node, now)}
+    return frozenset(nodes.keys() - reached_ids if reached_ids else ())
 
 
 def is_going_down(machine: Machine | None, reboot_age_s: int | None) -> bool:

@@ -7,7 +7,10 @@ The rules, for an upgrade as for a reboot:
 - A manager restarts only if the other healthy managers are a majority. One or two managers have no such majority, and
   restart if all of them are healthy. A manager whose machine is shutting down is not healthy, even while it still votes.
 - A node has returned when its new daemon has a session and, on a manager, has caught up with the leader.
-- Each service must then have as many ready tasks as before. One that was broken before cannot hold anything up.
+- Each service must then have as many ready tasks as before. One that was broken before the run's first restart holds
+  nothing up, unless it gets worse.
+- An unfinished run may have broken a service itself, and no later run can tell. The nodes that it has not reached are
+  therefore *spared*: they go after the others, and restart only while every service is healthy or ignored by the user.
 
 A function that looks for an obstacle returns its description, or an empty string if there is none.
 """
@@ -24,10 +27,12 @@ FAULT_TOLERANT_VOTERS_MIN = 3
 NO_LEADER = "the managers have no leader"
 
 
-def order_nodes(state: ClusterState, node_ids: Collection[str]) -> list[ClusterNode]:
+def order_nodes(state: ClusterState, node_ids: Collection[str], spared_ids: Collection[str] = ()) -> list[ClusterNode]:
     """Return those of the nodes that are in the cluster, in the order in which they should restart."""
     nodes = [node for node in state.nodes if node.id in node_ids]
-    return sorted(nodes, key=lambda node: (not node.is_absent, node.is_leader, node.is_manager, _is_healthy(node)))
+    return sorted(
+        nodes, key=lambda it: (not it.is_absent, it.id in spared_ids, it.is_leader, it.is_manager, _is_healthy(it))
+    )
 
 
 def _is_healthy(node: ClusterNode) -> bool:
@@ -107,8 +112,25 @@ def find_return_obstacle(state: ClusterState | None, node_id: str, status: Daemo
 def find_service_obstacle(before: Sequence[ServiceState], now: Sequence[ServiceState]) -> str:
     """Name the services that have fewer ready tasks than before, unless they were scaled down or were failing anyway."""
     expected = {service.name: service.ready for service in before if not service.keeps_failing}
+    return describe_services([it for it in now if it.ready < min(expected.get(it.name, 0), it.desired)])
+
+
+def list_degraded_services(baseline: Sequence[ServiceState], now: Sequence[ServiceState]) -> list[ServiceState]:
+    """Return the unhealthy services, except those that were at least as broken in the baseline."""
+    broken = {service.name: service for service in baseline if not service.is_healthy}
+
+    def was_as_broken(service: ServiceState) -> bool:
+        before = broken.get(service.name)
+        return before is not None and not find_service_obstacle([before], [service])
+
+    return [service for service in now if not service.is_healthy and not was_as_broken(service)]
+
+
+def describe_services(unhealthy: Sequence[ServiceState]) -> str:
+    """Say what is wrong with each of these services."""
     return ", ".join(
-        f"service {service.name} has {service.ready} of {service.desired} tasks ready"
-        for service in now
-        if service.ready < min(expected.get(service.name, 0), service.desired)
+        f"service {it.name} has {it.ready} of {it.desired} tasks ready"
+        if it.ready < it.desired
+        else f"service {it.name} keeps failing"
+        for it in unhealthy
     )

@@ -103,6 +103,8 @@ class UpgradePlan:
 
     changes: tuple[NodeChange, ...] = ()
     refusals: tuple[Refusal, ...] = ()
+    spared_ids: frozenset[str] = frozenset()
+    """The nodes that an unfinished run has not reached, if it has restarted any other (`rolling.py`)."""
 
 
 def is_finalizing(nodes: Sequence[NodeFacts]) -> bool:
@@ -119,7 +121,11 @@ def plan_upgrade(nodes: Sequence[NodeFacts], program: Program) -> UpgradePlan:
     for node in outdated:
         refusals += [Refusal(f"{node.name}: {problem}") for problem in check_program(program, node.installation)]
         refusals += _check_starting_point(node, program, is_final)
-    return UpgradePlan(tuple(changes), tuple(refusals))
+    # A node that still has a staged program got its previous one from an upgrade before the unfinished one.
+    switched = [it for it in nodes if it.installation.previous_digest and (it.is_held or is_final)]
+    reached_ids = {it.id for it in switched if not it.installation.staged_digest}
+    spared_ids = frozenset(it.id for it in outdated if switched and it.id not in reached_ids)
+    return UpgradePlan(tuple(changes), tuple(refusals), spared_ids)
 
 
 def warn_about_downgrade(nodes: Sequence[NodeFacts], program: Program) -> Iterator[str]:
@@ -233,7 +239,10 @@ def plan_finalize(nodes: Sequence[NodeFacts]) -> UpgradePlan:
             "" if is_finalizing(nodes) else ", or add --undo"
         )
         return UpgradePlan(refusals=(Refusal(f"the new program is not running on {', '.join(behind)}", remedy),))
-    return UpgradePlan(tuple(NodeChange(node.id, Change.END_HOLD) for node in nodes if node.is_withholding))
+    changes = tuple(NodeChange(node.id, Change.END_HOLD) for node in nodes if node.is_withholding)
+    if is_finalizing(nodes) and len(changes) < len(nodes):
+        return UpgradePlan(changes, spared_ids=frozenset(change.node_id for change in changes))
+    return UpgradePlan(changes)
 
 
 def list_unready_nodes(nodes: Sequence[NodeFacts], plan: UpgradePlan, ready_ids: frozenset[str]) -> list[NodeFacts]:

@@ -115,9 +115,9 @@ class FakeCluster:
             self.leader_name = up[0]
         return self.leader_name
 
-    def run(self, command: str, program: Program = NEW, *, kill_after: int = -1, servers=None, is_plan=False):
+    def run(self, command: str, program: Program = NEW, *, kill_after: int = -1, servers=None, **flags):
         """Run a command. Return its outcome, or None if it was killed after `kill_after` changes."""
-        options = upgrade.UpgradeOptions(tuple(self.node_names if servers is None else servers), is_plan=is_plan)
+        options = upgrade.UpgradeOptions(tuple(self.node_names if servers is None else servers), **flags)
         work = {
             "upgrade": partial(upgrade.run_upgrade, options, program),
             "undo": partial(upgrade.run_undo, options),

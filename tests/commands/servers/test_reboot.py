@@ -47,6 +47,7 @@ class RebootCluster(FakeCluster):
         self.ordered_at: dict[str, float] = {}
         self.without_ssh: set[str] = set()
         self.is_web_stuck = False
+        self.list_services = lambda: [make_service_view("web"), make_service_view("dump", mode="replicated-job")]
         monkeypatch.setattr(rolling, "SERVICES_STEADY_S", 0.0)
         destinations = {f"id-{name}": parse_destination(name) for name in self.machines}
         monkeypatch.setattr(inventory, "load_destinations", lambda *_: destinations)
@@ -150,12 +151,10 @@ class RebootCluster(FakeCluster):
                 spec["labels"].update([value.split("=")])
 
     def _answer(self, machine, command):
-        if not command.startswith(("svc ls", "task ls", "node drain")):
+        if not command.startswith(("task ls", "node drain")):
             return super()._answer(machine, command)
         if not self.find_leader() or not self.is_up(machine):
             return Result(4)
-        if command == "svc ls":
-            return Result(0, json.dumps([make_service_view("web"), make_service_view("dump", mode="replicated-job")]))
         if command.startswith("node drain"):
             fate = {"name": "web.1", "to": "x" * (len(self.machines) > 1), "text": "", "left_behind": self.abandoned}
             return Result(0, json.dumps({"tasks": [fate], "moves": []}))
@@ -237,6 +236,29 @@ def test_unfinished_run_does_not_excuse_a_node_from_another_one(cluster, later_s
     cluster.now += later_s
     cluster.reboot(*names)
     assert cluster.restarts.count("w1") == 2
+
+
+@pytest.mark.parametrize(("first", "second"), [((), ()), (("w1",), ("w1",)), (("w1",), ("m2",))])
+def test_service_that_a_reboot_broke_stops_later_runs_until_it_is_excused(cluster, monkeypatch, first, second):
+    monkeypatch.setattr(rolling, "POLL_INTERVAL_S", 20.0)
+    web = make_service_view("web")
+    cluster.list_services = lambda: [web | {"desired": 4, "running": 4 - len(cluster.restarts)}]
+    cluster.fail(*first)
+    for _ in range(2):
+        text = cluster.fail(*second)
+        assert cluster.restarts == ["w1"]
+        assert "--ignore-service web" in text
+    cluster.reboot(*second, ignored_services=("web",))
+    assert set(cluster.restarts) == {"w1", *(second or ORDER)}
+
+
+def test_broken_service_does_not_stop_a_run_on_the_day_after_an_unfinished_one(cluster):
+    web = make_service_view("web")
+    cluster.list_services = lambda: [web | {"desired": 4, "running": 3}]
+    cluster.specs["m3"]["labels"]["swarm.rebooted"] = "0.all"
+    cluster.now += RESUME_WITHIN_S
+    cluster.reboot("m2")
+    assert cluster.restarts == ["m2"]
 
 
 def test_drain_by_the_user_between_two_runs_is_kept(cluster):

@@ -320,6 +320,84 @@ def test_a_service_that_does_not_recover_stops_the_upgrade(cluster):
     assert cluster.restarts == ["w1"]
 
 
+def break_web(cluster, monkeypatch, is_broken) -> None:
+    """Run a task of `web` on each node. It is not ready on the machines for which `is_broken` returns True."""
+    monkeypatch.setattr(rolling, "POLL_INTERVAL_S", 20.0)
+    cluster.list_services = lambda: [make_service("web", sum(not is_broken(it) for it in cluster.nodes), 4)]
+
+
+@pytest.mark.parametrize("case", ["upgrade", "second upgrade", "finalize"])
+def test_repeating_a_failed_run_restarts_no_other_node_until_the_service_is_excused(cluster, monkeypatch, capsys, case):
+    if case != "upgrade":
+        hold(cluster)
+    command = case.split()[-1]
+    break_web(cluster, monkeypatch, lambda it: it.name in cluster.restarts)
+    fail(cluster, command, NEWER)
+    text = fail(cluster, command, NEWER)
+    assert cluster.restarts == ["w1"]
+    assert "--ignore-service web" in text
+    fail(cluster, command, NEWER, ignored_services=("wbe",))
+    assert cluster.restarts == ["w1"] and "wbe" in capsys.readouterr().err
+    cluster.run(command, NEWER, ignored_services=("web",))
+    assert len(cluster.restarts) == 4
+
+
+def test_a_killed_upgrade_does_not_spread_a_failure_either(monkeypatch):
+    for changes in range(1, 14):
+        cluster = FakeCluster(monkeypatch)
+        break_web(cluster, monkeypatch, lambda it: it.program is NEW)
+        assert cluster.run("upgrade", kill_after=changes) is None
+        fail(cluster, "upgrade")
+        assert cluster.restarts == ["w1"], changes
+
+
+def test_a_repeated_upgrade_waits_for_a_service_that_recovers_slowly(cluster, monkeypatch):
+    break_web(cluster, monkeypatch, lambda it: it.program is NEW and cluster.now < 900)
+    fail(cluster, "upgrade")
+    cluster.run("upgrade")
+    assert cluster.restart_times[1] >= 900 and describe(cluster) == HELD
+
+
+@pytest.mark.parametrize("is_fixed", [False, True])
+def test_another_program_must_first_repair_the_node_that_failed(cluster, monkeypatch, is_fixed):
+    cluster.machines["m3"] = Machine("m3", NEW, previous=OLD, files={HOLD_PATH: "12"})
+    break_web(cluster, monkeypatch, lambda it: it.program is NEW or (it.program is NEWER and not is_fixed))
+    assert cluster.run("upgrade", NEWER, is_plan=True).report.restarts[0].node == "m3"
+    with suppress(SwarmError):
+        cluster.run("upgrade", NEWER)
+    assert cluster.restarts == (["m3", "w1", "m2", "m1"] if is_fixed else ["m3"])
+
+
+def test_another_program_repairs_a_service_that_fails_on_every_node(cluster, monkeypatch):
+    hold(cluster)
+    break_web(cluster, monkeypatch, lambda it: it.program is NEW)
+    cluster.run("upgrade", NEWER)
+    assert {it.program for it in cluster.nodes} == {NEWER}
+
+
+def test_a_service_that_begins_to_crash_after_a_restart_stops_the_upgrade(cluster, monkeypatch):
+    monkeypatch.setattr(rolling, "POLL_INTERVAL_S", 20.0)
+    cluster.list_services = lambda: [make_service("web", 4, 4) | {"keeps_failing": bool(cluster.restarts)}]
+    fail(cluster, "upgrade")
+    assert cluster.restarts == ["w1"]
+
+
+@pytest.mark.parametrize("kill_after", [-1, 12])
+def test_undo_goes_on_while_the_new_program_takes_more_tasks(cluster, monkeypatch, kill_after):
+    hold(cluster)
+    break_web(cluster, monkeypatch, lambda it: it.program is NEW and (it.name == "m1" or bool(cluster.restarts)))
+    cluster.run("undo", kill_after=kill_after)
+    cluster.run("undo")
+    assert describe(cluster) == ORIGINAL
+
+
+def test_undo_stops_if_it_breaks_a_healthy_service(cluster, monkeypatch):
+    hold(cluster)
+    break_web(cluster, monkeypatch, lambda it: it.program is OLD)
+    fail(cluster, "undo")
+    assert cluster.restarts == ["w1"]
+
+
 @pytest.mark.parametrize("work", ["release", "move", "restore", "backup", "restic"])
 def test_running_work_ends_before_the_restart(cluster, work):
     promotion = {"source": "staged", "error": ""} if work == "restore" else None
