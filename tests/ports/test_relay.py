@@ -13,6 +13,7 @@ from contextlib import ExitStack, asynccontextmanager, contextmanager
 import pytest
 import trio
 import trio.testing
+from trio._core import _thread_cache
 
 from swarm.model.ids import NodeNumber
 from swarm.model.states import PortProtocol
@@ -83,14 +84,27 @@ async def relay_process(*, is_ipv6_only: bool = False) -> AsyncIterator[RelayPro
         await relay.close()
 
 
-async def fetch_reply(port: int, host: str = "127.0.0.1") -> str:
-    """Connect a new client in a worker thread and return the reply that it gets."""
+def fetch_reply(port: int, host: str = "127.0.0.1") -> str:
+    """Connect a new client and return the reply that it gets. Blocking is safe, because the relay is another process.
 
-    def ask() -> str:
-        with connect_client(port, host) as client:
-            return exchange(client)
+    Trio's worker threads outlive a test, and stay in the network namespace in which they were started.
+    """
+    with connect_client(port, host) as client:
+        return exchange(client)
 
-    return await trio.to_thread.run_sync(ask)
+
+@pytest.mark.needs("netns")
+async def test_client_is_not_refused_after_a_worker_thread_was_started_in_another_namespace(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(_thread_cache, "THREAD_CACHE", _thread_cache.ThreadCache())
+    with new_space() as space, space.entered():
+        await trio.to_thread.run_sync(lambda: None)
+    with task("a") as a:
+        port = int(a.rpartition(":")[2])
+        with pytest.raises(ConnectionRefusedError):
+            await trio.to_thread.run_sync(fetch_reply, port)
+        assert fetch_reply(port) == "a!"
 
 
 async def test_new_connections_go_to_current_tasks() -> None:
@@ -100,18 +114,18 @@ async def test_new_connections_go_to_current_tasks() -> None:
         with task("a") as a, task("b") as b, ExitStack() as clients:
             gone = f"127.0.0.1:{free_port()}"
             assert not await relay.set_destinations({place: [gone, a]})
-            assert await fetch_reply(port) == "a!", "a task that refuses is passed over"
+            assert fetch_reply(port) == "a!", "a task that refuses is passed over"
             standing = clients.enter_context(connect_client(port))
             assert exchange(standing) == "a!"
             assert not await relay.set_destinations({place: [b]})
-            assert await fetch_reply(port) == "b!"
+            assert fetch_reply(port) == "b!"
             assert exchange(standing) == "a!", "a connection stays with its task"
             assert await relay.set_destinations({place: [b], ("tcp", int(a.rpartition(":")[2])): [b]}) == {
                 ("tcp", int(a.rpartition(":")[2])): "Address already in use"
             }
             assert not await relay.set_destinations({})
             with pytest.raises(ConnectionRefusedError):
-                await fetch_reply(port)
+                fetch_reply(port)
             await relay.close()
             assert exchange(standing) == "a!", "it outlives the port and the daemon"
         assert not await relay.set_destinations({})
@@ -178,7 +192,7 @@ async def test_ipv6_only_relay_shares_port_with_ipv4_server() -> None:
         with task("a") as a:
             port = int(a.rpartition(":")[2])
             assert not await relay.set_destinations({("tcp", port): [a]}), "another program has the port for IPv4"
-            assert await fetch_reply(port, "::1") == "a!"
+            assert fetch_reply(port, "::1") == "a!"
 
 
 async def test_udp_client_sticks_to_one_task_until_it_is_removed() -> None:
@@ -211,12 +225,14 @@ async def test_killed_relay_is_restarted(monkeypatch: pytest.MonkeyPatch) -> Non
             assert not await relay.is_alive()
             assert not await relay.is_alive()
             assert not await relay.set_destinations({("tcp", port): [a]})
-            assert await fetch_reply(port) == "a!"
+            assert fetch_reply(port) == "a!"
 
 
 async def test_unavailable_port_does_not_block_other_ports(caplog: pytest.LogCaptureFixture) -> None:
     first, second, plane = free_port(), free_port(), RelayPlane()
-    place = MeshTopology(NodeNumber(1), {NodeNumber(1): "192.0.2.1", NodeNumber(2): "192.0.2.2"})
+    # The kernel refuses TCP to a multicast address without sending anything. Any other address might be this host's,
+    # and the relay would then connect to itself without end.
+    place = MeshTopology(NodeNumber(1), {NodeNumber(1): "127.0.0.1", NodeNumber(2): "233.252.0.2"})
     leads = {(NftMap.TASKS, f"tcp . {port} . 0x420000"): f"10.127.2.1 . {port}" for port in (first, second)}
     with socket.create_server(("", first)):
         await plane.set_up(place, leads)
