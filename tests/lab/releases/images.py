@@ -1,4 +1,4 @@
-"""Writes the project directory of one version of the application: its source, its Dockerfile and its Compose file."""
+"""Provides the application's base image, and the source, the Dockerfile and the Compose file of each version."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ import shutil
 from pathlib import Path
 
 from tests.careless.site_file import BRIEF_LIFE_S, OTHER_PORT, PORT, SLOW_START_S, Behavior, SiteFile
+from tests.lab.host import run_long
+from tests.lab.images import Image, build_image, unpack_packages
 
 BASE_IMAGE = "web-servers:lab"
 SERVERS = {
@@ -14,6 +16,14 @@ SERVERS = {
     "node": "node shop.js",
 }
 """The command of each server. It runs as process 1, so Node ignores the stop signal."""
+
+
+def build_base_image() -> Image:
+    def fill(root: Path) -> None:
+        unpack_packages(root, "gunicorn nodejs bash")
+        run_long("chroot", str(root), "/usr/bin/python3", "-I", "-m", "compileall", "-q", "/usr/lib")
+
+    return build_image(BASE_IMAGE, fill)
 
 
 def write_project(directory: Path, server: str, file: SiteFile, orders_host: str) -> None:

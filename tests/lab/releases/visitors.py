@@ -10,66 +10,56 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from itertools import cycle, product
 from pathlib import Path
 from random import Random
-from threading import Event, Lock
+from threading import Lock
 
-from tests.careless.visits import PATIENCE_S, Request, Visits
+from tests.careless.visits import PATIENCE_S, Visits
+from tests.lab.ledger import Ledger
 from tests.lab.machines import Lab
+from tests.lab.traffic import run_traffic
 
 VISIT_INTERVAL_S = 0.5
 REQUESTS_PER_VISIT = 3
-THREADS_MAX = 256
+VISITORS_MAX = 256
 """More than the visits that are open when every request times out."""
 
 
 @contextmanager
 def run_visitors(lab: Lab, host: str, roots: Path, visits: Visits) -> Iterator[None]:
-    """Keep visiting `host` during the block, and then wait for the open requests. `roots` has the CA's certificate.
-
-    The calling thread must be in the lab's outside namespace.
-    """
-    with socket.socket(type=socket.SOCK_DGRAM) as orders, ThreadPoolExecutor(THREADS_MAX) as threads:
-        orders.bind((f"{lab.prefix}254", 0))
+    """Keep visiting `host` during the block, and then wait for the open requests. `roots` has the CA's certificate."""
+    hub, ledger = lab.network.hub, Ledger()
+    with hub.open_socket(socket.AF_INET) as orders:
+        orders.bind((lab.network.gateway, 0))
         orders.setblocking(False)
-        visitors = _Visitors(host, roots, visits, orders)
-        job = threads.submit(visitors.keep_visiting, [node.address for node in lab.nodes], threads)
-        try:
+        visitors = _Visitors(host, [node.address for node in lab.nodes], roots, visits, orders)
+        with run_traffic(hub, ledger, visitors.visit, interval_s=VISIT_INTERVAL_S, visitors_max=VISITORS_MAX):
             yield
-        finally:
-            visitors.stopped.set()
-            for visit in job.result():
-                visit.result()
+    assert not ledger.list_failed(), "some visits could not record their requests"
 
 
 class _Visitors:
-    def __init__(self, host: str, roots: Path, visits: Visits, orders: socket.socket) -> None:
-        self.stopped = Event()
+    def __init__(self, host: str, addresses: list[str], roots: Path, visits: Visits, orders: socket.socket) -> None:
+        self._kinds = cycle(product(("GET", "POST"), ("1.1", "2"), addresses))
+        self._draw = Random(host)
         self._host = host
         self._roots = roots
         self._visits = visits
         self._orders = orders
-        self._orders_lock = Lock()
+        self._lock = Lock()
 
-    def keep_visiting(self, addresses: list[str], threads: ThreadPoolExecutor) -> list[Future[None]]:
-        draw, jobs = Random(self._host), []
-        for method, protocol, address in cycle(product(("GET", "POST"), ("1.1", "2"), addresses)):
-            if self.stopped.wait(VISIT_INTERVAL_S):
-                break
-            requests = [self._visits.draw_request(draw, method) for _ in range(REQUESTS_PER_VISIT)]
-            jobs.append(threads.submit(self._visit, address, protocol, requests))
-        return jobs
-
-    def _visit(self, address: str, protocol: str, requests: list[Request]) -> None:
+    def visit(self, _item: str) -> None:
+        with self._lock:
+            method, protocol, address = next(self._kinds)
+            requests = [self._visits.draw_request(self._draw, method) for _ in range(REQUESTS_PER_VISIT)]
         began_at, orders_port = time.strftime("%T"), self._orders.getsockname()[1]
         command = [
             "curl", "--disable", "--silent", "--noproxy", "*", f"--http{protocol}", "--cacert", str(self._roots),
             "--resolve", f"{self._host}:443:{address}", "--max-time", str(PATIENCE_S),
             "--write-out", r"|%{http_code} HTTP/%{http_version} after %{time_total} s %{errormsg}\t",
-            *(("--data", "order") if requests[0].method == "POST" else ()),
+            *(("--data", "order") if method == "POST" else ()),
             *(f"https://{self._host}/?id={it.id}&seconds={it.duration_s}&orders={orders_port}" for it in requests),
         ]  # fmt: skip
         output = subprocess.run(command, capture_output=True, text=True).stdout
@@ -82,6 +72,6 @@ class _Visitors:
                 self._visits.record_loss(request, f"through {address} at {began_at}: {status} {body[:80]!r}")
 
     def _collect_posts(self) -> None:
-        with self._orders_lock, suppress(BlockingIOError):
+        with self._lock, suppress(BlockingIOError):
             while True:
                 self._visits.record_post(int(self._orders.recv(64)))

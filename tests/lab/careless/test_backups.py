@@ -1,4 +1,4 @@
-"""Gives the careless operator of backups two lab machines with real PostgreSQL and restic, and a directory as the bucket.
+"""Makes random mistakes with backups on two machines, with real PostgreSQL and restic, and a directory as the bucket.
 
 Each cluster has one machine. The machines run the host's restic through a script that logs its arguments and sets its
 group ID to the cluster's number, so the log and the files' owners show which cluster deleted or wrote what.
@@ -12,17 +12,21 @@ import shutil
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from pathlib import Path
 from random import Random
 
+import pytest
+
 from swarm.testing.daemons import wait_until
-from tests import warm
-from tests.careless.backup_ledger import Snapshot
+from tests.careless.backup_ledger import BackupLedger, Snapshot
+from tests.careless.backup_sequence import BackupOperator, draw_steps
 from tests.careless.backup_site import SERVICE, Damage
 from tests.careless.databases import POSTGRES, TAGS
-from tests.careless.lab import RESET, build_environment, open_machines
 from tests.careless.sequence import RECOVERY_S, Output
+from tests.lab.careless.commands import erase_node, log, run_swarm
+from tests.lab.careless.images import load_database
 from tests.lab.machines import Lab, Node
+
+pytestmark = [pytest.mark.lab, pytest.mark.needs("restic"), pytest.mark.needs("restic-0.18", optional=True)]
 
 SHARED = "/mnt/shared"
 """The machines' mount point of the lab's shared directory."""
@@ -34,12 +38,18 @@ DELETING_COMMANDS = frozenset({"forget", "prune", "unlock"})
 SHORT_ID_DIGITS = 8
 
 
-@contextmanager
-def open_site(folder: Path, tree: Path) -> Iterator[LabSite]:
-    """Run two machines from `tree` for the duration of the block. Their disks and the bucket are in `folder`."""
-    (folder / "shared").mkdir(parents=True)
-    with open_machines(folder, tree, [POSTGRES]) as lab:
-        yield LabSite(lab)
+def test_backups_that_are_listed_as_healthy_restore(start_cluster, seeds):
+    lab = start_cluster(2, form=False).lab
+    for node in lab.nodes:
+        load_database(node, POSTGRES)
+    site, programs = LabSite(lab), list(filter(None, map(shutil.which, ("restic", "restic-0.18"))))
+    for seed in map(str, seeds(budget_s=30)):
+        restic, steps, ledger = Random(f"restic {seed}").choice(programs), draw_steps(seed), BackupLedger()
+        log(f"# seed {seed}: {', '.join((restic, *steps))}")
+        with site.form(restic):
+            BackupOperator(seed, site, ledger, log).run(steps)
+            log(f"# {ledger.count_rows()} acknowledged writes")
+            assert not ledger.violations, "\n".join(ledger.violations)
 
 
 class LabSite:
@@ -49,7 +59,7 @@ class LabSite:
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
-        self._shared = lab.folder / "shared"
+        self._shared = lab.shared
         self._bucket = self._shared / "bucket"
         self._clusters: list[LabCluster] = []
         """The clusters of the current sequence. The number of each is its index plus one."""
@@ -61,14 +71,11 @@ class LabSite:
         (self._shared / "calls").write_text("")
         self._bucket.mkdir()
         yield
+        assert self._read_calls(), "the machines ran their own restic, so the checks could not see who wrote what"
         while self._clusters:
             if not (cluster := self._clusters.pop()).is_destroyed:
                 cluster.destroy()
         shutil.rmtree(self._bucket)
-
-    def read_daemon_logs(self) -> str:
-        logs = [(it.name, it.node.folder / "disk/swarm/swarm.log") for it in self._clusters if not it.is_destroyed]
-        return "".join(f"\n# the log of {name}\n{path.read_text()}" for name, path in logs if path.exists())
 
     def add_cluster(self, name: str) -> LabCluster:
         node = next(
@@ -140,8 +147,7 @@ class LabCluster:
         self._node_flags = ("--advertise", f"{node.address}:4242", "--hostname", name)
 
     def run_command(self, arguments: Sequence[str], stdin: str = "") -> Output:
-        done = warm.run(arguments, build_environment(self.node), stdin, 2 * RECOVERY_S)
-        return Output(done.returncode, done.stdout + done.stderr)
+        return run_swarm(self.node, arguments, stdin)
 
     def create(self) -> None:
         self.node.run("swarm", "up", *self._node_flags, "--detach")
@@ -177,9 +183,9 @@ class LabCluster:
         self.node.run("swarm", "up", "--detach")
 
     def destroy(self) -> None:
-        if not (self.node.folder / "pid").exists():
+        if not self.node.is_running:
             self._boot()
-        self.node.run(RESET)
+        erase_node(self.node)
         self.is_destroyed = True
 
     def _boot(self) -> None:

@@ -51,15 +51,15 @@ class _Clients:
         self._threads = threads
 
     def watch_engine(self, node: Node) -> None:
-        root = f"/proc/{(node.folder / 'pid').read_text().strip()}/root"
         seen = set()
-        with closing(APIClient(f"unix://{root}/run/docker.sock")) as api:
+        with closing(APIClient(node.environment["DOCKER_HOST"])) as api:
             while not self.stopped.wait(POLL_INTERVAL_S):
                 for container in {container["Id"] for container in api.containers()} - seen:
                     seen.add(container)
                     with suppress(NotFound):
                         found = api.inspect_container(container)
-                        server, process = f"{found['Name'][1:]} on {node.name}", f"{root}/proc/{found['State']['Pid']}"
+                        server = f"{found['Name'][1:]} on {node.name}"
+                        process = f"{node.root}/proc/{found['State']['Pid']}"
                         self.jobs.append(self._threads.submit(self._serve_container, server, process))
 
     def _serve_container(self, server: str, process: str) -> None:

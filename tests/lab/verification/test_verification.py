@@ -1,29 +1,30 @@
-"""Verifies good and bad backups of a real PostgreSQL server, with each restic and with SeaweedFS as the S3 server.
-
-Requires root, debootstrap, iproute2, curl, `weed`, and the restic programs that are named as arguments. SWARM_LAB names
-the directory that caches the machine's tree.
-"""
+"""Verifies good and bad backups of a real PostgreSQL server, with each restic and with SeaweedFS as the S3 server."""
 
 from __future__ import annotations
 
-import argparse
 import json
-import os
+import secrets
 import shutil
-import signal
 import subprocess
-import sys
-import time
-from collections.abc import Callable
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from tests.careless.build import build_database_tree
+import pytest
+
+from swarm.testing.daemons import wait_until
 from tests.careless.databases import POSTGRES
-from tests.careless.lab import RESET, LabCluster, _create_images
-from tests.lab.machines import Lab, Node, wait_until
+from tests.lab.careless.commands import erase_node, log, run_swarm
+from tests.lab.careless.images import load_database
+from tests.lab.cluster import Cluster
 from tests.ports.backups.s3 import S3Server, run_s3_server
 
+pytestmark = [pytest.mark.lab, pytest.mark.needs("seaweedfs", "curl")]
+
+RESTIC_PROGRAMS = (
+    pytest.param("restic-0.18", marks=pytest.mark.needs("restic-0.18")),
+    pytest.param("restic", marks=[pytest.mark.needs("restic"), pytest.mark.soak]),
+)
 DATA = POSTGRES.directory
 HOST_DATA = "/var/lib/docker/volumes/shop_data/_data"
 ROWS = 5000
@@ -40,24 +41,25 @@ volumes:
     x-backup: {to: offsite, schedule: none, keep: all%(settings)s}
 """
 IDLE_COMMAND = "command: [sleep, infinity]\n    stop_grace_period: 1s"
-IS_ISOLATED = 'test "$(ls /sys/class/net | grep -c ^eth)" = 0 && test ! -e /canary/file && getent hosts db'
+IS_ISOLATED = 'cd /sys/class/net && test "$(echo eth*)" = "eth*" && test ! -e /canary/file && getent hosts db'
 
 
 class Shop:
     """A cluster of one machine, whose stack `shop` is backed up to a new bucket."""
 
-    def __init__(self, node: Node, server: S3Server, outside: str, bucket: str) -> None:
-        self.node, self.outside, self.bucket = node, outside, bucket
-        self._cluster = LabCluster([node])
-        node.run("swarm", "up", "--advertise", f"{node.address}:4242", "--detach")
+    def __init__(self, cluster: Cluster, server: S3Server) -> None:
+        self.node, self._cluster, self._bucket = cluster.nodes[0], cluster, f"shop-{secrets.token_hex(4)}"
+        cluster.form()
         environment = "".join(f"{name}={value}\n" for name, value in server.environment.items())
-        node.run("mkdir -p /srv/canary && touch /srv/canary/file && cat >/s3.env", stdin=environment.encode())
-        node.run("swarm", "backup-target", "add", "offsite", server.build_url(bucket), "--env-file", "/s3.env")
+        self.node.run("mkdir -p /srv/canary && touch /srv/canary/file && cat >/s3.env", stdin=environment.encode())
+        self.node.run(
+            "swarm", "backup-target", "add", "offsite", server.build_url(self._bucket), "--env-file", "/s3.env"
+        )
 
     def run(self, *arguments: str, code: int = 0, stdin: str = "") -> str:
-        output = self._cluster.run_command(arguments, stdin, 300)
-        print(f"$ swarm {' '.join(arguments)}\n{output.text}", end="", flush=True)
-        assert output.code == code, f"the exit code is {output.code}, not {code}"
+        output = run_swarm(self.node, arguments, stdin, 300)
+        log(f"$ swarm {' '.join(arguments)}\n{output.text}")
+        assert output.code == code, output.text
         return output.text
 
     def deploy(self, target: str = DATA, settings: str = "", *, is_idle: bool = False) -> None:
@@ -80,7 +82,7 @@ class Shop:
         return self.run("volume", "backup", "shop_data", "-q").split()[0]
 
     def inspect(self) -> dict[str, Any]:
-        return json.loads(self.node.run("swarm", "volume", "inspect", "shop_data", "--format", "json"))[0]["backups"][0]
+        return self._cluster.read_json("volume", "inspect", "shop_data")[0]["backups"][0]
 
     def verify(self, *options: str, error: str = "") -> str:
         """Check that a verification passes, or fails with `error`, and that it leaves nothing behind."""
@@ -97,7 +99,7 @@ class Shop:
     def truncate_largest_pack(self) -> None:
         def call(path: str, *options: str, data: bytes = b"") -> bytes:
             url = f"http://127.0.0.1:8888{path}"  # the server's own file API
-            command = ["ip", "netns", "exec", self.outside, "curl", "-sSf", "--noproxy", "*", *options, url]
+            command = [*self.node.network.hub.inside, "curl", "-sSf", "--noproxy", "*", *options, url]
             return subprocess.run(command, input=data, capture_output=True, check=True).stdout
 
         def list_files(path: str) -> list[tuple[int, str]]:
@@ -108,11 +110,35 @@ class Shop:
                 for file in (list_files(it["FullPath"]) if it["Mode"] >> 31 else [(it["FileSize"], it["FullPath"])])
             ]
 
-        size, path = max(list_files(f"/buckets/{self.bucket}"))
+        size, path = max(list_files(f"/buckets/{self._bucket}"))
         call(path, "-X", "PUT", "-H", "Content-Type:", "--data-binary", "@-", data=call(path)[: size // 2])
 
 
-def check_good_backup(shop: Shop) -> None:
+@pytest.fixture(scope="module")
+def cluster(start_cluster) -> Cluster:
+    cluster = start_cluster(form=False)
+    load_database(cluster.nodes[0], POSTGRES)
+    return cluster
+
+
+@pytest.fixture(scope="module")
+def s3_server(cluster: Cluster) -> Iterator[S3Server]:
+    network = cluster.lab.network
+    with run_s3_server(cluster.lab.folder / "s3", network.hub.inside, network.gateway) as server:
+        yield server
+
+
+@pytest.fixture(params=RESTIC_PROGRAMS)
+def shop(request: pytest.FixtureRequest, cluster: Cluster, s3_server: S3Server) -> Iterator[Shop]:
+    node, program = cluster.nodes[0], Path(shutil.which(request.param))
+    node.run("install", "/dev/stdin", "/usr/local/bin/restic", stdin=program.read_bytes())
+    try:
+        yield Shop(cluster, s3_server)
+    finally:
+        erase_node(node)
+
+
+def test_good_backup_passes_in_isolation_until_the_bucket_is_damaged(shop: Shop) -> None:
     shop.deploy()
     shop.fill()
     shop.back_up()
@@ -132,7 +158,7 @@ def check_good_backup(shop: Shop) -> None:
     shop.verify(error="cannot be restored")
 
 
-def check_damaged_files(shop: Shop) -> None:
+def test_backups_of_damaged_files_fail(shop: Shop) -> None:
     shop.deploy()
     table = shop.fill()
     shop.run("svc", "scale", "shop_db=0")
@@ -146,7 +172,7 @@ def check_damaged_files(shop: Shop) -> None:
         ("control file", "truncate -s 100 global/pg_control", "did not start on the backup"),
         ("log", "truncate -s 9000 pg_wal/0*", "did not start on the backup"),
     ):
-        print(f"# {name}")
+        log(f"# {name}")
         shop.node.run(f"cd {HOST_DATA} && {damage}")
         backups[name] = shop.back_up()
         shop.node.run(f"find {HOST_DATA} -mindepth 1 -delete && cp -a /good/. {HOST_DATA}")
@@ -162,7 +188,7 @@ def check_damaged_files(shop: Shop) -> None:
     assert shop.query("select count(*) from orders") == str(ROWS)
 
 
-def check_wrong_directory(shop: Shop) -> None:
+def test_backup_of_the_wrong_directory_fails(shop: Shop) -> None:
     shop.deploy("/srv/data", is_idle=True)  # the cluster refuses a backup once it knows of the database
     shop.run("exec", "shop_db", "--", "sh", "-c", "echo x >/srv/data/notes")
     shop.back_up()
@@ -172,54 +198,8 @@ def check_wrong_directory(shop: Shop) -> None:
     shop.verify(error="initialized a PostgreSQL database")
 
 
-def check_schedule(shop: Shop) -> None:
+def test_scheduled_verification_passes(shop: Shop) -> None:
     shop.deploy(settings=", verify: '* * * * *'")
     shop.back_up()
-    deadline = time.monotonic() + 180
-    while not shop.inspect()["verifications"]["started"]:
-        assert time.monotonic() < deadline, "no verification has passed"
-        time.sleep(2)
+    wait_until(lambda: shop.inspect()["verifications"]["started"], "a verification has passed", 180)
     assert "Last verified" in shop.run("volume", "inspect", "shop_data")
-
-
-CHECKS: dict[str, Callable[[Shop], None]] = {
-    "good": check_good_backup,
-    "damaged": check_damaged_files,
-    "wrong-directory": check_wrong_directory,
-    "schedule": check_schedule,
-}
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m tests.lab.verification", description=__doc__)
-    parser.add_argument("restic", nargs="*", default=["restic", "restic-0.18"], help="the programs (default: both)")
-    parser.add_argument("--only", choices=CHECKS, action="append", help="run only this check")
-    arguments = parser.parse_args()
-    if os.geteuid() != 0:
-        sys.exit("the lab machine needs root")
-    programs = [Path(shutil.which(name) or sys.exit(f"{name} is not in the PATH")) for name in arguments.restic]
-    cache = Path(os.environ.get("SWARM_LAB", ".lab")).absolute() / "careless"
-    tree, name = build_database_tree(cache), f"verify{os.getpid()}"
-    lab = Lab(cache / name, outside=name)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the machine is removed
-    try:
-        lab.create_network()
-        inside = ("ip", "netns", "exec", lab.outside)
-        subprocess.run([*inside, "ip", "link", "set", "lo", "up"], check=True)
-        with run_s3_server(lab.folder / "s3", inside, f"{lab.prefix}254") as server:
-            node = lab.add_machine(name, tree)
-            node.wait_for_engine()
-            _create_images(node, [POSTGRES])
-            for number, program in enumerate(programs):
-                node.run("install", "/dev/stdin", "/usr/local/bin/restic", stdin=program.read_bytes())
-                for check in arguments.only or CHECKS:
-                    CHECKS[check](Shop(node, server, lab.outside, f"{check}-{number}"))
-                    print(f"ok {check}, {node.run('restic version')}", flush=True)
-                    node.run(RESET)
-    finally:
-        lab.down()
-        shutil.rmtree(lab.folder, ignore_errors=True)
-
-
-if __name__ == "__main__":
-    main()
