@@ -147,7 +147,7 @@ def test_cp_copies_a_tree_in_both_directions_without_linux(laptop: Path, tmp_pat
 
 @pytest.mark.parametrize("command", ["setup a", "node add a", "cluster upgrade a"])
 def test_server_command_reaches_ssh_without_linux(laptop: Path, tmp_path: Path, command: str) -> None:
-    """`tests/lab/ssh/scenario_login.py` runs the steps that need a server, and `node reboot`, in the same way."""
+    """`tests/lab/ssh/test_login.py` runs the steps that need a server, and `node reboot`, in the same way."""
     (tmp_path / "ssh").write_text("#!/bin/sh\necho no such server >&2; exit 255")
     (tmp_path / "ssh").chmod(0o755)
     environment = {"XDG_CONFIG_HOME": str(laptop), "PATH": f"{tmp_path}:{os.environ['PATH']}"}

@@ -1,4 +1,4 @@
-"""Loading a program, and waiting for apt. `tests/lab/ssh/scenario_program.py` runs the scripts."""
+"""Loading a program, and waiting for apt. `tests/lab/ssh/test_program.py` runs the scripts."""
 
 import io
 import itertools

@@ -1,4 +1,4 @@
-"""The repair of nodes whose Python is broken, on fake servers. `tests/lab/ssh/scenario_program.py` runs the scripts."""
+"""The repair of nodes whose Python is broken, on fake servers. `tests/lab/ssh/test_program.py` runs the scripts."""
 
 import pytest
 

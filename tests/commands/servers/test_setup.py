@@ -1,4 +1,4 @@
-"""`swarm setup` and `swarm node add` on fake servers. `tests/lab/ssh/scenario_setup.py` uses real ones."""
+"""`swarm setup` and `swarm node add` on fake servers. `tests/lab/ssh/test_setup.py` uses real ones."""
 
 from __future__ import annotations
 

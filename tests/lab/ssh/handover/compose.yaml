@@ -1,4 +1,4 @@
-# The stack that the handover scenario keeps running. The last release must accept this file.
+# The stack that the handover scenario keeps running. The old release must accept this file.
 services:
   web:
     image: python:lab

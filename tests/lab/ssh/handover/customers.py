@@ -1,86 +1,58 @@
-"""Places orders through each entrance of the shop, without ever repeating a request."""
+"""The visits that place orders through each entrance of the shop. A request's path names the kind of its visit."""
 
 from __future__ import annotations
 
+import ssl
 import time
 from collections import deque
+from collections.abc import Sequence
 from contextlib import closing
-from http.client import HTTPConnection, HTTPException
-from select import select
-from socket import create_connection
+from itertools import cycle
 
-from tests.lab.journey.customer import TIMEOUT_S, Customer
+from tests.lab.traffic import Browser
 
 PUBLISHED_PORT = 8080
 EARLY_CONNECTION_S_MIN, EARLY_CONNECTION_S_MAX = 3, 8
 """The age at which a connection that was opened in advance is used, and the age at which it is discarded."""
 
 
-class PortCustomer(Customer):
-    """A customer who uses the published port."""
+class Customers:
+    """Three kinds of visit, each of which goes to the servers in turn. Two visits of one kind must not overlap."""
 
-    prefix = "port-"
+    def __init__(self, host: str, addresses: Sequence[str], tls: ssl.SSLContext) -> None:
+        self._host, self._tls = host, tls
+        self._port_addresses, self._early_addresses = cycle(addresses), cycle(addresses)
+        self._kept = deque(Browser(host, address, tls) for address in addresses)
+        self._unused: deque[tuple[float, Browser]] = deque()
 
-    def _post(self, address: str, item: str) -> int:
-        with closing(HTTPConnection(address, PUBLISHED_PORT, TIMEOUT_S)) as connection:
-            return _place_order(connection, self.prefix + item)
+    def order_through_port(self, item: str) -> None:
+        with closing(Browser(self._host, next(self._port_addresses), None, PUBLISHED_PORT)) as browser:
+            browser.fetch("/port", {"item": item})
 
+    def order_on_kept_connection(self, item: str) -> None:
+        """Keep one HTTPS connection to each server, until the server closes it or asks for a new one."""
+        self._kept.rotate()
+        self._kept[0].close_if_dropped()
+        self._kept[0].fetch("/kept", {"item": item})
 
-class _HttpsCustomer(Customer):
-    def _connect(self, address: str) -> HTTPConnection:
-        connection = HTTPConnection(self._host)
-        plain = create_connection((address, 443), TIMEOUT_S)
-        connection.sock = self._context.wrap_socket(plain, server_hostname=self._host)
-        return connection
-
-
-class BrowsingCustomer(_HttpsCustomer):
-    """A customer who uses each HTTPS connection once, and opens it some seconds in advance, as a browser may."""
-
-    prefix = "early-"
-
-    def __init__(self, host: str, roots: str) -> None:
-        super().__init__(host, roots)
-        self._unused: deque[tuple[float, HTTPConnection]] = deque()
-
-    def _post(self, address: str, item: str) -> int:
+    def order_on_early_connection(self, item: str) -> None:
+        """Use each HTTPS connection once, and open it some seconds in advance, as a browser may."""
+        address = next(self._early_addresses)
         self._unused.append((time.monotonic(), self._connect(address)))
         while self._unused and self._get_oldest_age_s() > EARLY_CONNECTION_S_MAX:
             self._unused.popleft()[1].close()
         is_due = self._unused and self._get_oldest_age_s() >= EARLY_CONNECTION_S_MIN
-        with closing(self._unused.popleft()[1] if is_due else self._connect(address)) as connection:
-            return _place_order(connection, self.prefix + item)
+        with closing(self._unused.popleft()[1] if is_due else self._connect(address)) as browser:
+            browser.fetch("/early", {"item": item})
+
+    def close(self) -> None:
+        for browser in (*self._kept, *(unused for _, unused in self._unused)):
+            browser.close()
+
+    def _connect(self, address: str) -> Browser:
+        browser = Browser(self._host, address, self._tls)
+        browser.connect()
+        return browser
 
     def _get_oldest_age_s(self) -> float:
         return time.monotonic() - self._unused[0][0]
-
-
-class ReturningCustomer(_HttpsCustomer):
-    """A customer who keeps one HTTPS connection to each server, until the server closes it or asks for a new one."""
-
-    prefix = "kept-"
-
-    def __init__(self, host: str, roots: str) -> None:
-        super().__init__(host, roots)
-        self._connections: dict[str, HTTPConnection] = {}
-
-    def _post(self, address: str, item: str) -> int:
-        connection = self._connections.get(address)
-        # Like any connection pool, notice that an idle connection has been closed before sending on it.
-        if connection is None or connection.sock is None or select([connection.sock], [], [], 0)[0]:
-            connection = self._connections[address] = self._connect(address)
-        try:
-            return _place_order(connection, self.prefix + item)
-        except (OSError, HTTPException):
-            connection.close()
-            raise
-
-
-CUSTOMER_KINDS = (BrowsingCustomer, ReturningCustomer, PortCustomer)
-
-
-def _place_order(connection: HTTPConnection, item: str) -> int:
-    connection.request("POST", "/orders", f"item={item}")
-    with connection.getresponse() as response:
-        response.read()
-        return response.status

@@ -1,21 +1,25 @@
-"""Runs a shop on three servers of the last release, and checks its orders, rows and tasks."""
+"""Runs a shop on three servers of the old release, and checks its orders, rows and tasks."""
 
 from __future__ import annotations
 
 import json
 import shlex
 import shutil
+import ssl
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from swarm.testing.daemons import wait_until
 from tests.dataplane.https import PrivateCa
-from tests.lab.journey.customer import Customer
+from tests.lab.images import Image, build_image, build_postgres, unpack_packages
+from tests.lab.ledger import Ledger, Order, find_lost
 from tests.lab.servers import SshLab, get_public_address
-from tests.lab.ssh.handover.build import IMAGES, HandoverArtifacts
-from tests.lab.ssh.handover.customers import CUSTOMER_KINDS
+from tests.lab.ssh.handover.customers import Customers
+from tests.lab.ssh.release import form_released_cluster
+from tests.lab.traffic import run_traffic
+from tests.lab.trees import Tree
 
 SERVERS = ("m1", "m2", "m3")
 HOST = "shop.example.com"
@@ -24,13 +28,20 @@ SETTLE_S = 30
 """Seconds for which a step's effects are awaited. A lease lasts 15 seconds, and so does a replaced proxy's last request."""
 
 
+def build_images() -> list[Image]:
+    def fill(root: Path) -> None:
+        unpack_packages(root, "python3-psycopg2")
+
+    return [build_postgres(), build_image("python:lab", fill)]
+
+
 class Shop:
     def __init__(self, lab: SshLab) -> None:
         self.lab = lab
         self.violations: list[str] = []
-        self._customers: dict[str, Customer] = {}
-        """The customers, by the prefix of their rows."""
-        self._reported: set[tuple[str, str]] = set()
+        """The failed checks. The test goes on after one, so that a run shows which of its steps do harm."""
+        self.ledger = Ledger()
+        self._reported_count = 0
 
     def log(self, text: str) -> None:
         print(f"{time.strftime('%T')} {text}", flush=True)
@@ -40,31 +51,18 @@ class Shop:
         self.log(f"m1# swarm {line}")
         return self.lab["m1"].run(f"cd /mnt/shared && VERSION={version} swarm {line}")
 
-    def install(self, artifacts: HandoverArtifacts) -> None:
-        """Form a cluster of three managers, as the manual of the last release says."""
-        shared = self.lab.folder / "shared"
-        for name in ("app.py", "compose.yaml", "notes.yaml"):
-            shutil.copy(Path(__file__).with_name(name), shared)
-        shutil.copy(artifacts.released_package, shared / "released.deb")
-        first = f"{self.lab['m1'].address}:4242"
+    def install(self) -> None:
+        """Boot the servers, and form a cluster of three managers."""
+        images = build_images()
         for name in SERVERS:
-            self.log(f"installing the last release on {name}")
-            server = self.lab[name]
-            server.wait_for_engine()
-            for image in IMAGES:
-                server.run("docker load", stdin=artifacts.get_image_archive(image).read_bytes())
-            server.run("dpkg --install /mnt/shared/released.deb")
-            options = f"--advertise {server.address}:4242 --detach"
-            if name == "m1":
-                server.run(f"swarm up {options}")
-            else:
-                server.run(f"SWARM_TOKEN={self.swarm('token manager -q')} swarm join {first} {options}")
-            server.run("swarm stop && systemctl start swarm")
-            wait_until(lambda on=server: not on.attempt("swarm node ls").returncode, f"{name} is back", PATIENCE_S)
+            self.lab.add(name, Tree.PREPARED).load_images(*images)
+        form_released_cluster(*self.lab.machines.values())
 
     def open(self) -> None:
         """Deploy the shop, and one plain process with a lease on each server."""
-        shared, ca = self.lab.folder / "shared", PrivateCa()
+        shared, ca = self.lab.hardware.shared, PrivateCa()
+        for name in ("app.py", "compose.yaml", "notes.yaml"):
+            shutil.copy(Path(__file__).with_name(name), shared)
         (shared / "backups").mkdir()
         for name, text in zip(("root.pem", "chain.pem", "key.pem"), (ca.root, *ca.issue(HOST)), strict=True):
             (shared / name).write_text(text)
@@ -99,14 +97,11 @@ class Shop:
     def _is_database_ready(self, service: str = "shop_db") -> bool:
         return not self.lab["m1"].attempt(f"swarm exec {service} -- pg_isready -h 127.0.0.1").returncode
 
-    def list_confirmed_rows(self) -> set[str]:
-        return {prefix + order.item for prefix, it in self._customers.items() for order in it.list_confirmed()}
-
-    def check_rows(self, service: str, owed: set[str]) -> None:
-        """Record a violation unless the service's database has all of these rows."""
+    def check_rows(self, service: str, owed: Sequence[Order]) -> None:
+        """Record a violation unless the service's database has all of these orders."""
         wait_until(lambda: self._is_database_ready(service), f"{service} has started", PATIENCE_S)
-        if lost := owed - set(self.query(service, "select item from orders").split()):
-            self.fail(f"{service} lacks {len(lost)} of {len(owed)} confirmed rows, such as {min(lost)}")
+        if lost := find_lost(owed, self.query(service, "select item from orders").split()):
+            self.fail(f"{service} lacks {len(lost)} of {len(owed)} confirmed rows, such as {lost[0]}")
         else:
             self.log(f"{service} has all {len(owed)} confirmed rows")
 
@@ -128,14 +123,15 @@ class Shop:
     @contextmanager
     def serve_customers(self) -> Iterator[None]:
         """Place orders through all servers for the duration of the block."""
-        roots = (self.lab.folder / "shared/root.pem").read_text()
-        self._customers = {kind.prefix: kind(HOST, roots) for kind in CUSTOMER_KINDS}
-        with ExitStack() as running:
-            with self.lab.network.entered():  # A thread keeps the namespace in which it was started.
-                for customer in self._customers.values():
-                    customer.addresses = [get_public_address(self.lab[name]) for name in SERVERS]
-                    customer.start()
-                    running.callback(customer.stop)
+        tls = ssl.create_default_context(cafile=self.lab.hardware.shared / "root.pem")
+        addresses = [get_public_address(self.lab[name]) for name in SERVERS]
+        with closing(Customers(HOST, addresses, tls)) as customers, ExitStack() as running:
+            for visit in (
+                customers.order_on_early_connection,
+                customers.order_on_kept_connection,
+                customers.order_through_port,
+            ):
+                running.enter_context(run_traffic(self.lab.network, self.ledger, visit))
             yield
         self._check_orders("the end", 0.0)
 
@@ -146,7 +142,7 @@ class Shop:
         began_at = time.time()
         yield
         self._check_orders(title, began_at)
-        self.check_rows("shop_db", self.list_confirmed_rows())
+        self.check_rows("shop_db", self.ledger.list_confirmed())
 
     @contextmanager
     def quiet_step(self, title: str) -> Iterator[None]:
@@ -159,17 +155,11 @@ class Shop:
             self.fail(f"{title} changed tasks: {sorted(changed)}")
 
     def _check_orders(self, title: str, began_at: float) -> None:
-        for prefix, customer in self._customers.items():
-            for order in customer.list_failed():
-                if (prefix, order.item) not in self._reported:
-                    self._reported.add((prefix, order.item))
-                    sent_at = time.strftime("%T", time.localtime(order.sent_at))
-                    self.fail(f"{title}: {prefix}{order.item} of {sent_at} failed: {order.error}")
-        durations_s = [
-            order.answered_at - order.sent_at
-            for it in self._customers.values()
-            for order in it.list_confirmed(began_at)
-        ]
+        for order in self.ledger.list_failed()[self._reported_count :]:
+            self._reported_count += 1
+            sent_at = time.strftime("%T", time.localtime(order.sent_at))
+            self.fail(f"{title}: {order.item} of {sent_at} failed: {order.error}")
+        durations_s = [order.answered_at - order.sent_at for order in self.ledger.list_confirmed(began_at)]
         assert durations_s, f"{title}: no order was confirmed"
         self.log(f"{title}: {len(durations_s)} orders confirmed, the slowest after {max(durations_s):.1f} s")
 

@@ -1,4 +1,4 @@
-"""Reboots three managers under a database, local files and a routed site: `python -m tests.lab.ssh.scenario_reboot [STEP...]`.
+"""Reboots three managers under a database, local files and a routed site.
 
 One run is killed during a reboot, and the next one stops at a machine that stays off. The third finishes. Each machine
 must have rebooted exactly once, with two managers up and the site answering through two nodes at all times.
@@ -9,22 +9,29 @@ from __future__ import annotations
 import json
 import socket
 import subprocess
-import sys
-import threading
 import time
-from collections import Counter
-from collections.abc import Iterator
-from contextlib import contextmanager
-from http.client import HTTPConnection, HTTPException
-from pathlib import Path
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+
+import pytest
 
 from swarm.testing.daemons import wait_until
-from tests.lab.qemu.build import RELEASED_COMMIT, ServerArtifacts
-from tests.lab.servers import CACHE, IMAGE, SshLab, Tree, get_public_address, open_lab
+from tests.lab.images import build_busybox
+from tests.lab.ledger import Ledger
+from tests.lab.packages import build_package
+from tests.lab.servers import CLIENT_NEEDS, SshLab, get_public_address
+from tests.lab.ssh.release import needs_release
+from tests.lab.traffic import Browser, run_traffic
+from tests.lab.trees import Tree
+from tests.released.releases import HELD_RELEASE
+
+pytestmark = [pytest.mark.lab, pytest.mark.needs(*CLIENT_NEEDS)]
 
 NAMES = ("m1", "m2", "m3")
 WAIT_S = 600
 """The limit for a wait. It only ends a hang."""
+PROBE_TIMEOUT_S = 10
 COUNT_BOOTS = {"/etc/rc.local": "echo boot >>/var/log/boots\n"}
 RECORD = "trap 'echo stop >>/data/log; exit' TERM; echo start >>/data/log; sleep 99999 & wait"
 STATEFUL = {
@@ -58,11 +65,12 @@ def count_reboots(lab: SshLab) -> list[int]:
 def deploy(lab: SshLab, home: str) -> None:
     """Start all tasks on the node `home`."""
     others = [name for name in NAMES if name != home]
+    image = build_busybox()
     for name in NAMES:
-        lab.import_image(name)
+        lab[name].load_images(image)
         lab[name].run("mkdir /srv/files")
     swarm(lab, "node", "pause", *others)
-    create = ("svc", "create", "--no-resolve-image", f"--image={IMAGE}")
+    create = ("svc", "create", "--no-resolve-image", f"--image={image.reference}")
     for name, flags in STATEFUL.items():
         swarm(lab, *create, "--detach", f"--name={name}", *flags, "--", "sh", "-c", RECORD)
     site = ("--init", "--route=shop.test:8000,tls=off", "--", "httpd", "-f", "-p", "8000", "-h", "/etc")
@@ -72,54 +80,37 @@ def deploy(lab: SshLab, home: str) -> None:
     swarm(lab, "volume", "update", "pg", "--copies=1", "--copy-every=10m", "--on-loss=copy")
 
 
-def is_serving(address: str) -> bool:
-    connection = HTTPConnection(address, timeout=10)
-    try:
-        connection.request("GET", "/hostname", headers={"Host": "shop.test"})
-        return connection.getresponse().status == 200
-    except (OSError, HTTPException):
-        return False
-    finally:
-        connection.close()
+def probe_proxy(address: str, item: str) -> None:
+    with closing(Browser("shop.test", address, None, 80)) as browser:
+        browser.timeout = PROBE_TIMEOUT_S
+        browser.fetch("/hostname")
 
 
-def is_manager_up(address: str) -> bool:
-    with socket.socket() as connection:
-        connection.settimeout(10)
-        return not connection.connect_ex((address, 4242))
+def probe_manager(address: str, item: str) -> None:
+    socket.create_connection((address, 4242), PROBE_TIMEOUT_S).close()
 
 
 @contextmanager
-def observe(lab: SshLab) -> Iterator[None]:
-    """Assert that no two machines ever fail at the same time, either as managers or as proxies."""
-    is_done, failing, violations, samples = threading.Event(), {}, set(), Counter()
-
-    def watch(name: str, address: str, check) -> None:
-        with lab.network.entered():
-            while not is_done.wait(0.2):
-                failing[name, check] = not check(address)
-                samples[failing[name, check]] += 1
-                if len(names := [it for it in NAMES if failing.get((it, check))]) > 1:
-                    violations.add(f"{time.strftime('%T')} not {check.__name__}: {', '.join(names)}")
-
-    addresses = {name: get_public_address(lab[name]) for name in NAMES}
-    with lab.network.entered():
-        wait_until(lambda: all(map(is_serving, addresses.values())), "all nodes serve", WAIT_S)
-    watchers = [
-        threading.Thread(target=watch, args=(*item, check))
-        for item in addresses.items()
-        for check in (is_serving, is_manager_up)
-    ]
-    for watcher in watchers:
-        watcher.start()
-    try:
+def observe(lab: SshLab, probe: Callable[[str, str], None]) -> Iterator[None]:
+    """Assert that the probe meets a rebooting machine, but never fails on two machines at the same time."""
+    ledgers = {name: Ledger() for name in NAMES}
+    with ExitStack() as running:
+        for name, ledger in ledgers.items():
+            visit = partial(probe, get_public_address(lab[name]))
+            running.enter_context(run_traffic(lab.network, ledger, visit, interval_s=0.2))
+        wait_until(
+            lambda: all(it.orders and not it.orders[-1].error for it in ledgers.values()), "all nodes answer", WAIT_S
+        )
+        began_at = time.time()
         yield
-    finally:
-        is_done.set()
-        for watcher in watchers:
-            watcher.join()
-    print(f"{samples.total()} probes, of which {samples[True]} met a rebooting machine")
-    assert samples[True] and not violations, sorted(violations)
+    results = sorted(
+        (it.answered_at, name, it.error) for name in NAMES for it in ledgers[name].orders if it.answered_at >= began_at
+    )
+    assert any(error for _, _, error in results)
+    errors = {}
+    for answered_at, name, error in results:
+        errors[name] = error
+        assert sum(map(bool, errors.values())) <= 1, f"{probe.__name__} at {time.ctime(answered_at)}: {errors}"
 
 
 def list_order(lab: SshLab) -> list[str]:
@@ -128,12 +119,6 @@ def list_order(lab: SshLab) -> list[str]:
     ]
     assert list_nodes(lab)[order[-1]]["leader"]
     return order
-
-
-def build_release() -> Path:
-    artifacts = ServerArtifacts(CACHE.with_name("servers"))
-    artifacts._rebuild("released", [RELEASED_COMMIT], artifacts._build_released_package)
-    return artifacts.released_package
 
 
 def upgrade_after_refusal(lab: SshLab) -> None:
@@ -190,28 +175,32 @@ def reboot_with_drain(lab: SshLab, home: str) -> None:
     assert swarm(lab, "exec", "db", "--", "cat", "/data/log").split()[-3:] == ["start", "stop", "start"]
 
 
-def main(steps: list[str]) -> None:
-    """With `drain`, a reboot with `--drain` follows. With `held`, the cluster begins with the last release."""
-    with open_lab("reboot") as lab:
-        for name in NAMES:
-            lab.add(name, Tree.PREPARED, files=COUNT_BOOTS)
-        swarm(lab, "setup", "root@m1", "admin@m2", "admin@m3", *([f"--package={build_release()}"] * ("held" in steps)))
-        swarm(lab, "cluster", "update", "--autolock")
+@pytest.mark.parametrize(
+    "variant",
+    [
+        "plain",
+        pytest.param("drain", marks=pytest.mark.soak),
+        pytest.param("held", marks=[pytest.mark.soak, needs_release]),
+    ],
+)
+def test_interrupted_reboot_continues(lab: SshLab, variant: str) -> None:
+    """With `drain`, a reboot with `--drain` follows. With `held`, the cluster begins with the old release."""
+    options = [f"--package={build_package(HELD_RELEASE.commit)}"] if variant == "held" else []
+    for name in NAMES:
+        lab.add(name, Tree.PREPARED, files=COUNT_BOOTS)
+    swarm(lab, "setup", "root@m1", "admin@m2", "admin@m3", *options)
+    swarm(lab, "cluster", "update", "--autolock")
+    order = list_order(lab)
+    deploy(lab, home := order[1])
+    if variant == "held":
+        upgrade_after_refusal(lab)
         order = list_order(lab)
-        deploy(lab, home := order[1])
-        if "held" in steps:
-            upgrade_after_refusal(lab)
-            order = list_order(lab)
-        print(swarm(lab, "node", "reboot", "--all", "--plan"))
-        check_refusal(lab)
-        lab.open_port()
-        with observe(lab):
-            reboot_all(lab, order)
-        check_result(lab, home)
-        if "drain" in steps:
-            with observe(lab):
-                reboot_with_drain(lab, home)
-
-
-if __name__ == "__main__":
-    main(sys.argv[1:])
+    print(swarm(lab, "node", "reboot", "--all", "--plan"))
+    check_refusal(lab)
+    lab.open_port()
+    with observe(lab, probe_proxy), observe(lab, probe_manager):
+        reboot_all(lab, order)
+    check_result(lab, home)
+    if variant == "drain":
+        with observe(lab, probe_proxy), observe(lab, probe_manager):
+            reboot_with_drain(lab, home)

@@ -1,38 +1,41 @@
 """Installs system packages and programs on lab servers, replaces the programs, and takes them back.
 
-    python -m tests.lab.ssh.scenario_program [CASE...]    # the functions `check_CASE`; `all_pairs` is not among the defaults
-
 The functions of `swarm/commands/servers/program.py` run as the lab's client, through the real `ssh`.
 """
 
 from __future__ import annotations
 
-import functools
 import importlib
 import itertools
 import json
 import subprocess
-import sys
 import tempfile
 from importlib import metadata
 from pathlib import Path
 
-from attrs import asdict
+import pytest
 
-from swarm.commands.servers import packages, program
-from swarm.commands.servers.session import open_servers, run_session
 from swarm.commands.servers.wheel import format_wheel_name, pack_wheel, read_package_files
-from swarm.model.ssh import parse_destination
-from swarm.plan.servers.packages import check_software
-from swarm.plan.servers.program import check_program
 from swarm.testing.daemons import wait_until
-from tests.lab.machines import Node, run_long
-from tests.lab.qemu.build import RELEASED_COMMIT, ServerArtifacts
-from tests.lab.servers import CACHE, SshLab, Tree, open_lab
-from tests.lab.trees import PYTHON
+from tests.lab.cache import build_once
+from tests.lab.host import run_long
+from tests.lab.machines import Node
+from tests.lab.packages import build_package
+from tests.lab.servers import CLIENT_NEEDS, SshLab
+from tests.lab.ssh.release import needs_release
+from tests.lab.trees import PYTHON, Tree
+from tests.released.releases import HELD_RELEASE
 
-FILES = {"deb": "released.deb", "archive": "released.tar.gz", "wheel": format_wheel_name("0.2.0"), "own": ""}
-"""The programs in the lab's shared directory. All but the client's own are the last release."""
+pytestmark = [pytest.mark.lab, pytest.mark.needs(*CLIENT_NEEDS)]
+
+CLIENT = ("python", "-m", "tests.lab.ssh.program_client")
+FILES = {
+    "deb": "released.deb",
+    "archive": "released.tar.gz",
+    "wheel": format_wheel_name(HELD_RELEASE.version),
+    "own": "",
+}
+"""The programs in the lab's shared directory. All but the client's own are the old release."""
 FIND_TASK = "pgrep -fx '[a-z/]*sleep 86400'"
 UNIT = "/etc/systemd/system/swarm.service"
 _PRINT_UNIT = (
@@ -43,13 +46,17 @@ INSTALL_BY_HAND = {
     "archive": f"tar -xzf /mnt/shared/released.tar.gz -C /opt; {_PRINT_UNIT}",
     "wheel": f"python3 -m venv /opt/swarm; /opt/swarm/bin/pip install -q /mnt/shared/{FILES['wheel']}; {_PRINT_UNIT}",
 }
+PAIRS = [
+    pytest.param(*pair, marks=() if pair == ("deb", "own") else pytest.mark.soak)
+    for pair in itertools.product((*INSTALL_BY_HAND, "setup-deb", "setup-wheel"), ("own", "deb", "archive"))
+]
 INSTALL_WITH_OLD_PYTHON = f"""
 mkdir /opt/old; tar -xzf /mnt/shared/released.tar.gz -C /opt/old; cd /opt/old/swarm; rm pyvenv.cfg
 bin/python3.11 -m venv --without-pip /opt/swarm; cp -a lib/python3.11/site-packages /opt/swarm/lib/python3.11
 printf '#!/opt/swarm/bin/python3.11\\nfrom swarm.__main__ import main\\nmain()\\n' >/opt/swarm/bin/swarm
 chmod +x /opt/swarm/bin/swarm; {_PRINT_UNIT}
 """
-"""Makes a virtual environment of the last release, as pip would on a distribution with Python 3.11."""
+"""Makes a virtual environment of the old release, as pip would on a distribution with Python 3.11."""
 ADD_EXECUTOR = """
 cd $(echo $0/lib/python3.1[1-9]/site-packages); mkdir extra-1.dist-info
 printf 'Metadata-Version: 2.1\\nName: extra\\nVersion: 1\\n' >extra-1.dist-info/METADATA
@@ -73,68 +80,48 @@ printf '[Service]\\nExecStart=/usr/bin/dockerd\\n[Install]\\nWantedBy=multi-user
 """
 
 
-async def act_as_client(machine: str, actions: list[str]) -> None:
-    """Perform actions such as `stage=FILE` on a server, and print what it has then."""
-    async with open_servers([parse_destination(f"admin@{machine}")], None) as (server,):
-        problems = []
-        for action, _, file in (text.partition("=") for text in actions):
-            if action == "install_packages":
-                problems = check_software(await packages.read_software(server))
-                if not problems:
-                    await packages.install_packages(server)
-            elif action == "stage":
-                loaded = program.load_program(file or None)
-                problems = check_program(loaded, await program.read_installation(server))
-                if not problems:
-                    await program.stage(server, loaded)
-            else:
-                await getattr(program, action)(server)
-            if problems:
-                sys.exit("\n".join(problems))
-        print(json.dumps(asdict(await program.read_installation(server))))
-
-
-def build_command(machine: str, *actions: str) -> tuple[str, ...]:
-    return ("python", "-m", "tests.lab.ssh.scenario_program", "--client", machine, *actions)
-
-
-def act(lab: SshLab, machine: str, *actions: str) -> dict:
+def act(lab: SshLab, *actions: str) -> dict:
     """Return the installation after the actions, with the client's messages as `printed`."""
-    done = lab.run_client(*build_command(machine, *actions), cwd=lab.folder / "shared")
+    done = lab.run_client(*CLIENT, *actions, cwd=lab.hardware.shared)
     assert done.returncode == 0, done.stderr
     return {**json.loads(done.stdout), "printed": done.stderr}
 
 
-def refuse(lab: SshLab, machine: str, *actions: str) -> str:
-    done = lab.run_client(*build_command(machine, *actions), cwd=lab.folder / "shared")
+def refuse(lab: SshLab, *actions: str) -> str:
+    done = lab.run_client(*CLIENT, *actions, cwd=lab.hardware.shared)
     assert done.returncode == 1 and "Traceback (most" not in done.stderr.replace("| Traceback", ""), done
     return done.stderr
 
 
-@functools.cache
-def share_programs(lab: SshLab) -> None:
-    """Put the last release into the shared directory in each form, and a wheel whose daemon fails."""
-    shared, artifacts = lab.folder / "shared", ServerArtifacts(CACHE.with_name("servers"))
-    artifacts._rebuild("released", [RELEASED_COMMIT], artifacts._build_released_package)
-    run_long("cp", str(artifacts.released_package), str(shared / FILES["deb"]))
+def write_programs(directory: Path) -> None:
+    """Write the old release in each form, and a wheel whose daemon fails."""
+    package = build_package(HELD_RELEASE.commit)
+    run_long("cp", str(package), str(directory / FILES["deb"]))
     with tempfile.TemporaryDirectory() as root:
-        run_long("dpkg-deb", "--extract", str(artifacts.released_package), root)
-        run_long("tar", "-c", "-I", "gzip -1", "-f", str(shared / FILES["archive"]), "-C", f"{root}/usr/lib", "swarm")
-        site, info = Path(root, "usr/lib/swarm/lib/python3.11/site-packages"), "trio_swarm-0.2.0.dist-info"
+        run_long("dpkg-deb", "--extract", str(package), root)
+        run_long(
+            "tar", "-c", "-I", "gzip -1", "-f", str(directory / FILES["archive"]), "-C", f"{root}/usr/lib", "swarm"
+        )
+        site, info = (
+            Path(root, "usr/lib/swarm/lib/python3.11/site-packages"),
+            f"trio_swarm-{HELD_RELEASE.version}.dist-info",
+        )
         files = read_package_files(site / "swarm")
         files |= {f"{info}/{name}": (site / info / name).read_bytes() for name in ("METADATA", "entry_points.txt")}
-    (shared / FILES["wheel"]).write_bytes(pack_wheel(files, info))
+    (directory / FILES["wheel"]).write_bytes(pack_wheel(files, info))
     files["swarm/actors/node/daemon.py"] += b"\ndef run_daemon(*_): raise SystemExit('this daemon is broken')\n"
-    (shared / "broken.whl").write_bytes(pack_wheel(files, info))
+    (directory / "broken.whl").write_bytes(pack_wheel(files, info))
 
 
-def add_node(lab: SshLab, name: str, kind: str) -> Node:
-    """Boot a server with a node of the last release, installed by hand or, for `setup-KIND`, by the client."""
-    share_programs(lab)
-    node = lab.add(name, Tree.PREPARED)
+def add_node(lab: SshLab, kind: str) -> Node:
+    """Boot a server with a node of the old release, installed by hand or, for `setup-KIND`, by the client."""
+    programs = build_once("released-programs", write_programs, build_package(HELD_RELEASE.commit), FILES, pack_wheel)
+    for file in programs.iterdir():
+        (lab.hardware.shared / file.name).hardlink_to(file)
+    node = lab.add("m1", Tree.PREPARED)
     node.run("systemctl disable --now docker containerd haproxy")
     if kind.startswith("setup-"):
-        act(lab, name, f"stage={FILES[kind.removeprefix('setup-')]}", "activate")
+        act(lab, f"stage={FILES[kind.removeprefix('setup-')]}", "activate")
     else:
         node.run(f"set -e; {INSTALL_WITH_OLD_PYTHON if kind == 'old-python' else INSTALL_BY_HAND[kind]}")
     node.run(
@@ -163,19 +150,20 @@ def get_pid(node: Node, unit: str = "swarm") -> str:
     return node.run(f"systemctl show --property MainPID --value {unit}")
 
 
-def replace_and_undo(lab: SshLab, old: str, new: str) -> None:
-    name = f"{old}-{new}".replace("setup-", "s")[:24]
-    node = add_node(lab, name, old)
-    first = act(lab, name)
+@needs_release
+@pytest.mark.parametrize(("old", "new"), PAIRS)
+def test_replacement_is_undone(lab: SshLab, old: str, new: str) -> None:
+    node = add_node(lab, old)
+    first = act(lab)
     home = first["home"]
     assert home == ("/usr/lib/swarm" if old.endswith("deb") else "/opt/swarm") and first["is_daemon_current"]
     node.run("sh", "-ec", ADD_EXECUTOR, home)
     node.run(f"mkdir -p {home}/share/mine; touch {home}/bin/mine {home}/share/mine/notes")
     before, pid = observe(node), get_pid(node)
 
-    act(lab, name, f"stage={FILES[new]}")
+    act(lab, f"stage={FILES[new]}")
     assert (observe(node), get_pid(node)) == (before, pid), "staging changed the server"
-    upgraded, after = act(lab, name, "activate"), observe(node)
+    upgraded, after = act(lab, "activate"), observe(node)
     assert upgraded["previous_digest"] == first["digest"] != upgraded["digest"] and not upgraded["is_unfinished"]
     assert after["task"] == before["task"] and get_pid(node) != pid and "warning" not in upgraded["printed"]
     assert ("Type=notify" in after["unit"]) == (after["code"] != before["code"]) == (new == "own")
@@ -184,107 +172,95 @@ def replace_and_undo(lab: SshLab, old: str, new: str) -> None:
     node.run(f"ls {home}/bin/mine {home}/share/mine/notes && touch {home}/bin/later")
 
     pid = get_pid(node)
-    act(lab, name, f"stage={FILES[new]}", "activate")
+    act(lab, f"stage={FILES[new]}", "activate")
     assert get_pid(node) == pid, "a second run restarted the daemon"
 
-    # The command starts the daemon through the unit only if both belong to one installation. The last release never does.
+    # The command starts the daemon through the unit only if both belong to one installation. The old release never does.
     if new == "own":
         node.run("swarm stop && swarm up --detach && systemctl is-active swarm")
 
     node.run("rm -r /srv/wheels /srv/debian")
-    reverted = act(lab, name, "revert", "discard_previous")
+    reverted = act(lab, "revert", "discard_previous")
     assert (reverted["digest"], reverted["previous_digest"]) == (first["digest"], "")
     assert reverted["is_daemon_current"] and not reverted["is_unfinished"]
     assert observe(node) == before
     assert node.run("find /opt /usr/lib -maxdepth 1 -name 'swarm*'") == home
     node.run(f"ls {home}/bin/mine {home}/bin/later")
-    lab.power_off(name)
 
 
-def check_pairs(lab: SshLab) -> None:
-    for old, new in (("deb", "own"), ("wheel", "deb")):
-        replace_and_undo(lab, old, new)
-
-
-def check_all_pairs(lab: SshLab) -> None:
-    for old, new in itertools.product((*INSTALL_BY_HAND, "setup-deb", "setup-wheel"), ("own", "deb", "archive")):
-        print(f"{old} to {new}", flush=True)
-        replace_and_undo(lab, old, new)
-
-
-def check_failures(lab: SshLab) -> None:
-    node = add_node(lab, "failures", "archive")
+@needs_release
+def test_failed_replacement_keeps_node(lab: SshLab) -> None:
+    node = add_node(lab, "archive")
     node.run(f"sed -i 's/^RestartSec=2/RestartSec=3/' {UNIT}; systemctl daemon-reload")
-    before, original = observe(node), act(lab, "failures")["digest"]
+    before, original = observe(node), act(lab)["digest"]
 
-    assert "this daemon is broken" in refuse(lab, "failures", "stage=broken.whl", "activate")
+    assert "this daemon is broken" in refuse(lab, "stage=broken.whl", "activate")
     assert observe(node) == before
 
     node.run("touch /opt/swarm/compose.yaml")
-    assert "/opt/swarm/compose.yaml" in refuse(lab, "failures", "stage=")
+    assert "/opt/swarm/compose.yaml" in refuse(lab, "stage=")
     node.run("rm /opt/swarm/compose.yaml")
 
     # The power fails between the two renames.
-    act(lab, "failures", f"stage={FILES['deb']}")
+    act(lab, f"stage={FILES['deb']}")
     node.run(f"cp {UNIT} /opt/swarm/.setup/unit; systemctl stop swarm; mv /opt/swarm /opt/swarm.replaced")
-    assert f"{UNIT} is kept" in act(lab, "failures", f"stage={FILES['deb']}", "activate")["printed"]
+    assert f"{UNIT} is kept" in act(lab, f"stage={FILES['deb']}", "activate")["printed"]
     assert observe(node) == before
 
     # A second upgrade, of a daemon that was started by hand, keeps the first previous program.
     node.run("systemctl stop swarm && swarm up --detach")
-    assert act(lab, "failures", f"stage={FILES['archive']}", "activate")["previous_digest"] == original
-    assert act(lab, "failures", "revert")["digest"] == original
+    assert act(lab, f"stage={FILES['archive']}", "activate")["previous_digest"] == original
+    assert act(lab, "revert")["digest"] == original
     assert observe(node) == before
-    lab.power_off("failures")
 
 
-def check_python(lab: SshLab) -> None:
+@needs_release
+def test_removed_python_is_repaired(lab: SshLab) -> None:
     """Upgrades of the distribution remove the Python that the program was installed with."""
-    node = add_node(lab, "python", "old-python")
+    node = add_node(lab, "old-python")
     node.run("sh", "-ec", ADD_EXECUTOR, "/opt/swarm")
-    before, digest = observe(node), act(lab, "python")["digest"]
+    before, digest = observe(node), act(lab)["digest"]
 
     # An environment made by hand breaks, and is repaired under its running daemon, which must be unlocked afterward.
     node.run("swarm cluster update --autolock && mv /opt/old /opt/gone")
-    for command in (("cluster", "upgrade", "python"), ("setup", "python", "--plan")):
+    for command in (("cluster", "upgrade", "m1"), ("setup", "m1", "--plan")):
         assert "run `swarm setup`" in (printed := lab.swarm(*command).stderr), printed
-    assert not (done := lab.swarm("setup", "python")).returncode, done.stderr
+    assert not (done := lab.swarm("setup", "m1")).returncode, done.stderr
     assert observe(node) == {**before, "unit": before["unit"].replace("python3.11", "python3")}, done.stderr
-    repaired = act(lab, "python")
+    repaired = act(lab)
     assert (repaired["digest"], repaired["previous_digest"], repaired["environment_version"]) == (digest, "", [3, 13])
     node.run("/opt/swarm/bin/python3.11 -c 'import extra' && swarm cluster update --no-autolock")
 
     # An environment made by the client outlives the system's Python.
     node.run("apt-get purge --yes libpython3.13-minimal && test ! -e /usr/lib/python3.13/os.py")
-    lab.power_off("python")
-    lab.power_on("python")
+    lab.power_off("m1")
+    lab.power_on("m1")
     wait_until(lambda: "idle" in lab.swarm("service", "ls").stdout, "the node is back", 120)
 
     # If it breaks all the same, the first failure names the repair, which needs no running node.
     node.run("systemctl stop swarm; rm /opt/swarm/lib/interpreter/lib/*/lib-dynload/_sqlite3*")
     for command in (("service", "ls"), ("cluster", "upgrade")):
         assert "`swarm setup`" in (printed := lab.swarm(*command).stderr), printed
-    assert not (done := lab.swarm("setup", "python")).returncode, done.stderr
+    assert not (done := lab.swarm("setup", "m1")).returncode, done.stderr
     assert "idle" in lab.swarm("service", "ls").stdout
-    lab.power_off("python")
 
 
-def check_newer_python(lab: SshLab) -> None:
+@needs_release
+def test_upgrade_takes_newer_python(lab: SshLab) -> None:
     """An upgrade moves a working environment to the system's newer Python, and an undo moves it back."""
-    node = add_node(lab, "newer", "old-python")
-    assert act(lab, "newer", "stage=", "activate")["environment_version"] == [3, 13]
+    node = add_node(lab, "old-python")
+    assert act(lab, "stage=", "activate")["environment_version"] == [3, 13]
     node.run("/opt/swarm/bin/python3.11 -I -S -c 'import resource'")  # as a guard of the former daemon does
-    assert act(lab, "newer", "revert")["environment_version"] == [3, 11]
-    lab.power_off("newer")
+    assert act(lab, "revert")["environment_version"] == [3, 11]
 
 
-def check_used_server(lab: SshLab) -> None:
+def test_install_on_used_server(lab: SshLab) -> None:
     """The server has the owner's files in swarm's place, a strict umask, a noexec /tmp, and another mirror."""
-    node = lab.add("used", Tree.PREPARED)
+    node = lab.add("m1", Tree.PREPARED)
     node.run("systemctl disable --now docker containerd haproxy")
     for path in ("/opt/swarm/share/data", "/opt/swarm/bin/swarm", "/opt/swarm.previous/compose.yaml"):
         node.run(f"mkdir -p $(dirname {path}); touch {path}")
-        assert "move your files" in refuse(lab, "used", "stage=", "activate")
+        assert "move your files" in refuse(lab, "stage=", "activate")
         node.run(f"test -e {path} && rm -r /opt/swarm*")
 
     # The mirror lacks the client's version of mdurl, and has newer versions of it and of tzdata.
@@ -295,7 +271,7 @@ def check_used_server(lab: SshLab) -> None:
         (lab.folder / f"shared/{name}-{version}-py3-none-any.whl").write_bytes(pack_wheel(files, info))
     node.run("rm /srv/wheels/mdurl-*; mv /mnt/shared/*9999-*.whl /srv/wheels")
     node.run("echo 'Defaults umask=077' >/etc/sudoers.d/umask; mount -t tmpfs -o noexec tmp /tmp")
-    printed = act(lab, "used", "stage=", "activate")["printed"]
+    printed = act(lab, "stage=", "activate")["printed"]
     versions = node.run("/opt/swarm/bin/pip freeze").split()
     assert {"mdurl==0.9999", f"tzdata=={metadata.version('tzdata')}"} <= set(versions), versions
     assert "mdurl==" in printed and "tzdata" not in printed
@@ -306,17 +282,16 @@ def check_used_server(lab: SshLab) -> None:
     node.run("sed -i s,/opt/swarm,/root/venv, /root/venv/bin/swarm")
     node.run(f"/root/venv/bin/swarm up --detach --executor process --advertise {node.address}:4242")
     for command in (("setup",), ("cluster", "upgrade")):
-        assert "/usr/local/bin/swarm" in (printed := lab.swarm(*command, "used").stderr), printed
+        assert "/usr/local/bin/swarm" in (printed := lab.swarm(*command, "m1").stderr), printed
     node.run("ln -s /root/venv/bin/swarm /usr/local/bin")
-    assert "another installation" in (printed := lab.swarm("cluster", "upgrade", "used").stderr), printed
+    assert "another installation" in (printed := lab.swarm("cluster", "upgrade", "m1").stderr), printed
     node.run("swarm status && test ! -e /opt/swarm")
-    lab.power_off("used")
 
 
-def check_empty_server(lab: SshLab) -> None:
-    node = lab.add("empty")
+def test_install_on_empty_server(lab: SshLab) -> None:
+    node = lab.add("m1")
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    command = lab.build_client_command(*build_command("empty", "install_packages", "stage=", "activate"))
+    command = lab.build_client_command(*CLIENT, "install_packages", "stage=", "activate")
     with (
         subprocess.Popen(node.inside(PYTHON, "-c", HOLD_LOCK, "/var/lib/apt/lists/lock"), **pipes) as holder,
         subprocess.Popen(command if holder.stdout.readline() else [], stderr=subprocess.PIPE, **pipes) as client,
@@ -331,48 +306,28 @@ def check_empty_server(lab: SshLab) -> None:
     )
 
     pids = get_pid(node), get_pid(node, "docker")
-    assert "installing" not in act(lab, "empty", "install_packages", "stage=", "activate")["printed"]
+    assert "installing" not in act(lab, "install_packages", "stage=", "activate")["printed"]
     assert (get_pid(node), get_pid(node, "docker")) == pids
 
     # The engine is stopped, and dpkg was interrupted with one package unpacked and another half installed.
     node.run("systemctl disable --now docker; dpkg --unpack /srv/debian/restic_*.deb")
     node.run("sed -i '/^Package: nftables$/{n;s/.*/Status: install reinstreq half-installed/}' /var/lib/dpkg/status")
-    act(lab, "empty", "install_packages")
+    act(lab, "install_packages")
     assert node.run("dpkg --audit; systemctl is-enabled docker; systemctl is-active docker") == "enabled\nactive"
-    lab.power_off("empty")
 
 
-def check_docker_ce(lab: SshLab) -> None:
-    node = lab.add("ce")
+def test_install_keeps_docker_ce(lab: SshLab) -> None:
+    node = lab.add("m1")
     node.run("sh", "-ec", BUILD_STUB, "containerd.io", ":")
     node.run("sh", "-ec", BUILD_STUB, "docker-ce", DOCKER_CE)
     node.run("dpkg -i /tmp/containerd.io.deb")
-    assert "apt-get install docker-ce" in refuse(lab, "ce", "install_packages")
+    assert "apt-get install docker-ce" in refuse(lab, "install_packages")
 
     node.run("dpkg -i /tmp/docker-ce.deb; systemctl enable --now docker; apt-get install -y haproxy")
     pids = get_pid(node, "docker"), get_pid(node, "haproxy")
-    act(lab, "ce", "install_packages")
+    act(lab, "install_packages")
     assert (get_pid(node, "docker"), get_pid(node, "haproxy")) == pids and "0" not in pids
     node.run("restic version && dpkg -s docker-ce containerd.io && ! dpkg -s docker.io && systemctl is-enabled haproxy")
 
     node.run("rm -r /srv/wheels")
-    assert "--package" in refuse(lab, "ce", "stage=")
-    lab.power_off("ce")
-
-
-if __name__ == "__main__":
-    if sys.argv[1:2] == ["--client"]:
-        run_session(lambda: act_as_client(sys.argv[2], sys.argv[3:]))
-    else:
-        with open_lab("program") as opened:
-            for case in sys.argv[1:] or (
-                "empty_server",
-                "used_server",
-                "docker_ce",
-                "pairs",
-                "failures",
-                "python",
-                "newer_python",
-            ):
-                print(case, flush=True)
-                globals()[f"check_{case}"](opened)
+    assert "--package" in refuse(lab, "stage=")

@@ -1,4 +1,4 @@
-"""Upgrades three locked managers of the last release, killing the client at each kind of step.
+"""Upgrades three locked managers of the old release, and kills the client on the way.
 
 The cluster is built by hand, and the client has no login. After the first upgrade, the new daemon crashes on two servers,
 and the upgrade is undone without a quorum. The second upgrade is finalized. Only the crash may restart a task.
@@ -9,23 +9,24 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 from contextlib import suppress
 
+import pytest
+
 from swarm.commands.servers.upgrade_steps import BACKUP_PATH, HOLD_PATH, MARK_PATH
 from swarm.model.features import VERSION
-from swarm.testing.daemons import wait_until
-from tests.integration.test_live_upgrade import RELEASED_VERSION
-from tests.lab.qemu.build import RELEASED_COMMIT, ServerArtifacts
-from tests.lab.servers import CACHE, SshLab, Tree, open_lab
+from tests.lab.servers import CLIENT_NEEDS, SshLab
+from tests.lab.ssh.release import form_released_cluster, needs_release
+from tests.lab.trees import Tree
+from tests.released.releases import HELD_RELEASE
+
+pytestmark = [pytest.mark.lab, pytest.mark.needs(*CLIENT_NEEDS), needs_release]
 
 SERVERS = ("m1", "m2", "m3")
-PATIENCE_S = 180
-CHANGING_STEP = re.compile(
-    r"\S+: +(uploading|backing up|holding|starting|completing|recording|removing|restarting|deleting)"
-)
+RESTARTS = "starting|restarting"
+ALL_CHANGES = f"{RESTARTS}|uploading|backing up|holding|completing|recording|removing|deleting"
 FIND_TASK = "pgrep -fx '[a-z/]*sleep 86400'"
 BREAK_DAEMON = (
     "echo 'raise SystemExit(1)' | tee -a /usr/lib/swarm/lib/python3.1[1-9]/site-packages/swarm/actors/node/daemon.py"
@@ -33,27 +34,13 @@ BREAK_DAEMON = (
 
 
 def build_cluster(lab: SshLab) -> None:
-    artifacts = ServerArtifacts(CACHE.parent / "servers")
-    artifacts._rebuild("released", [RELEASED_COMMIT], artifacts._build_released_package)
-    shutil.copy(artifacts.released_package, lab.folder / "shared/released.deb")
-    for name in SERVERS:
-        server = lab[name]
-        server.run("dpkg --install /mnt/shared/released.deb")
-        options = f"--advertise {server.address}:4242 --detach"
-        if name == "m1":
-            server.run(f"swarm up {options}")
-        else:
-            server.run(
-                f"SWARM_TOKEN={lab['m1'].run('swarm token manager -q')} swarm join {lab['m1'].address}:4242 {options}"
-            )
-        server.run("swarm stop && systemctl start swarm")
-        wait_until(lambda on=server: not on.attempt("swarm node ls").returncode, f"{name} is back", PATIENCE_S)
+    form_released_cluster(*(lab.add(name, Tree.PREPARED) for name in SERVERS))
     lab["m1"].run("swarm cluster update --autolock")
     lab["m1"].run(f"swarm svc create --name idle --replicas {len(SERVERS)} --replicas-max-per-node 1 -- sleep 86400")
 
 
-def run_with_kills(lab: SshLab, *arguments: str) -> None:
-    """Run the command until it succeeds. Kill it whenever it begins a kind of change for the first time."""
+def run_with_kills(lab: SshLab, steps: str, *arguments: str) -> None:
+    """Run the command until it succeeds. Kill it whenever it begins one of `steps` for the first time."""
     seen: set[str] = set()
     while True:
         command = lab.build_client_command("swarm", "cluster", "upgrade", *arguments)
@@ -61,7 +48,7 @@ def run_with_kills(lab: SshLab, *arguments: str) -> None:
         with subprocess.Popen(command, **options, text=True, start_new_session=True) as client:
             for line in client.stdout:
                 print(line, end="", flush=True)
-                if (step := CHANGING_STEP.match(line)) and step[1] not in seen:
+                if (step := re.match(rf"\S+: +({steps})", line)) and step[1] not in seen:
                     seen.add(step[1])
                     with suppress(subprocess.TimeoutExpired):
                         client.wait(0.3)  # Let the step reach the server.
@@ -87,40 +74,38 @@ def list_tasks(lab: SshLab) -> list[str]:
     return [server.run(FIND_TASK) for server in lab.machines.values()]
 
 
-def check_upgrade(lab: SshLab) -> None:
+def check_upgrade(lab: SshLab, steps: str) -> None:
     tasks = list_tasks(lab)
-    run_with_kills(lab, "root@m1", "admin@m2", "admin@m3")
-    check_cluster(lab, RELEASED_VERSION, is_new=True, is_held=True)
+    run_with_kills(lab, steps, "root@m1", "admin@m2", "admin@m3")
+    check_cluster(lab, HELD_RELEASE.protocol, is_new=True, is_held=True)
     assert lab["m1"].run(f"stat -c %a {BACKUP_PATH}") == "600"
     assert list_tasks(lab) == tasks
 
 
-def check_undo_without_quorum(lab: SshLab) -> None:
+def check_undo_without_quorum(lab: SshLab, steps: str) -> None:
     for name in ("m2", "m3"):
         lab[name].run(BREAK_DAEMON)
         lab[name].attempt("systemctl restart --no-block swarm")
-    run_with_kills(lab, "--undo")
-    check_cluster(lab, RELEASED_VERSION, is_new=False, is_held=False)
+    run_with_kills(lab, steps, "--undo")
+    check_cluster(lab, HELD_RELEASE.protocol, is_new=False, is_held=False)
     lab["m1"].run("swarm svc scale idle=3")
 
 
-def check_finalize(lab: SshLab) -> None:
+def check_finalize(lab: SshLab, steps: str) -> None:
     tasks = list_tasks(lab)
     upgraded = lab.swarm("cluster", "upgrade")
     print(upgraded.stderr + upgraded.stdout, flush=True)
     upgraded.check_returncode()
-    run_with_kills(lab, "--finalize")
+    run_with_kills(lab, steps, "--finalize")
     check_cluster(lab, VERSION, is_new=True, is_held=False)
     assert list_tasks(lab) == tasks
 
 
-def main() -> None:
-    with open_lab("upgrade", SERVERS, Tree.PREPARED) as lab:
-        build_cluster(lab)
-        check_upgrade(lab)
-        check_undo_without_quorum(lab)
-        check_finalize(lab)
-
-
-if __name__ == "__main__":
-    main()
+@pytest.mark.parametrize(
+    "steps", [RESTARTS, pytest.param(ALL_CHANGES, marks=pytest.mark.soak)], ids=["restarts", "all"]
+)
+def test_killed_upgrade_continues(lab: SshLab, steps: str) -> None:
+    build_cluster(lab)
+    check_upgrade(lab, steps)
+    check_undo_without_quorum(lab, steps)
+    check_finalize(lab, steps)

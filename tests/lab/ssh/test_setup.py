@@ -1,37 +1,32 @@
-"""Runs `swarm setup` and `swarm node add` against real sshd. Arguments select the stories; the default is `troubles`.
+"""Runs `swarm setup` and `swarm node add` against real sshd.
 
-| Story | What happens |
-|---|---|
-| `troubles` | One cluster is set up despite all that goes wrong for the users of similar tools |
-| `kills` | Wrong servers are refused. The client is then killed in the main steps, and run again |
-| `all-kills` | The same, with a kill in each kind of step |
-| `ipv6` | Two servers that have only IPv6 form a cluster |
-| `adoption` | A cluster of the last release, built by hand, gets one node from that package and one during a held upgrade |
-
-During each story, the process lists and then the logs are searched for tokens and the sudo password.
+During each test, the process lists and then the logs are searched for tokens and the sudo password.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import pty
 import re
-import shutil
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from swarm.model.features import VERSION
-from tests.integration.test_live_upgrade import RELEASED_VERSION
-from tests.lab.qemu.build import RELEASED_COMMIT, ServerArtifacts
-from tests.lab.servers import CACHE, SUDO_PASSWORD, SshLab, Tree, open_lab
+from tests.lab.packages import build_package
+from tests.lab.servers import CLIENT_NEEDS, SshLab
+from tests.lab.ssh.release import form_released_cluster, needs_release
+from tests.lab.ssh.terminal import OpenTerminal, Terminal
+from tests.lab.trees import SUDO_PASSWORD, Tree
+from tests.released.releases import HELD_RELEASE
+
+pytestmark = [pytest.mark.lab, pytest.mark.needs(*CLIENT_NEEDS)]
 
 SECRET_PATTERN = re.compile(rf"SWARM-\w+-\w{{20}}|{re.escape(SUDO_PASSWORD)}".encode())
 KILL_DELAY_S = 0.3
@@ -85,7 +80,7 @@ def watch_for_secrets(lab: SshLab) -> Iterator[None]:
 
     def sample() -> None:
         while not is_over.wait(0.05):
-            spaces = [lab.network.name, *(node.space for node in lab.machines.values())]
+            spaces = [lab.network.name, *(node.space.name for node in lab.machines.values())]
             inodes = {os.stat(f"/run/netns/{space}").st_ino for space in spaces}
             for process in Path("/proc").glob("[0-9]*"):
                 with suppress(OSError):
@@ -135,23 +130,13 @@ def check_cluster(lab: SshLab, expected: dict[str, str], machines: str) -> None:
         lab[name].run("systemctl is-active swarm && systemctl is-enabled swarm && test ! -e /var/lib/swarm-setup")
 
 
-def run_on_terminal(lab: SshLab, line: str) -> str:
-    """Run a command on a terminal, type the sudo password when asked, and return what the terminal showed."""
-    print(f"swarm {line}", flush=True)
-    terminal, child = pty.openpty()
-    command = ["setsid", "--ctty", "--wait", *lab.build_client_command("swarm", *line.split())]
-    with subprocess.Popen(command, stdin=child, stdout=child, stderr=child) as client:
-        os.close(child)
-        shown, answers = b"", 0
-        with suppress(OSError):  # The client has exited.
-            while data := os.read(terminal, 4096):
-                shown += data
-                if shown.count(b"sudo password for") > answers:
-                    answers += 1
-                    os.write(terminal, f"{SUDO_PASSWORD}\n".encode())
-    os.close(terminal)
-    assert (client.returncode, answers) == (0, 1) and not SECRET_PATTERN.search(shown), shown.decode()
-    return shown.decode()
+def answer_sudo(terminal: Terminal) -> str:
+    """Type the sudo password when asked, wait for the command, and return what the terminal showed."""
+    terminal.expect("sudo password for")
+    terminal.type(f"{SUDO_PASSWORD}\n")
+    assert (terminal.finish(), terminal.text.count("sudo password for")) == (0, 1), terminal.text
+    assert not SECRET_PATTERN.search(terminal.text.encode())
+    return terminal.text
 
 
 def add_troubled_machines(lab: SshLab) -> None:
@@ -170,7 +155,8 @@ def add_troubled_machines(lab: SshLab) -> None:
     (lab.home / ".ssh/config").write_text(SSH_CONFIG)
 
 
-def tell_troubles(lab: SshLab) -> None:
+def test_setup_overcomes_troubles(lab: SshLab, open_terminal: OpenTerminal) -> None:
+    """One cluster is set up despite all that goes wrong for the users of similar tools."""
     add_troubled_machines(lab)
     with subprocess.Popen(lab["m2"].inside("python3", "-c", HOLD_APT_LOCK)), watch_for_secrets(lab):
         command = lab.build_client_command("swarm", "setup", "one", "alice@two", "three", "--sudo-password", "-")
@@ -189,7 +175,7 @@ def tell_troubles(lab: SshLab) -> None:
         finally:
             lab["m2"].run("touch /run/release")
         assert "all is well" in printed and "no machine is renamed" in printed, printed
-        assert "four is behind NAT" in run_on_terminal(lab, "node add alice@four")
+        assert "four is behind NAT" in answer_sudo(open_terminal("swarm", "node", "add", "alice@four"))
     check_cluster(lab, {**dict.fromkeys(("one", "two", "three"), "manager"), "four": "worker"}, "m1 m2 m3 m4")
     assert {lab[name].run("hostname") for name in ("m1", "m2", "m3", "m4")} == {"debian"}
 
@@ -242,7 +228,10 @@ def kill_in_new_step(lab: SshLab, servers: list[str], steps: str, killed_in: set
     return False
 
 
-def tell_kills(lab: SshLab, steps: str = MAIN_STEPS) -> None:
+@pytest.mark.soak
+@pytest.mark.parametrize("steps", [MAIN_STEPS, ""], ids=["main", "all"])
+def test_killed_setup_continues(lab: SshLab, steps: str) -> None:
+    """Wrong servers are refused. The client is then killed in each of these steps, and run again."""
     servers = ["m1", "m2", "m3"]
     for name in servers:
         lab.add(name, Tree.PREPARED)
@@ -255,7 +244,8 @@ def tell_kills(lab: SshLab, steps: str = MAIN_STEPS) -> None:
     assert {"creating the cluster", "creating a join token", "creating your login"} <= killed_in
 
 
-def tell_ipv6(lab: SshLab) -> None:
+@pytest.mark.soak
+def test_setup_needs_no_ipv4(lab: SshLab) -> None:
     lab.network.run("ip", "addr", "add", "fd00::fe/64", "dev", "wire", "nodad")
     for number in (1, 2):
         addresses = f"ip -4 addr flush dev eth0; ip addr add fd00::{number}/64 dev eth0 nodad"
@@ -268,38 +258,22 @@ def tell_ipv6(lab: SshLab) -> None:
     check_cluster(lab, {"node-fd00-1": "manager", "node-fd00-2": "worker"}, "m1 m2")
 
 
-def tell_adoption(lab: SshLab) -> None:
+@pytest.mark.soak
+@needs_release
+def test_setup_adopts_released_cluster(lab: SshLab) -> None:
+    """A cluster of the old release, built by hand, gets one node from that package and one during a held upgrade."""
     for name in ("m1", "m2", "m3"):
         lab.add(name, Tree.PREPARED)
-    artifacts = ServerArtifacts(CACHE.parent / "servers")
-    artifacts._rebuild("released", [RELEASED_COMMIT], artifacts._build_released_package)
-    package = shutil.copy(artifacts.released_package, lab.folder / "shared/released.deb")
-    lab["m1"].run("dpkg --install /mnt/shared/released.deb && swarm up --advertise 10.0.0.1:4242 --detach")
-    lab["m1"].run("swarm stop && systemctl start swarm")
+    form_released_cluster(lab["m1"])
     run(lab, "setup m1")
     assert "run `swarm cluster upgrade` first" in run(lab, "node add m2", exit_code=1).stderr
     lab["m3"].run("ip addr add 10.0.0.103/24 dev eth0")  # Its own connections come from the first address.
     with watch_for_secrets(lab):
-        run(lab, f"node add m2 --package {package}")
+        run(lab, f"node add m2 --package {build_package(HELD_RELEASE.commit)}")
     run(lab, "cluster upgrade")
     added = ask(lab, "node add m3 --role manager --advertise 10.0.0.103")
     assert "10.0.0.103" in [node["address"] for node in added["nodes"]], added
-    assert {view["node"]["description"]["version"] for view in ask(lab, "node ls")} == {RELEASED_VERSION}
+    assert {view["node"]["description"]["version"] for view in ask(lab, "node ls")} == {HELD_RELEASE.protocol}
     run(lab, "cluster upgrade --finalize")
     assert {view["node"]["description"]["version"] for view in ask(lab, "node ls")} == {VERSION}
     check_cluster(lab, {"m1": "manager", "m2": "worker", "m3": "manager"}, "m1 m2 m3")
-
-
-STORIES = {
-    "troubles": tell_troubles,
-    "kills": tell_kills,
-    "all-kills": partial(tell_kills, steps=""),
-    "ipv6": tell_ipv6,
-    "adoption": tell_adoption,
-}
-
-if __name__ == "__main__":
-    for story in sys.argv[1:] or ["troubles"]:
-        with open_lab("setup") as new_lab:
-            STORIES[story](new_lab)
-        print(f"{story}: passed")

@@ -7,20 +7,22 @@ from __future__ import annotations
 
 import json
 import os
-import pty
 import re
-import select
-import signal
 import socket
 import subprocess
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from swarm.testing.daemons import wait_until
-from tests.lab.servers import SshLab, Tree, open_lab
+from tests.lab.servers import CLIENT_NEEDS, SshLab, open_servers
+from tests.lab.ssh.terminal import OpenTerminal, Terminal
+from tests.lab.trees import Tree
+
+pytestmark = [pytest.mark.lab, pytest.mark.needs(*CLIENT_NEEDS, "curl")]
 
 MANAGERS = ("m1", "m2", "m3")
 PASSPHRASE = "open sesame"
@@ -31,44 +33,6 @@ THROUGH_JUMP_HOST = "Host m?\n  ProxyJump jump\n"
 LOCKED_KEY = "Host *\n  IdentitiesOnly yes\n  IdentityFile ~/.ssh/locked\n"
 COMPLETE = ("env", "_SWARM_COMPLETE=complete_bash", "COMP_WORDS=swarm svc logs w", "COMP_CWORD=3", "swarm")
 SERVE = "echo hello; exec perl -MIO::Socket::INET -e '$s = IO::Socket::INET->new(LocalPort => 7000, Listen => 9, Reuse => 1); print {$c} qq(served) and close $c while $c = $s->accept'"  # noqa: E501
-
-
-class Terminal:
-    """A program of the client that runs on a terminal."""
-
-    def __init__(self, lab: SshLab, *command: str) -> None:
-        self.text = ""
-        self._seen = 0
-        line = lab.build_client_command("env", "TERM=xterm", *command)
-        self.pid, self._descriptor = pty.fork()
-        if not self.pid:
-            signal.signal(signal.SIGINT, signal.SIG_DFL)  # A shell's background job inherits an ignored SIGINT.
-            os.execvp(line[0], line)
-
-    def expect(self, pattern: str) -> re.Match[str]:
-        while not (match := re.compile(pattern).search(self.text, self._seen)):
-            assert self._read(), f"{pattern!r} is not in {self.text!r}"
-        self._seen = match.end()
-        return match
-
-    def type(self, text: str) -> None:
-        time.sleep(0.3)  # A command prints its first output before it takes over the signals.
-        os.write(self._descriptor, text.encode())
-
-    def finish(self) -> int:
-        while self._read():
-            pass
-        code = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
-        os.close(self._descriptor)
-        return code
-
-    def _read(self) -> bool:
-        assert select.select([self._descriptor], [], [], WAIT_S)[0], f"stuck after {self.text!r}"
-        with suppress(OSError):
-            data = os.read(self._descriptor, 65536)
-            self.text += data.decode(errors="replace")
-            return bool(data)
-        return False
 
 
 def run(lab: SshLab, *command: str) -> str:
@@ -120,7 +84,16 @@ def prepare(lab: SshLab) -> None:
     run(lab, "swarm", "svc", "create", "--name", "web", "--", "sh", "-c", SERVE)
 
 
-def check_commands(lab: SshLab) -> None:
+@pytest.fixture(scope="module")
+def lab() -> Iterator[SshLab]:
+    with open_servers("ssh-login", MANAGERS, Tree.PREPARED) as opened:
+        opened.add("jump")
+        set_up(opened)
+        prepare(opened)
+        yield opened
+
+
+def test_commands_work_through_jump_host(lab: SshLab) -> None:
     data = os.urandom(20 * 1024 * 1024)
     (lab.home / "sent").write_bytes(data)
     with configure(lab, THROUGH_JUMP_HOST):
@@ -136,11 +109,11 @@ def check_commands(lab: SshLab) -> None:
     check_nothing_is_left(lab)
 
 
-def check_terminal_commands(lab: SshLab) -> None:
+def test_terminal_commands_ask_once(lab: SshLab, open_terminal: OpenTerminal) -> None:
     """Each command asks for the passphrase once, however many connections it makes."""
 
     def start(*arguments: str) -> Terminal:
-        terminal = Terminal(lab, "swarm", *arguments)
+        terminal = open_terminal("swarm", *arguments)
         terminal.expect("passphrase")
         terminal.type(PASSPHRASE + "\n")
         return terminal
@@ -174,15 +147,15 @@ def check_terminal_commands(lab: SshLab) -> None:
     check_nothing_is_left(lab)
 
 
-def check_questions(lab: SshLab) -> None:
+def test_ssh_asks_only_on_a_terminal(lab: SshLab, open_terminal: OpenTerminal) -> None:
     for config in (LOCKED_KEY, THROUGH_JUMP_HOST + LOCKED_KEY):
         with configure(lab, config):
             refused = lab.swarm("svc", "ls")
             assert refused.returncode == 4 and "ssh-add" in refused.stderr, refused.stderr
-            completion = Terminal(lab, *COMPLETE)
+            completion = open_terminal(*COMPLETE)
             assert (completion.finish(), completion.text.strip()) == (0, "")
-            interrupted = Terminal(
-                lab, "sh", "-c", "trap : INT; swarm exec web -- true; echo code $?; sleep 1; stty -a"
+            interrupted = open_terminal(
+                "sh", "-c", "trap : INT; swarm exec web -- true; echo code $?; sleep 1; stty -a"
             )
             interrupted.expect("passphrase")
             interrupted.type("\x03")
@@ -191,7 +164,7 @@ def check_questions(lab: SshLab) -> None:
         check_nothing_is_left(lab)
     assert not lab["jump"].attempt("! grep -r 'Failed password' /var/log/units").returncode
     with configure(lab, "UserKnownHostsFile ~/.ssh/new_hosts\n"):
-        first = Terminal(lab, "swarm", "node", "ls")
+        first = open_terminal("swarm", "node", "ls")
         first.expect("yes/no")
         first.type("yes\n")
         assert (first.finish(), first.text.count("(yes/no")) == (0, 1), first.text
@@ -199,9 +172,9 @@ def check_questions(lab: SshLab) -> None:
         assert "Permission denied" in lab.swarm("svc", "ls").stderr
 
 
-def check_killed_client(lab: SshLab) -> None:
+def test_killed_client_leaves_nothing(lab: SshLab, open_terminal: OpenTerminal) -> None:
     with configure(lab, THROUGH_JUMP_HOST):
-        logs = Terminal(lab, "swarm", "svc", "logs", "-f", "web")
+        logs = open_terminal("swarm", "svc", "logs", "-f", "web")
         logs.expect("hello")
         (directory,) = {
             Path(word).parent
@@ -209,17 +182,17 @@ def check_killed_client(lab: SshLab) -> None:
             for word in Path(f"/proc/{pid}/cmdline").read_text().split("\0")
             if re.fullmatch(r"/.*/swarm-ssh-\w+/\d", word)
         }
-        os.kill(logs.pid, signal.SIGKILL)
+        logs.process.kill()
         logs.finish()
     check_nothing_is_left(lab)
     assert not directory.exists()
 
 
-def check_own_master(lab: SshLab) -> None:
+def test_own_control_master_is_reused(lab: SshLab, open_terminal: OpenTerminal) -> None:
     with configure(
         lab, "ControlMaster auto\nControlPath ~/.ssh/%h\nControlPersist 60\n" + THROUGH_JUMP_HOST + LOCKED_KEY
     ):
-        first = Terminal(lab, "sh", "-c", "swarm svc ls && swarm svc ls")
+        first = open_terminal("sh", "-c", "swarm svc ls && swarm svc ls")
         first.expect("passphrase")
         first.type(PASSPHRASE + "\n")
         assert (first.finish(), first.text.count("passphrase")) == (0, 1), first.text
@@ -229,7 +202,7 @@ def check_own_master(lab: SshLab) -> None:
     check_nothing_is_left(lab)
 
 
-def check_other_users(lab: SshLab) -> None:
+def test_other_users_need_no_sudo(lab: SshLab) -> None:
     """A colleague and a CI job use an account that has no sudo."""
     invitation = run(lab, "swarm", "user", "add", "colleague", "-q").strip()
     colleague = ("env", f"XDG_CONFIG_HOME={lab.home}/colleague")
@@ -251,7 +224,7 @@ def wait_for_voters(lab: SshLab) -> None:
     wait_until(lambda: any(not lab[name].attempt(status).returncode for name in MANAGERS), "3 managers vote", WAIT_S)
 
 
-def check_failover(lab: SshLab) -> None:
+def test_login_fails_over(lab: SshLab) -> None:
     wait_for_voters(lab)
     first = load_record(lab)["routes"][0]
     lab.power_off(first[-2:])
@@ -262,7 +235,7 @@ def check_failover(lab: SshLab) -> None:
     check_nothing_is_left(lab)
 
 
-def check_reboot(lab: SshLab) -> None:
+def test_login_outlasts_reboot(lab: SshLab) -> None:
     """The login outlasts the reboot of the server that it goes through, and so does the command that asks for it."""
     wait_for_voters(lab)
     name = load_record(lab)["routes"][0][-2:]
@@ -277,29 +250,3 @@ def check_reboot(lab: SshLab) -> None:
             lab.power_on(name)
         reboot.result()
     check_nothing_is_left(lab)
-
-
-CHECKS = (
-    set_up,
-    prepare,
-    check_commands,
-    check_terminal_commands,
-    check_questions,
-    check_killed_client,
-    check_own_master,
-    check_other_users,
-    check_failover,
-    check_reboot,
-)
-
-
-def main() -> None:
-    with open_lab("login-scenario", MANAGERS, Tree.PREPARED) as lab:
-        lab.add("jump")
-        for check in CHECKS:
-            print(check.__name__, flush=True)
-            check(lab)
-
-
-if __name__ == "__main__":
-    main()

@@ -1,21 +1,25 @@
-"""Upgrades a cluster of the last release under load, uses it, takes it back, upgrades it again and finalizes.
+"""Upgrades a cluster of the old release under load, uses it, takes it back, upgrades it again and finalizes.
 
 Three customers keep placing orders: over HTTPS on new connections, on kept connections, and through a published port. The
-scenario fails if an order fails, if a confirmed row is missing, or if the replacement of a program restarts any task.
+test fails if an order fails, if a confirmed row is missing, or if the replacement of a program restarts any task.
 
-The first upgrade sends the client's own program, and the second the Debian package. Run this on an otherwise idle host: if a
+The first upgrade sends the client's own program, and the second the Debian package. The host must be otherwise idle: if a
 daemon needs more than 14 seconds to restart, the leases of its at-most-one tasks expire.
 """
 
 from __future__ import annotations
 
-import sys
+import pytest
 
 from swarm.model.features import VERSION
-from tests.integration.test_live_upgrade import RELEASED_VERSION
-from tests.lab.servers import CACHE, Tree, open_lab
-from tests.lab.ssh.handover.build import HandoverArtifacts
+from tests.lab.ledger import Order
+from tests.lab.packages import build_package
+from tests.lab.servers import CLIENT_NEEDS, SshLab
 from tests.lab.ssh.handover.shop import SERVERS, Shop
+from tests.lab.ssh.release import needs_release
+from tests.released.releases import HELD_RELEASE
+
+pytestmark = [pytest.mark.lab, pytest.mark.needs(*CLIENT_NEEDS), needs_release, pytest.mark.alone]
 
 RESTORED_DATABASE = "--image postgres:17 --no-resolve-image --mount source=restored,target=/var/lib/postgresql/data"
 
@@ -32,24 +36,24 @@ def upgrade(shop: Shop, protocol: int, *options: str) -> None:
     assert shop.list_protocols() == {protocol}
 
 
-def use_held_cluster(shop: Shop) -> set[str]:
-    """Deploy and back up with the new program. Return the rows that the backup must have."""
+def use_held_cluster(shop: Shop) -> list[Order]:
+    """Deploy and back up with the new program. Return the orders that the backup must have."""
     with shop.step("deploying and backing up while the upgrade is held"):
         shop.deploy("shop", 2)
         shop.deploy("notes", 1)
         shop.swarm("exec notes_editor -- sh -c 'echo held >/pages/note'")
         shop.swarm("volume backup notes_pages")
-        backed_up = shop.list_confirmed_rows()
+        backed_up = shop.ledger.list_confirmed()
         shop.swarm("volume backup shop_pgdata")
     return backed_up
 
 
-def use_last_release(shop: Shop, backed_up: set[str]) -> None:
-    """Let the last release run, update, move and restore what the new program has created."""
-    with shop.quiet_step("deploying the same files with the last release"):
+def use_old_release(shop: Shop, backed_up: list[Order]) -> None:
+    """Let the old release run, update, move and restore what the new program has created."""
+    with shop.quiet_step("deploying the same files with the old release"):
         shop.deploy("shop", 2)
         shop.deploy("notes", 1)
-    with shop.step("updating, moving and restoring with the last release"):
+    with shop.step("updating, moving and restoring with the old release"):
         shop.deploy("shop", 3)
         shop.deploy("notes", 2)
         home = shop.find_server("notes_editor")
@@ -65,27 +69,19 @@ def use_last_release(shop: Shop, backed_up: set[str]) -> None:
         shop.swarm("volume backup shop_pgdata")
 
 
-def main() -> None:
-    artifacts = HandoverArtifacts(CACHE / "handover")
-    artifacts.build_all()
-    with open_lab("handover", SERVERS, Tree.PREPARED) as lab:
-        shop = Shop(lab)
-        shop.install(artifacts)
-        shop.open()
-        with shop.serve_customers():
-            upgrade(shop, RELEASED_VERSION)
-            backed_up = use_held_cluster(shop)
-            upgrade(shop, RELEASED_VERSION, "--undo")
-            use_last_release(shop, backed_up)
-            upgrade(shop, RELEASED_VERSION, "--package", str(artifacts.package))
-            upgrade(shop, VERSION, "--finalize")
-            with shop.quiet_step("deploying the same files after the upgrade"):
-                shop.deploy("shop", 3)
-                shop.deploy("notes", 2)
-        shop.check_servers()
-    if shop.violations:
-        sys.exit("\n".join(shop.violations))
-
-
-if __name__ == "__main__":
-    main()
+def test_handover_disturbs_no_order_or_task(lab: SshLab) -> None:
+    package, shop = build_package(), Shop(lab)
+    shop.install()
+    shop.open()
+    with shop.serve_customers():
+        upgrade(shop, HELD_RELEASE.protocol)
+        backed_up = use_held_cluster(shop)
+        upgrade(shop, HELD_RELEASE.protocol, "--undo")
+        use_old_release(shop, backed_up)
+        upgrade(shop, HELD_RELEASE.protocol, "--package", str(package))
+        upgrade(shop, VERSION, "--finalize")
+        with shop.quiet_step("deploying the same files after the upgrade"):
+            shop.deploy("shop", 3)
+            shop.deploy("notes", 2)
+    shop.check_servers()
+    assert not shop.violations, "\n".join(shop.violations)

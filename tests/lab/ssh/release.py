@@ -1,0 +1,26 @@
+"""Installs the release from which the tests upgrade."""
+
+from __future__ import annotations
+
+import pytest
+
+from swarm.testing.daemons import wait_until
+from tests.lab.machines import START_S, Node
+from tests.lab.packages import BUILD_NEEDS, build_package
+from tests.released.releases import HELD_RELEASE
+
+needs_release = pytest.mark.needs("git", *BUILD_NEEDS, probe=HELD_RELEASE.probe_history)
+
+
+def form_released_cluster(first: Node, *others: Node) -> None:
+    """Install the release's Debian package and form a cluster of managers by hand, as that release's manual says."""
+    package = build_package(HELD_RELEASE.commit).read_bytes()
+    for server in (first, *others):
+        server.run("cat >/released.deb && dpkg --install /released.deb", stdin=package)
+        options = f"--advertise {server.address}:4242 --detach"
+        if server is first:
+            server.run(f"swarm up {options}")
+        else:
+            server.run(f"SWARM_TOKEN={first.run('swarm token manager -q')} swarm join {first.address}:4242 {options}")
+        server.run("swarm stop && systemctl start swarm")
+        wait_until(lambda on=server: not on.attempt("swarm node ls").returncode, f"{server.name} is back", START_S)
