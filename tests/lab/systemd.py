@@ -9,7 +9,7 @@ Type, ExecCondition, ExecStartPre, ExecStart, ExecStopPost, Environment, Runtime
 RestartPreventExitStatus. As with systemd, a changed unit file takes effect only after `daemon-reload`.
 
 It has no cgroups, sockets, timers or limit on restarts, and stops only a service's main process, as KillMode=process
-does. `make servers` tests against the real systemd.
+does. `tests/lab/qemu` tests against the real systemd.
 """
 
 from __future__ import annotations

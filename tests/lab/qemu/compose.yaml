@@ -1,4 +1,4 @@
-# The stack that `make servers` keeps running. Its programs are in shop.sh.
+# The stack that the emulated server keeps running. Its programs are in shop.sh.
 x-program: &program
   image: busybox:lab
   entrypoint: [sh, /srv/shop/shop.sh]

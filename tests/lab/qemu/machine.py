@@ -16,10 +16,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.lab.engines import run
+from tests.lab.host import run
 from tests.lab.machines import Lab
-from tests.lab.network import Space
-from tests.lab.qemu.build import ServerArtifacts
+from tests.lab.qemu.build import build_disk, build_server_tree
 
 MEMORY_MIB = 1536
 TIMEOUT_S = 900
@@ -35,22 +34,22 @@ SSH_OPTIONS = (
 class Server:
     """A virtual server. `number` is the last number of its address, and `folder` holds its disk and its sockets."""
 
-    def __init__(self, name: str, number: int, lab: Lab, artifacts: ServerArtifacts, folder: Path) -> None:
+    def __init__(self, name: str, number: int, lab: Lab, folder: Path) -> None:
         self.name = name
-        self.address = f"{lab.prefix}{number}"
-        self.gateway = f"{lab.prefix}254"
+        self.address = lab.network.get_address(number)
+        self.gateway = lab.network.gateway
+        self.tree = build_server_tree()
         self.socket = folder / "swarm.sock"
         """The socket on the host that leads to the server's daemon."""
-        self.console = folder / "console"
-        self.ssh_options = ("-F", "none", "-i", str(artifacts.key), *(f"-o{option}" for option in SSH_OPTIONS))
+        self.ssh_options = (f"IdentityFile={self.tree}/root/key", *SSH_OPTIONS)
+        self._console = lab.logs / f"{name}.console"
         self._number = number
-        self._space = Space(lab.outside)
-        self._artifacts = artifacts
+        self._space = lab.network.hub
         self._disk = folder / "disk"
         self._control = folder / "ssh"
         self._qemu: subprocess.Popen[bytes] | None = None
         self._connection: subprocess.Popen[bytes] | None = None
-        run("qemu-img", "create", "-q", "-f", "qcow2", "-F", "raw", "-b", str(artifacts.disk), str(self._disk))
+        run("qemu-img", "create", "-q", "-f", "qcow2", "-F", "raw", "-b", str(build_disk(self.tree)), str(self._disk))
 
     def run(self, line: str, stdin: bytes = b"", timeout_s: float = TIMEOUT_S) -> str:
         """Run a shell command as root and return its output. Raise `RuntimeError` if it fails."""
@@ -70,7 +69,7 @@ class Server:
             Path(f"/proc/{self._qemu.pid}/autogroup").write_text(str(NICENESS))
         self._log_in()
 
-    def complete_reboot(self, requester: subprocess.Popen[str]) -> None:
+    def complete_reboot(self, requester: subprocess.Popen[bytes]) -> None:
         """Boot again once the server has shut down, unless the command that should reboot it ends first."""
         deadline = time.monotonic() + 2 * TIMEOUT_S
         while self._qemu.poll() is None:
@@ -105,7 +104,7 @@ class Server:
             time.sleep(1)
 
     def _build_ssh_command(self, *arguments: str) -> list[str]:
-        options = (*self.ssh_options, "-S", str(self._control))
+        options = ("-F", "none", *(f"-o{option}" for option in self.ssh_options), "-S", str(self._control))
         return [*self._space.inside, "ssh", *options, *arguments, f"root@{self.address}"]
 
     def _build_qemu_command(self, tap: str) -> list[str]:
@@ -118,38 +117,25 @@ class Server:
             f"systemd.hostname={self.name} "
             f"systemd.set_credential_binary=network.network.10-lan:{base64.b64encode(network.encode()).decode()}"
         )
-        tree = self._artifacts.tree
         return [
             # QEMU ends with this process, even if this process is killed.
             *self._space.inside, "setpriv", "--pdeathsig=KILL", "nice", "-n", str(NICENESS - os.nice(0)),
             "qemu-system-x86_64", "-accel", "tcg", "-cpu", "Nehalem", "-m", str(MEMORY_MIB),
             "-nodefaults", "-display", "none", "-no-reboot",
-            "-kernel", f"{tree}/vmlinuz", "-initrd", f"{tree}/initrd.img", "-append", kernel_options,
+            "-kernel", f"{self.tree}/vmlinuz", "-initrd", f"{self.tree}/initrd.img", "-append", kernel_options,
             "-drive", f"file={self._disk},if=virtio,cache=unsafe", "-device", "virtio-rng-pci",
             "-netdev", f"tap,id=lan,ifname={tap},script=no,downscript=no",
             "-device", f"virtio-net-pci,netdev=lan,romfile=,mac=02:00:00:00:00:{self._number:02x}",
-            "-chardev", f"file,id=console,path={self.console},append=on", "-serial", "chardev:console",
+            "-chardev", f"file,id=console,path={self._console},append=on", "-serial", "chardev:console",
         ]  # fmt: skip
 
 
 @contextmanager
-def open_lab(folder: Path) -> Iterator[Lab]:
-    """Create a network for the duration of the block. Its machines that are not emulated keep their disks in `folder`."""
-    with TemporaryDirectory(prefix="lab-", dir=folder) as disks:
-        lab = Lab(Path(disks), checkout=None, outside=f"servers-{os.getpid()}")
-        try:
-            lab.create_network()
-            yield lab
-        finally:
-            lab.down()
-
-
-@contextmanager
-def open_server(name: str, number: int, lab: Lab, artifacts: ServerArtifacts) -> Iterator[Server]:
+def open_server(name: str, number: int, lab: Lab) -> Iterator[Server]:
     """Create a server that is powered off, and delete it after the block."""
     # A path below the lab's folder may be too long for a Unix socket.
     with TemporaryDirectory(prefix="swarm-server-", dir="/var/tmp") as folder:
-        server = Server(name, number, lab, artifacts, Path(folder))
+        server = Server(name, number, lab, Path(folder))
         try:
             yield server
         finally:

@@ -1,15 +1,37 @@
-"""Defines what happens to the server. Each step asserts states and their order, and never a duration."""
+"""Tests the Debian package on an emulated server with systemd and Debian's kernel. It needs an x86-64 host.
+
+After each disturbance, one stack must return to its declared state unaided, with every acknowledged row. The tests assert
+states and their order, and never a duration. In this order they all share one server (see `conftest.py`).
+"""
 
 from __future__ import annotations
 
 import json
-import os
-from collections.abc import Callable
+import shutil
 from typing import Any
 
+import pytest
+
 from swarm.model.features import VERSION
-from tests.integration.test_live_upgrade import RELEASED_VERSION
+from tests.lab.packages import BUILD_NEEDS
 from tests.lab.qemu.shop import FOLDER, Shop
+from tests.lab.servers import CLIENT_NEEDS
+from tests.lab.ssh.release import needs_release
+from tests.lab.trees import Tree, build_tree
+from tests.released.releases import HELD_RELEASE
+
+
+def probe_qemu_img() -> str:
+    return "" if shutil.which("qemu-img") else "qemu-img is not installed: apt-get install qemu-utils"
+
+
+pytestmark = [
+    pytest.mark.lab,
+    pytest.mark.soak,
+    pytest.mark.alone,
+    pytest.mark.timeout(3 * 3600),
+    pytest.mark.needs("qemu-system-x86_64", "mkfs.ext4", "setpriv", *CLIENT_NEEDS, *BUILD_NEEDS, probe=probe_qemu_img),
+]
 
 DRAIN_S = 100
 """Seconds that web takes to stop at the reboot. systemd's default timeout is 90."""
@@ -29,40 +51,28 @@ RESTART_NETWORKD = (
 """Restarts networkd, and prints the changes to routing rules."""
 
 
-def set_up(shop: Shop, *, is_released: bool) -> None:
-    """Boot the server, set it up over SSH with the last release or the checkout, and deploy the stack."""
-    shop.log("booting")
-    shop.server.power_on()
-    shop.prepare_server()
-    package = shop.artifacts.released_package if is_released else shop.artifacts.package
-    shop.client.run("setup", shop.client.destination, f"--package={package}")
-    _assert_unit_runs_node(shop)
-    shop.retry(lambda: shop.swarm("cluster", "update", "--heartbeat-period=10s"))
-    if is_released:  # The release replaces the tasks of a slow engine.
-        shop.swarm("cluster", "update", "--replace-after=10m")
-    shop.deploy()
-
-
-def upgrade(shop: Shop) -> None:
+@needs_release
+def test_upgrade_restarts_no_task(released_shop: Shop) -> None:
     """Upgrade to the client's wheel, undo that, upgrade to the package, and finalize. No task restarts."""
+    shop = released_shop
     tasks = _list_lasting_tasks(shop)
     for flags, protocols in (
-        ((), (RELEASED_VERSION, VERSION)),
-        (("--undo",), (RELEASED_VERSION, RELEASED_VERSION)),
-        ((f"--package={shop.artifacts.package}",), (RELEASED_VERSION, VERSION)),
+        ((), (HELD_RELEASE.protocol, VERSION)),
+        (("--undo",), (HELD_RELEASE.protocol, HELD_RELEASE.protocol)),
+        ((f"--package={shop.package}",), (HELD_RELEASE.protocol, VERSION)),
         (("--finalize", "--yes"), (VERSION, VERSION)),
     ):
         daemon = _get_daemon_pid(shop)
-        shop.client.run("cluster", "upgrade", *flags)
+        shop.run_client("cluster", "upgrade", *flags)
         assert _read_protocols(shop) == protocols, f"the node's and the program's protocols are not {protocols}"
         assert _get_daemon_pid(shop) != daemon, "the old daemon still runs"
-        _assert_unit_runs_node(shop)
+        shop.assert_unit_runs_node()
         shop.wait_for_declared_state()
         assert _list_lasting_tasks(shop) == tasks, "tasks were replaced"
     shop.swarm("cluster", "update", "--replace-after=default")
 
 
-def check_unit(shop: Shop) -> None:
+def test_unit_holds_processes(shop: Shop) -> None:
     """The daemon, the proxy and plain processes belong to the unit. Only tasks are exposed to the OOM killer."""
     protected = {"the daemon": _get_daemon_pid(shop), **{f"proxy {pid}": pid for pid in _list_proxy_pids(shop)}}
     clock, worker = (shop.server.run(f"pgrep -of '^[^ ]*sh {FOLDER}/shop.sh {name}$'") for name in ("clock", "worker"))
@@ -73,12 +83,12 @@ def check_unit(shop: Shop) -> None:
         assert int(score) < 0 if name in protected else int(score) == 0, f"{name} has oom_score_adj {score}"
 
 
-def reboot(shop: Shop) -> None:
+def test_reboot_stops_tasks_in_order(shop: Shop) -> None:
     """Reboot over SSH. Dependents stop first, each with its own signal and its whole grace period, and names still resolve."""
     shop.run(f"echo {DRAIN_S} >{FOLDER}/drain-seconds")
     earlier = len(shop.read_events())
     boot_id = shop.server.run(READ_BOOT_ID)
-    shop.client.run("node", "reboot", "--all", "--stop-jobs", meanwhile=shop.server.complete_reboot)
+    shop.run_client("node", "reboot", "--all", "--stop-jobs", meanwhile=shop.server.complete_reboot)
     assert shop.server.run(READ_BOOT_ID) != boot_id, "the server did not reboot"
     spec = _inspect_node(shop)["spec"]
     assert (spec["availability"], spec["labels"]) == ("active", {}), f"the reboot left the node with {spec}"
@@ -98,7 +108,7 @@ def reboot(shop: Shop) -> None:
     assert "database system was shut down at" in database_log, f"db was not stopped cleanly:\n{database_log}"
 
 
-def cut_power(shop: Shop) -> None:
+def test_power_cut_loses_no_row(shop: Shop) -> None:
     """Cut the power while rows are being written."""
     shop.log("cutting the power, and booting")
     shop.server.power_off()
@@ -106,13 +116,13 @@ def cut_power(shop: Shop) -> None:
     shop.wait_for_declared_state()
 
 
-def restart_docker(shop: Shop) -> None:
+def test_stack_outlasts_docker_restart(shop: Shop) -> None:
     """Restart the Docker Engine, which stops all containers."""
     shop.run("systemctl restart docker")
     shop.wait_for_declared_state()
 
 
-def restart_nftables(shop: Shop) -> None:
+def test_stack_outlasts_nftables_restart(shop: Shop) -> None:
     """Restart nftables, which deletes all rules, including those with which the engine masquerades containers."""
     tasks = _list_lasting_tasks(shop)
     shop.run("nft add table inet canary && systemctl restart nftables && ! nft list table inet canary")
@@ -120,7 +130,7 @@ def restart_nftables(shop: Shop) -> None:
     assert _list_lasting_tasks(shop) == tasks, "tasks were replaced"
 
 
-def restart_networkd(shop: Shop) -> None:
+def test_stack_outlasts_networkd_restart(shop: Shop) -> None:
     """Restart systemd-networkd, which deletes the routing rules that it takes for leftovers."""
     tasks = _list_lasting_tasks(shop)
     changes = shop.run(RESTART_NETWORKD)
@@ -129,7 +139,7 @@ def restart_networkd(shop: Shop) -> None:
     assert _list_lasting_tasks(shop) == tasks, "tasks were replaced"
 
 
-def exhaust_memory(shop: Shop) -> None:
+def test_daemon_outlasts_memory_exhaustion(shop: Shop) -> None:
     """Run a container that takes all memory. The kernel spares the daemon and the proxy."""
     daemon, proxies, kills = _get_daemon_pid(shop), _list_proxy_pids(shop), _count_oom_kills(shop)
     # Like a pre-forking server, it has many processes, and each is smaller than the daemon.
@@ -143,26 +153,28 @@ def exhaust_memory(shop: Shop) -> None:
     assert not set(proxies) & set(killed), "the kernel killed the proxy"
 
 
-def finish_job(shop: Shop) -> None:
+def test_finished_job_starts_dependent(shop: Shop) -> None:
     """Let the job finish at last. Only now does the service that waits for it start."""
     shop.run(f"touch {FOLDER}/may-finish")
     shop.declared = shop.declared - {"shop_migrate"} | {"shop_report"}
     shop.wait_for_declared_state()
 
 
-def create_cluster(shop: Shop) -> None:
+def test_up_starts_unit(abandoned_shop: Shop) -> None:
     """Leave, and create a new cluster. `up --detach` starts the unit, and the next command works."""
+    shop = abandoned_shop
     shop.run("swarm leave --force")
     shop.run("swarm up --detach --hostname fresh")
     assert "fresh" in shop.swarm("node", "ls"), "the node ignored --hostname"
-    _assert_unit_runs_node(shop)
+    shop.assert_unit_runs_node()
 
 
-def join_cluster(shop: Shop) -> None:
+def test_joined_node_publishes_ports(abandoned_shop: Shop) -> None:
     """Leave, and join a second node. Published ports work between them, with strict `rp_filter` and across networkd."""
+    shop = abandoned_shop
     server = shop.server
-    manager = shop.lab.add_machine(f"manager-{os.getpid()}", shop.artifacts.tree)
-    manager.run("cat >/swarm.deb && dpkg --install /swarm.deb", stdin=shop.artifacts.package.read_bytes())
+    manager = shop.lab.hardware.add_machine("manager", build_tree(Tree.PREPARED), source=None)
+    manager.run("cat >/swarm.deb && dpkg --install /swarm.deb", stdin=shop.package.read_bytes())
     manager.wait_for_engine()
     manager.run(f"swarm up --detach --advertise {manager.address}:4242")
     manager.run("swarm cluster update --heartbeat-period 10s")
@@ -170,26 +182,27 @@ def join_cluster(shop: Shop) -> None:
     shop.run("echo 'net.ipv4.conf.*.rp_filter=1' >/etc/sysctl.d/90-strict.conf && systemctl restart systemd-sysctl")
     shop.run(f"swarm join --detach --token {manager.run('swarm token worker -q')} {manager.address}:4242")
     shop.swarm("status")
-    _assert_unit_runs_node(shop)
+    shop.assert_unit_runs_node()
 
     options = f"--publish 8080:80 --constraint node.hostname=={server.name} --no-resolve-image --image busybox:lab"
     manager.run(f"swarm svc create --detach --name files {options} -- httpd -f -h /etc")
-    url = f"http://{manager.address}:8080/hostname"
-    shop.retry(lambda: shop.fetch(url))
+    page = (manager.address, 8080, "/hostname")
+    shop.retry(lambda: shop.fetch(*page))
     changes = shop.run(RESTART_NETWORKD)
     assert "Deleted" not in changes, f"networkd deleted rules:\n{changes}"
-    shop.fetch(url)
+    shop.fetch(*page)
     shop.run("systemctl restart systemd-sysctl")  # This makes the filter strict on the node's own devices too.
-    shop.retry(lambda: shop.fetch(url))
+    shop.retry(lambda: shop.fetch(*page))
 
 
-def set_up_from_wheel(shop: Shop) -> None:
+def test_setup_from_wheel(abandoned_shop: Shop) -> None:
     """Remove the package, and set the server up again with the client's own wheel, as `swarm setup` does by default."""
+    shop = abandoned_shop
     shop.run("swarm leave --force && dpkg --purge trio-swarm")
-    shop.client.run("setup", shop.client.destination, "--name=wheel")
-    _assert_unit_runs_node(shop)
-    shop.client.run("node", "reboot", "--all", "--plan")  # It refuses a node that would not start at boot.
-    shop.client.run("svc", "create", "--name=idle", "--", "sleep", "9999")
+    shop.run_client("setup", shop.destination, "--name=wheel")
+    shop.assert_unit_runs_node()
+    shop.run_client("node", "reboot", "--all", "--plan")  # It refuses a node that would not start at boot.
+    shop.run_client("svc", "create", "--name=idle", "--", "sleep", "9999")
     cgroup = shop.server.run("cat /proc/$(pgrep -nfx '[^ ]*sleep 9999')/cgroup")
     assert cgroup.startswith(UNIT_CGROUP), f"the task is in {cgroup}"
 
@@ -203,13 +216,6 @@ def _read_protocols(shop: Shop) -> tuple[int, int]:
     """Return the protocol version that the node reports, and that of its program."""
     description = _inspect_node(shop)["description"]
     return description["version"], description["program_protocol_version"] or description["version"]
-
-
-def _assert_unit_runs_node(shop: Shop) -> None:
-    state = shop.server.run("systemctl show --value --property ActiveState swarm")
-    assert state == "active", f"the unit is {state}"
-    strays = shop.server.run("ps -e -o cgroup:200=,args= | grep -E '^0::/user.slice.*/(usr/lib|opt)/[s]warm' || true")
-    assert not strays, f"processes stayed in the SSH session:\n{strays}"
 
 
 def _list_lasting_tasks(shop: Shop) -> set[str]:
@@ -227,23 +233,3 @@ def _list_proxy_pids(shop: Shop) -> list[str]:
 
 def _count_oom_kills(shop: Shop) -> int:
     return int(shop.server.run("grep '^oom_kill ' /proc/vmstat").split()[1])
-
-
-STACK_STEPS: dict[str, Callable[[Shop], None]] = {
-    "upgrade": upgrade,
-    "unit": check_unit,
-    "reboot": reboot,
-    "power-cut": cut_power,
-    "docker": restart_docker,
-    "nftables": restart_nftables,
-    "networkd": restart_networkd,
-    "memory": exhaust_memory,
-    "job": finish_job,
-}
-"""The steps that begin and end with the stack in its declared state."""
-CLUSTER_STEPS: dict[str, Callable[[Shop], None]] = {
-    "up": create_cluster,
-    "join": join_cluster,
-    "wheel": set_up_from_wheel,
-}
-"""The steps that replace the server's cluster, and therefore come last."""
