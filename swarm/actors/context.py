@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Protocol
 import trio
 from attrs import define, field
 
+from swarm.actors.backups.running import RunningOperations
 from swarm.actors.meters import Meters
 from swarm.actors.pollers import PollingClientTracker
 from swarm.actors.quarantine import QuarantineRegistry
@@ -359,6 +360,7 @@ class NodeContext:
     """The protocol version that this node reports. It writes nothing to its disk that this version cannot read."""
     hold: Hold = field(factory=Hold)
     """The hold that the node found when it started, or has adopted since. It lowers `version`."""
+    backup_operations: RunningOperations = field(factory=RunningOperations)
 
     def __attrs_post_init__(self) -> None:
         self.version = self.hold.limit(self.version)

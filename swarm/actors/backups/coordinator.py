@@ -195,7 +195,8 @@ class BackupCoordinator(WorkPublisherActor[api.BackupJobs]):
                 await other.ended.wait()
             if is_resumed:
                 await self._commit_while_running(operation.id, self._record_interruption)
-            outcome = await self._execute(operation)
+            with self._manager.node.backup_operations.track(operation.kind):
+                outcome = await self._execute(operation)
             await self._commit_while_running(operation.id, lambda view, it: outcome(view, it, self._clock.now()))
             # The run must stay listed until the store watch reports that the operation has ended, or `handle_committed`
             # could start it again.

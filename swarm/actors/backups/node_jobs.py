@@ -16,6 +16,7 @@ from attrs import define, evolve, field
 from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.backups.image_jobs import remove_image_directories
 from swarm.actors.backups.job_tools import CleanupFunction, JobTools, TransferFailed
+from swarm.actors.backups.running import RunningOperations
 from swarm.backoff import Backoff
 from swarm.model.backups.operations import OperationKind
 from swarm.ports.volumes.snapshot_procedures import list_unneeded_snapshots
@@ -97,11 +98,17 @@ class NodeBackupJobs:
     """The component that runs this node's backup jobs. The transfer agent hosts it."""
 
     def __init__(
-        self, managers: ManagerPool, tools: JobTools, cleanups: Sequence[CleanupFunction] = CLEANUP_FUNCTIONS
+        self,
+        managers: ManagerPool,
+        tools: JobTools,
+        cleanups: Sequence[CleanupFunction] = CLEANUP_FUNCTIONS,
+        *,
+        running: RunningOperations,
     ) -> None:
         self._managers = managers
         self._tools = tools
         self._cleanups = cleanups
+        self._running = running
         self._latest: BackupJobs | None = None
         """The latest work list from a leader."""
         self._listed: dict[str, _JobRun] = {}
@@ -144,7 +151,8 @@ class NodeBackupJobs:
     async def _run_and_report(self, run: _JobRun, blockers: Sequence[_JobRun]) -> None:
         with run.scope:
             try:
-                result = await self._run(run, blockers)
+                with self._running.track(run.job.kind):
+                    result = await self._run(run, blockers)
             finally:
                 self._active.remove(run)
                 run.ended.set()

@@ -282,6 +282,7 @@ class NodeActor(Actor):
             protocol_version=self._node.version,
             program_protocol_version=VERSION,
             held_version=self._node.hold.version,
+            backup_operations=None if anonymous else self._node.backup_operations.list_kinds(),
         )
 
     def _is_awaiting_leader(self, agent: AgentStatus | None) -> bool:

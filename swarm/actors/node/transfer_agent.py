@@ -163,9 +163,8 @@ def prepare_transfer_agent(
     images = NodeImages(node, managers, node.ports.make_image_mover(executor, node.state), on_images_changed, puller)
     executor.use_images(images)
     get_restic = cache(lambda: node.ports.make_restic(node.state))
-    backups = NodeBackupJobs(
-        managers, JobTools(node.file.hostname, node.clock, node.state, images, directories, get_restic)
-    )
+    tools = JobTools(node.file.hostname, node.clock, node.state, images, directories, get_restic)
+    backups = NodeBackupJobs(managers, tools, running=node.backup_operations)
     archives = NodeArchives(images, directories, node.file.hostname)
     keeper = VolumeImageKeeper(executor) if isinstance(executor, PrefetchesImages) else None
     inventory = NodeInventory(executor.inventory, managers) if isinstance(executor, KeepsDataInventory) else None

@@ -49,8 +49,15 @@ TRANSFER_TIMEOUT_S = 1800.0
 REORDERS_MAX = 3
 """The number of times that another node may become the next one before a restart, as it does when the leader changes."""
 
-# No command lists the restores that are downloading, or the leader's work on repositories.
-FIND_RESTIC = Step("looking for running backups", 'grep -qs "^[0-9]* (restic) . $1 " /proc/[0-9]*/stat')
+FIND_RESTIC = Step(
+    "looking for running backups",
+    """for shell in $(grep -hs '^[0-9]* (restic) ' /proc/[0-9]*/stat | cut -d ' ' -f 4); do
+    ! grep -qs "^PPid:[[:space:]]*$1\\$" "/proc/$shell/status" || exit 0
+done
+exit 1
+""",
+)
+"""Argument: the PID of a daemon of release 0.3 or earlier, which does not report its work. It runs restic under a shell."""
 
 _SERVICES_TITLE = "waiting for services"
 _SEE_SERVICE = "see `swarm svc why SERVICE`"
@@ -110,6 +117,16 @@ async def wait_for_return(cluster: Cluster, member: Member, timeout_s: float, un
     if obstacle := await wait_until_clear(member, "waiting for the node", find_obstacle, timeout_s):
         remedy = "see `journalctl -u swarm` on the server"
         raise StepFailed(member.server, f"waiting for node {member.name}", "", remedy, obstacle)
+
+
+async def list_backup_work(member: Member) -> list[str]:
+    """Describe the backup operations that a member's daemon is running, such as the download of a restore or a prune."""
+    if (status := await read_status(member)) is None:
+        return []
+    if status.backup_operations is not None:
+        return [f"the backup operation {kind}" for kind in status.backup_operations]
+    result = await member.server.attempt(FIND_RESTIC, str(status.pid))
+    return [] if result.exit_code else ["a backup or restore"]
 
 
 async def wait_until_clear(
@@ -291,11 +308,7 @@ class _Loop:
         if transfers is None:
             await self._cluster.read_state()  # Choose another observer for the next attempt.
             return ["a request to list the volumes"]
-        if transfers:
-            return transfers
-        status = await read_status(member)
-        has_restic = status is not None and not (await member.server.attempt(FIND_RESTIC, str(status.pid))).exit_code
-        return ["a backup or restore"] if has_restic else []
+        return transfers or await list_backup_work(member)
 
 
 class ServiceChecks:

@@ -37,6 +37,8 @@ class DaemonStatus:
     """The protocol version that the daemon would advertise without a hold, or 0 if it does not know holds."""
     version: str = ""
     """The daemon's release, such as `0.2.0`."""
+    backup_operations: tuple[str, ...] | None = None
+    """The kinds of the backup operations that the daemon is running, or None if it is too old to say."""
 
     @property
     def is_ready(self) -> bool:
@@ -103,6 +105,7 @@ class ServiceState:
 
 def parse_status(document: Any) -> DaemonStatus:
     """Parse the output of `swarm status`."""
+    operations = document.get("backup_operations")
     return DaemonStatus(
         node_id=document["node_id"],
         cluster_id=document["cluster_id"],
@@ -117,6 +120,7 @@ def parse_status(document: Any) -> DaemonStatus:
         protocol=document.get("protocol_version", 0),
         program_protocol=document.get("program_protocol_version", 0),
         version=document.get("version", ""),
+        backup_operations=None if operations is None else tuple(operations),
     )
 
 

@@ -89,6 +89,8 @@ class NodeStatusView:
     """The protocol version of the daemon's program. It exceeds `protocol_version` only during a hold."""
     held_version: Shown[int] = field(default=0, metadata=ungated("it is only displayed"))
     """The protocol version at which an upgrade holds the node (`model/holds.py`), or 0 if the node is not held."""
+    backup_operations: Shown[tuple[str, ...] | None] = field(default=None, metadata=ungated("it is only displayed"))
+    """The kinds of the backup operations that the daemon is running, such as `prune`. None if it does not report them."""
 
     @property
     def is_held(self) -> bool:

@@ -12,6 +12,7 @@ from attrs import evolve
 from swarm.actors.backups import leader_operations
 from swarm.actors.backups.coordinator import UNCLAIMED_JOB_TIMEOUT_S, BackupCoordinator
 from swarm.actors.backups.job_lists import build_jobs_by_node, build_operation_status
+from swarm.actors.backups.running import RunningOperations
 from swarm.actors.store.messages import ProposeChanges
 from swarm.model.backups.operations import OperationKind, OperationPhase
 from swarm.model.backups.targets import CLUSTER_REPOSITORY
@@ -40,7 +41,9 @@ async def run_coordinator(world, restic=None, node_id="w1"):
             node_id=node_id,
             clock=SimpleNamespace(now=lambda: world.now, monotonic=trio.current_time),
             router=SimpleNamespace(report_bug=None),
-            node=SimpleNamespace(ports=ports, state=None, file=SimpleNamespace(hostname="m1")),
+            node=SimpleNamespace(
+                ports=ports, state=None, backup_operations=RunningOperations(), file=SimpleNamespace(hostname="m1")
+            ),
         )
         yield await scope.start("backup-jobs", lambda: BackupCoordinator(context)), store
 

@@ -15,6 +15,7 @@ from trio.testing import MockClock
 from swarm.actors.backups.job_kinds import run_job
 from swarm.actors.backups.job_tools import JobTools
 from swarm.actors.backups.node_jobs import NodeBackupJobs
+from swarm.actors.backups.running import RunningOperations
 from swarm.model.backups.operations import OperationKind
 from swarm.model.backups.targets import RepositoryAccess, TargetConnection
 from swarm.ports.backups.restic import NOT_INSTALLED_MESSAGE, OnBytes, ResticError, ResticErrorKind, UploadSummary
@@ -108,10 +109,10 @@ class Node:
 
 
 @asynccontextmanager
-async def start_node() -> AsyncIterator[Node]:
-    node = Node()
+async def start_node(running: RunningOperations | None = None) -> AsyncIterator[Node]:
+    node, running = Node(), running or RunningOperations()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(NodeBackupJobs(cast("Any", node), node.tools, [node.clean_up]).follow)
+        nursery.start_soon(NodeBackupJobs(cast("Any", node), node.tools, [node.clean_up], running=running).follow)
         await trio.sleep(1)
         yield node
         nursery.cancel_scope.cancel()
@@ -129,6 +130,17 @@ async def test_job_runs_once_and_reports_throttled_progress(autojump_clock: Mock
     assert (
         UPLOAD_S <= len(progress) <= UPLOAD_S + 2 and progress[-1].step == "uploading" and progress[-1].done_bytes > 80
     )
+
+
+@pytest.mark.parametrize("is_withdrawn", [False, True])
+async def test_job_counts_as_running_until_restic_has_stopped(autojump_clock: MockClock, is_withdrawn: bool) -> None:
+    async with start_node(running := RunningOperations()) as node:
+        await node.assign(JOB, then_s=3)
+        if is_withdrawn:
+            await node.assign(then_s=1)
+        assert running.list_kinds() == ("back-up-volumes",)
+        await trio.sleep(UPLOAD_S)
+        assert running.list_kinds() == ()
 
 
 async def test_result_is_repeated_until_a_leader_has_it_and_keeps_aging(autojump_clock: MockClock) -> None:

@@ -166,6 +166,7 @@ class FakeCluster:
         if script == machines.PROBE.script:
             return Result(0, str(int(self.now)))
         if script == rolling.FIND_RESTIC.script:
+            assert machine.program is OLD, "a newer daemon reports its own work"
             return Result(0 if self.has_restic(machine.name) else 1)
         if script != session.LOG_IN.script:
             self._record_change(machine, self._change(machine, script, arguments, stdin.decode().strip()))
@@ -282,6 +283,7 @@ class FakeCluster:
             "members": [],
             "pid": 1,
             "version": it.program.version,
+            **({} if it.program is OLD else {"backup_operations": ["prune"] if self.has_restic(it.name) else []}),
             **(versions if it.program.can_hold else {}),
         }
 
