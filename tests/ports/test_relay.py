@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import resource
 import secrets
 import signal
 import socket
@@ -142,6 +143,22 @@ async def test_port_is_closed_before_removal_is_acknowledged(was_serving: bool) 
         assert not relay.update_ports({place: None})
         with pytest.raises(ConnectionRefusedError):
             connect_client(int(place.split()[1]))
+
+
+@pytest.mark.parametrize("protocol", ["tcp", "udp", "hidden"])
+async def test_relay_without_file_descriptors_reports_a_new_port_instead_of_crashing(protocol: str) -> None:
+    place, limits = f"{protocol} {free_port()}", resource.getrlimit(resource.RLIMIT_NOFILE)
+    async with trio.open_nursery() as clients:
+        relay = PortRelay(clients)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
+        try:
+            problems = relay.update_ports({place: []})
+        finally:
+            resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+        assert problems == {place: "Too many open files"}
+        assert not relay.update_ports({place: []})
+        await trio.testing.wait_all_tasks_blocked()
+        relay.close()
 
 
 @pytest.mark.needs("netns")

@@ -96,8 +96,14 @@ class PortRelay:
 
     def _listen_tcp(self, port: int) -> socket.socket:
         family = socket.AF_INET6 if self._has_ipv6 else socket.AF_INET
-        dual = self._has_ipv6 and not self._is_ipv6_only
-        return socket.create_server(("", port), family=family, backlog=LISTEN_BACKLOG, dualstack_ipv6=dual)
+        # Without a free file descriptor, `socket.create_server` raises `ValueError` for a dual-stack socket.
+        with close_on_error(socket.socket(family, socket.SOCK_STREAM)) as server:
+            server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, True)
+            if self._has_ipv6:
+                server.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, self._is_ipv6_only)
+            server.bind(("", port))
+            server.listen(LISTEN_BACKLOG)
+        return server
 
     def _bind_udp(self, port: int) -> socket.socket:
         family = socket.AF_INET6 if self._has_ipv6 else socket.AF_INET
