@@ -9,24 +9,18 @@ from typing import Any
 
 import pytest
 
-from swarm.model.holds import OLDEST_HELD_VERSION
 from swarm.model.volumes.prune_guard import PRUNE_GUARD_FILE
 from swarm.ports.storage.paths import HELD_VERSION_FILE
 from swarm.testing.daemons import wait_until
 from tests.dataplane.lab import Lab, lab
-from tests.integration.test_live_upgrade import (  # noqa: F401  # `release` is a fixture
-    RELEASED_VERSION,
-    list_containers,
-    probe_history,
-    release,
-    use_release,
-)
+from tests.integration.test_live_upgrade import list_containers, use_release
 from tests.integration.test_networks import IMAGE
 from tests.ports.backups.repositories import PASSWORD, create_repository
+from tests.released.releases import HELD_RELEASE
 
 pytestmark = [
     pytest.mark.integration,
-    pytest.mark.needs("own-engine", "git", "unshare", "restic", probe=probe_history),
+    pytest.mark.needs("own-engine", "git", "unshare", "restic", probe=HELD_RELEASE.probe_history),
 ]
 
 MANAGER, WORKER = "a", "w"
@@ -51,7 +45,7 @@ def start_cluster(nodes: Lab, image_builder: Callable[[Any], str], *held: str) -
         image_builder(machine.engine.api)
         if name in held:
             (nodes.cluster.directory / name).mkdir(mode=0o700, exist_ok=True)
-            (nodes.cluster.directory / name / HELD_VERSION_FILE).write_text(f"{RELEASED_VERSION}\n")
+            (nodes.cluster.directory / name / HELD_VERSION_FILE).write_text(f"{HELD_RELEASE.protocol}\n")
         nodes.start(name)
 
 
@@ -73,12 +67,7 @@ def create_volume_on_worker(nodes: Lab, name: str) -> Any:
     return json.loads(nodes.on[WORKER].docker("volume", "inspect", name))[0]["Options"]
 
 
-def test_release_takes_over_from_a_held_cluster(
-    release: Path,  # noqa: F811
-    tmp_path: Path,
-    image_builder: Callable[[Any], str],
-) -> None:
-    assert OLDEST_HELD_VERSION == RELEASED_VERSION, "test the hold against the release that it promises"
+def test_release_takes_over_from_a_held_cluster(tmp_path: Path, image_builder: Callable[[Any], str]) -> None:
     write_stack_file(tmp_path)
     create_repository(tmp_path / "target")
     with lab(names=(), spares=(MANAGER, WORKER)) as nodes:
@@ -98,7 +87,7 @@ def test_release_takes_over_from_a_held_cluster(
         nodes.run("backup", str(tmp_path / "held.backup"))
         containers = list_containers(nodes)
 
-        with use_release(release):
+        with use_release(HELD_RELEASE.extract_program(tmp_path)):
             for name in (WORKER, MANAGER):
                 end_hold(nodes, name)
             run_as_client(*deploy)

@@ -1,4 +1,4 @@
-"""Upgrades two managers with real engines from the last release, while services share their data in every way it allows.
+"""Upgrades two managers with real engines from a release, while services share their data in every way it allows.
 
 The released program is taken from the repository's history.
 """
@@ -6,7 +6,6 @@ The released program is taken from the repository's history.
 from __future__ import annotations
 
 import json
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -20,20 +19,20 @@ from swarm.model.features import VERSION
 from swarm.testing.daemons import LocalCluster, wait_until
 from tests.dataplane.lab import Lab, lab
 from tests.integration.test_networks import IMAGE
-from tests.needs import probe_command
+from tests.released.releases import HELD_RELEASE, RELEASES, Release
 
-ROOT = Path(__file__).parents[2]
+pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine", "unshare")]
 
-
-def probe_history() -> str:
-    """Return why the released commit is unavailable, as in a shallow clone, or an empty string."""
-    return probe_command("git", "-C", str(ROOT), "cat-file", "-e", RELEASED_COMMIT)
-
-
-pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine", "git", "unshare", probe=probe_history)]
-
-RELEASED_COMMIT = "b22a4de8"
-RELEASED_VERSION = 12
+RELEASED_COMMIT, RELEASED_VERSION = HELD_RELEASE.commit, HELD_RELEASE.protocol
+UPGRADES = [
+    pytest.param(
+        release,
+        id=str(release),
+        marks=[pytest.mark.needs("git", probe=release.probe_history)],
+    )
+    for release in RELEASES[RELEASES.index(HELD_RELEASE) :]
+]
+"""The releases that can open an upgraded node's files, as the test requires."""
 IMAGE_WITH_VOLUME = "swarm-test-with-volume:1"
 SETTLE_S = 8
 """Seconds that the nodes get to report their directories, and the leader to act on the reports."""
@@ -73,20 +72,11 @@ def write_stack_file(directory: Path) -> int:
     return sum(service["deploy"]["replicas"] for service in services.values())
 
 
-@pytest.fixture
-def release(tmp_path: Path) -> Path:
-    """A directory with the released `swarm` package."""
-    archive = subprocess.run(["git", "archive", RELEASED_COMMIT, "swarm"], cwd=ROOT, capture_output=True, check=True)
-    (tmp_path / "release").mkdir()
-    subprocess.run(["tar", "-x"], cwd=tmp_path / "release", input=archive.stdout, check=True)
-    return tmp_path / "release"
-
-
 @contextmanager
-def use_release(release: Path) -> Iterator[None]:
+def use_release(program: Path) -> Iterator[None]:
     """Make `Lab.start` and `Lab.run_on_host` run the released program."""
     # This process's environment stays as it is, or the shared fork server (`tests/warm.py`) could load the release.
-    command = ["env", f"PYTHONPATH={release}", "PYTHONSAFEPATH=1", sys.executable, "-m", "swarm"]
+    command = ["env", f"PYTHONPATH={program}", "PYTHONSAFEPATH=1", sys.executable, "-m", "swarm"]
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(LocalCluster, "build_command", lambda _, *arguments: [*command, *arguments])
         yield
@@ -113,7 +103,9 @@ def list_containers(nodes: Lab) -> list[str]:
     return sorted(lines)
 
 
-def test_upgrade_restarts_no_task(release: Path, tmp_path: Path, image_builder: Callable[[Any], str]) -> None:
+@pytest.mark.parametrize("release", UPGRADES)
+def test_upgrade_restarts_no_task(release: Release, tmp_path: Path, image_builder: Callable[[Any], str]) -> None:
+    program = release.extract_program(tmp_path)
     task_count = write_stack_file(tmp_path)
     with lab(names=(), spares=("a", "b")) as nodes:
 
@@ -137,30 +129,30 @@ def test_upgrade_restarts_no_task(release: Path, tmp_path: Path, image_builder: 
             image_builder(machine.engine.api)
             container = machine.docker("create", IMAGE, "true").strip()
             machine.docker("commit", "--change", "VOLUME /data", container, IMAGE_WITH_VOLUME)
-        with use_release(release):
+        with use_release(program):
             nodes.start("a")
             nodes.start("b")
             deploy()
         before = observe()
-        assert {view["node"]["description"]["version"] for view in nodes.json("node", "ls")} == {RELEASED_VERSION}
+        assert {view["node"]["description"]["version"] for view in nodes.json("node", "ls")} == {release.protocol}
         assert [line.split()[1] for line in before[0]] == ["running"] * task_count
 
         # A new leader stores nothing that the old follower cannot read.
         restart(nodes, "a", VERSION)
-        with use_release(release):
-            wait_until(lambda: get_node(nodes, "a")["leader"] or restart(nodes, "b", RELEASED_VERSION), "a leads")
+        with use_release(program):
+            wait_until(lambda: get_node(nodes, "a")["leader"] or restart(nodes, "b", release.protocol), "a leads")
         check_unchanged()
 
         # Until the last manager is upgraded, the release can still open an upgraded node's files.
-        with use_release(release):
-            restart(nodes, "a", RELEASED_VERSION)
+        with use_release(program):
+            restart(nodes, "a", release.protocol)
             check_unchanged()
 
         restart(nodes, "a", VERSION)
         restart(nodes, "b", VERSION)
         wait_until(lambda: len(nodes.json("volume", "ls", "--anonymous")) == 2, "both nodes have reported their data")
         check_unchanged()
-        with use_release(release):
+        with use_release(program):
             deploy()
         assert observe() == before
         for name in nodes.on:

@@ -22,7 +22,7 @@ from swarm.model.ids import Version
 from swarm.model.store.store import Store
 from swarm.testing.checks.checkers import Checkers
 from swarm.testing.world import World, run_world
-from tests.integration.test_live_upgrade import probe_history, release  # noqa: F401  # a fixture
+from tests.released.releases import HELD_RELEASE
 from tests.released.test_stored_gates import RELEASED
 from tests.sim.storm.features.catalog import ALL
 from tests.sim.storm.features.upgrades import Upgrades
@@ -87,20 +87,19 @@ def index_objects(objects: Any) -> dict[tuple[str, str], Any]:
     return {(type(it).__name__, it.id): it for it in objects}
 
 
-@pytest.mark.needs("git", probe=probe_history)
+@pytest.mark.needs("git", probe=HELD_RELEASE.probe_history)
 @pytest.mark.parametrize("seed", ["1"])
 def test_released_program_reads_the_state_of_a_held_cluster(
-    seed: str,
-    release: Path,  # noqa: F811
-    monkeypatch: pytest.MonkeyPatch,
+    seed: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     entries, store = record_held_log(seed, monkeypatch), Store()
     accepted = [[it is None for it in store.apply(decode_transactions(data), Version(at))[0]] for at, data in entries]
     assert len({type(it) for it in store.dump()}) > 10, "the scenario has stored too little"
 
     request = msgpack.packb([entries, encode_objects(list(store.dump()))])
+    program = HELD_RELEASE.extract_program(tmp_path)
     reply = subprocess.run(
-        [sys.executable, "-c", READER], cwd=release, input=request, stdout=subprocess.PIPE, check=True
+        [sys.executable, "-c", READER], cwd=program, input=request, stdout=subprocess.PIPE, check=True
     )
     released_accepted, from_log, from_snapshot = msgpack.unpackb(reply.stdout)
     assert released_accepted == accepted

@@ -52,9 +52,9 @@ from swarm.wire.messages.secrets import FileView
 from swarm.wire.messages.stacks import DeployResult
 from tests.commands.servers.fake_nodes import install_world
 from tests.plan.servers.networks import Machine
+from tests.released.record import list_commands_and_flags
 from tests.released.sample_daemon import NAME, SampleDaemon
 from tests.released.schema import ROOTS, Record, Schema, check_pinned, find_breaking_changes
-from tests.released.test_released import list_commands_and_flags
 
 JSON_KEYS = Path(__file__).parents[1] / "testdata" / "json_keys.txt"
 
