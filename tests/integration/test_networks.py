@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import secrets
 import subprocess
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -95,6 +96,34 @@ def test_services_find_each_other_on_all_nodes(spread: MultiHostCluster) -> None
             assert spread.inside(name, "client", "wget", "-O-", f"http://{asked}/cgi-bin/who").startswith(own)
         way_out = spread.inside(name, "client", "wget", "-O-", f"http://{WORLD}/cgi-bin/who").strip()
         assert way_out == spread.on[name].address
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "--network backend",
+        "--network closed",
+        "--network closed --network backend --dns 127.0.0.11 --dns 127.0.0.2 --dns-option ndots:2",
+    ],
+)
+def test_engines_name_server_finds_services(
+    spread: MultiHostCluster, request: pytest.FixtureRequest, options: str
+) -> None:
+    """nginx asks this server if it is configured with `resolver 127.0.0.11`."""
+    if "closed" not in spread.run("network", "ls"):
+        spread.run("network", "create", "--internal", "closed")
+    name = f"front{secrets.token_hex(2)}"
+    common = ("--constraint", "node.hostname==w", "--no-resolve-image", "--image", IMAGE, "--", "sh", "-c", WAIT)
+    spread.run("svc", "create", "--name", name, *options.split(), *common)
+    request.addfinalizer(lambda: spread.run("svc", "rm", name))
+
+    def look_up(*server: str) -> set[str]:
+        asked = "db" if "backend" in options else name
+        found = spread.inside("w", name, "sh", "-c", 'nslookup -type=a "$@" || true', "sh", asked, *server)
+        return {line for line in found.partition("Name:")[2].splitlines() if line.startswith("Address")}
+
+    wait_until(look_up, "the gateway knows the service")
+    assert look_up("127.0.0.11") == look_up()
 
 
 def test_dns_records_follow_the_tasks_and_survive_manager_loss(spread: MultiHostCluster) -> None:

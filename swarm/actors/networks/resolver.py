@@ -200,7 +200,7 @@ class Resolver:
         self._upstream_queries[request.asker] += 1
         try:
             until = trio.current_time() + timeout_s
-            servers = client.servers or self._net.list_upstreams()
+            servers = self._choose_upstreams(client)
             reply = await self._query_servers(servers, request, until)
             if (
                 question is None
@@ -221,11 +221,16 @@ class Resolver:
             if not self._upstream_queries[request.asker]:
                 del self._upstream_queries[request.asker]
 
+    def _choose_upstreams(self, client: DnsClient) -> list[str]:
+        """Return the container's name servers, or else the host's. The gateways do not count, because they would loop."""
+        if not self._forwards:
+            return []
+        gateways = [network.gateway for network in self._served]
+        own = [server for server in client.servers if server not in gateways]
+        return own or [server for server in self._net.list_upstreams() if server not in gateways]
+
     async def _query_servers(self, servers: Sequence[str], request: DnsRequest, deadline: float) -> bytes | None:
         """Try the servers in order and return the first conclusive reply. Each gets an equal share of the remaining time."""
-        # Never forward to our own gateways, which would loop.
-        gateways = [network.gateway for network in self._served]
-        servers = [server for server in servers if server not in gateways and self._forwards]
         for tried, server in enumerate(servers):
             share_s = (deadline - trio.current_time()) / (len(servers) - tried)
             with trio.move_on_after(max(0.0, share_s)):

@@ -15,7 +15,7 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.executors.base import ExecutorError, LogOptions, TemporaryError, Workload
 from swarm.executors.capabilities import SharedImage
-from swarm.executors.docker.cluster_networks.dns_clients import DnsClientCache
+from swarm.executors.docker.cluster_networks.dns_clients import DnsClientCache, forward_dns_to_gateways
 from swarm.executors.docker.cluster_networks.hosts_file import build_hosts_file, needs_hosts_file
 from swarm.executors.docker.cluster_networks.networks import DockerNetworks
 from swarm.executors.docker.cluster_networks.static_addresses import StaticAddressStarter
@@ -60,6 +60,7 @@ from swarm.model.access.privileges import Privilege
 from swarm.model.addresses.subnets import format_bridge_name
 from swarm.model.ids import TaskId
 from swarm.model.specs import ContainerSpec
+from swarm.ports.network.dns_net import SystemDnsNet
 from swarm.ports.storage.disk import is_file, make_directory
 
 DEFAULT_FILE_MODE = 0o444
@@ -251,6 +252,7 @@ class TaskContainer:
         config = {**self._config, "Image": image} if image else self._config
         if self._sidecar_target is not None:
             config = replace_network_mode(config, await self._sidecar_target.resolve_network_mode())
+        config = forward_dns_to_gateways(config, self._workload.networks, SystemDnsNet().list_upstreams())
         if inherited_volumes:
             source = image or self._spec.image
             image_volumes = await self._engine.call(partial(fetch_image_volume_paths, image=source), is_read=True)

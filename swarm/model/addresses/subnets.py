@@ -67,6 +67,8 @@ MTU_MIN, MTU_MAX = 576, 65_535 - 70
 maximum is the largest IP packet minus the tunnel headers.
 """
 
+ENGINE_DNS_ADDRESS = "127.0.0.11"
+"""The address of the Docker Engine's own name server inside a container."""
 RESOLVERS_MAX = 3
 """The maximum number of name servers in a container. C libraries ignore any more.
 

@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from attrs import evolve
 
 from swarm.classes import frozen
+from swarm.model.addresses.subnets import ENGINE_DNS_ADDRESS
 from swarm.model.ids import Instant
 from swarm.model.readiness import Listener, Readiness, compute_trial_s
 from swarm.model.specs import ServiceSpec, UpdateConfig
@@ -29,8 +30,6 @@ DIAGNOSIS_DELAY_S = 3.0
 LISTENERS_MAX = 3
 PROBE_INTERVAL_S_MIN = 0.05
 UNREADY_PROBE_INTERVAL_S_MAX, READY_PROBE_INTERVAL_S_MAX = 1.0, 5.0
-_ENGINE_DNS_ADDRESS = "127.0.0.11"
-"""The address on which the Docker Engine itself listens inside a container."""
 
 
 @frozen
@@ -87,5 +86,5 @@ def compute_probe_interval_s(current: Readiness | None, now: Instant) -> float:
 
 
 def _choose_listeners(listeners: Iterable[Listener], closed_ports: tuple[int, ...]) -> tuple[Listener, ...]:
-    own = {it for it in listeners if it.address != _ENGINE_DNS_ADDRESS}
+    own = {it for it in listeners if it.address != ENGINE_DNS_ADDRESS}
     return tuple(sorted(own, key=lambda it: (it.port not in closed_ports, it.port, it.address))[:LISTENERS_MAX])

@@ -450,3 +450,11 @@ async def test_container_can_have_its_own_name_servers_and_search_domains(
     assert (await machine.ask(FRONT, "printer")).addresses == (WORLD,)
     assert (await machine.ask(FRONT, "x.example")).code == ResponseCode.NO_SUCH_NAME
     assert (await machine.ask(FRONT, "web")).addresses == ("10.64.7.2",)
+
+
+async def test_container_whose_name_server_is_the_gateway_uses_the_hosts_resolvers(
+    autojump_clock: Any, nursery: trio.Nursery
+) -> None:
+    machine = Machine(MemoryDnsNet({"192.0.2.53": make_upstream("x.example")}))
+    await machine.serve(nursery, DnsClient(frozenset({1}), (FRONT.gateway,)))
+    assert (await machine.ask(FRONT, "x.example")).addresses == (WORLD,)

@@ -3,11 +3,14 @@
 A gateway sees only the source address. The engine knows which container has that address even before the container's
 process starts. Because programs resolve names constantly, the result is cached until the container exits, or for
 `DNS_CLIENT_CACHE_TTL_S` if no exit is reported.
+
+Some programs ask the engine's name server instead. It relays their queries to a gateway from the container's own address.
 """
 
 from __future__ import annotations
 
-from ipaddress import ip_interface
+from collections.abc import Sequence
+from ipaddress import ip_address, ip_interface
 from typing import Any
 
 import trio
@@ -16,16 +19,25 @@ from attrs import evolve
 from swarm.classes import frozen
 from swarm.executors.base import ExecutorError
 from swarm.executors.capabilities import DnsClient
-from swarm.executors.docker.config import LABEL_SERVICE_NAME, LABEL_STACK, LABEL_TASK_ID, LABEL_TASK_NAME
+from swarm.executors.docker.config import LABEL_SERVICE_NAME, LABEL_STACK, LABEL_TASK_ID, LABEL_TASK_NAME, JsonObject
 from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.inspection import has_health_check, is_running
 from swarm.executors.docker.sidecars import CONTAINER_MODE_PREFIX
-from swarm.model.addresses.subnets import BRIDGE_NAME_PREFIX, format_bridge_name
+from swarm.model.addresses.subnets import (
+    BRIDGE_NAME_PREFIX,
+    ENGINE_DNS_ADDRESS,
+    RESOLVERS_MAX,
+    NodeNetwork,
+    format_bridge_name,
+)
 from swarm.model.ids import TaskId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.one_off import ONE_OFF_NAME_SUFFIX
 from swarm.plan.networks.own_names import ClientTask, list_checked_names
 
+LABEL_NAME_SERVERS = "swarm.dns"
+"""The label that lists a container's own name servers, separated by spaces. A container without it has them in `Dns`."""
+_DEFAULT_RESOLVER_OPTION = "attempts:2"
 DNS_CLIENT_CACHE_TTL_S = 60.0
 NEGATIVE_CACHE_TTL_S = 1.0
 """Seconds to cache a lookup that found no container for an address. DNS queries from unknown addresses can come from
@@ -143,6 +155,38 @@ class DnsClientCache:
         raise ExecutorError(f"no container has the address {address}")
 
 
+def forward_dns_to_gateways(
+    config: dict[str, Any], networks: Sequence[NodeNetwork], host_servers: Sequence[str]
+) -> JsonObject:
+    """Return a container configuration with which the engine's name server forwards queries to the networks' gateways.
+    The configuration of a container that is not on these networks is unchanged.
+    """
+    host = config["HostConfig"]
+    if not networks or host["NetworkMode"] != format_bridge_name(networks[0].number):
+        return config
+    own = list(filter(_is_usable_upstream, host.get("Dns", ())))
+    # Version 0.3 forwards external names only to the servers in `Dns`. If that held nothing but gateways, undoing an
+    # upgrade would cut the container off from those names.
+    upstreams = own or filter(_is_usable_upstream, host_servers)
+    servers = [*(network.gateway for network in networks[:RESOLVERS_MAX]), *upstreams]
+    # With `ndots`, the engine forwards no name without a dot, and without any option it takes those of the host. The
+    # container still gets all of its options, from the node's resolv.conf.
+    options = [it for it in host.get("DnsOptions", ()) if not it.startswith("ndots:")] or [_DEFAULT_RESOLVER_OPTION]
+    return {
+        **config,
+        "Labels": {**config["Labels"], LABEL_NAME_SERVERS: " ".join(own)},
+        "HostConfig": {**host, "Dns": servers, "DnsOptions": options},
+    }
+
+
+def _is_usable_upstream(server: str) -> bool:
+    """Return True for an IP address other than that of the engine's name server, which would forward to itself."""
+    try:
+        return str(ip_address(server)) != ENGINE_DNS_ADDRESS
+    except ValueError:
+        return False
+
+
 def parse_dns_client(found: dict[str, Any]) -> DnsClient:
     endpoints = {
         int(number): endpoint
@@ -150,9 +194,10 @@ def parse_dns_client(found: dict[str, Any]) -> DnsClient:
         if name.startswith(BRIDGE_NAME_PREFIX) and (number := name.removeprefix(BRIDGE_NAME_PREFIX)).isdecimal()
     }
     host, labels = found["HostConfig"], found["Config"].get("Labels") or {}
+    servers = labels[LABEL_NAME_SERVERS].split() if LABEL_NAME_SERVERS in labels else host.get("Dns")
     return DnsClient(
         frozenset(endpoints),
-        tuple(host.get("Dns") or ()),
+        tuple(servers or ()),
         tuple(host.get("DnsSearch") or ()),
         labels.get(LABEL_STACK) or labels.get(STACK_LABEL, ""),
         _parse_client_task(found, endpoints),

@@ -16,8 +16,13 @@ from swarm.executors.docker.cluster_networks.dns_clients import (
     LOOKUP_TIMEOUT_S,
     NEGATIVE_CACHE_TTL_S,
     DnsClientCache,
+    forward_dns_to_gateways,
+    parse_dns_client,
 )
 from swarm.executors.docker.connection.engine import Engine
+from swarm.model.addresses.subnets import compute_node_network
+from swarm.model.ids import NodeNumber
+from swarm.model.objects import Network
 
 
 @define
@@ -96,3 +101,25 @@ async def test_known_client_stays_identified_while_the_engine_stalls(autojump_cl
     began = trio.current_time()
     assert [await askers.find(1, "10.64.7.2") for _ in range(10)] == [KNOWN] * 10
     assert trio.current_time() - began == pytest.approx(LOOKUP_TIMEOUT_S), "only the first query waits"
+
+
+NETWORKS: Any = [compute_node_network(Network(f"n{it}", it, f"10.{it}.0.0/16"), NodeNumber(1)) for it in (1, 2)]
+
+
+@pytest.mark.parametrize(
+    ("dns", "own"), [([], ()), (["192.0.2.9"], ("192.0.2.9",)), (["127.0.0.11"], ()), (["127.0.0.1"], ("127.0.0.1",))]
+)
+def test_engine_asks_the_gateways_and_they_ask_the_services_servers(dns: list[str], own: tuple[str, ...]) -> None:
+    config: Any = {"Labels": {}, "HostConfig": {"NetworkMode": "swarm-1", "Dns": dns, "DnsOptions": ["ndots:2"]}}
+    config = forward_dns_to_gateways(config, NETWORKS, ["127.0.0.11", "mistyped", "192.0.2.53"])
+    host = config["HostConfig"]
+    # After an upgrade is undone, version 0.3 needs the servers behind the gateways.
+    assert host["Dns"] == ["10.1.1.1", "10.2.1.1", *(own or ["192.0.2.53"])]
+    assert host["DnsOptions"] == ["attempts:2"]
+    assert parse_dns_client({"Config": config, "HostConfig": host, "NetworkSettings": {}}).servers == own
+
+
+@pytest.mark.parametrize("mode", ["container:target", "host", "default"])
+def test_container_without_its_own_cluster_network_gets_no_name_servers(mode: str) -> None:
+    config = {"Labels": {}, "HostConfig": {"NetworkMode": mode}}
+    assert all(forward_dns_to_gateways(config, networks, ["192.0.2.53"]) == config for networks in ([], NETWORKS))
