@@ -1,6 +1,6 @@
 """Opens TCP connections from an SSH server, over the standard input and output of the system's `ssh`.
 
-The server needs only bash, whose /dev/tcp makes the connection: no TCP forwarding, no root, and no part of swarm.
+The server needs only `dd` and bash, whose /dev/tcp makes the connection: no TCP forwarding, root, or part of swarm.
 
 A command logs in to a server once. That `ssh` is a connection-sharing master, and each TCP connection is one of its
 sessions. If the user's configuration keeps a master of its own, that one is used instead, and is left running.
@@ -43,6 +43,10 @@ _SSH_FAILURE_CODE = 255
 # `ConnectTimeout` is long, because it would include the time in which the user answers a jump host.
 _OPTIONS = ("-a", "-oLogLevel=INFO", "-oConnectTimeout=600", "-oServerAliveInterval=5", "-oServerAliveCountMax=5")
 _MARKER = "swarm-tunnel-is-open"
+_COPY = "dd bs=65536"
+"""A command that writes what it reads at once. The `cat` of uutils 0.8 (Ubuntu 26.04) uses splice(2) instead, which keeps
+sshd's pipe locked while it waits for the socket, so that sshd cannot read the bytes that are already there.
+"""
 _RELAY = (
     "read -r host port || exit; "
     # bash cannot limit a connection attempt. This job ends the attempt when the client gives up.
@@ -51,7 +55,7 @@ _RELAY = (
     f"echo {_MARKER}; "
     # If the manager closes first, sshd ends the job's input. `wait -n` would sometimes return for the job killed above.
     # After a failed write, the reader goes on, because it may still hold the manager's last bytes.
-    "{ cat && kill $$; } <&0 >&3 2>&- & exec cat <&3"
+    f"{{ {_COPY} && kill $$; }} <&0 >&3 2>/dev/null & exec {_COPY} <&3 2>/dev/null"
 )
 REMOTE_COMMAND = f"exec bash --norc +o posix -c '{_RELAY}'"
 """A command that sh, fish and csh read alike, because the quotes enclose no newline, backslash or exclamation mark."""

@@ -38,7 +38,7 @@ esac
 # Like sshd, close the command's input when the command exits.
 mkfifo "$FAKE/input.$$"
 exec 3<&0
-cat <&3 >"$FAKE/input.$$" &
+/bin/cat <&3 >"$FAKE/input.$$" &
 sh -c "$3" <"$FAKE/input.$$" 3<&-
 code=$?
 kill $! 2>/dev/null

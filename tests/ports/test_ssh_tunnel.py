@@ -1,4 +1,4 @@
-"""Tests the tunnel with a stand-in for `ssh`, and the real relay. `tests/lab/ssh/scenario_login.py` uses the real `ssh`."""
+"""Tests the tunnel with a stand-in for `ssh`, and the real relay. `tests/lab/ssh/test_login.py` uses the real `ssh`."""
 
 import fcntl
 import os
@@ -83,6 +83,20 @@ def test_connections_share_a_login_and_carry_all_bytes_despite_noise(tunnels, li
             closed.close()
             assert other.recv(1) == b""
     assert read_words(tmp_path / "logins") == ["a"]
+
+
+def test_relay_works_on_a_server_whose_cat_stalls(tunnels, listener, tmp_path):
+    """Like the `cat` of uutils 0.8 between a socket and sshd, this one delivers nothing while it waits for more input."""
+    (cat := tmp_path / "uutils/cat").parent.mkdir()
+    cat.write_text("#!/bin/sh\nexec tail -c 1000\n")
+    cat.chmod(0o755)
+    (tmp_path / "profile").write_text(f"PATH={cat.parent}:$PATH")
+    tunnel, _ = tunnels.open_any([A])
+    with tunnel.connect(get_address(listener)) as client, listener.accept()[0] as server:
+        for sender, receiver in ((client, server), (server, client)):
+            sender.sendall(b"x")
+            receiver.settimeout(ssh_tunnel.TIMEOUT_S)
+            assert receiver.recv(1) == b"x"
 
 
 def test_write_to_a_closed_connection_discards_nothing_that_the_server_sent(tunnels, listener):

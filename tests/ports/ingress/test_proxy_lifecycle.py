@@ -402,17 +402,33 @@ def test_keys_are_never_written_to_disk(tmp_path: Path, monkeypatch: pytest.Monk
     assert not any(tmp_path.iterdir())
 
 
-def test_log_is_rotated_without_the_daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(proxy_process, "LOG_ROTATION_BYTES", 1000)
-    log, line = tmp_path / "proxy.log", b"x" * 99 + b"\n"
+def write_log(log: Path, data: bytes) -> None:
+    """Pass the data to a new log writer, and wait until that writer has exited."""
     with proxy_process.open_log_pipe(log) as descriptor:
         (writer,) = [
             process.id
             for process in processes.iter_processes()
             if os.fsencode(log) in processes.read_command_line(process.id.pid)
         ][:1]
-        os.write(descriptor, line * 150_000 + b"last\n")
+        os.write(descriptor, data)
     trio.run(processes.wait_for_exit, writer)
+
+
+def test_log_survives_a_dd_that_truncates_its_output(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The stand-in does what the `dd` of uutils does after an empty input."""
+    log, dd = tmp_path / "proxy.log", tmp_path / "dd"
+    dd.write_text(f'#!/bin/sh\n{shutil.which("dd")} "$@"\ncase "$*" in *notrunc*) ;; *) : >/dev/stdout ;; esac\n')
+    dd.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    log.write_bytes(b"earlier\n")
+    write_log(log, b"last\n")
+    assert log.read_bytes() == b"earlier\nlast\n"
+
+
+def test_log_is_rotated_without_the_daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(proxy_process, "LOG_ROTATION_BYTES", 1000)
+    log, line = tmp_path / "proxy.log", b"x" * 99 + b"\n"
+    write_log(log, line * 150_000 + b"last\n")
     kept = (tmp_path / "proxy.log.1").read_bytes() + (log.read_bytes() if log.exists() else b"")
     assert len(kept) < 9 << 20
     assert kept.replace(line, b"") == b"last\n"
