@@ -64,4 +64,4 @@ async def test_any_reaction_but_silence_is_a_response(answer, is_responding, mon
         plane = system_plane.SystemDataPlane()
         assert await plane.is_responding(*listener.socket.getsockname(), "shop.test") is is_responding
         nursery.cancel_scope.cancel()
-    assert not is_responding or requests[0].startswith(b"OPTIONS * HTTP/1.1\r\nHost: shop.test\r\n")
+    assert not is_responding or requests[0].startswith(b"OPTIONS / HTTP/1.1\r\nHost: shop.test\r\n")

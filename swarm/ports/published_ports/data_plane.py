@@ -104,9 +104,10 @@ class DataPlane(Protocol):
         ...
 
     async def is_responding(self, address: str, port: int, host: str) -> bool:
-        """Return True if the address reacts to `OPTIONS *` for this host, with any response or by closing the connection.
+        """Return True if the address reacts to `OPTIONS /` for this host, with any response or by closing the connection.
 
-        That request names no resource (RFC 9110, section 9.3.7), and a server that speaks only HTTP/2 rejects it at once.
+        That method changes nothing (RFC 9110, section 9.2.1), and a server that speaks only HTTP/2 rejects it at once. The
+        target is not `*`, because some Node.js servers exit on a target that is not a path.
         """
         ...
 

@@ -187,7 +187,7 @@ class SystemDataPlane:
         return False
 
     async def is_responding(self, address: str, port: int, host: str) -> bool:
-        request = f"OPTIONS * HTTP/1.1\r\nHost: {host}\r\nUser-Agent: swarm-readiness\r\nConnection: close\r\n\r\n"
+        request = f"OPTIONS / HTTP/1.1\r\nHost: {host}\r\nUser-Agent: swarm-readiness\r\nConnection: close\r\n\r\n"
         with trio.move_on_after(CONNECT_TIMEOUT_S) as waiting, suppress(OSError):
             async with await trio.open_tcp_stream(address, port) as stream:
                 waiting.relative_deadline = RESPONSE_TIMEOUT_S
