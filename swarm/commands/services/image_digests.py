@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from contextlib import suppress
 from enum import StrEnum
 from functools import cache, partial
 
 from attrs import evolve
 
+from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import (
     DAEMON_REQUEST_TIMEOUT_S,
@@ -29,7 +29,6 @@ from swarm.model.image import (
     abbreviate_image,
     add_default_tag,
     find_image_problem,
-    format_image_name,
     get_registry_host,
     has_same_tag,
     is_immutable_reference,
@@ -291,31 +290,44 @@ def _pin_digest(spec: ServiceSpec, digest: str) -> ServiceSpec:
 def _is_local_build(
     context: Context, spec: ServiceSpec, origin: ImageOrigin, unresponsive_registries: set[str]
 ) -> bool:
-    if origin.is_built is None:
-        return not _is_registry_image(context, spec, origin, unresponsive_registries)
-    return origin.is_built
+    """Return True if the local image is a build, and False if it is or may be some version of its registry's image.
 
-
-def _is_registry_image(
-    context: Context, spec: ServiceSpec, origin: ImageOrigin, unresponsive_registries: set[str]
-) -> bool:
-    """Return True if a local image of unknown origin is the registry's image of that name, or an earlier version of it.
-    Exit with an error if the registry has an unrelated image with that name.
+    If the engine does not know the image's origin, the registry is asked. Exit with an error if it has an image with
+    that name, and does not confirm that the local one is a version of it.
     """
-    runtime = get_container(pin_registry_digest(spec, unresponsive_registries, context, on_note=lambda _: None))
-    digest = runtime.image.partition("@")[2]
+    if origin.is_built is not None:
+        return origin.is_built
+    runtime = get_container(spec)
+    found = _look_up_image(runtime, unresponsive_registries, context)
+    if isinstance(found, ImagePlatforms):
+        if found.digest not in origin.digests:
+            _require_earlier_version(context, runtime, origin, unresponsive_registries)
+        return False
+    # Compose names a build `shop-web`. A name with a slash proves less: the stack `grafana` pulls `grafana/grafana`.
+    if found.is_missing or ("/" not in runtime.image and _is_named_after_stack(runtime.image, spec.name)):
+        return True
+    output.note(
+        f"warning: this machine's image {runtime.image} is not used, because it may be an old pull and the registry "
+        "lookup failed; if you built it, use --build for a stack, or --image-from here for a service"
+    )
+    return False
 
-    def is_in_repository(local_digest: str) -> bool:
-        pinned = evolve(runtime, image=f"{format_image_name(runtime.image)}@{local_digest}")
-        return _inspect_registry_image(pinned, unresponsive_registries, context, on_error=lambda _: None) is not None
 
-    if digest and digest not in origin.digests and not any(map(is_in_repository, dict.fromkeys(origin.digests))):
-        exit_with_error(
-            f"image {format_image_name(runtime.image)} is on this machine, and its registry has a different image "
-            "with that name",
-            hint="use --image-from here for the local image, or --image-from registry for the registry's image",
-        )
-    return bool(digest)
+def _require_earlier_version(
+    context: Context, runtime: ContainerSpec, origin: ImageOrigin, unresponsive_registries: set[str]
+) -> None:
+    """Exit with an error unless the image's repository has one of the local image's digests."""
+    name, problem = add_default_tag(runtime.image), "has a different image with that name"
+    for digest in dict.fromkeys(origin.digests):
+        found = _look_up_image(evolve(runtime, image=f"{name}@{digest}"), unresponsive_registries, context)
+        if isinstance(found, ImagePlatforms):
+            return
+        if not found.is_missing:
+            problem = f"did not say whether the image was pulled from there ({found.reason})"
+    exit_with_error(
+        f"image {name} is on this machine, and its registry {problem}",
+        hint="use --image-from here for the local image, or --image-from registry for the registry's image",
+    )
 
 
 def replace_image(spec: ServiceSpec, image: str) -> ServiceSpec:
@@ -387,38 +399,59 @@ def _inspect_registry_image(
     runtime: ContainerSpec, unresponsive_registries: set[str], context: Context | None, on_error: Callable[[str], None]
 ) -> ImagePlatforms | None:
     """Ask the registry for the image's digest and platforms. If that fails, pass the reason to `on_error` and return None."""
+    found = _look_up_image(runtime, unresponsive_registries, context)
+    if isinstance(found, ImagePlatforms):
+        return found
+    on_error(found.reason)
+    return None
+
+
+@frozen
+class _FailedLookup:
+    reason: str
+    is_missing: bool = False
+    """Whether the registry answered that it has no such image. Any other failure says nothing about the image."""
+
+
+def _look_up_image(
+    runtime: ContainerSpec, unresponsive_registries: set[str], context: Context | None
+) -> ImagePlatforms | _FailedLookup:
+    """Ask the registry for the image's digest and platforms, with this machine's credentials and then the cluster's."""
     from swarm.executors.base import ExecutorError
 
     # Imported here because loading the Docker client is slow, and most commands do not need it.
-    from swarm.executors.docker.image_pulls import RegistryTimeout, inspect_registry_image
+    from swarm.executors.docker.image_pulls import RegistryTimeout, inspect_registry_image, is_missing_image_error
 
     registry = get_registry_host(runtime.image)
     if registry in unresponsive_registries:
-        on_error("the registry did not respond earlier")
-        return None
+        return _FailedLookup("the registry did not respond earlier")
     login = "" if runtime.registry_auth in (HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH) else runtime.registry_auth
     try:
         return inspect_registry_image(runtime.image, login, os.environ)
+    except RegistryTimeout as error:
+        unresponsive_registries.add(registry)
+        return _FailedLookup(str(error))
     except ExecutorError as error:
-        if isinstance(error, RegistryTimeout):
-            unresponsive_registries.add(registry)
-        elif context is not None and (found := _inspect_with_cluster_login(context, runtime.image)):
+        reason = answer = str(error)
+    try:
+        if context is not None and (found := _inspect_with_cluster_login(context, runtime.image)):
             return found
-        on_error(str(error))
-        return None
+    except SwarmError as error:
+        # The cluster's login may see a private image, so its result counts, unless the node did not try one.
+        if error.code not in (ErrorCode.NOT_FOUND, ErrorCode.DENIED, ErrorCode.INVALID):
+            answer = error.text
+    return _FailedLookup(reason, is_missing_image_error(runtime.image, answer))
 
 
-def _inspect_with_cluster_login(context: Context, image: str) -> ImagePlatforms | None:
-    """Return an image's digest and platforms, using the cluster's registry credentials. Return None if that fails."""
+def _inspect_with_cluster_login(context: Context, image: str) -> ImagePlatforms:
+    """Return an image's digest and platforms, using the cluster's registry credentials. Raises `SwarmError`."""
     try:
         return context.ask_or_raise(InspectRegistryImage(image), LOOKUP_TIMEOUT_S)
     except SwarmError as error:
         if error.code is not ErrorCode.INVALID:
-            return None
+            raise
     # An older daemon does not know that request, and can only return the digest.
-    with suppress(SwarmError):
-        return ImagePlatforms(context.ask_or_raise(ResolveImage(image), LOOKUP_TIMEOUT_S))
-    return None
+    return ImagePlatforms(context.ask_or_raise(ResolveImage(image), LOOKUP_TIMEOUT_S))
 
 
 def _note_unresolved_image(image: str, reason: str) -> None:

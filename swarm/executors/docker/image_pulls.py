@@ -27,7 +27,7 @@ from swarm.executors.docker.connection.engine import Engine, apply_docker_contex
 from swarm.executors.docker.image_access import is_local_tag
 from swarm.executors.docker.image_ledger import PulledImageLedger
 from swarm.executors.docker.registry_credentials import EngineAuthConfig, load_registry_credentials
-from swarm.model.image import add_default_tag, get_registry_host, parse_registry_image
+from swarm.model.image import add_default_tag, get_registry_host, parse_registry_image, to_familiar_name
 from swarm.model.specs import ImagePlatforms
 from swarm.ports import threads
 
@@ -233,6 +233,18 @@ def is_auth_error(error: str) -> bool:
     tell anonymous users that a private image does not exist.
     """
     return any(word in error.lower() for word in ("denied", "unauthorized", "no basic auth", "authentication required"))
+
+
+def is_missing_image_error(image: str, error: str) -> bool:
+    """Return True if the error of a lookup is the registry's answer that it has no such image.
+
+    Docker Hub denies access to a repository that does not exist, as is the case for most names of local builds. A denial
+    by another registry does not count, because an expired login causes the same error.
+    """
+    phrases = ["manifest unknown", "name unknown", "not found", "no such manifest", "no such image"]
+    if not get_registry_host(to_familiar_name(image)):
+        phrases += ["requested access to the resource is denied", "repository does not exist"]
+    return any(phrase in error.lower() for phrase in phrases)
 
 
 def parse_auth(registry_auth: str) -> EngineAuthConfig | None:

@@ -110,6 +110,60 @@ def test_image_name_resolves_to_local_build_before_registry(
     assert isinstance(runtime, ContainerSpec) and runtime.image == f"app:latest@{digest}"
 
 
+RATE_LIMIT = "toomanyrequests: You have reached your pull rate limit"
+DENIAL = "errors:\ndenied: requested access to the resource is denied\nunauthorized: authentication required"
+OFFLINE = "dial tcp: lookup registry.example: no such host"
+
+
+@pytest.mark.parametrize(
+    ("image", "error", "cluster_error", "is_used"),
+    [
+        ("nginx", ExecutorError(RATE_LIMIT), "", False),
+        ("nginx", ExecutorError(OFFLINE), "", False),
+        ("nginx", image_pulls.RegistryTimeout("no answer"), "", False),
+        ("nginx", ExecutorError("unauthorized: incorrect username or password"), "", False),
+        ("registry.example/app", ExecutorError(DENIAL), "", False),  # the login may have expired
+        ("registry.example/app", ExecutorError("manifest unknown"), "", True),
+        ("registry.example/app", ExecutorError(DENIAL), "manifest unknown", True),
+        ("acme/app", ExecutorError(DENIAL), "", True),  # Docker Hub's answer for an unknown repository
+        ("acme/app", ExecutorError(DENIAL), RATE_LIMIT, False),
+        ("shop-web", ExecutorError(OFFLINE), "", True),
+        ("shop/server", ExecutorError(OFFLINE), "", False),  # like grafana/grafana in the stack `grafana`
+    ],
+)
+def test_failed_lookup_does_not_turn_an_old_pull_into_a_local_build(
+    image, error, cluster_error, is_used, monkeypatch, capsys
+) -> None:
+    def refuse(*_: object) -> None:
+        raise error
+
+    def answer(node: Node, request: object, timeout_s: float, ask: Any = Node.ask_or_raise) -> object:
+        if cluster_error and isinstance(request, InspectRegistryImage):
+            raise SwarmError(ErrorCode.UNAVAILABLE, cluster_error)
+        return ask(node, request, timeout_s)
+
+    monkeypatch.setattr(image_pulls, "inspect_registry_image", refuse)
+    monkeypatch.setattr(Node, "ask_or_raise", answer)
+    monkeypatch.setattr(Node, "origins", {image: ImageOrigin(None, (HERE,))})
+    spec, failures = ServiceSpec("shop_web", TaskSpec(ContainerSpec(image))), []
+    resolved = resolve_image(Node(""), spec, set(), on_note=failures.append)
+    assert resolved.task.runtime == ContainerSpec(f"{image}:latest@{HERE}" if is_used else image)
+    assert bool(failures) == ("is not used" in capsys.readouterr().err) == (not is_used)
+
+
+def test_failed_lookup_of_the_local_digest_is_not_reported_as_another_image(monkeypatch, capsys) -> None:
+    def resolve_only_the_tag(image: str, *_: object) -> ImagePlatforms:
+        if "@" in image:
+            raise ExecutorError(RATE_LIMIT)
+        return ImagePlatforms(REGISTRY)
+
+    monkeypatch.setattr(image_pulls, "inspect_registry_image", resolve_only_the_tag)
+    monkeypatch.setattr(Node, "origins", {"app": ImageOrigin(None, (EARLIER,))})
+    with pytest.raises(SystemExit):
+        resolve_image(Node(""), ServiceSpec("web", TaskSpec(ContainerSpec("app"))), set())
+    assert RATE_LIMIT in capsys.readouterr().err
+
+
 def test_slow_engine_does_not_let_the_registry_replace_a_local_build(monkeypatch, capsys) -> None:
     def time_out(*_: object) -> None:
         raise SwarmError(ErrorCode.TIMEOUT, "no reply")
