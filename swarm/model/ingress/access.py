@@ -54,3 +54,10 @@ def list_uncovered_paths(key: str, route: Route, others: Iterable[Route]) -> lis
     scopes = [get_scope(key, other) for other in others if getattr(other, key)]
     paths = (get_scope(key, route) or ("",)) if getattr(route, key) else ()
     return [path for path in paths if not any(is_in_scope(path, scope) for scope in scopes)]
+
+
+def overlaps_route(scope_path: str, route_path: str) -> bool:
+    """Return True if a request can match both a path of a scope and the path of a route."""
+    route_path = route_path.lower()
+    # The proxy also applies the scope `/admin` to `/admin.json`.
+    return is_in_scope(scope_path, [route_path]) or f"{route_path}/".startswith((f"{scope_path}/", f"{scope_path}."))

@@ -70,6 +70,7 @@ class ProblemKind(StrEnum):
     CERTIFICATE = "certificate"
     MAINTENANCE = "maintenance"
     NODE_OUTDATED = "node-outdated"
+    UNUSED_SCOPE = "unused-scope"
 
 
 @frozen

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 
 from swarm.model.features import Feature
+from swarm.model.ingress.access import is_in_scope, overlaps_route
 from swarm.model.objects import Node
 from swarm.model.reports.routes import ProblemKind, RouteOptions, RouteProblem, Severity
 from swarm.model.specs import Route
@@ -32,7 +33,8 @@ def describe_options(site: Site, primary: Route) -> RouteOptions:
 
 
 def check_options(view: StoreView, site: Site, outdated_nodes: Sequence[Node]) -> Iterator[RouteProblem]:
-    """Yield a note if the host is in maintenance, and a warning if `outdated_nodes` ignore some of its settings."""
+    """Yield notes on unused scopes and maintenance, and a warning if `outdated_nodes` ignore some of the host's settings."""
+    yield from _check_scopes(site)
     if maintenance := find_maintenance(view, site.host):
         since = f"{datetime.fromtimestamp(maintenance.since, UTC):%Y-%m-%d %H:%M} UTC"
         command = f"swarm route maintenance off {shlex.quote(site.host)}"
@@ -52,3 +54,20 @@ def check_options(view: StoreView, site: Site, outdated_nodes: Sequence[Node]) -
         if reason := explain_hold(outdated_nodes, Feature.ROUTE_OPTIONS):
             text = f"for {site.host}, the proxy on {names} {' and '.join(shown)}: {reason}"
         yield RouteProblem(ProblemKind.NODE_OUTDATED, Severity.WARNING, text)
+
+
+def _check_scopes(site: Site) -> Iterator[RouteProblem]:
+    """Yield a note for each path of a scope that no route serves, unless the scope also has it below a route's path.
+
+    A warning would mark the route as degraded, although the scope may only be left over from a removed route.
+    """
+    for key, scope in (("auth", site.login_scope), ("allow", site.allow_scope)):
+        for path in scope:
+            if any(overlaps_route(path, it.path) or is_in_scope(it.path.lower() + path, scope) for it in site.targets):
+                continue
+            prefix = max(site.targets, key=lambda target: target.strips_prefix).path.lower()
+            text = (
+                f"{key}_scope {path} protects nothing, because no route serves {site.host}{path}; a scope is the path "
+                f"that clients request, such as {prefix}{path}"
+            )
+            yield RouteProblem(ProblemKind.UNUSED_SCOPE, Severity.NOTE, text)

@@ -6,9 +6,10 @@ routes is an automatic rollback, which applies the same rules through `plan/ingr
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import islice
+from itertools import islice, product
 
 from attrs import evolve
 
@@ -16,7 +17,7 @@ from swarm.model.changes import Create, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import ServiceId
-from swarm.model.ingress.access import get_scope
+from swarm.model.ingress.access import get_scope, is_in_scope, merge_scopes, overlaps_route
 from swarm.model.ingress.suggestions import list_proxy_ports, suggest_route
 from swarm.model.ingress.syntax import ACCESS_KEYS
 from swarm.model.objects import Service
@@ -261,7 +262,8 @@ def warn_about_routes(view: StoreView, spec: ServiceSpec) -> list[str]:
 def warn_about_rules_on_paths(
     view: StoreView, specs: Sequence[ServiceSpec], is_new: Callable[[Route], bool] = lambda route: True
 ) -> list[str]:
-    """Return a warning for each rule that is written on a route with a path, but covers the whole host.
+    """Return a warning for each rule that is written on a route with a path, but covers the whole host, or has a scope
+    that seems to lack that path.
 
     `specs` are as the user wrote them, and replace the stored services of the same names. A rule that the host's root
     route has as well causes no warning.
@@ -278,7 +280,43 @@ def warn_about_rules_on_paths(
                     f"`{key}` covers the whole host {host}, not only {route.path}; to protect only that path, add "
                     f"{key}_scope={route.path} to the route"
                 )
-    return warnings[:WARNINGS_MAX]
+    return [*_warn_about_relative_scopes(view, specs, is_new), *warnings][:WARNINGS_MAX]
+
+
+def _warn_about_relative_scopes(
+    view: StoreView, specs: Sequence[ServiceSpec], is_new: Callable[[Route], bool]
+) -> Iterator[str]:
+    """Yield a warning for each host and scope path that seems to be meant relative to its route's path."""
+    names, written = {spec.name for spec in specs}, defaultdict[str, list[tuple[str, Route]]](list)
+    for spec in specs:
+        for route in spec.routes:
+            written[route.host].append((spec.name, route))
+    for (host, own), key in product(written.items(), ACCESS_KEYS):
+        scoped = {path: (name, it) for name, it in own if it.path and is_new(it) for path in get_scope(key, it)}
+        for path, (name, route) in scoped.items():
+            stored = [(it.service_name, it.route) for it in view.routes.list_uses(host) if it.service_name not in names]
+            if _is_relative_scope(key, path, name, route, own + stored):
+                full_path = route.path.lower() + path
+                yield (
+                    f"`{key}` does not protect {host}{full_path}, because {key}_scope {path} is outside the route's path "
+                    f"{route.path}; a scope is the path that clients request, so write {key}_scope={full_path}"
+                )
+
+
+def _is_relative_scope(key: str, path: str, service: str, route: Route, uses: Sequence[tuple[str, Route]]) -> bool:
+    """Return True if a path in the scope of a service's route seems to lack the route's path. `uses` are all routes of
+    the host, with the names of their services.
+    """
+    if is_in_scope(route.path.lower() + path, merge_scopes(key, (it for _, it in uses))):
+        return False
+    matches = [(name, it) for name, it in uses if overlaps_route(path, it.path)]
+    if not route.strips_prefix:
+        return not matches  # any route may carry the host's rule
+    # The root route matches every scope. It explains this one only if it has the scope too, or if it leads to the same
+    # port, in which case `build_site` protects both paths.
+    return not any(
+        it.path or path in get_scope(key, it) or (name, it.port) == (service, route.port) for name, it in matches
+    )
 
 
 def _warn_about_dropped_scopes(old_spec: ServiceSpec, spec: ServiceSpec) -> Iterator[str]:

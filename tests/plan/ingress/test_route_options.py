@@ -13,6 +13,7 @@ from swarm.plan.ingress.maintenance import DEFAULT_PAGE
 from swarm.plan.ingress.status import RouteAssessor, list_routed_services
 from swarm.plan.requests import route_maintenance
 from swarm.plan.requests.authorization import find_author
+from swarm.plan.requests.route_inheritance import warn_about_shared_rules
 from swarm.plan.requests.routes import warn_about_rules_on_paths
 from swarm.plan.slices import run_to_completion
 from tests.plan.ingress.admission_world import ANNA, BOB, RouteWorld, expect_refusal, make_spec
@@ -99,6 +100,45 @@ def test_rule_on_a_path_that_covers_the_host_causes_a_warning(
     assert any("covers the whole host" in it for it in RouteWorld().deploy(declare(*specs)).warnings) == is_warned
     world.put("shop_web", web)
     assert len(warn_about_rules_on_paths(world.store, specs[1:])) == is_warned
+
+
+STRIPPED = "a.test/api:80,strip_prefix=on"
+
+
+@pytest.mark.parametrize(("key", "rule"), [("allow", ALLOW), ("auth", "auth=logins")])
+@pytest.mark.parametrize(
+    ("routes", "is_warned"),
+    [
+        ([STRIPPED + ",{rule},{scope}=/admin"], True),
+        ([STRIPPED + ",{rule},{scope}=/admin,{scope}=/api/metrics"], True),
+        ([STRIPPED + ",{rule},{scope}=/admin", "a.test:81"], True),  # it protects another program's /admin
+        (["a.test/api:80,{rule},{scope}=/admin"], True),
+        ([STRIPPED + ",{rule},{scope}=/api/admin"], False),
+        ([STRIPPED + ",{rule},{scope}=/admin,{scope}=/api/admin"], False),
+        ([STRIPPED + ",{rule},{scope}=/admin", "a.test:80"], False),  # both paths lead to one port, and are protected
+        ([STRIPPED + ",{rule},{scope}=/admin", "a.test:81,{rule},{scope}=/admin"], False),
+        ([STRIPPED + ",{rule},{scope}=/admin", "a.test/admin/ui:81"], False),
+        (["a.test/api:80,{rule},{scope}=/admin", "a.test:81"], False),
+        (["a.test/API/v1:80,strip_prefix=on,{rule},{scope}=/api"], False),
+    ],
+)
+def test_scope_outside_its_route_causes_a_warning(
+    world: RouteWorld, key: str, rule: str, routes: list[str], is_warned: bool
+) -> None:
+    spec = make_spec("shop_api", *(it.format(rule=rule, scope=f"{key}_scope") for it in routes))
+    assert [f"{key}_scope=/api/admin" in it for it in warn_about_shared_rules(world.store, spec)] == [True] * is_warned
+
+
+def test_scope_that_matches_no_route_is_reported_but_deploys_and_rolls_back(world: RouteWorld) -> None:
+    mistaken = declare(make_spec("shop_api", f"{STRIPPED},{ADMIN_RULE}"))
+    assert any("allow_scope=/api/admin" in it for it in RouteWorld().deploy(mistaken).warnings)
+    world.ship(mistaken)
+    world.put("shop_api", f"{STRIPPED},{ADMIN_RULE}", "a.test:81")
+    assert not [it for status in assess(world) for it in status.problems if it.kind == "unused-scope"]
+    roll_back(world, "shop_api")
+    assert (world.map_paths("a.test"), world.get_site("a.test").allow_scope) == ({"/api": "shop_api"}, ("/admin",))
+    (problem,) = [it for it in assess(world)[0].problems if it.kind == "unused-scope"]
+    assert problem.severity == "note" and "/api/admin" in problem.text
 
 
 def test_changing_a_scope_warns_about_the_paths_that_it_opens_or_closes(world: RouteWorld) -> None:
