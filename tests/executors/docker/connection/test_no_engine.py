@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 import trio
 from attrs import evolve
-from docker import APIClient
 from docker.context.config import get_meta_file
+from docker.errors import DockerException
 
 from swarm.executors.base import (
     ExecutorContext,
@@ -25,6 +25,7 @@ from swarm.executors.base import (
     TemporaryError,
 )
 from swarm.executors.docker import DockerExecutor, factory
+from swarm.executors.docker.connection.client import CredentialFreeClient, connect
 from swarm.executors.docker.connection.engine import READ_THREADS_MAX, Engine, apply_docker_context, suggest_remedy
 from swarm.executors.registry import list_installed_executors, open_executors
 from swarm.model.ids import NodeId
@@ -186,11 +187,14 @@ def test_engine_address_is_resolved_from_docker_context(tmp_path: Path, monkeypa
     assert apply_docker_context({"DOCKER_CONTEXT": "default"}) == {"DOCKER_CONTEXT": "default"}
 
 
-def test_failed_connection_leaves_no_socket_to_fail_a_later_test(tmp_path: Path) -> None:
-    """Tests the fixture `close_failed_sdk_connections`."""
+@pytest.mark.parametrize("scheme", ["unix", "http+unix"])
+def test_failed_connection_closes_its_socket(tmp_path: Path, scheme: str) -> None:
     gc.collect()  # so that only this test's sockets are recorded
+    address = f"{scheme}://{tmp_path}/absent.sock"
     with warnings.catch_warnings(record=True, action="always", category=ResourceWarning) as caught:
-        api = APIClient(f"unix://{tmp_path}/absent.sock", version="1.41")
+        with pytest.raises(DockerException, match="No such file"):
+            connect({}, address, 5)  # fails while it asks for the API version
+        api = CredentialFreeClient(address, version="1.41")
         with closing(api), pytest.raises(OSError, match="No such file"):
             api.ping()
         gc.collect()
