@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Protocol
 import trio
 from attrs import define, field
 
-from swarm.actors.backups.running import RunningOperations
 from swarm.actors.meters import Meters
 from swarm.actors.pollers import PollingClientTracker
 from swarm.actors.quarantine import QuarantineRegistry
+from swarm.actors.running_backups import RunningOperations
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
 from swarm.classes import frozen

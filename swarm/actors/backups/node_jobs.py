@@ -16,7 +16,7 @@ from attrs import define, evolve, field
 from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.backups.image_jobs import remove_image_directories
 from swarm.actors.backups.job_tools import CleanupFunction, JobTools, TransferFailed
-from swarm.actors.backups.running import RunningOperations
+from swarm.actors.running_backups import RunningOperations
 from swarm.backoff import Backoff
 from swarm.model.backups.operations import OperationKind
 from swarm.ports.volumes.snapshot_procedures import list_unneeded_snapshots

@@ -12,7 +12,7 @@ from attrs import evolve
 from swarm.actors.backups import leader_operations
 from swarm.actors.backups.coordinator import UNCLAIMED_JOB_TIMEOUT_S, BackupCoordinator
 from swarm.actors.backups.job_lists import build_jobs_by_node, build_operation_status
-from swarm.actors.backups.running import RunningOperations
+from swarm.actors.running_backups import RunningOperations
 from swarm.actors.store.messages import ProposeChanges
 from swarm.model.backups.operations import OperationKind, OperationPhase
 from swarm.model.backups.targets import CLUSTER_REPOSITORY

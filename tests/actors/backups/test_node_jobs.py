@@ -15,7 +15,7 @@ from trio.testing import MockClock
 from swarm.actors.backups.job_kinds import run_job
 from swarm.actors.backups.job_tools import JobTools
 from swarm.actors.backups.node_jobs import NodeBackupJobs
-from swarm.actors.backups.running import RunningOperations
+from swarm.actors.running_backups import RunningOperations
 from swarm.model.backups.operations import OperationKind
 from swarm.model.backups.targets import RepositoryAccess, TargetConnection
 from swarm.ports.backups.restic import NOT_INSTALLED_MESSAGE, OnBytes, ResticError, ResticErrorKind, UploadSummary
