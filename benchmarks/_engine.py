@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import os
-import secrets
 import shutil
 import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
 from swarm.executors.docker.config import LABEL_TASK_ID
+from tests.lab.dead_runs import unmount_below
+from tests.lab.network import new_space
 
 TOOLS = ("dockerd", "ip", "iptables", "nsenter", "busybox")
 IMAGE = "swarm-bench-busybox:1"
@@ -39,19 +40,19 @@ def docker_swarm() -> Iterator[Any]:
     """
     import docker
 
-    space = f"swarm-bench-{secrets.token_hex(4)}"
     # a short path, because it will contain Unix sockets
     directory = Path(tempfile.mkdtemp(prefix="swarm-", dir="/tmp"))
     address = f"unix://{directory}/docker.sock"
-    inside = ("nsenter", f"--net=/run/netns/{space}")
-    daemon: subprocess.Popen[bytes] | None = None
-    subprocess.run(["ip", "netns", "add", space], check=True)
-    try:
-        subprocess.run([*inside, "ip", "link", "set", "lo", "up"], check=True)
+    with ExitStack() as stack:
+        stack.callback(shutil.rmtree, directory, ignore_errors=True)
+        inside = stack.enter_context(new_space()).inside
+        stack.callback(unmount_below, directory)
         files = {"data-root": "data", "exec-root": "exec", "pidfile": "pid"}
         options = [f"--{option}={directory}/{name}" for option, name in files.items()]
         with (directory / "log").open("wb") as log:
             daemon = subprocess.Popen([*inside, "dockerd", f"--host={address}", *options], stdout=log, stderr=log)
+        stack.enter_context(daemon)
+        stack.callback(daemon.terminate)
         api = _wait_for_engine(docker, address, daemon, directory / "log")
         (directory / "image").mkdir()
         shutil.copy(shutil.which("busybox") or "", directory / "image/busybox")
@@ -65,20 +66,6 @@ def docker_swarm() -> Iterator[Any]:
         for container in api.containers(all=True, filters={"label": LABEL_TASK_ID}):
             api.remove_container(container["Id"], force=True)
         api.close()
-    finally:
-        if daemon is not None:
-            daemon.terminate()
-            daemon.wait()
-        unmount_below(directory)
-        subprocess.run(["ip", "netns", "delete", space], check=False)
-        shutil.rmtree(directory, ignore_errors=True)
-
-
-def unmount_below(directory: Path) -> None:
-    """Unmount every file system below a directory, so that the directory can be deleted."""
-    mounts = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()]
-    for mount in reversed([mount for mount in mounts if mount.startswith(f"{directory}/")]):
-        subprocess.run(["umount", "--lazy", mount], check=False)
 
 
 def _wait_for_engine(docker: Any, address: str, daemon: subprocess.Popen[bytes], log: Path) -> Any:

@@ -22,7 +22,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from benchmarks._many_files_trees import SHAPES, create_files
-from benchmarks.laptop import Machine, run_script
+from benchmarks.laptop import Machine, create_machines
 from swarm.ports.volumes.tree_files import scan
 
 VOLUME = "shop_photos"
@@ -99,8 +99,7 @@ def report_step(name: str, node: Machine) -> Iterator[None]:
 
 def create_cluster(folder: Path) -> tuple[Machine, Machine]:
     """Start a manager that runs the service and has a backup target, and a worker."""
-    run_script("mount -t tmpfs none /run; ip link add lan type bridge; ip link set lan up")
-    manager, worker = Machine(folder, "m1", 1), Machine(folder, "w1", 2)
+    manager, worker = create_machines(folder, "m1", "w1")
     with tarfile.open(folder / "image.tar", "w", dereference=True) as image:
         image.add(shutil.which("busybox") or "", "busybox")
     (folder / "compose.yaml").write_text(COMPOSE_FILE)

@@ -11,9 +11,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from benchmarks._engine import unmount_below
 from benchmarks._isolation import is_isolated
 from swarm.testing.daemons import wait_until
+from tests.lab.dead_runs import unmount_below
 
 ADDRESS = "http://127.0.0.1:4646"
 TIMEOUT_S = 180.0

@@ -33,7 +33,10 @@ from pathlib import Path
 
 from attrs import frozen
 
+from benchmarks._isolation import build_isolated_command
 from benchmarks._scale import scaled
+from tests.lab.host import run
+from tests.lab.network import Network
 
 NODES = ("m1", "m2", "m3")[: scaled(3, 1)]
 LAPTOP = "laptop"
@@ -82,8 +85,9 @@ class Round:
 class Machine:
     """A network namespace with its own engine and home directory, attached to the benchmark's bridge."""
 
-    def __init__(self, folder: Path, name: str, number: int) -> None:
-        self.name, self.address, self.folder = name, f"10.97.0.{number}", folder / name
+    def __init__(self, network: Network, folder: Path, name: str, number: int) -> None:
+        self.name, self.address, self.folder = name, network.get_address(number), folder / name
+        self._network, self._space = network, network.add_host(number)
         self.folder.mkdir()
         inherited = {key: value for key, value in os.environ.items() if not key.startswith(("SWARM_", "DOCKER_"))}
         self._environment = inherited | {
@@ -93,18 +97,11 @@ class Machine:
             "XDG_CONFIG_HOME": str(self.folder / "config"),
             **({} if name == LAPTOP else {"SWARM_SOCKET": str(self.folder / "swarm/swarm.sock")}),
         }
-        run_script(f"""
-            ip netns add {name}
-            ip link add {name} type veth peer name eth0 netns {name}
-            ip link set {name} master lan up
-            ip -n {name} address add {self.address}/24 dev eth0
-            ip -n {name} link set eth0 up
-            ip -n {name} link set lo up""")
 
     def start(self, *command: str, **variables: str) -> subprocess.Popen[str]:
         """Start a command on this machine."""
         return subprocess.Popen(
-            ["nsenter", f"--net=/run/netns/{self.name}", *command],
+            [*self._space.inside, *command],
             env=self._environment | variables,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -131,6 +128,7 @@ class Machine:
         """Return True if the machine's web server responds with this content."""
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         with (
+            self._network.hub.entered(),
             suppress(OSError, HTTPException),
             opener.open(f"http://{self.address}:{PORT}/source", timeout=0.2) as response,
         ):
@@ -150,12 +148,17 @@ class Machine:
 
     def count_sent_bytes(self) -> int:
         """Return the number of bytes that the machine has sent over the network."""
-        (link,) = json.loads(self.run("ip", "-json", "-statistics", "link", "show", "eth0"))
+        (link,) = json.loads(self.run("ip", "-json", "-statistics", "link", "show", self._network.device))
         return int(link["stats64"]["tx"]["bytes"])
 
 
-def run_script(script: str) -> None:
-    subprocess.run(["sh", "-ec", script], check=True)
+def create_machines(folder: Path, *names: str) -> list[Machine]:
+    """Create machines on one network. This process must have its own mount namespace, with which they end."""
+    # A private /run hides the host's containerd from the engines, and holds the names of the network namespaces.
+    run("mount", "-t", "tmpfs", "none", "/run")
+    network = Network("benchmark")
+    network.create()
+    return [Machine(network, folder, name, number) for number, name in enumerate(names, 1)]
 
 
 def wait_for_output(process: subprocess.Popen[str]) -> str:
@@ -218,14 +221,7 @@ def deploy_change(nodes: list[Machine], laptop: Machine, project: Path, content:
 
 def measure(folder: Path, base_mb: int) -> None:
     """Set up the machines, run the rounds and print the results."""
-    # A private /run hides the host's containerd from the engines, and holds the names of the network namespaces.
-    run_script("""
-        mount -t tmpfs none /run
-        ip link set lo up
-        ip link add lan type bridge
-        ip address add 10.97.0.254/24 dev lan
-        ip link set lan up""")
-    *nodes, laptop = machines = [Machine(folder, name, number) for number, name in enumerate((*NODES, LAPTOP), 1)]
+    *nodes, laptop = machines = create_machines(folder, *NODES, LAPTOP)
     with ThreadPoolExecutor() as threads:
         list(threads.map(Machine.start_engine, machines))
     create_cluster(nodes, laptop)
@@ -260,22 +256,9 @@ def main() -> None:
         print(f"nothing is measured\nthe benchmark needs root and {', '.join(TOOLS)}")
         print(f"missing: {', '.join(missing) or 'root'}")
         return
-    namespaces = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
     with tempfile.TemporaryDirectory(prefix="swarm-", dir="/var/tmp") as folder:
-        # The shell stays process 1 of the namespace, so that it reaps the daemons' orphaned children.
-        command = (
-            "sh",
-            "-c",
-            '"$@"; exit',
-            "-",
-            sys.executable,
-            "-m",
-            "benchmarks.laptop",
-            str(base_mb),
-            INSIDE,
-            folder,
-        )
-        code = subprocess.run([*namespaces, *command], check=False).returncode
+        command = build_isolated_command("benchmarks.laptop", str(base_mb), INSIDE, folder)
+        code = subprocess.run(command, check=False).returncode
     sys.exit(code)
 
 

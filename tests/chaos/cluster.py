@@ -9,7 +9,7 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
@@ -22,7 +22,9 @@ from swarm.testing.daemons import LocalCluster, is_process_alive, local_cluster,
 from swarm.wire.client import LocalClient
 from swarm.wire.messages.control import ListNodes
 from swarm.wire.messages.node import GetNodeStatus, NodeStatusView
-from tests.chaos.net import TestNet, small_disk, why_not
+from tests.lab.host import run
+from tests.lab.network import Network, new_network
+from tests.needs import explain_unmet
 
 R = TypeVar("R")
 
@@ -31,22 +33,18 @@ SMALL_DISK_MIB = 48
 FILLER = "filler"
 SKEWED = Path(__file__).parent / "skewed"
 READY_S = 180
-WHOLE = "SWARM_CHAOS_WHOLE"
-"""The environment variable, set by .ci/run, that turns a part that this machine cannot run into an error instead of a skip.
-"""
-PARTS = "partitions and full disks"
 
 
 class ChaosCluster:
     """A cluster of managers `m1`, `m2`, ... and workers `w1`, `w2`, ...
 
-    `net` is None if namespaces cannot be created, and `why` then gives the reason.
+    `network` is None if namespaces cannot be created. The nodes then run on loopback.
     """
 
-    def __init__(self, local: LocalCluster, net: TestNet | None, why: str) -> None:
+    def __init__(self, local: LocalCluster, network: Network | None) -> None:
         self.local = local
-        self.net = net
-        self.why = why
+        self.network = network
+        self._numbers: dict[str, int] = {}
         self.managers: list[str] = []
         self.workers: list[str] = []
         self.ids: dict[str, str] = {}
@@ -64,8 +62,12 @@ class ChaosCluster:
     # --- daemon lifecycle ----------------------------------------------------------------------------------------------
     def create(self, name: str, role: str) -> None:
         """Start a new node, and wait until it is ready."""
-        address = f"127.0.0.1:{free_port()}" if self.net is None else f"{self.net.add(name)}:{PORT}"
-        self.local.addresses[name] = address
+        if self.network is None:
+            self.local.addresses[name] = f"127.0.0.1:{free_port()}"
+        else:
+            number = self._numbers[name] = len(self._numbers) + 1
+            self.network.add_host(number)
+            self.local.addresses[name] = f"{self.network.get_address(number)}:{PORT}"
         self._first_start(name, role)
         (self.managers if role == "manager" else self.workers).append(name)
         self.local.names.append(name)
@@ -140,6 +142,17 @@ class ChaosCluster:
         """Resume the daemon with SIGCONT."""
         os.kill(self.pid(name), signal.SIGCONT)
         self.paused.discard(name)
+
+    def drop(self, source: str, target: str) -> None:
+        """Drop all packets from `source` to `target` until `heal`."""
+        self.network.drop(self._numbers[source], self._numbers[target])
+
+    def isolate(self, name: str, others: Iterable[str]) -> None:
+        """Drop all packets between a node and these nodes, except itself, until `heal`."""
+        self.network.split([self._numbers[name]], [self._numbers[other] for other in others if other != name])
+
+    def heal(self) -> None:
+        self.network.heal()
 
     def fill_disk(self, name: str) -> None:
         """Fill the file system that holds the node's state directory."""
@@ -271,7 +284,7 @@ class ChaosCluster:
             return False
 
     def _inside(self, name: str) -> list[str]:
-        return [] if self.net is None else self.net.inside(name)
+        return [] if self.network is None else [*self.network.get_space(self._numbers[name]).inside]
 
     def _clock_file(self, name: str) -> Path:
         return self.local.directory / f"{name}.clock"
@@ -287,11 +300,14 @@ class ChaosCluster:
             raise RuntimeError(f"{' '.join(command)}: exit code {done.returncode}: {done.stderr}")
 
 
-def describe_skip(what: str, why: str) -> str:
-    """Return a message saying what this machine cannot run. Raise `RuntimeError` if skipping is not allowed."""
-    if os.environ.get(WHOLE):
-        raise RuntimeError(f"{WHOLE} is set, and {what} cannot be had here: {why}")
-    return f"SKIPPED here: {what}: {why}"
+@contextmanager
+def _mount_small_disk(directory: Path) -> Iterator[None]:
+    directory.mkdir(exist_ok=True)
+    run("mount", "-t", "tmpfs", "-o", f"size={SMALL_DISK_MIB}m,mode=700", "swarm-chaos", str(directory))
+    try:
+        yield
+    finally:
+        run("umount", "--lazy", str(directory))
 
 
 @contextmanager
@@ -301,24 +317,16 @@ def chaos_cluster(managers: int, workers: int, small_disks: int = 0, *, engine: 
 
     With `engine`, the last worker also runs containers. The caller must remove any containers that are left over.
     """
-    why = why_not()
-    if why:
-        describe_skip(PARTS, why)
     with ExitStack() as stack:
-        net = None
-        if not why:
-            net = TestNet()
-            stack.callback(net.close)
-            net.open()
+        network = None if explain_unmet("netns") else stack.enter_context(new_network())
         disks = stack.enter_context(ExitStack())
         local = stack.enter_context(local_cluster())
-        cluster = ChaosCluster(local, net, why)
+        cluster = ChaosCluster(local, network)
         stack.callback(cluster.close)
         for number in range(1, managers + 1):
             name = f"m{number}"
-            if not why and number > managers - small_disks:
-                disks.enter_context(small_disk(str(local.directory / name), SMALL_DISK_MIB))
-                os.chmod(local.directory / name, 0o700)
+            if network is not None and number > managers - small_disks:
+                disks.enter_context(_mount_small_disk(local.directory / name))
                 cluster.small_disks.add(name)
             cluster.create(name, "manager")
         if engine:
@@ -328,13 +336,14 @@ def chaos_cluster(managers: int, workers: int, small_disks: int = 0, *, engine: 
         yield cluster
     # a small disk's directory could not be removed while it was mounted
     shutil.rmtree(local.directory, ignore_errors=True)
-    wait_until(lambda: not list_leftovers(local, net), f"nothing is left: {list_leftovers(local, net)}")
+    wait_until(lambda: not list_leftovers(local, network), f"nothing is left: {list_leftovers(local, network)}")
 
 
-def list_leftovers(local: LocalCluster, net: TestNet | None) -> list[str]:
+def list_leftovers(local: LocalCluster, network: Network | None) -> list[str]:
     """Return the processes, mounts and namespaces that remain from a cluster that should be gone."""
     mounts = [line for line in Path("/proc/mounts").read_text().splitlines() if str(local.directory) in line]
-    return [*map(str, local.task_pids()), *mounts, *(net.left() if net is not None else ())]
+    spaces = [] if network is None else [space.name for space in network.list_spaces()]
+    return [*map(str, local.task_pids()), *mounts, *spaces]
 
 
 def get_state_path(cluster: ChaosCluster, name: str, *parts: str) -> Path:

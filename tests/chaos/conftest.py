@@ -1,8 +1,7 @@
-"""Provides the fixtures for the chaos tests, including their duration and seed."""
+"""Provides the fixtures for the chaos tests."""
 
 from __future__ import annotations
 
-import os
 import signal
 import sys
 from collections.abc import Callable, Iterator
@@ -10,23 +9,6 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.chaos.cluster import ChaosCluster, chaos_cluster
-
-DEFAULT_SECONDS = 25.0
-"""The duration of the short run in CI."""
-DEFAULT_SEED = 1
-
-
-@pytest.fixture
-def chaos_seconds(request: pytest.FixtureRequest) -> float:
-    """Seconds for which faults are injected: `--chaos-minutes`, else SWARM_CHAOS_MINUTES, else the short default."""
-    minutes = request.config.getoption("--chaos-minutes") or os.environ.get("SWARM_CHAOS_MINUTES")
-    return float(minutes) * 60.0 if minutes else DEFAULT_SECONDS
-
-
-@pytest.fixture
-def chaos_seed(request: pytest.FixtureRequest) -> int:
-    """The seed: `--chaos-seed`, else SWARM_CHAOS_SEED, else a fixed default."""
-    return int(request.config.getoption("--chaos-seed") or os.environ.get("SWARM_CHAOS_SEED") or DEFAULT_SEED)
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -57,7 +57,7 @@ class Faults:
     def kinds(self) -> dict[str, Kind]:
         """The kinds of faults that are possible on this machine."""
         found: dict[str, Kind] = {**PLAIN, **ALONE}
-        if self.cluster.net is not None:
+        if self.cluster.network is not None:
             found |= NETWORK
         if self.cluster.small_disks:
             found |= DISK
@@ -146,49 +146,39 @@ def _pause(faults: Faults, name: str) -> tuple[str, Heal]:
 
 
 def _isolate(faults: Faults) -> tuple[str, Heal]:
-    net = faults.cluster.net
-    assert net is not None
     name = faults.manager()
-    net.split([name], [other for other in faults.cluster.nodes if other != name])
-    return f"{name} from all", net.heal
+    faults.cluster.isolate(name, faults.cluster.nodes)
+    return f"{name} from all", faults.cluster.heal
 
 
 def _split_managers(faults: Faults) -> tuple[str, Heal]:
     """Partition one manager from the other managers. The workers can still reach all of them."""
-    net = faults.cluster.net
-    assert net is not None
     name = faults.manager()
-    net.split([name], [other for other in faults.cluster.managers if other != name])
-    return f"{name} from the managers", net.heal
+    faults.cluster.isolate(name, faults.cluster.managers)
+    return f"{name} from the managers", faults.cluster.heal
 
 
 def _split_all_managers(faults: Faults) -> tuple[str, Heal]:
-    net = faults.cluster.net
-    assert net is not None
     names = faults.cluster.managers
     for at, name in enumerate(names):
-        net.split([name], names[at + 1 :])
-    return "every manager from every other", net.heal
+        faults.cluster.isolate(name, names[at + 1 :])
+    return "every manager from every other", faults.cluster.heal
 
 
 def _block_inbound(faults: Faults) -> tuple[str, Heal]:
-    net = faults.cluster.net
-    assert net is not None
     name = faults.manager()
     for other in faults.cluster.managers:
         if other != name:
-            net.drop(other, name)
-    return f"{name} hears no manager", net.heal
+            faults.cluster.drop(other, name)
+    return f"{name} hears no manager", faults.cluster.heal
 
 
 def _block_outbound(faults: Faults) -> tuple[str, Heal]:
-    net = faults.cluster.net
-    assert net is not None
     name = faults.manager()
     for other in faults.cluster.managers:
         if other != name:
-            net.drop(name, other)
-    return f"no manager hears {name}", net.heal
+            faults.cluster.drop(name, other)
+    return f"no manager hears {name}", faults.cluster.heal
 
 
 def _fill(faults: Faults) -> tuple[str, Heal]:

@@ -1,4 +1,4 @@
-"""Tests that the chaos harness can fail: it distinguishes applied updates from pending ones, and skips nothing silently."""
+"""Tests that the chaos harness can fail: it distinguishes applied updates from pending ones."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from swarm.model.ids import RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import Revision, Service, Task, TaskStatus, UpdateStatus
 from swarm.model.specs import ProcessSpec, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import TaskState, UpdateState
-from tests.chaos import cluster as chaos_cluster
 from tests.chaos.declared import describe_pending_update
 
 WEB = ServiceId("s")
@@ -47,12 +46,3 @@ def test_service_is_up_to_date_when_its_tasks_match_its_newest_spec(
         for at, number in enumerate(revisions)
     ]
     assert describe_pending_update(service, tasks, HISTORY) == says
-
-
-def test_missing_partition_support_is_an_error_when_skipping_is_forbidden(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(chaos_cluster, "why_not", lambda: "no rights")
-    monkeypatch.setenv(chaos_cluster.WHOLE, "1")
-    with pytest.raises(RuntimeError, match="partitions and full disks cannot be had here: no rights"):
-        chaos_cluster.chaos_cluster(managers=1, workers=0).__enter__()
-    monkeypatch.delenv(chaos_cluster.WHOLE)
-    assert chaos_cluster.describe_skip("containers", "no engine") == "SKIPPED here: containers: no engine"

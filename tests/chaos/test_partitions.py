@@ -50,7 +50,6 @@ def try_to_set(three: ChaosCluster, through: str, value: str) -> bool:
 @pytest.mark.parametrize("who", ["the leader", "a follower"])
 @pytest.mark.needs("netns")
 def test_partitioned_manager_serves_no_stale_read(three: ChaosCluster, who: str) -> None:
-    assert three.net is not None, three.why
     wait_until(lambda: try_to_set(three, "m1", f"before {who}"), "a leader leads", PATIENCE_S)
     leader = three.leader()
     assert leader is not None
@@ -59,7 +58,7 @@ def test_partitioned_manager_serves_no_stale_read(three: ChaosCluster, who: str)
     wait_until(lambda: read_label(three, cut, stale=True) == f"before {who}", f"{cut} knows it")
     at = time.monotonic()
     history = [Operation("c", "cut", OperationKind.WRITE, f"before {who}", at - 2, at - 1)]
-    three.net.split([cut], [name for name in three.managers if name != cut])
+    three.isolate(cut, three.managers)
     try:
         wait_until(lambda: try_to_set(three, other, f"after {who}"), "the others carry on", PATIENCE_S)
         done = time.monotonic()
@@ -77,7 +76,7 @@ def test_partitioned_manager_serves_no_stale_read(three: ChaosCluster, who: str)
             read_label(three, cut)
         assert refused.value.code in (ErrorCode.UNAVAILABLE, ErrorCode.NOT_LEADER, ErrorCode.TIMEOUT)
     finally:
-        three.net.heal()
+        three.heal()
     wait_until(lambda: try_read(three, cut) == f"after {who}", f"{cut} is back", PATIENCE_S)
 
 
@@ -92,13 +91,12 @@ def try_read(three: ChaosCluster, through: str) -> str | None:
 @pytest.mark.needs("netns")
 def test_partitioned_worker_runs_tasks_alongside_replacements_until_it_reconnects() -> None:
     with chaos_cluster(managers=1, workers=2) as cluster:
-        assert cluster.net is not None, cluster.why
         cluster.local.run("cluster", "update", "--heartbeat-period", "1s", node="m1")
         on_workers = TaskSpec(ProcessSpec(("sleep", "86400")), placement=Placement(("node.role==worker",)))
         cluster.ask("m1", CreateService(ServiceSpec("single", on_workers, replace_after_s=1.0)))
         wait_until(lambda: list_running_tasks(cluster), "it runs", PATIENCE_S)
         (old,) = list_running_tasks(cluster)
-        cluster.net.split([old.node_name], [name for name in cluster.nodes if name != old.node_name])
+        cluster.isolate(old.node_name, cluster.nodes)
         try:
             wait_until(
                 lambda: list_running_tasks(cluster) and old.task.id not in list_running_task_ids(cluster),
@@ -111,7 +109,7 @@ def test_partitioned_worker_runs_tasks_alongside_replacements_until_it_reconnect
                 "both run, as the documentation warns"
             )
         finally:
-            cluster.net.heal()
+            cluster.heal()
         wait_until(lambda: not is_process_alive(old.task.status.pid), "the old one is stopped", PATIENCE_S)
         assert list_running_task_ids(cluster) == {new.task.id} and is_process_alive(new.task.status.pid)
 

@@ -5,12 +5,11 @@ After all faults have healed, the history must be linearizable, all managers mus
 must match its spec, the running processes and containers must be exactly those of the tasks, and tasks that no fault
 touched must not have been restarted.
 
-`--chaos-minutes N` runs longer, and `--chaos-seed S` selects another fault schedule.
+`--budget N` injects faults for N minutes, and `--seed S` selects another fault schedule.
 """
 
 from __future__ import annotations
 
-import os
 import secrets
 import time
 from collections.abc import Callable, Iterator
@@ -22,8 +21,6 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Service
 from swarm.model.specs import Placement, ProcessSpec, Replicated, RestartPolicy, ServiceSpec, TaskSpec
 from swarm.model.states import TaskState, UpdateState
-from swarm.ports.network.engine_net import get_engine_address
-from swarm.ports.network.sockets import probe_socket_address
 from swarm.runtime.errors import SwarmError
 from swarm.testing.checks.linearizable import find_linearizability_violation
 from swarm.testing.daemons import is_process_alive, wait_until
@@ -46,13 +43,22 @@ from tests.chaos.clients import (
     VariableRegister,
     make_idle_spec,
 )
-from tests.chaos.cluster import PARTS, ChaosCluster, chaos_cluster, describe_skip
+from tests.chaos.cluster import ChaosCluster, chaos_cluster
 from tests.chaos.containers import Containers
 from tests.chaos.declared import describe_pending_update
 from tests.chaos.faults import Faults
+from tests.needs import explain_unmet
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(0)]
+pytestmark = [
+    pytest.mark.chaos,
+    pytest.mark.seeded,
+    pytest.mark.timeout(0),
+    pytest.mark.needs("netns", "engine", optional=True),
+]
 
+BUDGET_S = 60.0
+FAULTS_S_MIN = 25.0
+"""The duration under a very small budget. The clients need some time to complete each kind of operation."""
 CLIENTS_A_MANAGER = 2
 SPARED = "w1"
 WITH_ENGINE = "w2"
@@ -74,9 +80,8 @@ def history(tmp_path: Path) -> Iterator[History]:
 @pytest.fixture
 def containers(request: pytest.FixtureRequest, tell: Callable[[str], None]) -> Containers | None:
     """Access to the test's containers, or None if no Docker Engine is available."""
-    address = get_engine_address(os.environ)
-    if why := probe_socket_address(address):
-        tell(describe_skip("containers", f"no Docker Engine answers at {address}: {why}"))
+    if why := explain_unmet("engine"):
+        tell(f"SKIPPED here: containers: {why}")
         return None
     return Containers(request.getfixturevalue("busybox_image"))
 
@@ -86,8 +91,8 @@ def cluster(tell: Callable[[str], None], containers: Containers | None) -> Itera
     node = ""
     try:
         with chaos_cluster(managers=3, workers=2, small_disks=1, engine=containers is not None) as found:
-            if found.why:
-                tell(describe_skip(PARTS, found.why))
+            if why := explain_unmet("netns"):
+                tell(f"SKIPPED here: partitions and full disks: {why}")
             node = found.ids[WITH_ENGINE]
             yield found
     finally:  # the node's daemon has exited, so no new containers can appear
@@ -183,15 +188,16 @@ def find_container_mismatch(cluster: ChaosCluster, containers: Containers, servi
 def test_clients_and_services_survive_seeded_faults(
     cluster: ChaosCluster,
     containers: Containers | None,
-    chaos_seconds: float,
-    chaos_seed: int,
+    pytestconfig: pytest.Config,
     history: History,
     tell: Callable[[str], None],
 ) -> None:
+    seed, budget = pytestconfig.getoption("--seed"), pytestconfig.getoption("--budget")
+    faults_s = max(BUDGET_S * budget, FAULTS_S_MIN)
     started_at = time.monotonic()
     shared = SharedClientState(history)
     faults = Faults(
-        cluster, chaos_seed, SPARED, lambda text: tell(f"{text}; {len(history.operations)} operations of clients")
+        cluster, seed, SPARED, lambda text: tell(f"{text}; {len(history.operations)} operations of clients")
     )
     stay = cluster.ask("m1", CreateService(make_sleeper_spec("stay", 3, f"node.hostname=={SPARED}")))
     cluster.ask("m1", CreateService(make_sleeper_spec("web", 4)))
@@ -206,18 +212,21 @@ def test_clients_and_services_survive_seeded_faults(
         registers.append(VariableRegister(service.id, name))
     sockets = [cluster.local.socket(name) for name in cluster.managers]
     clients = [
-        Client(f"{name}-{number}", cluster.local.socket(name), registers, chaos_seed, shared)
+        Client(f"{name}-{number}", cluster.local.socket(name), registers, seed, shared)
         for name in cluster.managers
         for number in range(CLIENTS_A_MANAGER)
     ]
-    operators = [Operator(sockets, "web", 8, chaos_seed, shared)]
+    operators = [Operator(sockets, "web", 8, seed, shared)]
     if containers is not None:
-        operators.append(Operator(sockets, BOXES, 4, chaos_seed, shared))
+        operators.append(Operator(sockets, BOXES, 4, seed, shared))
     for thread in (*clients, *operators):
         thread.start()
     try:
-        faults.run(chaos_seconds)
+        faults.run(faults_s)
         time.sleep(1.0)
+    except Exception:
+        print(f"seed {seed}", *faults.story, cluster.logs(lines=60), sep="\n")
+        raise
     finally:
         shared.stop.set()
         for thread in (*clients, *operators):
@@ -261,13 +270,12 @@ def test_clients_and_services_survive_seeded_faults(
     finally:
         changes = sum(operator.changes for operator in operators)
         report = (
-            f"seed {chaos_seed}: {chaos_seconds:.0f} s of faults in {time.monotonic() - started_at:.0f} s; "
+            f"seed {seed}: {faults_s:.0f} s of faults in {time.monotonic() - started_at:.0f} s; "
             f"{len(history.operations)} operations {dict(sorted(history.counts().items()))}; refusals "
             f"{dict(shared.refusals)}; {changes} changes of services; faults {dict(sorted(faults.counts.items()))}"
         )
         tell(
-            f"{report}\nhistory: {history.path}; again: pytest tests/chaos --chaos-seed {chaos_seed} "
-            f"--chaos-minutes {chaos_seconds / 60:g}\n"
+            f"{report}\nhistory: {history.path}; again: pytest tests/chaos/test_random.py --seed {seed} --budget {budget:g}\n"
         )
 
 

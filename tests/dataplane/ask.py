@@ -1,13 +1,12 @@
 """Sends repeated HTTP requests and prints as JSON which servers responded, which client addresses they saw, and what
 failed.
 
-    python ask.py HOST PORT [--count N | --seconds S] [--least N] [--keep | --again] [--path /slow?3]
+    python ask.py HOST PORT [--count N | --seconds S] [--least N] [--keep] [--path /slow?3]
                             [--timeout S] [--pause S | --rate N] [--until-one-fails] [--virtual-host NAME]
 
-Each request uses a new connection, unless `--keep` makes them all share one. A `{}` in the path is replaced by the
-request's number. With `--rate`, N requests start each second, whether or not earlier ones have completed. With
-`--again`, a request that got no response is retried once, as browsers do. SIGTERM stops the run early, once `--least`
-requests have been sent, and prints the results so far.
+Each request uses a new connection, unless `--keep` makes them all share one.
+With `--rate`, N requests start each second, whether or not earlier ones have completed.
+SIGTERM stops the run early, once `--least` requests have been sent, and prints the results so far.
 """
 
 from __future__ import annotations
@@ -42,7 +41,6 @@ def options() -> argparse.Namespace:
     parser.add_argument("--path", default="/")
     parser.add_argument("--virtual-host", default="x")
     parser.add_argument("--keep", action="store_true")
-    parser.add_argument("--again", action="store_true")
     parser.add_argument("--until-one-fails", action="store_true")
     return parser.parse_args()
 
@@ -75,7 +73,6 @@ class Outcome:
     name: str = ""
     peer: str = ""
     failed: str = ""
-    again: int = 0
 
 
 class Client:
@@ -85,23 +82,19 @@ class Client:
         self._chosen = chosen
         self._kept: socket.socket | None = None
 
-    def request(self, number: int) -> Outcome:
-        """Send the request with this sequence number and return its result."""
-        chosen, again = self._chosen, 0
-        while True:
-            try:
-                client = self._kept or socket.create_connection((chosen.host, chosen.port), timeout=chosen.timeout)
-                name, peer = http_get(client, chosen.path.replace("{}", str(number)), chosen.virtual_host).split()
-            except OSError as error:
-                if not chosen.again or again:
-                    return Outcome(failed=f"{type(error).__name__}: {error}", again=again)
-                again += 1
-                continue
-            if chosen.keep:
-                self._kept = client
-            else:
-                client.close()
-            return Outcome(name, peer, again=again)
+    def request(self) -> Outcome:
+        """Send a request and return its result."""
+        chosen = self._chosen
+        try:
+            client = self._kept or socket.create_connection((chosen.host, chosen.port), timeout=chosen.timeout)
+            name, peer = http_get(client, chosen.path, chosen.virtual_host).split()
+        except OSError as error:
+            return Outcome(failed=f"{type(error).__name__}: {error}")
+        if chosen.keep:
+            self._kept = client
+        else:
+            client.close()
+        return Outcome(name, peer)
 
 
 def main() -> None:
@@ -119,10 +112,10 @@ def main() -> None:
     with ThreadPoolExecutor(AT_ONCE) as threads:
         for number in itertools.count(1):
             if chosen.rate:
-                threads.submit(lambda number=number: outcomes.append(client.request(number)))
+                threads.submit(lambda: outcomes.append(client.request()))
                 time.sleep(max(0, began + number / chosen.rate - time.monotonic()))
             else:
-                outcomes.append(client.request(number))
+                outcomes.append(client.request())
                 if number == 1:
                     print(BEGUN, file=sys.stderr, flush=True)
                 time.sleep(chosen.pause)
@@ -134,7 +127,6 @@ def main() -> None:
         "by": dict(sorted(Counter(outcome.name for outcome in answered).items())),
         "seen": Counter(outcome.peer for outcome in answered),
         "failed": Counter(outcome.failed for outcome in outcomes if outcome.failed),
-        "again": sum(outcome.again for outcome in outcomes),
     }
     print(json.dumps(result))
 

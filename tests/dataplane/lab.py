@@ -54,8 +54,6 @@ class RequestResults:
     """The number of times that the servers saw each client address."""
     failed: Mapping[str, int]
     """The number of occurrences of each error."""
-    again: int
-    """The number of requests that were retried, whether or not the retry succeeded."""
 
     @property
     def count(self) -> int:
@@ -198,11 +196,7 @@ class Lab:
     # --- network links -------------------------------------------------------------------------------------------------
     def cut(self, name: str) -> None:
         """Disconnect the node's host from the network."""
-        self.client.run("ip", "link", "set", f"to{list(self.on).index(name) + 1}", "down")
-
-    def mend(self, name: str) -> None:
-        """Reconnect the node's host to the network."""
-        self.client.run("ip", "link", "set", f"to{list(self.on).index(name) + 1}", "up")
+        self.client.network.cut(self.on[name].number)
 
     def use_name_server(self, address: str) -> tuple[str, ...]:
         """Make the daemons resolve names through the DNS server at `address`. Return a command prefix that runs a

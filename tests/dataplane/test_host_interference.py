@@ -12,7 +12,7 @@ from swarm.plan.networks.engine_rules import STAND_IN_TABLE
 from swarm.testing.daemons import wait_until
 from tests.conftest import TEST_IMAGE, build_busybox
 from tests.dataplane.lab import CLIENT, QUICK, Lab, lab
-from tests.lab.engines import PREFIX
+from tests.lab.network import PREFIX
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 

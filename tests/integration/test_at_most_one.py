@@ -12,7 +12,7 @@ import pytest
 from swarm.testing.daemons import LocalCluster, local_cluster, wait_until
 from tests.integration.services import Services
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.alone]
 
 MANAGERS = ("m1", "m2", "m3")
 PROGRAM = (

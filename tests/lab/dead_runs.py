@@ -16,14 +16,18 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from tests.lab.network import Space
+
 RECORD = "run.json"
+PID_NAMESPACE = "/proc/self/ns/pid"
 ENDED_S_MAX = 20.0
 
 
 def record(directory: Path, spaces: Sequence[str]) -> None:
     """Record in `directory` that this process owns the given namespaces."""
-    text = json.dumps({"pid": os.getpid(), "began": _read_start_time(os.getpid()), "spaces": list(spaces)})
-    (directory / RECORD).write_text(text)
+    owner = {"pid": os.getpid(), "began": _read_start_time(os.getpid()), "pid_namespace": os.readlink(PID_NAMESPACE)}
+    (directory / "new-record").write_text(json.dumps({**owner, "spaces": list(spaces)}))
+    (directory / "new-record").rename(directory / RECORD)  # Another run may be reading the records.
 
 
 def remove_dead_runs(parent: Path = Path("/tmp")) -> None:
@@ -31,8 +35,16 @@ def remove_dead_runs(parent: Path = Path("/tmp")) -> None:
     for file in parent.glob(f"swarm-*/{RECORD}"):
         with suppress(FileNotFoundError):  # The run has just finished.
             run = json.loads(file.read_text())
-            if _read_start_time(run["pid"]) != run["began"]:
+            is_visible = run.get("pid_namespace") == os.readlink(PID_NAMESPACE)
+            if is_visible and _read_start_time(run["pid"]) != run["began"]:
                 _remove(file.parent, run["spaces"])
+
+
+def unmount_below(directory: Path) -> None:
+    """Unmount every file system below a directory, so that the directory can be deleted."""
+    mounts = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()]
+    for mount in reversed([mount for mount in mounts if mount.startswith(f"{directory}/")]):
+        subprocess.run(["umount", "--lazy", mount], capture_output=True)
 
 
 def _remove(directory: Path, spaces: Sequence[str]) -> None:
@@ -42,11 +54,10 @@ def _remove(directory: Path, spaces: Sequence[str]) -> None:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         time.sleep(0.1)
-    mounts = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()]
-    for mount in reversed([mount for mount in mounts if mount.startswith(f"{directory}/")]):
-        subprocess.run(["umount", "--lazy", mount], capture_output=True)
+    unmount_below(directory)
     for space in spaces:
-        subprocess.run(["ip", "netns", "delete", space], capture_output=True)
+        with suppress(RuntimeError):  # Another run is removing it, too.
+            Space(space).delete()
     shutil.rmtree(directory, ignore_errors=True)
 
 

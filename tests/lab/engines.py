@@ -1,19 +1,18 @@
 """Provides hosts for network tests: network namespaces on one link, each with its own Docker Engine.
 
 The real host's network and engine are not touched. The default gateway is `world`, a host that has no route to any
-container. 198.18.0.0/15 is reserved for network testing (RFC 2544).
+container.
 """
 
 from __future__ import annotations
 
-import secrets
 import shutil
 import signal
 import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -21,14 +20,12 @@ from swarm.executors.docker import DockerExecutor
 from swarm.executors.docker.connection.engine import Engine
 from swarm.model.ids import NodeId
 from swarm.ports.network.links import NetworkDevices
-from tests.chaos import net
-from tests.lab.dead_runs import record, remove_dead_runs
-from tests.lab.network import Space
+from tests.lab.dead_runs import record, remove_dead_runs, unmount_below
+from tests.lab.host import run
+from tests.lab.network import HUB, PREFIX, Network, new_network
 
-PROGRAMS = ("dockerd", "docker", "iptables", "bridge", "sysctl", "busybox")
-PREFIX = "198.18.79."
 PREFIX_IPV6 = "2001:db8:79::"
-WORLD = f"{PREFIX}254"
+WORLD = f"{PREFIX}{HUB}"
 START_S_MAX = 180
 WHO = "#!/bin/sh\necho\necho $REMOTE_ADDR\n"
 """A CGI script that prints the client's address."""
@@ -37,11 +34,12 @@ WHO = "#!/bin/sh\necho\necho $REMOTE_ADDR\n"
 class Machine:
     """A simulated host in its own network namespace. `start` runs a Docker Engine in it."""
 
-    def __init__(self, space: str, address: str, directory: Path) -> None:
-        self.inside = ("nsenter", f"--net=/run/netns/{space}")
-        self.space = Space(space)
+    def __init__(self, network: Network, number: int, directory: Path) -> None:
+        self.network, self.number = network, number
+        self.space = network.get_space(number)
+        self.inside = self.space.inside
         self.open_socket = self.space.open_socket
-        self.address = address
+        self.address = network.get_address(number)
         self.directory = directory
         self.engine = Engine({"DOCKER_HOST": f"unix://{directory}/docker.sock"})
         self._daemon: subprocess.Popen[bytes] | None = None
@@ -91,14 +89,7 @@ class Machine:
             if containers := self.docker("ps", "--all", "--quiet").split():
                 self.docker("rm", "--force", "--volumes", *containers)
             self.stop()
-        mounts = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()]
-        for mount in reversed([mount for mount in mounts if mount.startswith(f"{self.directory}/")]):
-            subprocess.run(["umount", "--lazy", mount], capture_output=True)
-
-
-def why_not() -> str:
-    """Return the reason why simulated hosts cannot be created here, or an empty string if they can."""
-    return net.why_not(*PROGRAMS)
+        unmount_below(self.directory)
 
 
 @contextmanager
@@ -115,55 +106,26 @@ def machines(count: int, build: Callable[[Any], str]) -> Iterator[list[Machine]]
 def create_lan(count: int) -> Iterator[tuple[Machine, list[Machine]]]:
     """Yield `world`, which serves the `WHO` page, and `count` hosts on the same link, without engines."""
     remove_dead_runs()
-    mark = f"swarm-test-{secrets.token_hex(4)}"
-    spaces = [f"{mark}-hub", *(f"{mark}-{number}" for number in range(1, count + 1))]
-    # Keep the path short, because Unix sockets are created under it.
-    directory = Path(tempfile.mkdtemp(prefix="swarm-", dir="/tmp"))
-    record(directory, spaces)
-    hub = Machine(f"{mark}-hub", WORLD, directory / "hub")
-    made: list[Machine] = []
-    pages = directory / "www/cgi-bin"
-    pages.mkdir(parents=True)
-    (pages / "who").write_text(WHO)
-    (pages / "who").chmod(0o755)
-    world: subprocess.Popen[bytes] | None = None
-    try:
-        run("ip", "netns", "add", f"{mark}-hub")
-        hub.run("ip", "link", "add", "wire", "type", "bridge")
-        hub.run("ip", "addr", "add", f"{WORLD}/24", "dev", "wire")
-        hub.run("ip", "addr", "add", f"{PREFIX_IPV6}fe/64", "dev", "wire", "nodad")
-        hub.run("ip", "link", "set", "wire", "up")
-        hub.run("ip", "link", "set", "lo", "up")
-        world = subprocess.Popen(
-            [*hub.inside, "busybox", "httpd", "-f", "-p", f"{WORLD}:80", "-h", str(directory / "www")]
-        )
-        for number in range(1, count + 1):
-            space = f"{mark}-{number}"
-            run("ip", "netns", "add", space)
-            machine = Machine(space, f"{PREFIX}{number}", directory / str(number))
-            made.append(machine)
-            hub.run("ip", "link", "add", f"to{number}", "type", "veth", "peer", "name", "net", "netns", space)
-            hub.run("ip", "link", "set", f"to{number}", "master", "wire", "up")
-            machine.run("ip", "addr", "add", f"{machine.address}/24", "dev", "net")
-            machine.run("ip", "addr", "add", f"{PREFIX_IPV6}{number}/64", "dev", "net", "nodad")
-            machine.run("ip", "link", "set", "net", "up")
-            machine.run("ip", "link", "set", "lo", "up")
-            machine.run("ip", "route", "add", "default", "via", WORLD)
-        yield hub, made
-    finally:
-        for machine in made:
-            machine.close()
-        if world is not None:
-            world.kill()
-            world.wait()
-        for name in spaces:
-            subprocess.run(["ip", "netns", "delete", name], capture_output=True)
-        shutil.rmtree(directory)
+    numbers = range(1, count + 1)
+    with ExitStack() as stack:
+        # Keep the path short, because Unix sockets are created under it.
+        directory = Path(tempfile.mkdtemp(prefix="swarm-", dir="/tmp"))
+        stack.callback(shutil.rmtree, directory)
+        network = stack.enter_context(new_network())
+        record(directory, [network.get_space(number).name for number in (HUB, *numbers)])
+        network.hub.configure(f"addr add {PREFIX_IPV6}fe/64 dev wire nodad")
 
+        page = directory / "www/cgi-bin/who"
+        page.parent.mkdir(parents=True)
+        page.write_text(WHO)
+        page.chmod(0o755)
+        serve = ("busybox", "httpd", "-f", "-p", f"{WORLD}:80", "-h", str(directory / "www"))
+        server = stack.enter_context(subprocess.Popen([*network.hub.inside, *serve]))
+        stack.callback(server.kill)
 
-def run(*command: str) -> str:
-    """Run a command and return its stdout. Raise `RuntimeError` with its stderr if it fails."""
-    done = subprocess.run(command, capture_output=True, text=True, timeout=START_S_MAX)
-    if done.returncode:
-        raise RuntimeError(f"{' '.join(command)}: {done.stderr.strip() or done.stdout.strip()}")
-    return done.stdout
+        made = []
+        for number in numbers:
+            network.add_host(number).configure(f"addr add {PREFIX_IPV6}{number}/64 dev {network.device} nodad")
+            made.append(Machine(network, number, directory / str(number)))
+            stack.callback(made[-1].close)
+        yield Machine(network, HUB, directory / "hub"), made

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import os
 import re
-import secrets
 import signal
 import subprocess
 import time
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
 from functools import partial
 
 import trio
@@ -29,8 +28,8 @@ from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.links import NetworkDevices
 from swarm.ports.wireguard import WireGuard
 from swarm.runtime import Ref, Scope
-from tests.lab.engines import run
-from tests.lab.network import Space
+from tests.lab.host import run
+from tests.lab.network import Network, new_network
 
 NETWORK, DEVICE = 7, "swarm4-7"
 MTU = 1370
@@ -61,20 +60,23 @@ class MemoryKeys:
 class Box:
     """One test host, implemented as a network namespace."""
 
-    def __init__(self, space: str, number: int) -> None:
-        self.space, self.number, self.id = space, NodeNumber(number), NodeId(f"n{number}")
-        self.host, self.address = f"198.18.79.{number}", f"10.64.{number}.1"
-        run("ip", "netns", "add", space)
+    def __init__(self, network: Network, number: int) -> None:
+        self.space, self.number, self.id = network.add_host(number), NodeNumber(number), NodeId(f"n{number}")
+        self.host, self.address = network.get_address(number), f"10.64.{number}.1"
+        self.space.configure(
+            f"link add {DEVICE} mtu {MTU} type vxlan id {NETWORK} dstport {VXLAN_PORT}",
+            f"addr add {self.address}/16 dev {DEVICE}",
+            f"link set {DEVICE} up",
+        )
         enter = f"mkdir -p {SOCKETS} && mount -t tmpfs none {SOCKETS} && echo ready && exec sleep 3600"
-        command = ["ip", "netns", "exec", space, "unshare", "--mount", "sh", "-c", enter]
+        command = ["ip", "netns", "exec", self.space.name, "unshare", "--mount", "sh", "-c", enter]
         self._holder = subprocess.Popen(command, stdout=subprocess.PIPE)
         assert self._holder.stdout is not None and self._holder.stdout.readline() == b"ready\n"
-        self.inside = ("nsenter", f"--mount=/proc/{self._holder.pid}/ns/mnt", f"--net=/run/netns/{space}")
-        opener = Space(space).open_socket
+        self.inside = (*self.space.inside, f"--mount=/proc/{self._holder.pid}/ns/mnt")
+        opener = self.space.open_socket
         self.links, self.devices = NetworkDevices(self.inside, opener), WireGuard(self.inside, opener)
         self.store, self.underlay = MemoryKeys(), Underlay()
         self.tunnel: Ref | None = None
-        self.ip("link", "set", "lo", "up")
 
     @property
     def peer(self) -> NetworkPeer:
@@ -82,32 +84,7 @@ class Box:
         return NetworkPeer(self.id, self.host, self.number, keys=self.underlay.published)
 
     def ip(self, *arguments: str) -> str:
-        return run("ip", "-n", self.space, *arguments)
-
-    def wire(self, hub: str) -> None:
-        """Connect the host to the bridge and create its VXLAN device."""
-        run(
-            "ip",
-            "-n",
-            hub,
-            "link",
-            "add",
-            f"to{self.number}",
-            "type",
-            "veth",
-            "peer",
-            "name",
-            "net",
-            "netns",
-            self.space,
-        )
-        run("ip", "-n", hub, "link", "set", f"to{self.number}", "master", "wire", "up")
-        self.ip("addr", "add", f"{self.host}/24", "dev", "net")
-        self.ip("link", "set", "net", "up")
-        vxlan = ("type", "vxlan", "id", str(NETWORK), "dstport", str(VXLAN_PORT))
-        self.ip("link", "add", DEVICE, "mtu", str(MTU), *vxlan)
-        self.ip("addr", "add", f"{self.address}/16", "dev", DEVICE)
-        self.ip("link", "set", DEVICE, "up")
+        return self.space.run("ip", *arguments)
 
     def python(self, code: str, *arguments: str) -> subprocess.Popen[str]:
         """Start a Python program on this host."""
@@ -116,7 +93,7 @@ class Box:
 
     def hosts(self) -> str:
         """Return the forwarding database of the VXLAN device, which shows where the network's packets are sent."""
-        return run("bridge", "-n", self.space, "fdb", "show", "dev", DEVICE)
+        return self.space.run("bridge", "fdb", "show", "dev", DEVICE)
 
     def watch(self) -> None:
         """Start counting the packets that leave the host unencrypted."""
@@ -129,29 +106,16 @@ class Box:
         return int(re.findall(r"counter packets (\d+)", run(*self.inside, "nft", "list table inet watch"))[0])
 
     def close(self) -> None:
-        for pid in run("ip", "netns", "pids", self.space).split():
+        for pid in run("ip", "netns", "pids", self.space.name).split():
             os.kill(int(pid), signal.SIGKILL)
         self._holder.communicate()
-        subprocess.run(["ip", "netns", "delete", self.space], capture_output=True)
 
 
 @contextmanager
 def boxes(count: int) -> Iterator[list[Box]]:
     """Create `count` hosts on one bridge and yield them."""
-    mark = f"swarm-test-{secrets.token_hex(4)}"
-    made: list[Box] = []
-    run("ip", "netns", "add", f"{mark}-hub")
-    try:
-        run("ip", "-n", f"{mark}-hub", "link", "add", "wire", "type", "bridge")
-        run("ip", "-n", f"{mark}-hub", "link", "set", "wire", "up")
-        for number in range(1, count + 1):
-            made.append(Box(f"{mark}-{number}", number))
-            made[-1].wire(f"{mark}-hub")
-        yield made
-    finally:
-        for box in made:
-            box.close()
-        subprocess.run(["ip", "netns", "delete", f"{mark}-hub"], capture_output=True)
+    with new_network() as network, ExitStack() as stack:
+        yield [stack.enter_context(closing(Box(network, number))) for number in range(1, count + 1)]
 
 
 class Managers:
@@ -220,3 +184,8 @@ async def wait_for_condition(holds: object, what: str, seconds: float = 60) -> N
 def is_fully_connected(nodes: Sequence[Box]) -> bool:
     """Return True if every node reaches every other node through a tunnel."""
     return all(one.underlay.has_working_tunnel(other.id) for one in nodes for other in nodes if one is not other)
+
+
+def is_fully_encrypted(nodes: Sequence[Box]) -> bool:
+    """Return True if all traffic of the cluster network goes through the tunnels."""
+    return is_fully_connected(nodes) and not any("198.18." in node.hosts() for node in nodes)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarm.testing.daemons import is_process_alive, wait_until
-from tests.lab.dead_runs import remove_dead_runs
+from tests.lab.dead_runs import record, remove_dead_runs
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine")]
 
@@ -34,3 +34,13 @@ def test_leftovers_of_killed_run_are_removed() -> None:
     wait_until(lambda: not is_process_alive(int(task)), "its process has ended")
     assert not Path(directory).exists()
     assert space not in subprocess.run(["ip", "netns", "list"], capture_output=True, text=True).stdout.split()
+
+
+@pytest.mark.needs("pid-namespace")
+def test_live_run_is_kept_by_a_benchmark_that_cannot_see_its_process(tmp_path: Path) -> None:
+    directory = tmp_path / "swarm-live"
+    directory.mkdir()
+    record(directory, [])
+    code = f"from tests.lab.dead_runs import Path, remove_dead_runs; remove_dead_runs(Path('{tmp_path}'))"
+    subprocess.run(["unshare", "--pid", "--fork", "--mount-proc", sys.executable, "-c", code], check=True)
+    assert directory.exists()

@@ -11,7 +11,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from tests.lab.engines import WORLD, Machine, run
+from tests.lab.engines import WORLD, Machine
+from tests.lab.host import run
 
 IMAGE = "program:1"
 PORT = 9000

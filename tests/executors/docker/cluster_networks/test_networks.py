@@ -23,7 +23,8 @@ from swarm.model.states import PublishMode
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.network.links import NetworkDevices
 from swarm.ports.network.tools import LinkError
-from tests.lab.engines import WHO, WORLD, Machine, machines, run
+from tests.lab.engines import WHO, WORLD, Machine, machines
+from tests.lab.host import run
 
 pytestmark = pytest.mark.needs("own-engine")
 

@@ -6,7 +6,6 @@ attached.
 
 from __future__ import annotations
 
-import secrets
 import subprocess
 from collections.abc import Iterator
 
@@ -16,8 +15,7 @@ from swarm.executors.base import ExecutorError
 from swarm.executors.docker.cluster_networks.config import build_guard_rules, check_routes, get_tunnel_names
 from swarm.model.addresses.subnets import VXLAN_PORT, NodeNetwork, format_bridge_name
 from swarm.ports.network.links import NetworkDevices
-from tests.lab.engines import run
-from tests.lab.network import Space
+from tests.lab.network import Space, new_space
 
 pytestmark = pytest.mark.needs("netns", "bridge", "busybox")
 
@@ -28,18 +26,15 @@ PLACE = NodeNetwork("backend", NUMBER, "10.64.0.0/16", "10.64.1.0/24", "10.64.1.
 class Box:
     """A host with one container."""
 
-    def __init__(self, space: str, node: int) -> None:
-        self.space, self.inner, self.node = space, f"{space}-c", node
-        self.links = NetworkDevices(("ip", "netns", "exec", space), Space(space).open_socket)
-        run("ip", "netns", "add", space)
-        run("ip", "netns", "add", self.inner)
-        self.ip("link", "set", "lo", "up")
+    def __init__(self, space: Space, inner: Space, node: int) -> None:
+        self.space, self.inner, self.node = space, inner, node
+        self.links = NetworkDevices(space.inside, space.open_socket)
 
     def ip(self, *arguments: str) -> str:
-        return run("ip", "-n", self.space, *arguments)
+        return self.space.run("ip", *arguments)
 
     def nft(self, rules: str) -> None:
-        run("ip", "netns", "exec", self.space, "nft", rules)
+        self.space.run("nft", rules)
 
     async def join(self, hosts: set[str], source: str = "") -> None:
         """Create the bridge and container as the engine would, then add the rules and tunnel as `swarm` would."""
@@ -47,10 +42,9 @@ class Box:
         self.ip("link", "add", bridge, "type", "bridge")
         self.ip("addr", "add", f"10.64.{self.node}.1/16", "dev", bridge)
         self.ip("link", "set", bridge, "up")
-        self.ip("link", "add", "port", "type", "veth", "peer", "name", "eth0", "netns", self.inner)
+        self.ip("link", "add", "port", "type", "veth", "peer", "name", "eth0", "netns", self.inner.name)
         self.ip("link", "set", "port", "master", bridge, "up")
-        run("ip", "-n", self.inner, "addr", "add", f"10.64.{self.node}.2/16", "dev", "eth0")
-        run("ip", "-n", self.inner, "link", "set", "eth0", "up")
+        self.inner.configure(f"addr add 10.64.{self.node}.2/16 dev eth0", "link set eth0 up")
         await self.links.set_rules(bridge, build_guard_rules(PLACE, hosts))
         await self.links.add_tunnel(tunnel, NUMBER, VXLAN_PORT, 1400, min(hosts), source)
         await self.links.attach_to_bridge(tunnel, bridge)
@@ -58,29 +52,21 @@ class Box:
 
     def reaches(self, address: str) -> bool:
         """Return True if this host's container can ping the address."""
-        ping = ("ip", "netns", "exec", self.inner, "busybox", "ping", "-c", "3", "-W", "2", address)
+        ping = (*self.inner.inside, "busybox", "ping", "-c", "3", "-W", "2", address)
         return subprocess.run(ping, capture_output=True).returncode == 0
 
 
 @pytest.fixture
 def pair() -> Iterator[tuple[Box, Box]]:
     """Two hosts connected by a veth pair. The first has the addresses 198.18.0.5 and 198.18.0.50 on that link."""
-    mark = f"swarm-test-{secrets.token_hex(4)}"
-    made: list[Box] = []
-    try:
-        for node in (1, 2):
-            made.append(Box(f"{mark}-{node}", node))
-        here, there = made
-        here.ip("link", "add", "net", "type", "veth", "peer", "name", "net", "netns", there.space)
-        for address in ("198.18.0.5/24", "198.18.0.50/24"):
-            here.ip("addr", "add", address, "dev", "net")
-        for box in made:
-            box.ip("link", "set", "net", "up")
-        yield here, there
-    finally:
-        for box in made:
-            for space in (box.space, box.inner):
-                subprocess.run(["ip", "netns", "delete", space], capture_output=True)
+    with new_space() as here, new_space() as there, new_space() as inside_here, new_space() as inside_there:
+        here.configure(
+            f"link add net up type veth peer name net netns {there.name}",
+            "addr add 198.18.0.5/24 dev net",
+            "addr add 198.18.0.50/24 dev net",
+        )
+        there.configure("link set net up")
+        yield Box(here, inside_here, 1), Box(there, inside_there, 2)
 
 
 async def test_node_advertising_secondary_address_reaches_peer_with_bridged_uplink(pair: tuple[Box, Box]) -> None:
