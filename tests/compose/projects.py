@@ -20,6 +20,9 @@ from attrs import frozen
 
 from swarm.commands.stacks.sources import DEFAULT_FILES, OVERRIDE_FILES
 
+CORPUS = Path(os.environ.get("SWARM_COMPOSE_CORPUS") or Path(__file__).parents[1] / "testdata/compose/corpus").resolve()
+"""The directory with one checkout in each subdirectory. The default is a small sample."""
+
 
 @frozen
 class Project:
@@ -88,13 +91,12 @@ def read_project(directory: Path, home: Path) -> Project:
     options = [word for file in files for word in ("-f", file)]
     environment = {**settings.get("environment", {}), "PWD": str(directory)}
     done = subprocess.run(
-        ["docker", "compose", "-p", directory.name, *options, "config", "--format", "json"],
+        ["docker-compose", "-p", directory.name, *options, "config", "--format", "json"],
         cwd=directory,
         env={
             **environment,
             "PATH": os.environ["PATH"],
             "HOME": str(home),
-            "DOCKER_CONFIG": str(Path.home() / ".docker"),
         },
         capture_output=True,
         text=True,

@@ -1,6 +1,6 @@
 """Tests that randomly generated Compose files are parsed as Docker Compose parses them.
 
-`python -m tests.compose --keep` recorded the reference results.
+`pytest tests/compose/test_config.py --soak --rewrite` records the reference results.
 """
 
 from __future__ import annotations

@@ -300,7 +300,6 @@ def test_block_that_needs_user_action_comes_with_advice(volume: dict[str, object
     assert found is not None and found.change.endswith(f": {advice}")
 
 
-# --- everything at once --------------------------------------------------------------------------------------------
 def test_planner_tracks_created_and_removed_services() -> None:
     world = world_with_running_database()
     world.create(database("late", read_only=True))

@@ -1,33 +1,33 @@
-"""Deploys projects' own Compose files with stand-in images: `python -m tests.compose.deploy DIRECTORY [PROJECT...]`.
+"""Deploys projects' own Compose files with stand-in images.
 
-Each subdirectory of DIRECTORY is a checkout after the set-up that its project asks for (see `projects.py`). It is copied to
+Each subdirectory of `CORPUS` is a checkout after the set-up that its project asks for (see `projects.py`). It is copied to
 a laptop, and deployed from there on two nodes that have real engines and no route out: by a deployer, or by an admin if the
-deployer's plan is refused. A project runs if the deploy succeeds and `find_faults` finds nothing. Needs root.
+deployer's plan is refused. A project runs if the deploy succeeds and `find_faults` finds nothing.
 """
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
-import signal
 import subprocess
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from threading import Condition
 from typing import Any
 
-from attrs import define, field
+import pytest
+from attrs import define
 
-from tests.compose.projects import Project, read_project
+from tests.compose.projects import CORPUS, Project, read_project
 from tests.compose.stand_ins import BUSYBOX, add_default_tag, build_images, get_check_path
 from tests.lab.differential.hosts import LAPTOP, NODES, Hosts, User, open_hosts
 from tests.lab.engines import Machine
 
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(1800), pytest.mark.needs("own-engine", "unshare", "docker-compose")]
+
+NAMES = sorted(path.name for path in CORPUS.iterdir() if path.is_dir())
 DEPLOY_TIMEOUT_S = 300
 DEPLOY_TIMEOUT_PER_SERVICE_S = 10
 SETTLE_S = 6
@@ -37,78 +37,32 @@ STANDARD_DIRECTORIES = (("/usr/lib", "modules"), ("/var/lib", "docker/containers
 
 
 @define
-class Outcome:
-    name: str
-    user: User = User.DEPLOYER
-    plan_code: int | None = None
-    deploy_code: int | None = None
-    faults: list[str] = field(factory=list)
-    has_lower_ulimits: bool = False
-
-    @property
-    def runs(self) -> bool:
-        return self.deploy_code == 0 and not self.faults
-
-    def __str__(self) -> str:
-        codes = f"plan {self.plan_code}  deploy {'-' if self.deploy_code is None else self.deploy_code}"
-        result = "runs" if self.runs else "; ".join(self.faults)[:400]
-        return f"{self.name:22} {self.user:9} {codes}  {result}{' (ulimits lowered)' if self.has_lower_ulimits else ''}"
-
-
-@define
 class Trial:
     """The deploy of one project."""
 
     hosts: Hosts
     project: Project
-    log: Path
 
     def run_swarm(self, user: User, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """Run `swarm ARGUMENTS` in the checkout on the laptop, and log its output."""
+        """Run `swarm ARGUMENTS` in the checkout on the laptop, and print its output."""
         variables = {**self.project.environment, "SWARM_CONTEXT": user}
         checkout = self.hosts.home / self.project.name
         command = ("env", "-C", str(checkout), *map("=".join, variables.items()), sys.executable, "-m", "swarm")
         done = self.hosts.run(LAPTOP, *command, *arguments)
-        with self.log.open("a") as log:
-            print(f"$ swarm {' '.join(arguments)}  # {user}, exit code {done.returncode}", file=log)
-            print(done.stderr + ("" if "json" in arguments else done.stdout), file=log)
+        print(f"$ swarm {' '.join(arguments)}  # {user}, exit code {done.returncode}")
+        print(done.stderr + ("" if "json" in arguments else done.stdout))
         return done
 
-    def run(self) -> Outcome:
-        outcome = Outcome(self.project.name)
-        self.prepare()
+    def list_file_options(self) -> list[str]:
+        """Return the `--file` options, with an override if this machine cannot grant the project's ulimits."""
         files = [*self.project.files]
         if lowered := self.project.lower_ulimits():
-            outcome.has_lower_ulimits = True
             files.append(str(self.hosts.home / f"{self.project.name}.ulimits.yaml"))
             self.hosts.locate(LAPTOP, Path(files[-1])).write_text(json.dumps({"services": lowered}))
-        deploy = ("stack", "deploy", self.project.name, *[f"--file={file}" for file in files], "--resolve-image=never")
-        timeout_s = DEPLOY_TIMEOUT_S + DEPLOY_TIMEOUT_PER_SERVICE_S * len(self.project.services)
-        for outcome.user in (User.DEPLOYER, User.ADMIN):
-            done = self.run_swarm(outcome.user, *deploy, "--plan")
-            outcome.plan_code = done.returncode
-            if done.returncode == 0:
-                done = self.run_swarm(outcome.user, *deploy, "--timeout", f"{timeout_s}s")
-                outcome.deploy_code = done.returncode
-                break
-        if done.returncode:
-            errors = [line for line in done.stderr.splitlines() if line.startswith("error")]
-            outcome.faults = errors or done.stderr.splitlines()[-1:]
-        else:
-            time.sleep(SETTLE_S)
-            outcome.faults = [*self.find_faults()]
-            if "nothing to change" not in self.run_swarm(outcome.user, *deploy, "--plan").stdout:
-                outcome.faults.append("a second deploy would change something")
-        print(outcome, flush=True)
-        if outcome.deploy_code is not None and outcome.faults:
-            self.run_swarm(User.ADMIN, "stack", "ps", self.project.name, "--no-trunc")
-        if outcome.deploy_code is not None:
-            self.run_swarm(User.ADMIN, "stack", "rm", self.project.name, "--yes", "--timeout", "120s")
-        return outcome
+        return [f"--file={file}" for file in files]
 
     def prepare(self) -> None:
         """Copy the checkout, load the images, and create the external volumes and networks."""
-        self.log.write_text("")
         checkout = self.hosts.locate(LAPTOP, self.hosts.home / self.project.name)
         subprocess.run(["cp", "-a", self.project.directory, checkout], check=True)
         archive, _ = build_images([self.project], are_pinned=False)
@@ -211,33 +165,6 @@ def load_pinned_images(projects: Sequence[Project], machine: Machine) -> None:
 
 
 # --- the whole set -------------------------------------------------------------------------------------------------
-@define
-class Claims:
-    """Keeps projects from running at the same time if they use the same port, image, volume or network."""
-
-    free_slots: int
-    """The number of further projects that may run now."""
-    _held: set[str] = field(factory=set)
-    _changed: Condition = field(factory=Condition)
-
-    @contextmanager
-    def hold(self, project: Project) -> Iterator[None]:
-        names = {add_default_tag(project.get_image(key)) for key in project.services}
-        names |= {it.get("published", "") for service in project.services.values() for it in service.get("ports", ())}
-        names |= {it["name"] for kind in ("volumes", "networks") for it in project.model.get(kind, {}).values()}
-        with self._changed:
-            self._changed.wait_for(lambda: self.free_slots and self._held.isdisjoint(names))
-            self.free_slots -= 1
-            self._held |= names
-        try:
-            yield
-        finally:
-            with self._changed:
-                self.free_slots += 1
-                self._held -= names
-                self._changed.notify_all()
-
-
 @contextmanager
 def remove_created_directories(projects: Sequence[Project]) -> Iterator[None]:
     """Remove the empty directories that engines create for absolute sources, since the nodes share this machine's."""
@@ -260,43 +187,32 @@ def add_standard_directories(hosts: Hosts) -> None:
             assert done.returncode == 0, done.stderr
 
 
-def run_projects(projects: Sequence[Project], logs: Path, jobs: int) -> list[Outcome]:
-    claims = Claims(jobs)
-    with ExitStack() as stack:
-        stack.enter_context(remove_created_directories(projects))
-        hosts = stack.enter_context(open_hosts(lambda machine: load_pinned_images(projects, machine)))
+@pytest.fixture(scope="module")
+def trials() -> Iterator[dict[str, Trial]]:
+    """Start the cluster, and yield the trial of each project by its name."""
+    projects = [read_project(CORPUS / name, CORPUS) for name in NAMES]
+    with remove_created_directories(projects), open_hosts(lambda it: load_pinned_images(projects, it)) as hosts:
         add_standard_directories(hosts)
         hosts.log_in(User.ADMIN)
-        hosts.log_in(User.DEPLOYER, *[word for project in projects for word in ("--stack", project.name)])
-
-        def run_project(project: Project) -> Outcome:
-            with claims.hold(project):
-                return Trial(hosts, project, logs / f"{project.name}.log").run()
-
-        return list(stack.enter_context(ThreadPoolExecutor(len(projects))).map(run_project, projects))
+        hosts.log_in(User.DEPLOYER, *[f"--stack={name}" for name in NAMES])
+        yield {project.name: Trial(hosts, project) for project in projects}
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("directory", type=Path)
-    parser.add_argument("projects", nargs="*", help="the subdirectories to deploy (default: all)")
-    parser.add_argument(
-        "--logs", type=Path, required=True, help="the directory for the output of each project's commands"
+@pytest.mark.parametrize("name", NAMES)
+def test_project_runs_unchanged(name: str, trials: dict[str, Trial]) -> None:
+    trial = trials[name]
+    trial.prepare()
+    deploy = ("stack", "deploy", name, *trial.list_file_options(), "--resolve-image=never")
+    user = next(
+        (it for it in (User.DEPLOYER, User.ADMIN) if trial.run_swarm(it, *deploy, "--plan").returncode == 0), None
     )
-    parser.add_argument("--jobs", type=int, default=3, help="the number of projects that run at the same time")
-    options = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the nodes are stopped
-    options.logs.mkdir(parents=True, exist_ok=True)
-    root = options.directory.resolve()
-    names = options.projects or sorted(path.name for path in root.iterdir() if path.is_dir())
-    outcomes = run_projects([read_project(root / name, root) for name in names], options.logs, options.jobs)
-    running = [outcome for outcome in outcomes if outcome.runs]
-    as_deployer = sum(outcome.user is User.DEPLOYER for outcome in running)
-    print(
-        f"{len(running)} of {len(outcomes)} run: {as_deployer} as a deployer, {len(running) - as_deployer} as an admin"
-    )
-    print(f"{sum(it.plan_code == 0 and not it.runs for it in outcomes)} do not run although their plan was approved")
-
-
-if __name__ == "__main__":
-    main()
+    assert user is not None, "the plan is refused"
+    timeout_s = DEPLOY_TIMEOUT_S + DEPLOY_TIMEOUT_PER_SERVICE_S * len(trial.project.services)
+    try:
+        assert trial.run_swarm(user, *deploy, "--timeout", f"{timeout_s}s").returncode == 0
+        time.sleep(SETTLE_S)
+        assert list(trial.find_faults()) == []
+        assert "nothing to change" in trial.run_swarm(user, *deploy, "--plan").stdout
+    finally:
+        trial.run_swarm(User.ADMIN, "stack", "ps", name, "--no-trunc")
+        trial.run_swarm(User.ADMIN, "stack", "rm", name, "--yes", "--timeout", "120s")

@@ -1,4 +1,4 @@
-"""Counts how many ordinary Compose files a deployer may deploy: `python -m tests.compose.deployable DIRECTORY...`.
+"""Tests that a deployer may deploy the ordinary Compose files of `CORPUS`.
 
 A file is ordinary if it uses no binds, devices, privileges or host namespaces. That is decided here, without the
 allow-list. Each file is read as the stack `shop`, and its requests pass the gate of a cluster in which an admin has
@@ -7,9 +7,10 @@ created the file's external networks as attachable ones.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from pathlib import Path
+
+import pytest
 
 from swarm.actors.control.user_permissions import authorize_message
 from swarm.commands.compose.source.files import ComposeFile
@@ -24,6 +25,7 @@ from swarm.wire.messages.control import CreateService
 from swarm.wire.messages.csi_volumes import CreateCsiVolume
 from swarm.wire.messages.networks import CreateNetwork
 from swarm.wire.messages.secrets import CreateFile
+from tests.compose.projects import CORPUS
 from tests.plan.requests.world import World
 
 DEPLOYER = User("anna", UserRole.DEPLOYER, ("shop",))
@@ -48,13 +50,15 @@ def is_ordinary(container: ContainerSpec) -> bool:
     )
 
 
-def read_stacks(directories: list[str]) -> Iterator[tuple[Path, Stack]]:
-    for path in sorted(path for directory in directories for path in Path(directory).rglob("*.y*ml")):
+def read_ordinary_stacks() -> Iterator[tuple[str, Stack]]:
+    for path in sorted(CORPUS.rglob("*.y*ml")):
         source = ComposeFile(path.name, path.read_text(errors="replace"), str(path.parent))
         try:
-            yield path, read_stack("shop", [source], {}, lambda name: Path(name).read_bytes())
+            stack = read_stack("shop", [source], {}, lambda name: Path(name).read_bytes())
         except ComposeError:
             continue  # not a Compose file, or one that an admin could not deploy either
+        if all(isinstance(one.task.runtime, ContainerSpec) and is_ordinary(one.task.runtime) for one in stack.services):
+            yield str(path.relative_to(CORPUS)), stack
 
 
 def list_refusals(stack: Stack) -> Iterator[str]:
@@ -75,20 +79,6 @@ def list_refusals(stack: Stack) -> Iterator[str]:
             yield error.text
 
 
-def main() -> None:
-    read = ordinary = deployable = renamed = 0
-    for path, stack in read_stacks(sys.argv[1:]):
-        read += 1
-        if all(isinstance(one.task.runtime, ContainerSpec) and is_ordinary(one.task.runtime) for one in stack.services):
-            ordinary += 1
-            refusals = [*list_refusals(stack)]
-            deployable += not refusals
-            renamed += not any("host privileges" in text for text in refusals)
-            if refusals:
-                print(f"{path}: {refusals[0]}")
-    print(f"{read} files, {ordinary} ordinary, {deployable} deployable unchanged ({deployable / max(ordinary, 1):.1%})")
-    print(f"{renamed} ({renamed / max(ordinary, 1):.1%}) once their secrets and volumes have names in the stack")
-
-
-if __name__ == "__main__":
-    main()
+@pytest.mark.parametrize("stack", [pytest.param(stack, id=name) for name, stack in read_ordinary_stacks()])
+def test_deployer_may_deploy_an_ordinary_file(stack: Stack) -> None:
+    assert list(list_refusals(stack)) == []

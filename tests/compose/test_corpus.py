@@ -1,57 +1,28 @@
-"""Measures how many of the Compose files in a collection of repositories swarm reads as Docker Compose does.
+"""Tests that swarm reads the Compose files of `CORPUS` as Docker Compose does.
 
-Run it as `python -m tests.compose.corpus DIRECTORY --set N`, where DIRECTORY has one checkout per subdirectory. The seed
-deals the repositories into two sets, so that fixes made for the first set can be tested on the authors of the second.
+The repositories are dealt into two sets, so that fixes made for `-k set1` can be tested on the authors of `-k set2`.
 Each file is read in place, with its `.env` and the files that it names, and with every profile active.
 """
 
 from __future__ import annotations
 
-import argparse
 import json
 import random
 import re
-import shutil
 import subprocess
-from collections import Counter
 from itertools import zip_longest
 from pathlib import Path
 
+import pytest
+
 from swarm.commands.compose.source.files import ComposeFile
-from swarm.commands.compose.source.text import ComposeError, decode_compose_file
+from swarm.commands.compose.source.text import decode_compose_file
 from swarm.commands.compose.stack import Stack, read_stack
 from tests.compose.compare import NAME, compare_stacks
+from tests.compose.projects import CORPUS
 
 SETS = 2
-GROUPS = {True: "complete", False: "incomplete"}
-
-
-def main() -> None:
-    """Print each file that swarm refuses or reads differently, and then the totals."""
-    parser = argparse.ArgumentParser(prog="python -m tests.compose.corpus", description=__doc__)
-    parser.add_argument("directory", type=Path)
-    parser.add_argument("--set", type=int, choices=range(1, SETS + 1), default=1)
-    parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--files", type=int, default=300)
-    parser.add_argument("--compose", default=shutil.which("docker-compose"), help="the program")
-    arguments = parser.parse_args()
-    if not arguments.compose:
-        parser.error("there is no docker-compose: name one with --compose")
-    root = arguments.directory.absolute()
-    files = draw_files(root, arguments.seed, arguments.set)[: arguments.files]
-    counts: dict[bool, Counter[str]] = {True: Counter(), False: Counter()}
-    for file in files:
-        if (answer := run_config(file, arguments.compose)) is None:
-            continue
-        model, is_complete = answer
-        result, details = compare_file(file, model)
-        counts[is_complete][result] += 1
-        if details:
-            print(f"{result} ({GROUPS[is_complete]}): {file.relative_to(root)}", *details, sep="\n    ", flush=True)
-    repositories = Counter(file.relative_to(root).parts[0] for file in files)
-    print(f"{len(files)} files, at most {max(repositories.values())} from each of {', '.join(sorted(repositories))}")
-    for is_complete, results in counts.items():
-        print(f"Docker Compose reads {results.total()} {GROUPS[is_complete]} files: {dict(results.most_common())}")
+FILES_PER_SET = 300
 
 
 def draw_files(root: Path, seed: int, set_number: int) -> list[Path]:
@@ -74,27 +45,34 @@ def draw_files(root: Path, seed: int, set_number: int) -> list[Path]:
     return [path for turn in zip_longest(*groups[set_number - 1 :: SETS]) for path in turn if path is not None]
 
 
-def compare_file(file: Path, model: str) -> tuple[str, list[str]]:
-    """Return the category of a file, and swarm's errors or the differences."""
-    try:
-        stack = read_text(file, decode_compose_file(file.read_bytes()))
-    except ComposeError as error:
-        return "refused by swarm", error.problems
-    try:
-        text, known = compare_stacks(stack, read_text(file, model))
-    except ComposeError as error:
-        return "different", [f"the output of Docker Compose cannot be read: {problem}" for problem in error.problems]
-    return ("different, with a warning" if known else "different" if text else "same"), text.splitlines()
+@pytest.mark.needs("docker-compose")
+@pytest.mark.parametrize(
+    "file",
+    [
+        pytest.param(file, id=f"set{number}-{file.relative_to(CORPUS)}")
+        for number in range(1, SETS + 1)
+        for file in draw_files(CORPUS, seed=1, set_number=number)[:FILES_PER_SET]
+    ],
+)
+def test_file_is_read_as_docker_compose_reads_it(file: Path) -> None:
+    if (answer := run_config(file)) is None:
+        pytest.xfail("Docker Compose rejects the file")
+    model, is_complete = answer
+    if not is_complete:
+        print("The file lacks a variable, or the file of a secret or config.")
+    ours = read_text(file, decode_compose_file(file.read_bytes()))
+    difference, intended = compare_stacks(ours, read_text(file, model))
+    assert not difference, f"swarm warns about it: {intended.about}" if intended else "swarm does not warn about it"
 
 
-def run_config(file: Path, program: str) -> tuple[str, bool] | None:
+def run_config(file: Path) -> tuple[str, bool] | None:
     """Return the output of `docker compose config` in JSON, and whether the file is complete. Return None if the
     command fails or finds no service.
 
     A file is incomplete if it uses a variable that is not set, or if the file of a secret or config is missing. The
     command succeeds even if the result cannot run, as with `image: postgres:$TAG`.
     """
-    command = [program, "-p", NAME, "-f", file.name, "config", "--format", "json"]
+    command = ["docker-compose", "-p", NAME, "-f", file.name, "config", "--format", "json"]
     result = subprocess.run(command, cwd=file.parent, env=_build_environment(file), capture_output=True, text=True)
     model = {} if result.returncode else json.loads(result.stdout)
     if not model.get("services"):
@@ -119,7 +97,3 @@ def read_text(file: Path, text: str) -> Stack:
 
 def _build_environment(file: Path) -> dict[str, str]:
     return {"HOME": "/home/me", "PWD": str(file.parent), "COMPOSE_PROFILES": "*"}
-
-
-if __name__ == "__main__":
-    main()
