@@ -95,7 +95,7 @@ def parse_steps(page: str) -> list[Step]:
 
 def parse_blocks(page: str) -> list[Step]:
     """Return the commands and files of a page, for use without its story."""
-    return parse_steps(ANCHORS.sub("\n", page))
+    return [step for step in parse_steps(page) if not isinstance(step, Anchor)]
 
 
 def check_anchors(steps: Iterable[Step], expected: Mapping[str, int]) -> None:

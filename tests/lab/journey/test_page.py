@@ -12,6 +12,7 @@ from tests.lab.journey.page import (
     check_anchors,
     find_mismatch,
     merge_yaml,
+    parse_blocks,
     parse_steps,
 )
 from tests.lab.journey.terminal import converse
@@ -67,6 +68,11 @@ def test_anchors_must_match_the_story(names: str) -> None:
 )
 def test_output_must_have_the_lines_of_the_sample(output: str, matches: bool) -> None:
     assert (find_mismatch("m1  ready  3 s ago\nm2  ready...\n", output) is None) == matches
+
+
+def test_blocks_leave_out_an_anchor_with_its_sample() -> None:
+    page = "```sh\nls\n```\n<!-- test: read_chat -->\n```text\nFIRING\n```\n"
+    assert parse_blocks(page) == [Commands(line=1, text="ls\n")]
 
 
 def test_order_may_be_missing_only_within_a_loss_window() -> None:
