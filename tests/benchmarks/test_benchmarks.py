@@ -15,8 +15,11 @@ ROOT = Path(__file__).parents[2]
 NAMES = sorted(path.stem for path in (ROOT / "benchmarks").glob("[a-z]*.py"))
 OPTIONAL_NEEDS = {
     "command": ("docker",),
+    "encryption": ("wireguard",),
     "keys": ("engine", "docker"),
     "laptop": ("own-engine",),
+    "port_changes": ("own-engine",),
+    "port_throughput": ("own-engine",),
     "rollout": ("own-engine",),
 }
 """Optional host requirements that let these benchmarks take additional measurements."""

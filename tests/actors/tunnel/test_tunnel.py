@@ -1,4 +1,4 @@
-"""Tests the setup, key rotation and teardown of encrypted tunnels between hosts, with real devices."""
+"""Tests the setup, repair and teardown of encrypted tunnels between hosts, with real devices."""
 
 from __future__ import annotations
 
@@ -11,8 +11,7 @@ from swarm.actors.tunnel.messages import LeaveTunnels, TunnelRequirements
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.runtime import open_scope
 from tests.actors.tunnel.boxes import Box, boxes, cluster, is_fully_connected, wait_for_condition
-from tests.actors.tunnel.load import rotate_under_load
-from tests.lab.engines import run
+from tests.lab.host import run
 
 pytestmark = pytest.mark.needs("wireguard")
 
@@ -21,11 +20,6 @@ pytestmark = pytest.mark.needs("wireguard")
 def three() -> Iterator[list[Box]]:
     with boxes(3) as made:
         yield made
-
-
-async def test_key_rotation_under_load_loses_no_datagrams(three: list[Box]) -> None:
-    result = await rotate_under_load(three, 6_000, rate=150)
-    assert result.rotations >= 3 and (result.lost, result.plain) == (0, 0)
 
 
 async def test_tunnels_do_not_need_the_sysctl_program(monkeypatch: pytest.MonkeyPatch) -> None:

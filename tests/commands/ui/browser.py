@@ -1,21 +1,15 @@
-"""Drives a real Chromium over its debugging protocol for the web UI tests.
-
-`python -m tests.commands.ui.browser LINK FOLDER` takes screenshots of the page at three sizes, in light and dark mode.
-"""
+"""Drives a real Chromium over its debugging protocol for the web UI tests."""
 
 from __future__ import annotations
 
-import base64
 import json
 import os
 import shutil
 import subprocess
-import sys
 import tempfile
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from itertools import count
-from pathlib import Path
 from typing import Any
 
 import trio
@@ -105,11 +99,6 @@ class Page:
         scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
         await self.call("Emulation.setEmulatedMedia", features=[scheme])
 
-    async def picture(self, path: Path) -> None:
-        """Save a screenshot of the viewport."""
-        answer = await self.call("Page.captureScreenshot", format="png")
-        await trio.Path(path).write_bytes(base64.b64decode(answer["data"]))
-
 
 @asynccontextmanager
 async def open_page(url: str, *extra_flags: str, netns_prefix: Sequence[str] = ()) -> AsyncIterator[Page]:
@@ -140,27 +129,3 @@ async def open_page(url: str, *extra_flags: str, netns_prefix: Sequence[str] = (
             child.terminate()
             with trio.CancelScope(shield=True):
                 await child.wait()
-
-
-async def _take_pictures(link: str, folder: Path) -> None:
-    sizes = {"phone": (390, 844), "laptop": (1280, 800), "wide": (1920, 1080)}
-    async with open_page(link) as page:
-        await page.until("document.querySelector('#link')?.dataset.state === 'live'")
-        names = await page.run("[...document.querySelectorAll('#views a')].map(a => a.dataset.view)")
-        for dark in (False, True):
-            for size, (width, height) in sizes.items():
-                await page.resize(width, height, phone=size == "phone", dark=dark)
-                for name in names:
-                    for opens in (False, True):
-                        await page.run(f"location.hash = '#{name}'")
-                        await trio.sleep(0.3)
-                        if opens:
-                            await page.run("document.querySelector('.space .row:not([hidden])')?.click()")
-                            await trio.sleep(1.0)
-                        what = f"{name}{'-open' if opens else ''}"
-                        await page.picture(folder / f"{size}-{'dark' if dark else 'light'}-{what}.png")
-        print(*page.complaints, sep="\n")
-
-
-if __name__ == "__main__":
-    trio.run(_take_pictures, sys.argv[1], Path(sys.argv[2]))

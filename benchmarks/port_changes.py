@@ -1,6 +1,6 @@
 """Measures how quickly a change to one task reaches the nftables rules of all nodes.
 
-    python -m tests.dataplane.spread [ROUNDS]      # as root; about a minute
+    python -m benchmarks.port_changes [ROUNDS]      # as root; about a minute
 
 Five nodes, each in its own network namespace, run one task each of a service with a published port. The tasks are
 killed one by one. `nft monitor` shows when each node's tables are updated, first to remove the task and then to add its
@@ -20,11 +20,14 @@ from contextlib import contextmanager
 from threading import Thread
 from typing import Any
 
+from benchmarks._scale import scaled
 from swarm.testing.daemons import wait_until
 from tests.dataplane.lab import READY_S, Lab, lab
-from tests.lab.engines import Machine, why_not
+from tests.lab.engines import Machine
+from tests.needs import explain_unmet
 
-NAMES = ("a", "b", "c", "d", "e")
+NAMES = ("a", "b", "c", "d", "e")[: scaled(5, 2)]
+ROUNDS = scaled(10, 1)
 PORT = 8080
 
 
@@ -111,6 +114,7 @@ def main(rounds: int) -> None:
 
 
 if __name__ == "__main__":
-    if why := why_not():
-        sys.exit(f"the nodes cannot be made here: {why}")
-    main(int(sys.argv[1]) if sys.argv[1:] else 10)
+    if why := explain_unmet("own-engine"):
+        print(f"nothing is measured: {why}")
+    else:
+        main(int(sys.argv[1]) if sys.argv[1:] else ROUNDS)

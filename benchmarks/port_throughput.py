@@ -1,7 +1,7 @@
 """Measures the overhead of a published port, on the task's own node and via another node, compared with a direct
 connection.
 
-    python -m tests.dataplane.throughput [SECONDS]      # as root
+    python -m benchmarks.port_throughput [SECONDS]      # as root
 
 The nodes are network namespaces on one host, and the client is external. Traffic between nodes is not encrypted here,
 because a firewall blocks the tunnel ports. The three paths are sampled in turn, and the fastest tenth of the samples is
@@ -11,26 +11,26 @@ used, because other programs share the host.
 from __future__ import annotations
 
 import socket
-import subprocess
 import sys
 import time
 from collections.abc import Sequence
 
+from benchmarks._scale import scaled
 from swarm.model.addresses.published_ports import MESH_DEVICE_NAME, TUNNEL_PORTS
 from tests.dataplane.lab import Lab, lab
-from tests.lab.engines import why_not
+from tests.needs import explain_unmet
 
 PORT = 8080
-SECONDS = 30.0
+SECONDS = scaled(30.0, 0.5)
 SIZE_MIB = 4
 REQUEST = b"GET %s HTTP/1.1\r\n\r\n"
 
 
-def measure(seconds: float, ways: Sequence[str]) -> None:
-    """Print one line for each `HOST:PORT` in `ways`: the throughput in MB/s, and the round-trip and new-connection
+def measure(seconds: float, ways: Sequence[tuple[str, int]]) -> list[tuple[float, float, float]]:
+    """Return for each address in `ways` the throughput in MB/s, and the round-trip and new-connection
     times in microseconds.
     """
-    clients = [socket.create_connection(address(way), timeout=10) for way in ways]
+    clients = [socket.create_connection(way, timeout=10) for way in ways]
     rates: list[list[float]] = [[] for _ in ways]
     trips: list[list[float]] = [[] for _ in ways]
     connects: list[list[float]] = [[] for _ in ways]
@@ -50,18 +50,16 @@ def measure(seconds: float, ways: Sequence[str]) -> None:
                 trip.append((time.perf_counter() - began) * 1e6)
             for _ in range(10):
                 began = time.perf_counter()
-                with socket.create_connection(address(way), timeout=10) as other:
+                with socket.create_connection(way, timeout=10) as other:
                     other.sendall(REQUEST % b"/")
                     other.recv_into(buffer)
                 connect.append((time.perf_counter() - began) * 1e6)
-    for rate, trip, connect in zip(rates, trips, connects, strict=True):
-        print(sorted(rate)[-1 - len(rate) // 10], sorted(trip)[len(trip) // 10], sorted(connect)[len(connect) // 10])
-
-
-def address(way: str) -> tuple[str, int]:
-    """Split `HOST:PORT` into host and port."""
-    host, _, port = way.partition(":")
-    return host, int(port)
+    for client in clients:
+        client.close()
+    return [
+        (sorted(rate)[-1 - len(rate) // 10], sorted(trip)[len(trip) // 10], sorted(connect)[len(connect) // 10])
+        for rate, trip, connect in zip(rates, trips, connects, strict=True)
+    ]
 
 
 def compare(nodes: Lab, seconds: float) -> None:
@@ -75,13 +73,12 @@ def compare(nodes: Lab, seconds: float) -> None:
     )
     task, other = nodes.on["c"].address, nodes.on["a"].address
     ways = {
-        "the task itself": f"{task}:{PORT + 1000}",
-        "its node's published port": f"{task}:{PORT}",
-        "by another node": f"{other}:{PORT}",
+        "the task itself": (task, PORT + 1000),
+        "its node's published port": (task, PORT),
+        "by another node": (other, PORT),
     }
-    command = [*nodes.client.inside, sys.executable, "-m", "tests.dataplane.throughput", str(seconds), *ways.values()]
-    output = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
-    lines = [[float(figure) for figure in line.split()] for line in output.splitlines()]
+    with nodes.client.space.entered():
+        lines = measure(seconds, list(ways.values()))
     for what, figures in zip(ways, lines, strict=True):
         rate, trip, connect = [f"{figure:,.0f}" for figure in figures]
         ratios = [f"{figure / first:.2f}" for figure, first in zip(figures, lines[0], strict=True)]
@@ -96,10 +93,7 @@ def main(seconds: float) -> None:
 
 
 if __name__ == "__main__":
-    chosen = float(sys.argv[1]) if sys.argv[1:] else SECONDS
-    if sys.argv[2:]:
-        measure(chosen, sys.argv[2:])
-    elif why := why_not():
-        sys.exit(f"the nodes cannot be made here: {why}")
+    if why := explain_unmet("own-engine"):
+        print(f"nothing is measured: {why}")
     else:
-        main(chosen)
+        main(float(sys.argv[1]) if sys.argv[1:] else SECONDS)

@@ -1,6 +1,6 @@
 """Measures the time to transfer an image between two engines, through two nodes and through a real registry.
 
-`python -m tests.transfer.images.load SOCKET SOCKET REGISTRY [MB [ROUNDS]]` takes the Unix sockets of two engines and
+`python -m benchmarks.image_transfer SOCKET SOCKET REGISTRY [MB [ROUNDS]]` takes the Unix sockets of two engines and
 the `docker-registry` program from Debian's package. The image has five layers of random bytes, of which 1 MB then
 changes. The registry runs without TLS. Each round measures both paths, with fresh data for each, and also reports the
 CPU time of the engines and of the processes between them.
@@ -25,6 +25,7 @@ from swarm.ca.identity import PeerRole
 from swarm.ports.network.free_ports import free_port
 from swarm.transfer import messages as transfer
 from swarm.transfer.client import TransferProcess
+from tests.lab.host import run_long
 from tests.transfer.outcomes import expect_success, is_failure
 from tests.wire.certs import TestCluster
 
@@ -34,8 +35,7 @@ NAME = f"swarm-load-{os.getpid()}"
 
 
 def docker(engine: str, *words: str) -> str:
-    command = ["docker", "-H", f"unix://{engine}", *words]
-    return subprocess.run(command, check=True, capture_output=True, text=True).stdout
+    return run_long("docker", "-H", f"unix://{engine}", *words)
 
 
 def remove_test_images(engine: str) -> None:
@@ -173,4 +173,7 @@ async def main(source: str, target: str, program: str, megabytes: str = "300", r
 
 
 if __name__ == "__main__":
-    trio.run(main, *sys.argv[1:])
+    if sys.argv[1:]:
+        trio.run(main, *sys.argv[1:])
+    else:
+        print(f"nothing is measured without arguments\n{__doc__}")
