@@ -1,10 +1,10 @@
-"""Tests that every ruleset that `swarm` can generate is accepted by the host's `nft`, and by the versions in the
-distribution trees under `$SWARM_LAB/trees`.
+"""Tests that every ruleset that `swarm` can generate is accepted by the `nft` in the PATH.
+
+`tests/lab/distributions/test_programs.py` repeats this with the `nft` of each Debian release.
 """
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Iterator
 from itertools import pairwise
@@ -53,8 +53,6 @@ from swarm.ports.network.rehearsal_firewall import build_rehearsal_rules
 from swarm.ports.published_ports import machine_settings
 from tests.lab.network import Space, new_space
 
-LAB = Path(os.environ.get("SWARM_LAB", ".lab")).absolute()
-TREES = sorted(tree.parents[2] for tree in LAB.glob("trees/*/usr/sbin/nft"))
 COVERED = {
     "executors/docker/cluster_networks/config.py",
     "plan/networks/engine_rules.py",
@@ -67,8 +65,6 @@ COVERED = {
     "ports/published_ports/machine_settings.py",
     "ports/wireguard.py",
 }
-ENTER = 'mount --rbind /dev "$0/dev" && mount --rbind /proc "$0/proc" && exec chroot "$0" /usr/sbin/nft "$@"'
-"""A script that runs `nft` in a chroot. It mounts /dev because some versions open `/dev/stdin`."""
 PLACE = NodeNetwork("backend", 7, "10.64.0.0/16", "10.64.3.0/24", "10.64.3.1")
 SIX = evolve(PLACE, subnet_ipv6="fd00:64::/64", range_ipv6="fd00:64::3:0/112", gateway_ipv6="fd00:64::3:1")
 BRIDGE = "swarm-7"
@@ -176,12 +172,10 @@ def space() -> Iterator[Space]:
 
 
 @pytest.mark.needs("netns", "iptables", "sysctl")
-@pytest.mark.parametrize("tree", [None, *TREES], ids=lambda tree: tree.name if tree else "own")
-def test_nft_accepts_all_generated_rulesets(space: Space, tree: Path | None) -> None:
-    command = ("unshare", "--mount", "sh", "-c", ENTER, str(tree)) if tree else ("nft",)
+def test_nft_accepts_all_generated_rulesets(space: Space) -> None:
     for text in generate_rulesets():
-        space.run(*command, "-f", "-", stdin=text)
-    assert re.findall(r"table (\S+ \S+) ", space.run(*command, "list", "ruleset")) == [
+        space.run("nft", "-f", "-", stdin=text)
+    assert re.findall(r"table (\S+ \S+) ", space.run("nft", "list", "ruleset")) == [
         "inet swarm-7",
         "inet swarm-tunnel",
         "ip swarm-machine",

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-NODES = "10.97.0.0/25"
+NODES = "10.0.0.0/25"
 """The subnet of the nodes. The outside client's address is not in it."""
 PAGE = Path(__file__).parents[3] / "docs/install.md"
 
@@ -44,12 +44,5 @@ update-alternatives --set ip6tables /usr/sbin/ip6tables-legacy
     "nftables": f"""
 nft -f - <<'END'
 {build_nftables_config(PAGE.read_text())}END
-""",
-    "containerd": """
-mkdir -p /etc/docker
-echo '{"features": {"containerd-snapshotter": true}}' >/etc/docker/daemon.json
-""",
-    "podman": """
-engine="exec podman system service --time 0 unix:///run/docker.sock"
 """,
 }

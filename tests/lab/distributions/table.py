@@ -7,20 +7,22 @@ from __future__ import annotations
 
 import json
 import re
-import subprocess
-import sys
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
+from http.client import HTTPException
 from typing import Any
 
 from attrs import define, field
 
 from swarm.testing.daemons import wait_until
 from tests.dataplane.lab import ON_HOST
-from tests.lab.machines import IMAGE, MANAGERS, OUTSIDE, ROOT, START_S, Lab, Node
+from tests.lab.cluster import Cluster
+from tests.lab.ledger import Ledger
+from tests.lab.machines import START_S, Node
+from tests.lab.traffic import FAILURES, PATIENCE_S, Browser, run_traffic
 
-ASK = (sys.executable, str(ROOT / "tests/dataplane/ask.py"))
+IMAGE = "busybox:lab"
 SERVE = "python3 /run/checkout/tests/dataplane/serve.py"
 CONTAINER = (*ON_HOST, "--network", "labnet", "--image", IMAGE, "--no-resolve-image")
 KINDS = {"container": 8100, "process": 8200, "other": 8300}
@@ -44,20 +46,12 @@ FACTS = {
 class Table:
     """The compatibility table, which runs the checks and stores their results."""
 
-    lab: Lab
+    cluster: Cluster
     cells: dict[str, dict[str, str]] = field(factory=dict)
     """The results by row and machine."""
 
-    @property
-    def first(self) -> Node:
-        return self.lab.nodes[0]
-
-    def swarm(self, *arguments: str) -> str:
-        """Run a `swarm` command on the first manager and return its output."""
-        return self.first.run("swarm", *arguments)
-
     def json(self, *arguments: str) -> Any:
-        return json.loads(self.first.attempt("swarm", *arguments, "--format", "json").stdout)
+        return json.loads(self.cluster.attempt(*arguments, "--format", "json").stdout)
 
     def fill(self, row: str, cell: Callable[[Node], str], *, at_once: bool = True) -> None:
         """Fill and print one row, checking the machines concurrently or, without `at_once`, one after another."""
@@ -68,7 +62,7 @@ class Table:
             except Exception as error:
                 return f"{type(error).__name__}: {error}".splitlines()[0]
 
-        nodes = self.lab.nodes
+        nodes = self.cluster.nodes
         with ThreadPoolExecutor(None if at_once else 1) as threads:
             self.cells[row] = {node.name: cell for node, cell in zip(nodes, threads.map(safely, nodes), strict=True)}
         shown = (cell if row in FACTS else "NO" if cell else "yes" for cell in self.cells[row].values())
@@ -79,10 +73,8 @@ class Table:
         """Create a service of each kind on each machine, and wait for them to start. A failure to start is a result,
         not an error.
         """
-        self.clear()
-        if "labnet" not in self.swarm("network", "ls"):
-            self.swarm("network", "create", "labnet")
-        for node in self.lab.nodes:
+        self.cluster.run("network", "create", "labnet")
+        for node in self.cluster.nodes:
             for kind in KINDS:
                 name, port = f"{kind}-{node.name}", self.port(kind, node)
                 inner = {"container": 80, "process": port, "other": port + 1000}[kind]
@@ -91,17 +83,14 @@ class Table:
                 if kind == "container":
                     common, server = (*common, *CONTAINER), f"exec chroot /host {server}"
                 limits = ("--limit-memory", f"{MEMORY_MIB}m", "--limit-pids", "50") if kind == "other" else ()
-                self.swarm("svc", "create", "--detach", "--name", name, *common, *limits, "--", "sh", "-c", server)
+                self.cluster.run(
+                    "svc", "create", "--detach", "--name", name, *common, *limits, "--", "sh", "-c", server
+                )
         with suppress(TimeoutError):
-            wait_until(lambda: not any(map(self.why_not_running, self.lab.nodes)), "all services run", START_S)
-
-    def clear(self) -> None:
-        """Remove all services."""
-        if found := [one["service"]["spec"]["name"] for one in self.json("svc", "ls")]:
-            self.swarm("svc", "rm", *found)
+            wait_until(lambda: not any(map(self.why_not_running, self.cluster.nodes)), "all services run", START_S)
 
     def port(self, kind: str, node: Node) -> int:
-        return KINDS[kind] + int(node.address.rpartition(".")[2])
+        return KINDS[kind] + node.number
 
     def why_not_running(self, node: Node) -> str:
         """Return why one of the machine's services is not running, or an empty string if all are."""
@@ -118,15 +107,21 @@ class Table:
 
         def cell(node: Node) -> str:
             port = self.port(kind, node)
-            return format_list("not by", (at.name for at in self.lab.nodes if self.ask(at.address, port, node.name)))
+            return format_list(
+                "not by", (at.name for at in self.cluster.nodes if self.ask(at.address, port, node.name))
+            )
 
         return cell
 
     def ask(self, address: str, port: int, name: str, count: int = 2) -> str:
-        """Send requests from the outside client. Return the failures, or an empty string if there were none."""
-        command = ("ip", "netns", "exec", OUTSIDE, *ASK, address, str(port), "--count", str(count), "--timeout", "3")
-        found = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
-        return "" if found["by"] == {name: count} else str(found["failed"] or found["by"])
+        """Send requests from the outside client. Return the first failure, or an empty string."""
+        with self.cluster.lab.network.hub.entered():
+            try:
+                for _ in range(count):
+                    visit_server(address, port, name, timeout_s=3)
+            except FAILURES as error:
+                return str(error)
+        return ""
 
     def named(self, prefix: str) -> Callable[[Node], str]:
         """Return a check that the machine's container can reach all other containers by name."""
@@ -136,7 +131,7 @@ class Table:
             if not container:
                 return "no container"
             lost = []
-            for other in self.lab.nodes:
+            for other in self.cluster.nodes:
                 url = f"http://{prefix}container-{other.name}/"
                 done = node.attempt("timeout", "5", "docker", "exec", container[0], "wget", "-qO-", url)
                 if not done.stdout.startswith(f"{other.name} "):
@@ -152,7 +147,7 @@ class Table:
         if not self.has_tunnels(node):
             return ""
         met = node.run("wg show all latest-handshakes | awk '$3 > 0 {print $2}' | sort -u | wc -l")
-        others = sum(map(self.has_tunnels, self.lab.nodes)) - 1
+        others = sum(map(self.has_tunnels, self.cluster.nodes)) - 1
         return "" if int(met) >= others else f"from {met} of {others}"
 
     def has_tunnels(self, node: Node) -> bool:
@@ -177,7 +172,7 @@ class Table:
         seen = node.run(f"{API} ps --format '{{{{.Names}}}}'")
         if f"container-{node.name}." not in seen:
             return "its container is not listed"
-        if node in self.lab.nodes[:MANAGERS]:
+        if node in self.cluster.managers:
             name = f"docker-{node.name}"
             node.run(f"{API} service create --detach --name {name} --no-resolve-image {IMAGE} sleep 600")
             node.run(f"{API} service rm {name}")
@@ -185,58 +180,40 @@ class Table:
 
     def create_for_all(self) -> None:
         """Create a service that can run on any machine. The other services are removed, because their tasks cannot move."""
-        self.clear()
+        self.cluster.run("svc", "rm", *(one["service"]["spec"]["name"] for one in self.json("svc", "ls")))
         server = ("--", "sh", "-c", f"exec chroot /host {SERVE} any 80")
-        common = ("--publish", f"{EVERYWHERE}:80", "--replicas", str(len(self.lab.nodes)), "--update-monitor", "1s")
-        self.swarm("svc", "create", "--name", "any", *common, *CONTAINER, "--timeout", "180s", *server)
+        common = ("--publish", f"{EVERYWHERE}:80", "--replicas", str(len(self.cluster.nodes)), "--update-monitor", "1s")
+        self.cluster.run("svc", "create", "--name", "any", *common, *CONTAINER, "--timeout", "180s", *server)
 
     def drained(self, node: Node) -> str:
         """Drain the machine, and check that its published port still routes to the moved tasks."""
-        self.swarm("node", "drain", node.name, "--timeout", "120s")
+        self.cluster.run("node", "drain", node.name, "--timeout", "120s")
         try:
             return self.ask(node.address, EVERYWHERE, "any", 10)
         finally:
-            self.swarm("node", "activate", node.name)
+            self.cluster.run("node", "activate", node.name)
 
     def updated(self, node: Node) -> str:
         """Replace all tasks while the machine receives twenty requests per second, and return any failed requests."""
-        command = (
-            "ip",
-            "netns",
-            "exec",
-            OUTSIDE,
-            *ASK,
-            node.address,
-            str(EVERYWHERE),
-            "--rate",
-            "20",
-            "--timeout",
-            "30",
-        )
-        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as asking:
-            try:
-                self.swarm("svc", "update", "any", "--env-add", f"ASKED={node.name}", "--timeout", "170s")
-            finally:
-                asking.terminate()
-            failed = json.loads(asking.communicate()[0])["failed"]
-        return format_list("failed:", (f"{count} {why}" for why, count in failed.items()))
+        hub, ledger = self.cluster.lab.network.hub, Ledger()
+        with run_traffic(
+            hub, ledger, lambda _: visit_server(node.address, EVERYWHERE, "any"), interval_s=0.05, visitors_max=200
+        ):
+            self.cluster.run("svc", "update", "any", "--env-add", f"ASKED={node.name}", "--timeout", "170s")
+        return format_list("failed:", {order.error for order in ledger.list_failed()})
 
-    # --- reporting -----------------------------------------------------------------------------------------------------
-    def explain(self) -> bool:
-        """Print each machine's failures and the doctor's findings for it. Return False if the doctor misses a failing
-        machine.
-        """
-        findings = [one for one in self.json("doctor")["findings"] if not one["is_suggestion"]]
-        is_told = True
-        for node in self.lab.nodes:
-            rows = [(row, cells[node.name]) for row, cells in self.cells.items() if row not in FACTS]
-            wrong = [f"{row}: {cell}" for row, cell in rows if cell]
-            met = {node.name, *" ".join(wrong).split()}  # include the machines that this one cannot reach
-            said = [f"doctor: {one['text']}; {one['remedy']}" for one in findings if met & {one["on"], *one["peers"]}]
-            if wrong:
-                print(f"\n{node.name}", *wrong, *(said or ["SILENT: the doctor finds nothing here"]), sep="\n  ")
-                is_told = is_told and bool(said)
-        return is_told
+    def list_failures(self, node: Node) -> list[str]:
+        return [
+            f"{row}: {cells[node.name]}" for row, cells in self.cells.items() if row not in FACTS and cells[node.name]
+        ]
+
+
+def visit_server(address: str, port: int, name: str, timeout_s: float = PATIENCE_S) -> None:
+    """Send a request on a new connection. Raise `HTTPException` unless the server of this name responds."""
+    with closing(Browser(name, address, None, port)) as browser:
+        browser.timeout = timeout_s
+        if not (body := browser.fetch("/")).startswith(f"{name} "):
+            raise HTTPException(f"{address}:{port} responds with {body!r}")
 
 
 def format_list(head: str, names: Iterable[str]) -> str:
@@ -245,10 +222,10 @@ def format_list(head: str, names: Iterable[str]) -> str:
     return f"{head} {found}" if found else ""
 
 
-def print_table(lab: Lab) -> bool:
-    """Print the table. Return True if the doctor has findings for every machine with a failure."""
-    table = Table(lab)
-    print(f"{'':<22}", *(f"{node.name:<18}" for node in lab.nodes))
+def fill_table(cluster: Cluster) -> Table:
+    """Run all checks on a new cluster, and print each row."""
+    table = Table(cluster)
+    print(f"{'':<22}", *(f"{node.name:<18}" for node in cluster.nodes))
     for row, command in FACTS.items():
         table.fill(row, lambda node, command=command: node.run(command))
     table.create()
@@ -264,4 +241,4 @@ def print_table(lab: Lab) -> bool:
     table.create_for_all()
     table.fill("port after a drain", table.drained, at_once=False)
     table.fill("update under load", table.updated, at_once=False)
-    return table.explain()
+    return table

@@ -1,15 +1,12 @@
 """Runs small projects under Docker Compose and on two nodes, and compares what their programs observe.
 
-All projects take each step side by side. The exit code is 1 if a project behaves differently in a way that
-`swarm stack deploy --plan` does not name, or if a listed difference no longer occurs. It needs root, Docker Engine, Docker
-Compose as `docker-compose`, a static busybox, HAProxy and curl.
+A project fails if it behaves differently in a way that `swarm stack deploy --plan` does not name, or if a listed
+difference no longer occurs. A drain affects every project, so all selected projects take each step side by side, in the
+fixture. Each test then gives the verdict on one of them.
 """
 
 from __future__ import annotations
 
-import argparse
-import shutil
-import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -17,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
+import pytest
 from attrs import Factory, define
 
 from swarm.testing.daemons import wait_until
@@ -25,8 +23,21 @@ from tests.lab.differential.observer import IMAGE, build_image, collect_programs
 from tests.lab.differential.projects import PROJECTS, Origin, Project
 from tests.lab.differential.sides import WAITING, ClusterSide, ComposeSide, Side
 from tests.lab.differential.verdict import Facts, Step, compare_facts, list_problems
-from tests.lab.engines import PROGRAMS
+from tests.lab.machines import LOGS
 
+pytestmark = [
+    pytest.mark.lab,
+    pytest.mark.timeout(3600),
+    pytest.mark.needs("own-engine", "docker-compose", "haproxy", "curl"),
+]
+
+SOAK = (
+    "private", "link", "owned", "nested", "bind", "volumes", "replicas", "anonymous",
+    "seed", "long", "slow", "loopback", "http", "denied", "stopped",
+)  # fmt: skip
+"""The projects that only `make soak` runs. Each waits for a slow program, or varies the pattern of another project."""
+TIMEOUT_S = 300.0
+"""The limit for a command, and for a step to settle."""
 ROUND_S = 2.0
 """The time that the programs get to answer before their answers are read."""
 QUIET_S = 8.0
@@ -68,48 +79,36 @@ class Comparison:
         problems = list(list_problems(step, *self.facts, self.project.differences, self.cluster.plans))
         if step is Step.DEPLOY and {it.service for it in self.compose.list_programs()} != set(self.project.services):
             problems.append("a service did not start under Docker Compose")
-        for problem in problems:
-            print(f"  {self.project.name}: {problem}", flush=True)
-        self.problems += problems
+        self.problems += [f"{step}: {problem}" for problem in problems]
 
 
-def main() -> int:
-    arguments = _parse_arguments()
-    projects = [project for project in PROJECTS if project.name in arguments.projects or not arguments.projects]
-    print("starting three engines and two nodes", flush=True)
+@pytest.mark.parametrize(
+    "project", [pytest.param(it, id=it.name, marks=pytest.mark.soak if it.name in SOAK else ()) for it in PROJECTS]
+)
+def test_project_differs_only_as_its_plan_says(comparisons: Mapping[str, Comparison], project: Project) -> None:
+    comparison = comparisons[project.name]
+    print(comparison.cluster.transcript, comparison.compose.transcript, sep="\n")
+    assert not comparison.problems, "\n".join([*comparison.problems, f"all facts are in {LOGS}/differential"])
+
+
+@pytest.fixture(scope="module")
+def comparisons(request: pytest.FixtureRequest) -> dict[str, Comparison]:
+    """Take the projects of the selected tests through all steps, and return their comparisons by name."""
+    projects = [item.callspec.params["project"] for item in request.session.items if item.path == request.path]
     with open_hosts(build_image) as hosts, collect_programs(hosts.machines[LAPTOP]) as programs:
         _prepare_cluster(hosts, projects)
         comparisons = [
-            Comparison(*(side(hosts, project, programs, arguments.timeout) for side in (ComposeSide, ClusterSide)))
+            Comparison(*(side(hosts, project, programs, TIMEOUT_S) for side in (ComposeSide, ClusterSide)))
             for project in projects
         ]
         log = ""
         try:
-            _start_earlier_lives([it for it in comparisons if it.project.origin is not Origin.NEW], arguments.timeout)
+            _start_earlier_lives([it for it in comparisons if it.project.origin is not Origin.NEW])
             for step in Step:
-                log += _take_step(hosts, step, comparisons, arguments.timeout)
+                log += _take_step(hosts, step, comparisons)
         finally:
-            _write_logs(arguments.logs, hosts, comparisons, log)
-    failed = [it.project.name for it in comparisons if it.problems]
-    named = sum(bool(it.project.differences) for it in comparisons if not it.problems)
-    print(f"{len(projects) - len(failed) - named} projects behave alike, and {named} differ only as their plans say")
-    if failed:
-        print(f"{len(failed)} failed: {' '.join(failed)}; the commands and all facts are in {arguments.logs}")
-    return int(bool(failed))
-
-
-def _parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m tests.lab.differential", description=__doc__)
-    names = [project.name for project in PROJECTS]
-    parser.add_argument("projects", nargs="*", help=f"default: all of {', '.join(names)}")
-    parser.add_argument("--timeout", type=float, default=300, help="seconds for a command, and for a step to settle")
-    parser.add_argument("--logs", type=Path, default=Path(".lab/differential"), help="the directory for the logs")
-    arguments = parser.parse_args()
-    if unknown := set(arguments.projects) - set(names):
-        parser.error(f"no such project: {', '.join(sorted(unknown))}")
-    if missing := [name for name in (*PROGRAMS, "docker-compose", "haproxy", "curl") if not shutil.which(name)]:
-        parser.error(f"not in the PATH: {', '.join(missing)}; `.ci/full differential` installs everything")
-    return arguments
+            _write_logs(LOGS / "differential", hosts, comparisons, log)
+    return {it.project.name: it for it in comparisons}
 
 
 def _prepare_cluster(hosts: Hosts, projects: Sequence[Project]) -> None:
@@ -123,25 +122,25 @@ def _prepare_cluster(hosts: Hosts, projects: Sequence[Project]) -> None:
     assert done.returncode == 0, done.stderr
 
 
-def _start_earlier_lives(comparisons: Sequence[Comparison], timeout_s: float) -> None:
+def _start_earlier_lives(comparisons: Sequence[Comparison]) -> None:
     """Run the projects under Docker Compose on both sides, until their programs have written something."""
     sides = [side for it in comparisons for side in (it.compose, it.cluster)]
     _map_in_threads(lambda side: side.start_earlier_life(), sides)
-    _have_programs_write({side: len(side.project.services) for side in sides}, "before", timeout_s)
+    _have_programs_write({side: len(side.project.services) for side in sides}, "before")
 
 
-def _have_programs_write(counts: Mapping[Side, int], step: str, timeout_s: float) -> None:
+def _have_programs_write(counts: Mapping[Side, int], step: str) -> None:
     """Wait until each side has this many programs, and ask their questions, so that they write outside a `Step`."""
     with suppress(TimeoutError):  # the missing write shows in the facts
-        wait_until(lambda: all(len(side.list_running()) == counts[side] for side in counts), "they run", timeout_s)
+        wait_until(lambda: all(len(side.list_running()) == counts[side] for side in counts), "they run", TIMEOUT_S)
     programs = [program for side in counts for program in side.list_running()]
     for program in programs:
         program.ask(step)
     with suppress(TimeoutError):
-        wait_until(lambda: all(it.answers or not it.is_running for it in programs), "they have answered", timeout_s)
+        wait_until(lambda: all(it.answers or not it.is_running for it in programs), "they have answered", TIMEOUT_S)
 
 
-def _take_step(hosts: Hosts, step: Step, comparisons: Sequence[Comparison], timeout_s: float) -> str:
+def _take_step(hosts: Hosts, step: Step, comparisons: Sequence[Comparison]) -> str:
     """Take the step with all projects, wait until they settle, and judge them. Return a log of their facts."""
     print(f"{step} ({time.strftime('%T')})", flush=True)
     sides = [side for it in comparisons for side in (it.cluster, it.compose)]
@@ -150,11 +149,11 @@ def _take_step(hosts: Hosts, step: Step, comparisons: Sequence[Comparison], time
     log = ""
     if step is Step.DRAIN:
         # A task may return to its first node. Without a write in between, data that stayed there would seem to have moved.
-        log += _drain(hosts, NODES[1], timeout_s)
-        _have_programs_write(counts, "between", timeout_s)
-        log += _drain(hosts, NODES[0], timeout_s)
+        log += _drain(hosts, NODES[1])
+        _have_programs_write(counts, "between")
+        log += _drain(hosts, NODES[0])
 
-    deadline_s, is_settled = time.monotonic() + timeout_s, False
+    deadline_s, is_settled = time.monotonic() + TIMEOUT_S, False
     for comparison in comparisons:
         comparison.changed_at_s = time.monotonic()
     while not is_settled and time.monotonic() < deadline_s:
@@ -176,9 +175,9 @@ def _take_step(hosts: Hosts, step: Step, comparisons: Sequence[Comparison], time
     return log
 
 
-def _drain(hosts: Hosts, node: str, timeout_s: float) -> str:
+def _drain(hosts: Hosts, node: str) -> str:
     """Drain a node, activate it again, and return the output. The facts show whether each task has moved."""
-    done = hosts.run_swarm(User.ADMIN, "node", "drain", node, "--timeout", f"{timeout_s:g}s")
+    done = hosts.run_swarm(User.ADMIN, "node", "drain", node, "--timeout", f"{TIMEOUT_S:g}s")
     hosts.lab.run("node", "activate", node)
     return f"$ swarm node drain {node}\n{done.stdout}{done.stderr}[{done.returncode}]\n"
 
@@ -195,7 +194,3 @@ def _write_logs(directory: Path, hosts: Hosts, comparisons: Sequence[Comparison]
         (directory / f"node-{node}.log").write_text(hosts.lab.cluster.log(node))
     for it in comparisons:
         (directory / f"{it.project.name}.log").write_text(f"{it.cluster.transcript}\n{it.compose.transcript}")
-
-
-if __name__ == "__main__":
-    sys.exit(main())
