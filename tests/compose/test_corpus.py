@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import random
 import re
+import shutil
 import subprocess
 from itertools import zip_longest
 from pathlib import Path
@@ -72,7 +73,7 @@ def run_config(file: Path) -> tuple[str, bool] | None:
     A file is incomplete if it uses a variable that is not set, or if the file of a secret or config is missing. The
     command succeeds even if the result cannot run, as with `image: postgres:$TAG`.
     """
-    command = ["docker-compose", "-p", NAME, "-f", file.name, "config", "--format", "json"]
+    command = [shutil.which("docker-compose"), "-p", NAME, "-f", file.name, "config", "--format", "json"]
     result = subprocess.run(command, cwd=file.parent, env=_build_environment(file), capture_output=True, text=True)
     model = {} if result.returncode else json.loads(result.stdout)
     if not model.get("services"):
