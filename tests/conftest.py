@@ -11,10 +11,9 @@ import io
 import os
 import shutil
 import signal
-import socket
 import tarfile
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Any, TypeAlias
 
@@ -196,25 +195,6 @@ TEST_IMAGE = "swarm-test-busybox:latest"
 DOCKERFILE = (
     b'FROM scratch\nCOPY busybox /bin/busybox\nRUN ["/bin/busybox", "--install", "-s", "/bin"]\nCMD ["/bin/sh"]\n'
 )
-
-
-@pytest.fixture(scope="session", autouse=True)
-def close_failed_sdk_connections() -> Iterator[None]:
-    """Make the Docker SDK close the socket of a failed connection. It leaves that socket to the garbage collector, whose
-    warning would fail whichever test runs at that moment.
-    """
-
-    def connect(connection: Any) -> None:
-        with ExitStack() as on_failure:
-            opened = on_failure.enter_context(socket.socket(socket.AF_UNIX))
-            opened.settimeout(connection.timeout)
-            opened.connect(connection.unix_socket)
-            on_failure.pop_all()
-        connection.sock = opened
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("docker.transport.unixconn.UnixHTTPConnection.connect", connect)
-        yield
 
 
 def build_busybox(api: Any) -> str:
