@@ -19,12 +19,13 @@ from tests.lab.ledger import Ledger
 from tests.lab.traffic import Browser, run_traffic
 
 SHOP_LABS = (
-    ("monitoring", "services", "networking", "troubleshooting"),
-    ("deploying", "docker-swarm"),
-    ("access", "cluster"),
-    ("volumes", "backups", "recovery"),
+    ("deploying", "docker-swarm", "access", "cluster"),
+    ("monitoring", "services", "networking", "troubleshooting", "volumes", "backups", "recovery"),
 )
-"""The guides that share a lab with the tutorial's shop, in the order in which they run there. Each also runs alone."""
+"""The guides that share a lab with the tutorial's shop, in the order in which they run there. Each also runs alone.
+
+Nothing can follow `cluster`, which upgrades the servers, or `recovery`, which replaces them.
+"""
 SHOP_GUIDES = tuple(name for names in SHOP_LABS for name in names)
 GUIDES = ("install", *SHOP_GUIDES)
 
