@@ -215,7 +215,11 @@ class Rebooter:
 
         title, since = "waiting for services", 0 if mark is None else mark.at
         if mark and (obstacle := await wait_until_clear(member, title, find_obstacle, self._options.timeout_s)):
-            raise StepFailed(member.server, title, "", "see `swarm svc why SERVICE`", obstacle)
+            # Ending the wait would remove the mark that keeps the task with its data.
+            remedy = (
+                "see `swarm svc why SERVICE`; a task that is tied to this node must start, even with --ignore-service"
+            )
+            raise StepFailed(member.server, title, "", remedy, obstacle)
         rebooted = format_rebooted(self._run, (await probe_machine(member.server)).now)
         await self._update_node(member, lambda node: [f"--label-add={REBOOTED_LABEL}={rebooted}", *_unmark(node)])
 

@@ -7,7 +7,7 @@ every state in between safe, so any of the three commands may follow an interrup
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -21,7 +21,7 @@ from swarm.commands.servers import program as programs
 from swarm.commands.servers import upgrade_steps as steps
 from swarm.commands.servers.failover_delay import assess_restarts, delay_failover
 from swarm.commands.servers.members import Cluster, Member, open_cluster, read_status, refuse
-from swarm.commands.servers.rolling import ELECTION_TIMEOUT_S, Restart, roll, wait_for_return
+from swarm.commands.servers.rolling import ELECTION_TIMEOUT_S, Restart, ServiceChecks, roll, wait_for_return
 from swarm.commands.servers.session import Server, StepFailed, for_each, raise_failures, run_session
 from swarm.commands.servers.unlocking import Unlocker
 from swarm.model.errors import SwarmError
@@ -30,7 +30,13 @@ from swarm.model.holds import parse_hold
 from swarm.plan.servers.cluster_state import ClusterState
 from swarm.plan.servers.program import Program, parse_facts
 from swarm.plan.servers.reboot_progress import PLANNED_REBOOTS_PROTOCOL
-from swarm.plan.servers.rolling import describe_quorum_gap, list_obstacles, order_nodes
+from swarm.plan.servers.rolling import (
+    describe_quorum_gap,
+    describe_services,
+    list_degraded_services,
+    list_obstacles,
+    order_nodes,
+)
 from swarm.plan.servers.upgrade import (
     Change,
     NodeFacts,
@@ -155,7 +161,10 @@ async def run_upgrade(options: UpgradeOptions, program: Program) -> _Outcome:
             if needs_backup:
                 await _back_up(cluster, keeper, backup)
             remedy = "run the command again to continue" + ("" if is_final else f", or `{command} --undo` to go back")
-            await _roll(cluster, survey, options, Restart(partial(_activate, holds), remedy))
+            restart = Restart(partial(_activate, holds), remedy, ignored_services=options.ignored_services)
+            await _roll(cluster, survey, options, restart)
+            if held_at and not holds and not is_final:  # An earlier run may have failed on its last node.
+                await ServiceChecks(cluster, restart).require_health(cluster.observer)
         lines = [f"{'upgraded to' if holds else 'every node already runs'} {name}"]
         if is_final:
             lines.append(f"finalizing has begun: complete it with `{command} --finalize`")
@@ -269,9 +278,11 @@ async def _clean_up_after_undo(printed: dict[Server, str], server: Server) -> No
 async def run_finalize(options: UpgradeOptions, is_confirmed: bool) -> _Outcome:
     async with open_cluster(options.servers, options.sudo_password, is_plan=options.is_plan) as cluster:
 
-        def ask(survey: _Survey) -> None:
+        async def ask(survey: _Survey) -> None:
             if any(node.is_in_upgrade for node in survey.nodes) and not is_finalizing(survey.nodes):
-                confirm(["a finalized upgrade cannot be undone"], "Finalize it?", is_confirmed=is_confirmed)
+                broken = list_degraded_services((), await cluster.read_services() or ())
+                problems = [describe_services([it]) for it in broken if it.name not in options.ignored_services]
+                confirm([*problems, "a finalized upgrade cannot be undone"], "Finalize it?", is_confirmed=is_confirmed)
 
         survey = await _check_cluster(cluster, options, plan_finalize, ask)
         report = _build_report(cluster, survey)
@@ -298,7 +309,7 @@ async def _end_hold(member: Member, unlock_key: bytes) -> None:
 
 
 async def _check_cluster(
-    cluster: Cluster, options: UpgradeOptions, planner: Planner, ask: Callable[[_Survey], None] = lambda survey: None
+    cluster: Cluster, options: UpgradeOptions, planner: Planner, ask: Callable[[_Survey], Awaitable[None]] | None = None
 ) -> _Survey:
     """Check that the cluster is healthy, and return the plan for its nodes. Unless this is `--plan`, call `ask` for the
     user's confirmation, and claim the servers.
@@ -308,7 +319,8 @@ async def _check_cluster(
     survey = await _survey_all_nodes(cluster, planner)
     if options.is_plan:
         return survey
-    ask(survey)
+    if ask is not None:
+        await ask(survey)
     await cluster.claim()
     await _wait_for_restarted_nodes(cluster)  # Another command may have changed a server until the claim.
     return await _survey_all_nodes(cluster, planner)

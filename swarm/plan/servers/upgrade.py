@@ -201,7 +201,10 @@ def plan_undo(nodes: Sequence[NodeFacts]) -> UpgradePlan:
     returning = [
         it for it in nodes if it.hold and (it.installation.previous_digest or not it.installation.is_daemon_current)
     ]
-    return UpgradePlan(tuple(NodeChange(node.id, Change.UNDO) for node in returning), tuple(refusals))
+    # A node with a staged program never switched, so the undo has not restarted it.
+    has_begun = any(it.is_undone and not it.installation.staged_digest and it not in returning for it in nodes)
+    spared_ids = frozenset(it.id for it in returning if has_begun)
+    return UpgradePlan(tuple(NodeChange(node.id, Change.UNDO) for node in returning), tuple(refusals), spared_ids)
 
 
 def list_staying_nodes(nodes: Sequence[NodeFacts]) -> list[NodeFacts]:

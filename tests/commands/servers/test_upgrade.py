@@ -386,8 +386,8 @@ def test_a_service_that_begins_to_crash_after_a_restart_stops_the_upgrade(cluste
 def test_undo_goes_on_while_the_new_program_takes_more_tasks(cluster, monkeypatch, kill_after):
     hold(cluster)
     break_web(cluster, monkeypatch, lambda it: it.program is NEW and (it.name == "m1" or bool(cluster.restarts)))
-    cluster.run("undo", kill_after=kill_after)
-    cluster.run("undo")
+    if cluster.run("undo", kill_after=kill_after) is None:
+        cluster.run("undo", ignored_services=("web",))
     assert describe(cluster) == ORIGINAL
 
 
@@ -395,7 +395,35 @@ def test_undo_stops_if_it_breaks_a_healthy_service(cluster, monkeypatch):
     hold(cluster)
     break_web(cluster, monkeypatch, lambda it: it.program is OLD)
     fail(cluster, "undo")
+    assert "--ignore-service web" in fail(cluster, "undo")
     assert cluster.restarts == ["w1"]
+
+
+def test_undo_repairs_a_second_failed_attempt_without_a_flag(cluster, monkeypatch):
+    break_web(cluster, monkeypatch, lambda it: it.program is NEW)
+    for _ in range(2):
+        fail(cluster, "upgrade")
+        cluster.run("undo")
+    assert describe(cluster) == ORIGINAL
+
+
+def test_upgrade_that_failed_on_its_last_node_does_not_succeed_when_repeated(cluster, monkeypatch):
+    hold(cluster)
+    break_web(cluster, monkeypatch, lambda it: it.name == "m1")
+    assert "--ignore-service web" in fail(cluster, "upgrade")
+    cluster.run("upgrade", ignored_services=("web",))
+
+
+def test_finalize_names_a_broken_service_while_the_upgrade_can_be_undone(cluster, monkeypatch):
+    def decline(effects, *_, **__):
+        raise SystemExit(" ".join(effects))
+
+    hold(cluster)
+    break_web(cluster, monkeypatch, lambda it: it.name == "m1")
+    monkeypatch.setattr("swarm.commands.servers.upgrade.confirm", decline)
+    with pytest.raises(SystemExit, match="web has 3 of 4"):
+        cluster.run("finalize")
+    assert describe(cluster) == HELD
 
 
 @pytest.mark.parametrize("work", ["release", "move", "restore", "backup", "restic"])
