@@ -87,11 +87,13 @@ def resolve_image(
     on_note: Callable[[str], None] | None = None,
     *,
     plan_only: bool = False,
+    has_build_section: bool = False,
 ) -> ServiceSpec:
     """Return the spec with its image pinned to a digest. The digest comes from the locally built image, from an
     image that was pushed to the cluster, or from the registry.
 
     `source` is the value of `--image-from`. See `pin_registry_digest` for `unresponsive_registries` and `on_note`.
+    `has_build_section` says that the Compose file builds this image.
     """
     if source not in ("", *ImageFrom):
         exit_with_usage_error(f"--image-from {source!r} is not valid: use one of {', '.join(ImageFrom)}")
@@ -101,7 +103,12 @@ def resolve_image(
     if source == ImageFrom.REGISTRY:
         return ask_registry(on_note=on_note)
     pinned = pin_local_image(
-        context, spec, unresponsive_registries, plan_only=plan_only, is_local_image=source == ImageFrom.HERE
+        context,
+        spec,
+        unresponsive_registries,
+        plan_only=plan_only,
+        is_local_image=source == ImageFrom.HERE,
+        has_build_section=has_build_section,
     )
     if pinned is not None:
         return pinned
@@ -188,15 +195,20 @@ def uses_login(context: Context) -> bool:
     return context.socket.startswith(CONTEXT_SCHEME)
 
 
-def pin_cluster_image(context: Context, spec: ServiceSpec) -> ServiceSpec | None:
-    """Return the spec pinned to the newest image of its name that was pushed to the cluster, or None if there is none."""
+def _find_cluster_digest(context: Context, spec: ServiceSpec) -> str:
+    """Return the digest of the newest image of the spec's name that was pushed to the cluster, or an empty string."""
     image, stack = get_container(spec).image, spec.labels.get(STACK_LABEL, "")
     try:
-        digest = context.ask_or_raise(LookUpImage(image, spec.name, stack), DAEMON_REQUEST_TIMEOUT_S)
+        return context.ask_or_raise(LookUpImage(image, spec.name, stack), DAEMON_REQUEST_TIMEOUT_S)
     except SwarmError as error:
         if error.code is not ErrorCode.INVALID:
             fail(error)  # Continuing could deploy a registry's image in place of the cluster's.
-        return None  # An older leader does not know the request.
+        return ""  # An older leader does not know the request.
+
+
+def pin_cluster_image(context: Context, spec: ServiceSpec) -> ServiceSpec | None:
+    """Return the spec pinned to the newest image of its name that was pushed to the cluster, or None if there is none."""
+    image, digest = get_container(spec).image, _find_cluster_digest(context, spec)
     if not digest:
         return None
     output.note(f"note: using the image {image} that was last pushed to the cluster ({digest[:SHORT_DIGEST_LENGTH]})")
@@ -210,6 +222,7 @@ def pin_local_image(
     *,
     plan_only: bool = False,
     is_local_image: bool = False,
+    has_build_section: bool = False,
 ) -> ServiceSpec | None:
     """Make a locally built image available to the nodes, and return the spec pinned to the image's digest. Return None
     if the image was not built locally.
@@ -220,8 +233,9 @@ def pin_local_image(
     """
     if not _has_mutable_image(spec):
         return None
+    is_build = partial(_is_local_build, context, spec, unresponsive_registries, has_build_section)
     if uses_login(context):
-        return _pin_uploaded_image(context, spec, unresponsive_registries, plan_only, is_local_image)
+        return _pin_uploaded_image(context, spec, is_build, plan_only, is_local_image)
     image = get_container(spec).image
     try:
         origin = context.ask_or_raise(GetImageOrigin(image), DAEMON_REQUEST_TIMEOUT_S)
@@ -234,7 +248,7 @@ def pin_local_image(
                 "engine and retry, or run the command on another manager"
             )
         return None  # This host has no engine, or the engine does not have the image.
-    if not is_local_image and not _is_local_build(context, spec, origin, unresponsive_registries):
+    if not is_local_image and not is_build(origin):
         return None
     if origin.offered or plan_only:
         return _pin_digest(spec, origin.offered) if origin.offered else pin_planned_digest(spec)
@@ -242,7 +256,7 @@ def pin_local_image(
 
 
 def _pin_uploaded_image(
-    context: Context, spec: ServiceSpec, unresponsive_registries: set[str], plan_only: bool, is_local_image: bool
+    context: Context, spec: ServiceSpec, is_build: Callable[[ImageOrigin], bool], plan_only: bool, is_local_image: bool
 ) -> ServiceSpec | None:
     """Implement `pin_local_image` for a login, by uploading the image from this machine's engine."""
     # Imported here because loading the Docker client is slow, and most commands do not need it.
@@ -256,7 +270,7 @@ def _pin_uploaded_image(
         if image_archive.is_engine_expected():
             _warn_once(f"this machine's images are not used: {error}")
         return None
-    if image is None or not (is_local_image or _is_local_build(context, spec, image.origin, unresponsive_registries)):
+    if image is None or not (is_local_image or is_build(image.origin)):
         return None
     try:
         digest = image_upload.check_upload(context, image) if plan_only else image_upload.upload_image(context, image)
@@ -288,7 +302,7 @@ def _pin_digest(spec: ServiceSpec, digest: str) -> ServiceSpec:
 
 
 def _is_local_build(
-    context: Context, spec: ServiceSpec, origin: ImageOrigin, unresponsive_registries: set[str]
+    context: Context, spec: ServiceSpec, unresponsive_registries: set[str], has_build_section: bool, origin: ImageOrigin
 ) -> bool:
     """Return True if the local image is a build, and False if it is or may be some version of its registry's image.
 
@@ -303,14 +317,24 @@ def _is_local_build(
         if found.digest not in origin.digests:
             _require_earlier_version(context, runtime, origin, unresponsive_registries)
         return False
-    # Compose names a build `shop-web`. A name with a slash proves less: the stack `grafana` pulls `grafana/grafana`.
-    if found.is_missing or ("/" not in runtime.image and _is_named_after_stack(runtime.image, spec.name)):
+    if found.is_missing or has_build_section or _has_name_of_build(context, spec):
         return True
     output.note(
         f"warning: this machine's image {runtime.image} is not used, because it may be an old pull and the registry "
-        "lookup failed; if you built it, use --build for a stack, or --image-from here for a service"
+        "lookup failed; if you built it, give the service a `build` section, or pass --image-from here to `swarm svc`"
     )
     return False
+
+
+def _has_name_of_build(context: Context, spec: ServiceSpec) -> bool:
+    """Return True if the image has the name that Compose gives this service's build, or that of an earlier push."""
+    image = get_container(spec).image
+    if get_registry_host(image):
+        return False
+    is_compose_name = "_" in spec.name and image.partition(":")[0].replace("_", "-") == spec.name.lower().replace(
+        "_", "-"
+    )
+    return is_compose_name or bool(_find_cluster_digest(context, spec))
 
 
 def _require_earlier_version(
@@ -420,7 +444,12 @@ def _look_up_image(
     from swarm.executors.base import ExecutorError
 
     # Imported here because loading the Docker client is slow, and most commands do not need it.
-    from swarm.executors.docker.image_pulls import RegistryTimeout, inspect_registry_image, is_missing_image_error
+    from swarm.executors.docker.image_pulls import (
+        RegistryTimeout,
+        UnreadableLogin,
+        inspect_registry_image,
+        is_missing_image_error,
+    )
 
     registry = get_registry_host(runtime.image)
     if registry in unresponsive_registries:
@@ -431,6 +460,8 @@ def _look_up_image(
     except RegistryTimeout as error:
         unresponsive_registries.add(registry)
         return _FailedLookup(str(error))
+    except UnreadableLogin as error:
+        reason, answer = str(error), ""
     except ExecutorError as error:
         reason = answer = str(error)
     try:

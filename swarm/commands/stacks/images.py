@@ -135,7 +135,9 @@ def _resolve_images(
                 else:
                     # If the stack builds the image, another source is tried next, so the reason is printed at once.
                     on_note = None if image in built else partial(failures.__setitem__, image)
-                    pinned = resolve_image(context, spec, silent, "", on_note, plan_only=plan)
+                    pinned = resolve_image(
+                        context, spec, silent, "", on_note, plan_only=plan, has_build_section=image in built
+                    )
                     pinned = _require_earlier_build(context, stack, pinned, plan) if image in built else pinned
                 resolved[image] = pinned
             spec = replace_image(spec, get_container(resolved[image]).image)

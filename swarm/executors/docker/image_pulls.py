@@ -48,6 +48,10 @@ LOGIN_HINT = (
 )
 
 
+class UnreadableLogin(ExecutorError):
+    """A registry denied an anonymous request, which was sent because the stored credentials could not be read."""
+
+
 class RegistryTimeout(ExecutorError):
     """Raised when the engine responds but the image's registry does not."""
 
@@ -194,7 +198,7 @@ def inspect_registry_image(image: str, registry_auth: str, env: Mapping[str, str
     from requests.exceptions import ReadTimeout
 
     auth = parse_auth(registry_auth)
-    login = _load_node_credentials(image)[0] if auth is None else auth
+    login, login_error = _load_node_credentials(image) if auth is None else (auth, "")
 
     def fetch_description(api: APIClient) -> ImagePlatforms:
         api.timeout = REGISTRY_TIMEOUT_S
@@ -204,7 +208,14 @@ def inspect_registry_image(image: str, registry_auth: str, env: Mapping[str, str
         except ReadTimeout:
             raise RegistryTimeout(f"the image's registry did not respond within {REGISTRY_TIMEOUT_S} s") from None
 
-    return Engine(apply_docker_context(env)).ask(fetch_description, failing_is_final=True)
+    try:
+        return Engine(apply_docker_context(env)).ask(fetch_description, failing_is_final=True)
+    except ExecutorError as error:
+        if login_error and is_auth_error(str(error)):
+            raise UnreadableLogin(
+                f"access was denied, and this machine's login cannot be read: {login_error}"
+            ) from error
+        raise
 
 
 def encode_local_credentials(image: str) -> str:
@@ -241,6 +252,8 @@ def is_missing_image_error(image: str, error: str) -> bool:
     Docker Hub denies access to a repository that does not exist, as is the case for most names of local builds. A denial
     by another registry does not count, because an expired login causes the same error.
     """
+    if "error parsing HTTP" in error or "page not found" in error:  # A proxy has answered in place of the registry.
+        return False
     phrases = ["manifest unknown", "name unknown", "not found", "no such manifest", "no such image"]
     if not get_registry_host(to_familiar_name(image)):
         phrases += ["requested access to the resource is denied", "repository does not exist"]

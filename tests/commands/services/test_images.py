@@ -128,6 +128,8 @@ OFFLINE = "dial tcp: lookup registry.example: no such host"
         ("acme/app", ExecutorError(DENIAL), "", True),  # Docker Hub's answer for an unknown repository
         ("acme/app", ExecutorError(DENIAL), RATE_LIMIT, False),
         ("shop-web", ExecutorError(OFFLINE), "", True),
+        ("shop-express", ExecutorError(RATE_LIMIT), "", False),  # like mongo-express in the stack `mongo`
+        ("nginx", ExecutorError("error parsing HTTP 404 response body: 404 page not found"), "", False),
         ("shop/server", ExecutorError(OFFLINE), "", False),  # like grafana/grafana in the stack `grafana`
     ],
 )
@@ -149,6 +151,27 @@ def test_failed_lookup_does_not_turn_an_old_pull_into_a_local_build(
     resolved = resolve_image(Node(""), spec, set(), on_note=failures.append)
     assert resolved.task.runtime == ContainerSpec(f"{image}:latest@{HERE}" if is_used else image)
     assert bool(failures) == ("is not used" in capsys.readouterr().err) == (not is_used)
+
+
+@pytest.mark.parametrize("evidence", ["build section", "earlier push"])
+def test_new_build_is_deployed_while_the_registry_is_unreachable(evidence, monkeypatch) -> None:
+    monkeypatch.setattr(Node, "origins", {"app": ImageOrigin(None, (HERE,))})
+    monkeypatch.setattr(Node, "pushed", {"app": EARLIER} if evidence == "earlier push" else {})
+    options = {"has_build_section": True} if evidence == "build section" else {}
+    resolved = resolve_image(Node(""), ServiceSpec("shop_web", TaskSpec(ContainerSpec("app"))), {""}, **options)
+    assert resolved.task.runtime == ContainerSpec(f"app:latest@{HERE}")
+
+
+def test_denial_after_a_failed_credential_helper_does_not_prove_a_build(monkeypatch) -> None:
+    def deny(*_: object, **__: object) -> None:
+        raise ExecutorError(DENIAL)
+
+    monkeypatch.setattr(image_pulls, "_load_node_credentials", lambda _: ({}, "the keychain is locked"))
+    monkeypatch.setattr(image_pulls.Engine, "ask", deny)
+    monkeypatch.setattr(Node, "origins", {"acme/app": ImageOrigin(None, (HERE,))})
+    spec, failures = ServiceSpec("web", TaskSpec(ContainerSpec("acme/app"))), []
+    assert resolve_image(Node(""), spec, set(), on_note=failures.append) is spec
+    assert "the keychain is locked" in failures[0]
 
 
 def test_failed_lookup_of_the_local_digest_is_not_reported_as_another_image(monkeypatch, capsys) -> None:

@@ -53,7 +53,7 @@ def test_database_keeps_its_digest_unless_the_user_asks(
     world = World("a")
     for spec in read_shop(FILE).services:
         world.create(ServiceSpec(spec.name, evolve(pin(spec, OLD).task, networks=())))
-    monkeypatch.setattr(images, "resolve_image", lambda _, spec, *__, plan_only: pin(spec, current))
+    monkeypatch.setattr(images, "resolve_image", lambda _, spec, *__, **___: pin(spec, current))
     stack = pin_images(
         Login("context:test"),
         read_shop(text),

@@ -284,7 +284,7 @@ def test_image_tag_is_resolved_once_and_only_as_the_resolve_mode_requires(
     asked: list[str] = []
     digest = "sha256:" + "1" * 64
 
-    def resolved(_: object, spec: ServiceSpec, *__: object, plan_only: bool) -> ServiceSpec:
+    def resolved(_: object, spec: ServiceSpec, *__: object, **___: bool) -> ServiceSpec:
         runtime = spec.task.runtime
         assert isinstance(runtime, ContainerSpec)
         asked.append(runtime.image)
@@ -310,7 +310,7 @@ def test_image_tag_is_resolved_once_and_only_as_the_resolve_mode_requires(
 def test_unbuilt_image_error_suggests_the_build_command(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(stack_images, "resolve_image", lambda _, spec, *__, plan_only: spec)
+    monkeypatch.setattr(stack_images, "resolve_image", lambda _, spec, *__, **___: spec)
     Path("compose.yaml").write_text("services: {web: {build: .}}")
     with pytest.raises(SystemExit):
         deploy_stack(cluster, "shop", (), DeployOptions(), WaitOptions(quiet=True))
