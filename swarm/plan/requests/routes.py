@@ -292,8 +292,10 @@ def _warn_about_relative_scopes(
         for route in spec.routes:
             written[route.host].append((spec.name, route))
     for (host, own), key in product(written.items(), ACCESS_KEYS):
-        scoped = {path: (name, it) for name, it in own if it.path and is_new(it) for path in get_scope(key, it)}
-        for path, (name, route) in scoped.items():
+        scoped = {
+            (it.path, path): (name, it) for name, it in own if it.path and is_new(it) for path in get_scope(key, it)
+        }
+        for (_, path), (name, route) in scoped.items():
             stored = [(it.service_name, it.route) for it in view.routes.list_uses(host) if it.service_name not in names]
             if _is_relative_scope(key, path, name, route, own + stored):
                 full_path = route.path.lower() + path

@@ -113,6 +113,10 @@ STRIPPED = "a.test/api:80,strip_prefix=on"
         ([STRIPPED + ",{rule},{scope}=/admin,{scope}=/api/metrics"], True),
         ([STRIPPED + ",{rule},{scope}=/admin", "a.test:81"], True),  # it protects another program's /admin
         (["a.test/api:80,{rule},{scope}=/admin"], True),
+        (
+            [STRIPPED + ",{rule},{scope}=/admin", "a.test/v1:81,strip_prefix=on,{rule},{scope}=/admin", "a.test:81"],
+            True,
+        ),
         ([STRIPPED + ",{rule},{scope}=/api/admin"], False),
         ([STRIPPED + ",{rule},{scope}=/admin,{scope}=/api/admin"], False),
         ([STRIPPED + ",{rule},{scope}=/admin", "a.test:80"], False),  # both paths lead to one port, and are protected
