@@ -17,6 +17,7 @@ from itertools import product
 from pathlib import Path
 
 from attrs import frozen
+from trio._core import _thread_cache
 
 from tests.lab.host import run
 
@@ -77,6 +78,8 @@ def enter(descriptor: int) -> None:
     library = ctypes.CDLL(None, use_errno=True)
     if library.setns(descriptor, NEW_NET):
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    # Trio would reuse its idle threads, which stay in the namespace in which they started, even in a later test.
+    _thread_cache.THREAD_CACHE = _thread_cache.ThreadCache()
 
 
 @frozen

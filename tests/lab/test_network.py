@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -10,8 +11,9 @@ from itertools import permutations
 from select import select
 
 import pytest
+import trio
 
-from tests.lab.network import HUB, Network, new_network
+from tests.lab.network import HUB, Network, new_network, new_space
 
 pytestmark = pytest.mark.needs("netns")
 
@@ -70,3 +72,17 @@ def test_network_has_no_route_out(network: Network) -> None:
         assert peers and set(peers) <= spaces
     routes = json.loads(network.hub.run("ip", "-json", "route", "show", "table", "all"))
     assert routes and not [route for route in routes if route["dst"] == "default" or "gateway" in route]
+
+
+async def test_worker_threads_follow_their_caller_into_a_namespace_and_out_of_it() -> None:
+    """A thread that stayed behind made a later test's client connect to the wrong loopback interface."""
+
+    async def check() -> None:
+        assert await trio.to_thread.run_sync(os.readlink, "/proc/thread-self/ns/net") == os.readlink(
+            "/proc/thread-self/ns/net"
+        )
+
+    await check()
+    with new_space() as space, space.entered():
+        await check()
+    await check()

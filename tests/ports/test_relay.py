@@ -14,7 +14,6 @@ from contextlib import ExitStack, asynccontextmanager, contextmanager
 import pytest
 import trio
 import trio.testing
-from trio._core import _thread_cache
 
 from swarm.model.ids import NodeNumber
 from swarm.model.states import PortProtocol
@@ -86,26 +85,9 @@ async def relay_process(*, is_ipv6_only: bool = False) -> AsyncIterator[RelayPro
 
 
 def fetch_reply(port: int, host: str = "127.0.0.1") -> str:
-    """Connect a new client and return the reply that it gets. Blocking is safe, because the relay is another process.
-
-    Trio's worker threads outlive a test, and stay in the network namespace in which they were started.
-    """
+    """Connect a new client and return the reply that it gets. Blocking is safe, because the relay is another process."""
     with connect_client(port, host) as client:
         return exchange(client)
-
-
-@pytest.mark.needs("netns")
-async def test_client_is_not_refused_after_a_worker_thread_was_started_in_another_namespace(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(_thread_cache, "THREAD_CACHE", _thread_cache.ThreadCache())
-    with new_space() as space, space.entered():
-        await trio.to_thread.run_sync(lambda: None)
-    with task("a") as a:
-        port = int(a.rpartition(":")[2])
-        with pytest.raises(ConnectionRefusedError):
-            await trio.to_thread.run_sync(fetch_reply, port)
-        assert fetch_reply(port) == "a!"
 
 
 async def test_new_connections_go_to_current_tasks() -> None:
@@ -247,15 +229,19 @@ async def test_killed_relay_is_restarted(monkeypatch: pytest.MonkeyPatch) -> Non
 
 async def test_unavailable_port_does_not_block_other_ports(caplog: pytest.LogCaptureFixture) -> None:
     first, second, plane = free_port(), free_port(), RelayPlane()
-    # The kernel refuses TCP to a multicast address without sending anything. Any other address might be this host's,
-    # and the relay would then connect to itself without end.
-    place = MeshTopology(NodeNumber(1), {NodeNumber(1): "127.0.0.1", NodeNumber(2): "233.252.0.2"})
+
+    def assert_listening(port: int) -> None:
+        """Send no connection, which the relay would pass on to the other node's address."""
+        with pytest.raises(OSError, match="Address already in use"):
+            socket.create_server(("127.0.0.1", port)).close()
+
+    place = MeshTopology(NodeNumber(1), {NodeNumber(1): "127.0.0.1", NodeNumber(2): "127.0.0.2"})
     leads = {(NftMap.TASKS, f"tcp . {port} . 0x420000"): f"10.127.2.1 . {port}" for port in (first, second)}
     with socket.create_server(("", first)):
         await plane.set_up(place, leads)
-        connect_client(second).close()
+        assert_listening(second)
         assert caplog.messages == [f"this node cannot serve port {first}/tcp: Address already in use"]
     assert await plane.is_intact()
-    connect_client(first).close()
+    assert_listening(first)
     await plane.tear_down()
     assert len(caplog.messages) == 1
