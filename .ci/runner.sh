@@ -10,6 +10,7 @@
 # Bash ignores `set -e` in everything that `if`, `&&` or `||` tests, so never call a step or one of its helpers that way.
 
 is_dry_run=false
+launcher=()  # a step puts it before a program that computes for a long time
 declare -A background_pids=()
 
 run() { # COMMAND...: prints the command, and runs it unless this is a dry run
@@ -34,6 +35,8 @@ run_step() { # NAME: records the result in $state/results
 }
 
 start_step() { # NAME
+    # Linux may divide the processors between sessions before it considers priorities, and each daemon has a session.
+    local launcher=(setpriv --pdeathsig TERM setsid sh -c 'echo 19 2>/dev/null >/proc/self/autogroup; exec "$@"' -)
     set -m  # gives the job its own process group, which `clean_up` can end
     (set +m; renice -n 19 -p "$BASHPID" >/dev/null; run_step "$1") >"$state/$1.log" 2>&1 </dev/null &
     background_pids[$1]=$!

@@ -22,9 +22,22 @@ draw_seed() { echo "${SWARM_CI_SEED:-$(shuf -i 1000-999999999 -n 1)}"; }
 # A machine that cannot meet a test's need fails, so that it does not silently test less.
 run_tests() {
     use_tools
-    run .venv/bin/pytest --require all "${options[@]}" "$@" "${user_options[@]}"
+    run "${launcher[@]}" .venv/bin/pytest --require all "${options[@]}" "$@" "${user_options[@]}"
 }
 
+# The README's commands on a machine without root or any optional tool.
+step_readme() {
+    [ -O . ] || run chown -R 0:0 .  # root without its powers can write only what belongs to it
+    run "$PYTHON" -m venv "$state/pipx"
+    run "$state/pipx/bin/pip" install --quiet pipx
+    PATH="$PATH:$state/pipx/bin" run .ci/bare "$PYTHON" tests/readme.py "$@"
+}
+
+# The same without the tests, which the other steps of a full run include.
+step_demo() { step_readme 'make test'; }
+
+# Without the releases' commits, the tests of upgrades would be skipped.
+step_history() { [ "$(git rev-parse --is-shallow-repository)" = false ] || { echo 'needs a full clone: git fetch --unshallow'; false; }; }
 step_tools() { use_tools; }
 # ruff, mypy, the import contracts, and the manual's links.
 step_check() { run make -j 2 check site; }

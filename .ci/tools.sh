@@ -57,7 +57,7 @@ install_tools() {
     need git git
     need systemd-analyze systemd
     need ssh openssh-client
-    command -v sshd >/dev/null || missing="$missing libwrap0"
+    dpkg -s libwrap0 &>/dev/null || missing="$missing libwrap0"  # for sshd
     install
     mkdir -p "$tools"
     command -v sshd >/dev/null || unpack openssh-server

@@ -1,4 +1,4 @@
-"""Runs the README's commands verbatim, one line at a time: `python3 tests/readme.py`.
+"""Runs the README's commands verbatim, one line at a time: `python3 tests/readme.py [COMMAND_TO_LEAVE_OUT...]`.
 
 `.ci/bare` provides an environment like a new user's machine. The run stops at the first command that fails.
 """
@@ -36,6 +36,8 @@ def run_line(line: str) -> int:
 def main() -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell makes its background jobs ignore Ctrl-C
     for line in extract_commands(README.read_text()):
+        if line.startswith(tuple(sys.argv[1:])):
+            continue
         print(f"\n$ {line}", flush=True)
         began = time.monotonic()
         if code := run_line(line):

@@ -1,6 +1,7 @@
 """Measures the tests, and keeps the costs of the expensive ones in `tests/durations.txt`.
 
-CPU time counts the test process and the children that it waited for. It excludes detached daemons and the engine.
+CPU time counts the test process and the children that it waited for. It excludes detached daemons and the engine. Wall
+time excludes the time that the test waited for a processor, so that a run in the background records similar costs.
 """
 
 from __future__ import annotations
@@ -66,9 +67,10 @@ def sum_by_file(costs: Mapping[str, Cost]) -> defaultdict[str, Cost]:
     return files
 
 
-def _read_cpu_s() -> float:
-    times = os.times()
-    return times.user + times.system + times.children_user + times.children_system
+def _read_clocks() -> Cost:
+    times, statistics = os.times(), Path("/proc/thread-self/schedstat")
+    waited_s = int(statistics.read_text().split()[1]) / 1e9 if statistics.exists() else 0.0
+    return Cost(times.elapsed - waited_s, times.user + times.system + times.children_user + times.children_system)
 
 
 class DurationReporter:
@@ -76,24 +78,25 @@ class DurationReporter:
 
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
-        self._last_cpu_s = 0.0
+        self._start = Cost()
         self._costs: dict[str, Cost] = defaultdict(Cost)
         self._incomplete: set[str] = set()
 
     def pytest_runtest_logstart(self) -> None:
-        self._last_cpu_s = _read_cpu_s()
+        self._start = _read_clocks()
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self) -> Generator[None, pytest.TestReport, pytest.TestReport]:
         report = yield
-        before_s, self._last_cpu_s = self._last_cpu_s, _read_cpu_s()
-        report.user_properties.append(("cpu_s", self._last_cpu_s - before_s))
+        if report.when == "teardown":  # Until then, the test's patches of `os` and `Path` are in place.
+            end = _read_clocks()
+            report.user_properties.append(("cost", (end.wall_s - self._start.wall_s, end.cpu_s - self._start.cpu_s)))
         return report
 
     @pytest.hookimpl(trylast=True)
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         function = get_function(report.nodeid)
-        self._costs[function] += Cost(report.duration, dict(report.user_properties).get("cpu_s", 0.0))
+        self._costs[function] += Cost(*dict(report.user_properties).get("cost", ()))
         if not report.passed:
             self._incomplete.add(function)
         terminal = self._config.pluginmanager.get_plugin("terminalreporter")
@@ -109,7 +112,11 @@ class DurationReporter:
 
     def pytest_sessionfinish(self) -> None:
         if self._config.getoption("--record-durations") and not hasattr(self._config, "workerinput"):
-            costs = read_costs() | {name: cost for name, cost in self._costs.items() if name not in self._incomplete}
+            costs = read_costs()
+            # A function with a skipped or failed case may cost more than it did in this run.
+            costs |= {
+                name: cost for name, cost in self._costs.items() if name not in self._incomplete or name not in costs
+            }
             write_costs({name: cost for name, cost in costs.items() if self._exists(name)})
 
     def _exists(self, function: str) -> bool:

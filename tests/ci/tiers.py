@@ -45,12 +45,13 @@ QUICK_EXAMPLES = 0.2
 IN_EVERY_SHARE = (
     "tests/released/",
     "tests/deployer/",
+    "tests/chaos/test_random.py",
     *(
         f"tests/integration/test_{name}.py"
         for name in ("upgrade", "live_upgrade", "access_tokens", "deployers", "users")
     ),
 )
-"""The tests of released data and of permissions."""
+"""The tests of released data and of permissions, and the random faults."""
 LAB_TIMEOUT_S = 1800
 
 

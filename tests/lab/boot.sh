@@ -21,7 +21,7 @@ mount --bind "$folder/../../shared" "$root/mnt/shared"
 if [ -n "$checkout" ]; then
     mount --bind "$checkout" "$root/run/checkout"
     for installed in "$root"/{usr/lib,opt}/swarm/lib/python3*/site-packages/swarm; do # the package's Python and libraries stay
-        [ ! -d "$installed" ] || mount --bind "$checkout/swarm" "$installed"
+        [ ! -d "$installed" ] || mount --bind -o ro "$checkout/swarm" "$installed"
     done
 fi
 printf '127.0.0.1 localhost\n127.0.1.1 %s\n' "$(hostname)" >"$root/etc/hosts"

@@ -32,6 +32,7 @@ def probe_go() -> str:
 
 
 @pytest.mark.stories
+@pytest.mark.soak
 @pytest.mark.needs(probe=probe_go)
 def test_random_templates_expand_as_in_go(seeds) -> None:
     for seed in seeds(budget_s=10):
@@ -41,7 +42,7 @@ def test_random_templates_expand_as_in_go(seeds) -> None:
             assert outcome is not Outcome.DIFFERENT, f"{text!r}: Go gives {answer!r}, and swarm {result!r}"
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 @pytest.mark.needs(probe=probe_go)
 def test_recorded_answers_are_those_of_go(golden) -> None:
     short = [text for text in dict.fromkeys(generate_templates(0, 20_000)) if len(text) <= RECORDED_LENGTH_MAX]

@@ -17,7 +17,7 @@ from swarm.executors.guarded import GuardedExecutor
 from swarm.executors.leased import LEASE_EXPIRED_DETAIL
 from tests.executors.docker.world import DockerHarness, inspect, running_executor, sh
 
-pytestmark = pytest.mark.needs("engine", "root")
+pytestmark = [pytest.mark.needs("engine", "root"), pytest.mark.alone]
 
 
 async def grant_lease(*_: object, **__: object) -> None:

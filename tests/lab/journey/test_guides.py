@@ -76,6 +76,7 @@ def test_install_guide() -> None:
 
 
 @pytest.mark.lab
+@pytest.mark.alone  # The guide to volumes has an at-most-one database, and shares its lab.
 @needs_reader
 @pytest.mark.parametrize("name", SHOP_GUIDES)
 def test_guide(shop: SharedShop, name: str) -> None:

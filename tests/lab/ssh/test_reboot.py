@@ -26,7 +26,7 @@ from tests.lab.traffic import Browser, run_traffic
 from tests.lab.trees import Tree
 from tests.released.releases import HELD_RELEASE
 
-pytestmark = [pytest.mark.lab, pytest.mark.needs(*CLIENT_NEEDS)]
+pytestmark = [pytest.mark.lab, pytest.mark.alone, pytest.mark.needs(*CLIENT_NEEDS)]
 
 NAMES = ("m1", "m2", "m3")
 WAIT_S = 600
