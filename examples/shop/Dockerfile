@@ -1,0 +1,10 @@
+FROM python:3.13-slim
+ENV PYTHONUNBUFFERED=1
+WORKDIR /app
+COPY requirements.txt .
+RUN pip install --no-cache-dir -r requirements.txt && install -d -o nobody uploads
+COPY . .
+RUN python manage.py collectstatic --no-input
+USER nobody
+ENV HOME=/tmp
+CMD ["gunicorn", "shop.wsgi", "--bind", "0.0.0.0:8000", "--workers", "3"]
