@@ -1,0 +1,256 @@
+"""Runs `examples/shop` under swarm, Docker Compose or Docker Swarm, with the commands that an operator would type.
+
+A driver only installs and deploys. `shop.py` observes all systems in the same way, through the site and the engines.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import subprocess
+import time
+from abc import ABC, abstractmethod
+from enum import StrEnum
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from swarm.testing.daemons import wait_until
+from tests.lab.cluster import COMMAND_TIMEOUT_S
+from tests.lab.host import ROOT
+from tests.lab.images import build_busybox
+from tests.lab.machines import Node
+from tests.lab.servers import SshLab
+
+EXAMPLE = ROOT / "examples/shop"
+HOST = "shop.example.com"
+CERTIFICATE = "/mnt/shared/site.pem"
+
+
+class Role(StrEnum):
+    """What a server holds. Both clusters get the same layout, so that their events compare. One server has all roles."""
+
+    DATABASE = "database"
+    WEB = "web"
+    SPARE = "spare"
+
+
+HOMES = {"db": Role.DATABASE, "redis": Role.DATABASE, "web": Role.WEB}
+VOLUMES = {"db": "shop_pgdata", "redis": "shop_queue", "web": "shop_uploads"}
+
+
+class CommandFailed(Exception):
+    """A command of the operator has failed, or has not ended."""
+
+
+def read_instructions() -> dict[str, str]:
+    """Return the shell commands of the example's README, by their purpose."""
+    blocks = re.findall(r"^```sh\n(.*?)^```", (EXAMPLE / "README.md").read_text(), re.MULTILINE | re.DOTALL)
+    return dict(zip(("configure", "deploy", "back up", "add nginx"), blocks, strict=True))
+
+
+class System(ABC):
+    unit = "docker"
+    """The systemd unit of the orchestrator's daemon."""
+    health_path = "/ping"
+
+    def __init__(self, lab: SshLab) -> None:
+        self.lab, self.nodes = lab, lab.hardware.nodes
+
+    @property
+    def project(self) -> Path:
+        """The operator's copy of the example."""
+        return self.lab.hardware.shared / "shop"
+
+    def get_server(self, role: Role) -> Node:
+        return self.nodes[list(Role).index(role) % len(self.nodes)]
+
+    def run(self, script: str) -> str:
+        """Run commands in the project's directory, on the last server that is on. Log them, and return their stdout."""
+        node = next(node for node in reversed(self.nodes) if node.is_running)
+        command = node.inside(f"set -e; cd /mnt/shared/shop; {script}")
+        with (self.lab.hardware.logs / "commands.log").open("a") as log:
+            print(f"{time.strftime('%T')} {node.name}$ {script}", file=log, flush=True)
+            try:
+                done = subprocess.run(command, input="", capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S)
+            except subprocess.TimeoutExpired as error:
+                raise CommandFailed(f"{script}: it did not end") from error
+            print(f"{done.stderr}{done.stdout}{time.strftime('%T')} exit code {done.returncode}", file=log)
+        if done.returncode:
+            raise CommandFailed(f"{script}: {done.stderr[-1000:]}")
+        return done.stdout
+
+    @abstractmethod
+    def install(self) -> None:
+        """Set up the servers, and deploy the project for the first time."""
+
+    @abstractmethod
+    def deploy(self) -> None:
+        """Build the project, migrate the database, and release the new version."""
+
+    @abstractmethod
+    def get_rollback_command(self) -> str:
+        """Return the command that brings back the previous version, once the project's files are as before."""
+
+    def list_recovery_commands(self, lost: Node) -> list[str]:
+        """Return the commands that bring the site back without this server, if the system has any."""
+        return []
+
+
+class Swarm(System):
+    unit = "swarm"
+    health_path = "/.well-known/swarm-health"
+
+    def install(self) -> None:
+        first, *others = self.nodes
+        for node in self.nodes:
+            node.run("swarm unit >/etc/systemd/system/swarm.service && systemctl enable swarm")
+        first.run(f"swarm up --advertise {first.address}:4242 --detach")
+        token = first.run("swarm token manager -q")
+        for node in others:
+            node.run(f"SWARM_TOKEN={token} swarm join {first.address}:4242 --detach")
+        self.run(f"swarm cert set {HOST} --cert {CERTIFICATE} --key {CERTIFICATE}")
+        self.run("mkdir /mnt/shared/backups; swarm backup-target add offsite /mnt/shared/backups")
+        if others:
+            for service, role in HOMES.items():
+                self.run(f"swarm volume create {VOLUMES[service]} --home {self.get_server(role).name}")
+        self.deploy()
+        self.run(read_instructions()["back up"])
+
+    def deploy(self) -> None:
+        self.run(read_instructions()["deploy"])
+
+    def get_rollback_command(self) -> str:
+        return "swarm stack rollback shop"
+
+    def list_recovery_commands(self, lost: Node) -> list[str]:
+        if len(self.nodes) == 1:
+            return []
+        volumes = [VOLUMES[service] for service, role in HOMES.items() if self.get_server(role) == lost]
+        return [f"swarm node fence {lost.name} --yes", *(f"swarm volume restore {name} --yes" for name in volumes)]
+
+
+class Compose(System):
+    """Traefik forwards to a fixed address. With labels, it would ignore each new container until its first health check."""
+
+    def install(self) -> None:
+        self.run("""mkdir -p /etc/docker; echo '{"live-restore": true}' >/etc/docker/daemon.json""")
+        self.run("systemctl restart docker")
+        routes = {
+            "routers": {"shop": {"rule": f"Host(`{HOST}`)", "service": "web", "tls": {}}},
+            "services": {"web": {"loadBalancer": {"servers": [{"url": "http://172.30.0.2:8000"}]}}},
+        }
+        override = {
+            "services": {
+                "proxy": {**_prepare_traefik(self.lab, http=routes), "network_mode": "host", "restart": "always"},
+                "web": {"networks": {"default": {"ipv4_address": "172.30.0.2"}}},
+            },
+            "networks": {"default": {"ipam": {"config": [{"subnet": "172.30.0.0/16", "ip_range": "172.30.1.0/24"}]}}},
+        }
+        (self.project / "compose.override.yaml").write_text(json.dumps(override))
+        self.run("docker compose build; docker compose up --detach")
+
+    def deploy(self) -> None:
+        # A plain `up` would stop the old version before the migration.
+        self.run("docker compose build; docker compose run --rm --no-deps migrate")
+        self.run("docker compose up --detach --no-deps web worker")
+
+    def get_rollback_command(self) -> str:
+        return "docker compose up --build --detach --no-deps web worker"
+
+
+class DockerSwarm(System):
+    """It uses DNS round robin and host ports, because virtual addresses need IPVS, which the host's kernel may lack."""
+
+    def install(self) -> None:
+        first, *others = self.nodes
+        first.run(f"docker swarm init --advertise-addr {first.address} --default-addr-pool 10.20.0.0/16")
+        token = first.run("docker swarm join-token --quiet manager")
+        for node in others:
+            node.run(f"docker swarm join --advertise-addr {node.address} --token {token} {first.address}:2377")
+        (self.project / "stack.yaml").write_text(json.dumps(self._convert_project()))
+        image = self._distribute_image()
+        self._update_stack(image)
+        is_healthy = "docker ps --quiet --filter name=shop_db --filter health=healthy"
+        wait_until(lambda: first.run(is_healthy), "the database is healthy", COMMAND_TIMEOUT_S)
+        self._migrate(image)
+
+    def deploy(self) -> None:
+        image = self._distribute_image()
+        self._migrate(image)
+        self._update_stack(image)
+
+    def get_rollback_command(self) -> str:
+        return "docker service rollback shop_web"
+
+    def _distribute_image(self) -> str:
+        """Build the image, copy it to the servers in place of a registry, and return its unique name."""
+        self.run("docker compose build")
+        image = "shop-web:" + self.run("docker images --quiet shop-web:latest").strip()
+        self.run(f"docker tag shop-web {image}; docker save --output ../image.tar {image}")
+        for node in self.nodes[:-1]:
+            node.run("docker load --input /mnt/shared/image.tar")
+        return image
+
+    def _migrate(self, image: str) -> None:
+        self.run(f"docker run --rm --network shop_default --env-file .env {image} python manage.py migrate")
+
+    def _update_stack(self, image: str) -> None:
+        self.run(f"set -a; . ./.env; IMAGE={image} docker stack deploy --resolve-image never -c stack.yaml shop")
+        is_updating = """docker service inspect shop_web shop_worker | grep -E '"(updating|rollback_started)"'"""
+        self.run(f"while sleep 2; {is_updating} >/dev/null; do :; done")
+
+    def _convert_project(self) -> dict[str, Any]:
+        """Return the stack file. Docker Swarm has no builds, dependencies or schedules, and does not follow volumes."""
+        project = yaml.safe_load((self.project / "compose.yaml").read_text())
+        supported = ("image", "command", "env_file", "environment", "volumes", "healthcheck")
+        services = {
+            name: {key: value for key, value in project["services"][name].items() if key in supported}
+            for name in (*HOMES, "worker")
+        }
+        proxy = services["proxy"] = _prepare_traefik(self.lab)
+        # Traefik's default of 15 s would leave the site without a task after each update.
+        proxy["command"] += ["--providers.swarm.exposedByDefault=false", "--providers.swarm.refreshSeconds=1"]
+        proxy["volumes"].append("/run/docker.sock:/var/run/docker.sock")
+        proxy["ports"] = [{"target": port, "published": port, "mode": "host"} for port in (80, 443)]
+        for service in services.values():
+            service["deploy"] = {"endpoint_mode": "dnsrr"}
+        proxy["deploy"]["mode"] = "global"
+        for name, role in HOMES.items():
+            services[name]["deploy"]["placement"] = {"constraints": [f"node.hostname=={self.get_server(role).name}"]}
+        for name in ("web", "worker"):
+            services[name]["image"] = "${IMAGE}"
+            services[name]["deploy"]["update_config"] = {"order": "start-first", "failure_action": "rollback"}
+            services[name]["deploy"]["rollback_config"] = {"order": "start-first"}
+        services["web"]["deploy"]["labels"] = {
+            "traefik.enable": "true",
+            "traefik.http.routers.shop.rule": f"Host(`{HOST}`)",
+            "traefik.http.routers.shop.tls": "true",
+            "traefik.http.services.shop.loadbalancer.server.port": "8000",
+        }
+        volumes = dict.fromkeys(project["volumes"])
+        networks = {"default": {"attachable": True}}
+        return {"version": "3.8", "services": services, "volumes": volumes, "networks": networks}
+
+
+def _prepare_traefik(lab: SshLab, **config: object) -> dict[str, Any]:
+    """Give the servers the host's Traefik with this dynamic configuration, and return the service that runs it."""
+    shared, image = lab.hardware.shared, build_busybox()
+    shutil.copy(shutil.which("traefik") or "traefik", shared)
+    tls = {"certificates": [{"certFile": CERTIFICATE, "keyFile": CERTIFICATE}]}
+    (shared / "traefik.yml").write_text(json.dumps({"tls": tls, **config}))
+    for node in lab.hardware.nodes:
+        node.load_images(image)
+    command = [
+        "/mnt/shared/traefik",
+        "--providers.file.filename=/mnt/shared/traefik.yml",
+        "--providers.file.watch=false",
+        "--entrypoints.web.address=:80",
+        "--entrypoints.websecure.address=:443",
+        "--ping.entrypoint=web",
+        "--global.checknewversion=false",
+        "--global.sendanonymoususage=false",
+    ]
+    return {"image": image.reference, "command": command, "volumes": ["/mnt/shared:/mnt/shared:ro"]}
