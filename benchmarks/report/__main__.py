@@ -4,7 +4,7 @@
 
 Each section runs in its own process and namespaces, without a route out. Its raw results go to SECTION.json in the
 results directory, and its output to SECTION.log. Name sections to repeat only those. The page is written only if every
-section has results.
+section has results. The first table shows the stored results of `benchmarks.availability`.
 
 Exit codes: 1 if a section failed or has no results; 2 if the run did not start.
 """
@@ -25,10 +25,10 @@ from typing import Any
 
 from benchmarks._isolation import build_isolated_command
 from benchmarks._scale import SHORT_VARIABLE
+from benchmarks.availability.results import Results
 from benchmarks.report import host, page
 from benchmarks.report.sections import SECTIONS
 
-BUSY_PERCENT_MAX = 10.0
 SECTION_TIMEOUT_S = 900.0
 LOG_TAIL_LINES = 15
 
@@ -62,23 +62,12 @@ def measure_section(name: str, directory: Path, run: dict[str, Any]) -> bool:
 def measure_sections(names: Sequence[str], options: argparse.Namespace) -> bool:
     """Check the host, then run the sections. Return False without running any if the host is not ready."""
     programs = list(dict.fromkeys(program for name in names for program in ("unshare", "ip", *SECTIONS[name].programs)))
-    if problems := host.list_missing(programs):
-        print("cannot run the benchmarks:", *problems, sep="\n  ", file=sys.stderr)
-        return False
-    load_average, busy_percent = os.getloadavg()[0], host.measure_busy_percent()
-    if busy_percent > BUSY_PERCENT_MAX and not options.allow_busy:
-        hint = "stop other programs, or pass --allow-busy"
-        print(f"cannot run the benchmarks: the CPUs are {busy_percent:.0f}% busy; {hint}", file=sys.stderr)
+    run = host.begin_run(programs, allow_busy=options.allow_busy)
+    if run is None:
         return False
     if options.short:
         os.environ[SHORT_VARIABLE] = "1"
-    run = {
-        **host.describe_host(programs),
-        "load_average": round(load_average, 2),
-        "busy_percent": round(busy_percent, 1),
-        "is_busy": busy_percent > BUSY_PERCENT_MAX,
-        "is_short": bool(os.environ.get(SHORT_VARIABLE)),
-    }
+    run["is_short"] = bool(os.environ.get(SHORT_VARIABLE))
     # A daemon that compiles its own modules starts later and keeps more memory than an installed one.
     compileall.compile_dir(host.ROOT / "swarm", quiet=1)
     options.results.mkdir(parents=True, exist_ok=True)
@@ -115,7 +104,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if missing := " ".join(name for name in SECTIONS if name not in records):
         print(f"the page is unchanged; measure the rest with: python -m benchmarks.report {missing}", file=sys.stderr)
         return 1
-    options.page.write_text(page.render_page(options.page.read_text(), records))
+    options.page.write_text(page.render_page(options.page.read_text(), records, Results.load(options.results)))
     print(f"wrote {options.page}", file=sys.stderr)
     return 0
 

@@ -7,8 +7,9 @@ import platform
 import re
 import shutil
 import subprocess
+import sys
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from attrs import frozen
 
 ROOT = Path(__file__).parents[2]
 SAMPLE_S = 5.0
+BUSY_PERCENT_MAX = 10.0
 
 
 @frozen
@@ -44,6 +46,9 @@ PROGRAMS = {
     "psql": Program("apt-get install postgresql-client"),
     "busybox": Program("apt-get install busybox-static"),
     "wg": Program("apt-get install wireguard-tools wireguard-go"),
+    "debootstrap": Program("apt-get install debootstrap"),
+    "mkfs.ext4": Program("apt-get install e2fsprogs"),
+    "ssh-keygen": Program("apt-get install openssh-client"),
     "nft": Program("apt-get install nftables"),
     "iptables": Program("apt-get install iptables"),
     "sysctl": Program("apt-get install procps"),
@@ -109,4 +114,23 @@ def describe_host(programs: Iterable[str]) -> dict[str, Any]:
         "machine": f"{cores}, {memory_gib:.0f} GiB of memory",
         "system": f"{platform.freedesktop_os_release()['PRETTY_NAME']}, Linux {parse_version(platform.release())}",
         "versions": versions,
+    }
+
+
+def begin_run(programs: Sequence[str], *, allow_busy: bool) -> dict[str, Any] | None:
+    """Return the description of a run that starts now. If the host is not ready, print why and return None."""
+    if problems := list_missing(programs):
+        print("cannot run the benchmarks:", *problems, sep="\n  ", file=sys.stderr)
+        return None
+    load_average, busy_percent = os.getloadavg()[0], measure_busy_percent()
+    if busy_percent > BUSY_PERCENT_MAX and not allow_busy:
+        hint = "stop other programs, or pass --allow-busy"
+        print(f"cannot run the benchmarks: the CPUs are {busy_percent:.0f}% busy; {hint}", file=sys.stderr)
+        return None
+    return {
+        **describe_host(programs),
+        "load_average": round(load_average, 2),
+        "busy_percent": round(busy_percent, 1),
+        "is_busy": busy_percent > BUSY_PERCENT_MAX,
+        "is_short": False,
     }

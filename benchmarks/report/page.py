@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from benchmarks.availability.results import Results
 from benchmarks.report.host import ROOT
 from benchmarks.report.sections import SECTIONS
 from benchmarks.report.tables import render_runs
@@ -30,12 +31,18 @@ def replace_blocks(text: str, blocks: Mapping[str, str]) -> str:
     """Replace the content of each block. Raise `ValueError` unless the text has exactly these blocks, once each."""
     if (found := sorted(_BLOCK.findall(text))) != sorted(blocks):
         raise ValueError(f"the page has the blocks {found}, but the report has {sorted(blocks)}")
-    return _BLOCK.sub(lambda match: f"<!-- report: {match[1]} -->\n\n{blocks[match[1]]}\n\n<!-- end -->", text)
+    return update_blocks(text, blocks)
 
 
-def render_page(text: str, records: Mapping[str, Any]) -> str:
+def update_blocks(text: str, blocks: Mapping[str, str]) -> str:
+    """Replace the content of these blocks, and keep that of the others."""
+    new = {name: f"<!-- report: {name} -->\n\n{content}\n\n<!-- end -->" for name, content in blocks.items()}
+    return _BLOCK.sub(lambda match: new.get(match[1], match[0]), text)
+
+
+def render_page(text: str, records: Mapping[str, Any], availability: Results) -> str:
     """Return the page with the tables of these records, which must cover all sections."""
     blocks = {"run": render_runs({name: record["run"] for name, record in records.items()})}
     for name, section in SECTIONS.items():
         blocks |= section.render(records[name]["results"])
-    return replace_blocks(text, blocks)
+    return replace_blocks(text, blocks | availability.render())

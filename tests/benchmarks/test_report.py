@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from benchmarks._compare import format_ratio, run_in_turns
+from benchmarks.availability.results import Results
 from benchmarks.nomad import measure_tree_pss_mb
 from benchmarks.report import __main__ as report
 from benchmarks.report import host, page, tables
@@ -35,7 +36,7 @@ RUN = {
 def test_page_shows_the_stored_results() -> None:
     """If this fails after a change to a table's format, run `python -m benchmarks.report --render`."""
     text = page.PAGE.read_text()
-    assert page.render_page(text, page.load_records(page.RESULTS)) == text
+    assert page.render_page(text, page.load_records(page.RESULTS), Results.load(page.RESULTS)) == text
 
 
 def test_only_the_content_of_blocks_is_replaced() -> None:

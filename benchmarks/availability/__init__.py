@@ -1,0 +1,1 @@
+"""Measures what everyday events cost the visitors of `examples/shop`, under swarm and its peers."""
