@@ -12,22 +12,17 @@ from __future__ import annotations
 
 import argparse
 import fnmatch
-import multiprocessing
-import os
 import shutil
 import signal
 import sys
 import time
 import traceback
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from multiprocessing.connection import wait
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from benchmarks.availability.results import COLUMNS, Results, format_outcome
 from benchmarks.report import host, page
-from tests.lab.cache import CACHE, hold_lock
 from tests.lab.events import EVENTS, measure_event, prepare_next_event
 from tests.lab.machines import Lab
 from tests.lab.shop import build_images, open_shop
@@ -43,17 +38,8 @@ SERVER_PACKAGES = {
 }
 
 
-@contextmanager
-def edit_results(directory: Path) -> Iterator[Results]:
-    """Yield the stored results, and save them afterward. Only one process does so at a time."""
-    with hold_lock(CACHE / "availability.lock"):
-        results = Results.load(directory)
-        yield results
-        results.save(directory)
-
-
 def measure_system(name: str, events: Sequence[str], directory: Path, run: dict[str, Any]) -> None:
-    """Measure and store these events. A failure of the lab skips one event, or the rest if the shop cannot be deployed."""
+    """Measure and store these events. A failure of the lab skips one event."""
     column, remaining, lab = COLUMNS[name], list(events), Lab(f"shop-{name}")
 
     def report(text: str) -> None:
@@ -67,8 +53,9 @@ def measure_system(name: str, events: Sequence[str], directory: Path, run: dict[
                 report(f"{event} ({len(events) - len(remaining)} of {len(events)})")
                 try:
                     outcome = measure_event(shop, EVENTS[event])
-                    with edit_results(directory) as results:
-                        results.add(f"{name}/{event}", outcome, round(time.monotonic() - started_at), run)
+                    results = Results.load(directory)
+                    results.add(f"{name}/{event}", outcome, round(time.monotonic() - started_at), run)
+                    results.save(directory)
                     report(f"{event}: {format_outcome(outcome)}")
                     if outcome.problem or (remaining and not prepare_next_event(shop)):
                         break
@@ -78,25 +65,6 @@ def measure_system(name: str, events: Sequence[str], directory: Path, run: dict[
         if remaining and lab.logs.exists():
             kept = shutil.copytree(lab.logs, f"{lab.logs}-until-{event}", dirs_exist_ok=True)
             report(f"the logs so far are in {kept}")
-
-
-def measure_systems(plan: dict[str, list[str]], jobs: int, directory: Path, run: dict[str, Any]) -> None:
-    """Measure each system in a process of its own, `jobs` at a time, beginning with those that take longest."""
-
-    def measure(name: str) -> None:
-        os.setpgrp()  # Ctrl-C would be a second signal, which interrupts the removal of the servers.
-        measure_system(name, plan[name], directory, run)
-
-    try:
-        for name in reversed(plan):
-            while len(running := multiprocessing.active_children()) >= jobs:
-                wait([process.sentinel for process in running])
-            multiprocessing.get_context("fork").Process(target=measure, args=(name,), name=name).start()
-        for process in multiprocessing.active_children():
-            process.join()
-    finally:
-        for process in multiprocessing.active_children():
-            process.terminate()
 
 
 def plan_events(systems: Sequence[str], patterns: Sequence[str], done: Results) -> dict[str, list[str]]:
@@ -115,7 +83,6 @@ def parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--systems", nargs="+", choices=COLUMNS, default=list(COLUMNS), help="default: all")
     parser.add_argument("--events", nargs="+", default=["*"], metavar="PATTERN", help=f"of {', '.join(EVENTS)}")
     parser.add_argument("--continue", dest="resume", action="store_true", help="skip the events that have results")
-    parser.add_argument("--jobs", type=int, choices=range(1, 5), default=2, help="systems at a time; default: 2")
     parser.add_argument("--allow-busy", action="store_true", help="run on a busy machine; the page then says so")
     parser.add_argument("--results", type=Path, default=page.RESULTS, metavar="DIR", help="default: benchmarks/results")
     parser.add_argument("--page", type=Path, default=page.PAGE, metavar="FILE", help="default: docs/benchmarks.md")
@@ -141,13 +108,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
         for title, package in SERVER_PACKAGES.items():
             version = run_in_tree(build_tree(Tree.NODE), f"dpkg-query --show {package}")
             run["versions"][title] = host.parse_version(version)
-        run["machine"] += f"; systems measured at a time: {min(options.jobs, len(plan))}"
-        with edit_results(
-            options.results
-        ) as results:  # `--continue` must not take an older run's cells for this one's.
-            for key in (f"{name}/{event}" for name, events in plan.items() for event in events):
-                results.cells.pop(key, None)
-        measure_systems(plan, options.jobs, options.results, run)
+        results = Results.load(options.results)
+        for key in (f"{name}/{event}" for name, events in plan.items() for event in events):
+            results.cells.pop(key, None)  # `--continue` must not take an older run's cells for this one's.
+        results.save(options.results)
+        for name, events in plan.items():
+            try:
+                measure_system(name, events, options.results, run)
+            except Exception:
+                print(f"{name}: the shop could not be deployed\n{traceback.format_exc()}", file=sys.stderr)
     results = Results.load(options.results)
     options.page.write_text(page.update_blocks(options.page.read_text(), results.render()))
     print(results.render()["availability"])
