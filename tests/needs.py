@@ -36,7 +36,7 @@ TOOLS = (
     "bash", "bridge", "busybox", "certutil", "curl", "dash", "debootstrap", "docker", "docker-compose", "dockerd",
     "git", "haproxy", "ip", "ip6tables-legacy", "ip6tables-nft", "iptables", "iptables-legacy", "iptables-nft",
     "micromamba", "mkfs.btrfs", "mkfs.ext4", "mkfs.xfs", "musl-gcc", "nft", "nsenter", "patchelf", "prometheus",
-    "qemu-system-x86_64", "restic", "restic-0.18", "setpriv", "ssh", "ssh-keygen", "sshd", "strip", "sysctl",
+    "qemu-img", "qemu-system-x86_64", "restic", "restic-0.18", "setpriv", "ssh", "ssh-keygen", "sshd", "strip", "sysctl",
     "systemd-analyze", "unshare", "weed", "wg",
 )  # fmt: skip
 """Programs that must be in the PATH."""

@@ -23,7 +23,6 @@ from tests.released.releases import HELD_RELEASE, RELEASES, Release
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("own-engine", "unshare")]
 
-RELEASED_COMMIT, RELEASED_VERSION = HELD_RELEASE.commit, HELD_RELEASE.protocol
 UPGRADES = [
     pytest.param(
         release,

@@ -7,7 +7,6 @@ states and their order, and never a duration. In this order they all share one s
 from __future__ import annotations
 
 import json
-import shutil
 from typing import Any
 
 import pytest
@@ -20,17 +19,12 @@ from tests.lab.ssh.release import needs_release
 from tests.lab.trees import Tree, build_tree
 from tests.released.releases import HELD_RELEASE
 
-
-def probe_qemu_img() -> str:
-    return "" if shutil.which("qemu-img") else "qemu-img is not installed: apt-get install qemu-utils"
-
-
 pytestmark = [
     pytest.mark.lab,
     pytest.mark.soak,
     pytest.mark.alone,
     pytest.mark.timeout(3 * 3600),
-    pytest.mark.needs("qemu-system-x86_64", "mkfs.ext4", "setpriv", *CLIENT_NEEDS, *BUILD_NEEDS, probe=probe_qemu_img),
+    pytest.mark.needs("qemu-system-x86_64", "qemu-img", "mkfs.ext4", "setpriv", *CLIENT_NEEDS, *BUILD_NEEDS),
 ]
 
 DRAIN_S = 100
