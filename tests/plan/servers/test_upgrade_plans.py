@@ -29,11 +29,13 @@ FINAL = make_node("final", "new", protocol=NEW)
 
 def test_upgrade_skips_upgraded_nodes_and_writes_only_the_missing_holds():
     changes = NodeChange("stopped", Change.UPGRADE), NodeChange("waiting", Change.UPGRADE, OLD)
-    assert upgrade.plan_upgrade([UPGRADED, STOPPED, WAITING], PROGRAM) == UpgradePlan(changes)
+    expected = UpgradePlan(changes, spared_ids=frozenset({"stopped", "waiting"}))
+    assert upgrade.plan_upgrade([UPGRADED, STOPPED, WAITING], PROGRAM) == expected
 
 
 def test_no_hold_is_written_once_finalizing_has_begun():
-    assert upgrade.plan_upgrade([MARKED, WAITING], PROGRAM) == UpgradePlan((NodeChange("waiting", Change.UPGRADE),))
+    expected = UpgradePlan((NodeChange("waiting", Change.UPGRADE),), spared_ids=frozenset({"waiting"}))
+    assert upgrade.plan_upgrade([MARKED, WAITING], PROGRAM) == expected
 
 
 def test_mark_that_a_finished_upgrade_left_does_not_prevent_the_next_hold():
