@@ -122,7 +122,7 @@ FEATURES = {
     # Docker Engines that the test starts in such namespaces.
     "own-engine": Feature(("netns", "dockerd", "docker", "iptables", "bridge", "sysctl", "busybox")),
     # The machines of `tests/lab`. The `lab` marker implies this need.
-    "lab": Feature(("netns", "debootstrap", "pid-namespace")),
+    "lab": Feature(("netns", "debootstrap", "ext4", "pid-namespace")),
     "wireguard": Feature(("netns", "wg", "iptables", "sysctl", "unshare"), _probe_wireguard),
     "pid-namespace": Feature(
         ("unshare",), partial(probe_command, "unshare", "--pid", "--fork", "--mount-proc", "true")

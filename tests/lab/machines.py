@@ -12,6 +12,7 @@ import os
 import shutil
 import signal
 import subprocess
+import tempfile
 import threading
 import time
 from collections.abc import Iterator
@@ -28,6 +29,8 @@ from tests.lab.network import Network, Space
 
 LABS, LOGS = CACHE / "labs", CACHE / "logs"
 START_S = 180
+DISK_BYTES = 64 << 30
+"""The size of the sparse file that holds all machines of a lab."""
 _LOG_FILES = ("console", "upper/var/log/*.log", "upper/var/log/units/*", "disk/swarm/*.log")
 ENVIRONMENT = ("env", "-i", "HOME=/root", "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
 
@@ -159,7 +162,8 @@ class Lab:
         self.remove()
         shutil.rmtree(self.logs, ignore_errors=True)
         self.logs.mkdir(parents=True)
-        self.shared.mkdir(parents=True)
+        _mount_scratch_disk(self.folder)
+        self.shared.mkdir()
         self.network.create()
 
     def add_machine(self, name: str, tree: Path, before: str = "", source: Path | None = ROOT) -> Node:
@@ -216,6 +220,8 @@ class Lab:
                 for log in node.folder.glob(pattern):
                     shutil.copy(log, self.logs / node.name)
         self.network.delete()
+        if self.folder.is_mount():
+            run_long("umount", "--lazy", str(self.folder))
         run_long("rm", "-rf", "--one-file-system", str(self.folder))
 
 
@@ -237,6 +243,15 @@ def open_lab(name: str) -> Iterator[Lab]:
             yield lab
         finally:
             lab.remove()
+
+
+def _mount_scratch_disk(folder: Path) -> None:
+    """Mount a new file system that vanishes when it is unmounted. Deleting a lab file by file can take minutes."""
+    folder.mkdir(parents=True)
+    with tempfile.NamedTemporaryFile(dir=folder.parent) as image:
+        image.truncate(DISK_BYTES)
+        run_long("mkfs.ext4", "-q", "-m", "0", "-O", "^has_journal", image.name)
+        run_long("mount", "-o", "loop,nobarrier,noinit_itable", image.name, str(folder))
 
 
 def _remove_cgroups(name: str) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import importlib
 import itertools
 import json
+import shutil
 import subprocess
 import tempfile
 from importlib import metadata
@@ -117,7 +118,7 @@ def add_node(lab: SshLab, kind: str) -> Node:
     """Boot a server with a node of the old release, installed by hand or, for `setup-KIND`, by the client."""
     programs = build_once("released-programs", write_programs, build_package(HELD_RELEASE.commit), FILES, pack_wheel)
     for file in programs.iterdir():
-        (lab.hardware.shared / file.name).hardlink_to(file)
+        shutil.copy(file, lab.hardware.shared)
     node = lab.add("m1", Tree.PREPARED)
     node.run("systemctl disable --now docker containerd haproxy")
     if kind.startswith("setup-"):
