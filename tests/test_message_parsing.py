@@ -34,6 +34,7 @@ FOREIGN_TEXTS: dict[str, str] = {
     "executors/docker/container_exec.py": "Docker",
     "executors/docker/creation.py": "Docker",
     "executors/docker/host_checks.py": "Docker",
+    "executors/docker/image_pulls.py": "Docker and registries",
     "executors/docker/inspection.py": "Docker",
     "model/backups/connections.py": "PEM files",
     "model/rules/limits.py": "a list of field labels",
