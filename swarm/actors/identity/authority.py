@@ -225,7 +225,9 @@ class CertificateAuthorityActor(Actor):
             )
             same_key = encode_csr_public_key(request.csr_pem) == encode_certificate_public_key(request.certificate_pem)
         except CertificateError as error:
-            raise _make_denied_error(f"the certificate cannot be renewed: {error}; {_REJOIN_HINT}") from None
+            # A manager that was off for over a year gets this answer from itself.
+            hint = f"{_REJOIN_HINT}, but only if another manager works: otherwise that directory holds the cluster"
+            raise _make_denied_error(f"the certificate cannot be renewed: {error}; {hint}") from None
         if peer.valid_from < cluster.certificates_since.get(peer.node_id, 0.0):
             raise _make_denied_error(CERTIFICATE_REPLACED_MESSAGE)
         if peer.cluster_id != cluster.id:
