@@ -19,6 +19,7 @@ from tests.careless.stack_file import BIND_ROOT, PORTABLE_STORAGES, Storage
 from tests.lab.careless.clients import run_clients
 from tests.lab.careless.commands import erase_node, log, run_swarm
 from tests.lab.careless.images import load_database
+from tests.lab.cluster import open_cluster
 from tests.lab.machines import Node
 
 pytestmark = pytest.mark.lab
@@ -30,16 +31,21 @@ DISTURBANCES = (
 )
 
 
-def test_mistakes_lose_no_acknowledged_write(start_cluster, seeds):
-    cluster = start_cluster(1, 1, form=False)
-    site, loaded = LabCluster(cluster.nodes), set()
+@pytest.fixture
+def cluster(database):
+    """Unjoined machines with the database's images. A failed sequence leaves its cluster behind, so they are not shared."""
+    with open_cluster(f"mistakes-{database.image}", 1, 1, form=False) as cluster:
+        for node in cluster.nodes:
+            load_database(node, database)
+        yield cluster
+
+
+@pytest.mark.parametrize("database", DATABASES, ids=lambda database: database.image)
+def test_mistakes_lose_no_acknowledged_write(cluster, database, seeds):
+    site = LabCluster(cluster.nodes)
     for seed in map(str, seeds(budget_s=30)):
-        first, ledger = draw_first_file(seed, DATABASES, [Storage.NAMED, *PORTABLE_STORAGES]), Ledger()
+        first, ledger = draw_first_file(seed, [database], [Storage.NAMED, *PORTABLE_STORAGES]), Ledger()
         log(f"# seed {seed}: {first.database.image}, {first.storage}")
-        if first.database not in loaded:
-            loaded.add(first.database)
-            for node in cluster.nodes:
-                load_database(node, first.database)
         cluster.form()
         with run_clients(cluster.nodes, first.database, ledger):
             CarelessOperator(seed, first, site, ledger, log).run()
