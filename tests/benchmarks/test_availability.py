@@ -100,7 +100,6 @@ def test_next_event_gets_new_servers_after_a_failure(tmp_path: Path, monkeypatch
         raise RuntimeError("a fault of the lab")
 
     monkeypatch.setattr("tests.lab.machines.LOGS", tmp_path)
-    monkeypatch.setattr(benchmark, "CACHE", tmp_path)
     monkeypatch.setattr(benchmark, "open_shop", lambda *_: nullcontext(next(shops)))
     monkeypatch.setattr(benchmark, "prepare_next_event", lambda _: True)
     monkeypatch.setattr(benchmark, "measure_event", measure_event)

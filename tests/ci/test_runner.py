@@ -65,5 +65,5 @@ def test_exclusive_step_waits_for_the_background() -> None:
 def test_full_run_has_each_group_once_with_new_seeds() -> None:
     outputs = [run_bash(".ci/full", "--dry-run", SWARM_CI_SEED="")[1] for _ in range(2)]
     assert sorted(re.findall(r"--group (\w+)", outputs[0])) == sorted(Group)
-    assert "--share" not in outputs[0] and " -m " not in outputs[0]
+    assert not re.search(r"bin/pytest .*(--share|--quick| -m )", outputs[0])
     assert len({re.search(r"--seed \d+", output)[0] for output in outputs}) == 2

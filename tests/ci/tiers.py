@@ -46,12 +46,15 @@ IN_EVERY_SHARE = (
     "tests/released/",
     "tests/deployer/",
     "tests/chaos/test_random.py",
+    "tests/manual/",
+    "tests/test_pages.py",
+    "tests/test_message_parsing.py",
     *(
         f"tests/integration/test_{name}.py"
         for name in ("upgrade", "live_upgrade", "access_tokens", "deployers", "users")
     ),
 )
-"""The tests of released data and of permissions, and the random faults."""
+"""The tests of released data and of permissions, the random faults, and the checks that any change can break."""
 LAB_TIMEOUT_S = 1800
 
 
