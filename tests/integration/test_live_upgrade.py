@@ -41,7 +41,7 @@ DATABASE = (
 )
 
 
-def write_stack_file(directory: Path) -> int:
+def write_stack_file(directory: Path, release: Release) -> int:
     """Write `compose.yaml`, and return the number of its tasks."""
 
     def make_service(script: str, source: object = "", node: str = "a", **deploy: object) -> dict[str, Any]:
@@ -55,15 +55,16 @@ def write_stack_file(directory: Path) -> int:
         }
 
     (directory / "bound").mkdir()
+    servers = 2 if release.protocol < 13 else 1  # Later releases start no second server on one directory.
     services = {
         "web": make_service(FILES, "media"),
         "worker": make_service(FILES, "media"),
         "db": make_service(DATABASE, "db", "b"),
         "sidecar": make_service(FILES, "db", "b"),
-        "twins": make_service(DATABASE, "twins", replicas=2),
+        "twins": make_service(DATABASE, "twins", replicas=servers),
         "split": make_service(DATABASE, "split", "", replicas=2),
         "eager": make_service(DATABASE, "eager", "b", update_config={"order": "start-first"}),
-        "bound": make_service(DATABASE, directory / "bound", replicas=2),
+        "bound": make_service(DATABASE, directory / "bound", replicas=servers),
         "unnamed": make_service(DATABASE, "", "", replicas=2),
     }
     volumes = {name: {} for name in ("media", "db", "twins", "split", "eager")}
@@ -105,7 +106,7 @@ def list_containers(nodes: Lab) -> list[str]:
 @pytest.mark.parametrize("release", UPGRADES)
 def test_upgrade_restarts_no_task(release: Release, tmp_path: Path, image_builder: Callable[[Any], str]) -> None:
     program = release.extract_program(tmp_path)
-    task_count = write_stack_file(tmp_path)
+    task_count = write_stack_file(tmp_path, release)
     with lab(names=(), spares=("a", "b")) as nodes:
 
         def deploy() -> None:
