@@ -35,7 +35,7 @@ def test_interrupted():
 """
 
 
-@given(st.dictionaries(st.text(), st.integers(0, 500)), st.integers(0, 5000), st.integers(1, 6))
+@given(st.dictionaries(st.text(), st.integers(1, 500)), st.integers(0, 5000), st.integers(1, 6))
 def test_consecutive_turns_select_everything_once_at_a_similar_cost(costs, first, count) -> None:
     shares = [select_share(costs, turn, count) for turn in range(first, first + count)]
     assert sorted(name for share in shares for name in share) == sorted(costs)
@@ -92,3 +92,8 @@ def test_journal_continues_an_interrupted_run(tmp_path) -> None:
     assert run() == (0, ["bad", "bad_teardown"])
     assert run("--soak") == (0, ["interrupted"])
     assert run("--soak") == (0, [])
+
+
+def test_files_without_a_record_do_not_all_fall_into_one_share() -> None:
+    costs = {"a": 10, "b": 9} | dict.fromkeys(map(str, range(100)), 0)
+    assert 45 < len(select_share(costs, 0, 2)) < 57

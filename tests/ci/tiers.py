@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from xdist.scheduler import LoadFileScheduling
 
-from tests.ci.durations import Cost, get_file, get_function, read_costs, sum_by_file
+from tests.ci.durations import RECORDED_WALL_S_MIN, Cost, get_file, get_function, read_costs, sum_by_file
 
 
 class Group(StrEnum):
@@ -84,9 +84,9 @@ def select_share(costs_s: Mapping[str, float], turn: int, count: int) -> set[str
     """Divide the names into `count` shares of similar cost, and return the one whose turn it is."""
     shares, totals_s = [set[str]() for _ in range(count)], [0.0] * count
     for name in sorted(costs_s, key=lambda name: (-costs_s[name], name)):
-        cheapest = min(range(count), key=lambda number: (totals_s[number], len(shares[number])))
+        cheapest = totals_s.index(min(totals_s))
         shares[cheapest].add(name)
-        totals_s[cheapest] += costs_s[name]
+        totals_s[cheapest] += max(costs_s[name], RECORDED_WALL_S_MIN)  # A file without a record is not free.
     return shares[turn % count]
 
 
