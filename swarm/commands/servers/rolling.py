@@ -338,7 +338,8 @@ class ServiceChecks:
 
         def advise() -> str:
             flags = " ".join(f"--ignore-service {it.name}" for it in list_degraded_services(baseline, self._latest))
-            return f"{_SEE_SERVICE}; if the earlier restarts are not the cause, add `{flags}`" if flags else _SEE_LIST
+            suspect = "the new program is" if self._restart.is_repair else "the earlier restarts are not"
+            return f"{_SEE_SERVICE}; if {suspect} the cause, add `{flags}`" if flags else _SEE_LIST
 
         if obstacle := await self._wait_for_health(member, baseline, BROKEN_AFTER_S):
             output.note(f"still waiting, because {obstacle}: {advise()}")

@@ -179,7 +179,7 @@ async def run_upgrade(options: UpgradeOptions, program: Program) -> _Outcome:
 
 
 async def _stage(cluster: Cluster, survey: _Survey, program: Program) -> None:
-    """Stage the program on every server. First delete a previous program or a mark that is left from a finished upgrade."""
+    """Stage the program on every server. First delete the traces of a finished upgrade or undo."""
     is_final = is_finalizing(survey.nodes)
     nodes = {member.server: survey.get_node(member) for member in cluster.members}
 
@@ -188,6 +188,8 @@ async def _stage(cluster: Cluster, survey: _Survey, program: Program) -> None:
             await programs.discard_previous(server)
         if nodes[server].is_marked and not is_final:
             await server.run(steps.REMOVE_MARK, steps.MARK_PATH)
+        if nodes[server].undone_digest and nodes[server].id in survey.changing_ids:
+            await server.run(steps.REMOVE_MARK, steps.UNDONE_PATH)
         await programs.stage(server, program)
         server.show("waiting for its turn" if nodes[server].id in survey.changing_ids else "up to date")
 

@@ -121,9 +121,10 @@ def plan_upgrade(nodes: Sequence[NodeFacts], program: Program) -> UpgradePlan:
     for node in outdated:
         refusals += [Refusal(f"{node.name}: {problem}") for problem in check_program(program, node.installation)]
         refusals += _check_starting_point(node, program, is_final)
-    # A node that still has a staged program got its previous one from an upgrade before the unfinished one.
     switched = [it for it in nodes if it.installation.previous_digest and (it.is_held or is_final)]
-    reached_ids = {it.id for it in switched if not it.installation.staged_digest}
+    # A staged program that another node has installed shows a later run, which stopped before this node.
+    installed = {it.installation.digest for it in switched}
+    reached_ids = {it.id for it in switched if it.installation.staged_digest not in installed}
     spared_ids = frozenset(it.id for it in outdated if switched and it.id not in reached_ids)
     return UpgradePlan(tuple(changes), tuple(refusals), spared_ids)
 

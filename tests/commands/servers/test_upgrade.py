@@ -368,6 +368,15 @@ def test_another_program_must_first_repair_the_node_that_failed(cluster, monkeyp
     assert cluster.restarts == (["m3", "w1", "m2", "m1"] if is_fixed else ["m3"])
 
 
+@pytest.mark.parametrize("changes", range(1, 7))
+def test_an_interrupted_upgrade_still_repairs_the_node_that_failed(cluster, monkeypatch, changes):
+    break_web(cluster, monkeypatch, lambda it: it.program is NEW)
+    fail(cluster, "upgrade")
+    assert cluster.run("upgrade", NEWER, kill_after=changes) is None
+    cluster.run("upgrade", NEWER)
+    assert {it.program for it in cluster.nodes} == {NEWER}
+
+
 def test_another_program_repairs_a_service_that_fails_on_every_node(cluster, monkeypatch):
     hold(cluster)
     break_web(cluster, monkeypatch, lambda it: it.program is NEW)
@@ -395,15 +404,19 @@ def test_undo_stops_if_it_breaks_a_healthy_service(cluster, monkeypatch):
     hold(cluster)
     break_web(cluster, monkeypatch, lambda it: it.program is OLD)
     fail(cluster, "undo")
-    assert "--ignore-service web" in fail(cluster, "undo")
+    assert "if the new program is the cause, add `--ignore-service web`" in fail(cluster, "undo")
     assert cluster.restarts == ["w1"]
 
 
-def test_undo_repairs_a_second_failed_attempt_without_a_flag(cluster, monkeypatch):
+@pytest.mark.parametrize("has_staging_failed", [False, True])
+def test_undo_repairs_a_second_failed_attempt_without_a_flag(cluster, monkeypatch, has_staging_failed):
     break_web(cluster, monkeypatch, lambda it: it.program is NEW)
-    for _ in range(2):
-        fail(cluster, "upgrade")
-        cluster.run("undo")
+    fail(cluster, "upgrade")
+    cluster.run("undo")
+    fail(cluster, "upgrade")
+    if has_staging_failed:  # of a corrected program, after it has cleared the directory
+        cluster.machines["m2"].staged = None
+    cluster.run("undo")
     assert describe(cluster) == ORIGINAL
 
 
