@@ -317,11 +317,12 @@ def _is_local_build(
         if found.digest not in origin.digests:
             _require_earlier_version(context, runtime, origin, unresponsive_registries)
         return False
-    if found.is_missing or has_build_section or _has_name_of_build(context, spec):
+    # With a namespace or a registry in its name, a service's build may also have been pushed from elsewhere, and pulled.
+    if found.is_missing or (has_build_section and "/" not in runtime.image) or _has_name_of_build(context, spec):
         return True
     output.note(
         f"warning: this machine's image {runtime.image} is not used, because it may be an old pull and the registry "
-        "lookup failed; if you built it, give the service a `build` section, or pass --image-from here to `swarm svc`"
+        "lookup failed; if you built it, deploy a `build` section with --build, or pass --image-from here to `swarm svc`"
     )
     return False
 

@@ -162,6 +162,14 @@ def test_new_build_is_deployed_while_the_registry_is_unreachable(evidence, monke
     assert resolved.task.runtime == ContainerSpec(f"app:latest@{HERE}")
 
 
+@pytest.mark.parametrize("image", ["acme/app", "registry.example/app"])
+def test_build_section_does_not_prove_a_build_of_a_name_that_can_be_pushed(image, monkeypatch, capsys) -> None:
+    monkeypatch.setattr(Node, "origins", {image: ImageOrigin(None, (HERE,))})
+    spec = ServiceSpec("shop_web", TaskSpec(ContainerSpec(image)))
+    assert resolve_image(Node(""), spec, {"", "registry.example"}, has_build_section=True) is spec
+    assert "--build" in capsys.readouterr().err
+
+
 def test_denial_after_a_failed_credential_helper_does_not_prove_a_build(monkeypatch) -> None:
     def deny(*_: object, **__: object) -> None:
         raise ExecutorError(DENIAL)
