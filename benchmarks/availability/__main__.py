@@ -68,13 +68,13 @@ def measure_system(name: str, events: Sequence[str], directory: Path, run: dict[
 
 
 def plan_events(systems: Sequence[str], patterns: Sequence[str], done: Results) -> dict[str, list[str]]:
-    """Return the selected events that each selected system can run and has no result for, in the table's order."""
+    """Return the selected events that each selected system can run and has no result for."""
     events = [event for event in EVENTS if any(fnmatch.fnmatch(event, pattern) for pattern in patterns)]
     plan = {
         name: [event for event in events if column.can_run(EVENTS[event]) and f"{name}/{event}" not in done.cells]
         for name, column in COLUMNS.items()
     }
-    return {name: events for name, events in plan.items() if events and name in systems}
+    return {name: plan[name] for name in systems if plan[name]}
 
 
 def parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:

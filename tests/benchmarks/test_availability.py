@@ -41,9 +41,9 @@ def test_failed_and_stalled_visits_interrupt_a_series(since: float, open_since: 
     assert count_good_visits(ledger, since, open_since, now=10) == count
 
 
-def test_only_failures_at_the_lost_server_before_its_removal_are_under_way() -> None:
+def test_only_visits_to_the_lost_server_before_its_removal_are_under_way() -> None:
     visits = build_visits(".xxx")
-    assert list_under_way(visits, {"0", "1", "3"}, removals=[-5, 2.5, 9]) == [visits[1]]
+    assert list_under_way(visits, {"0", "1", "3"}, removals=[-5, 2.5, 9]) == visits[:2]
     assert list_under_way(visits, {"0", "1", "3"}, removals=[]) == []
 
 

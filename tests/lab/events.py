@@ -226,10 +226,10 @@ def measure_event(shop: Shop, event: Event) -> Outcome:
         time.sleep(random.uniform(1, 2) * VISIT_INTERVAL_S)  # A fixed delay would always hit the same step of a visit.
         try:
             event.apply(shop, node)
-            if not shop.wait_for_recovery():
-                problem = "not recovered"
         except CommandFailed as error:
             problem = f"command failed: {error}"
+        if not shop.wait_for_recovery():
+            problem = problem or "not recovered"
     visits = [order for order in shop.ledger.orders if order.sent_at >= started_at]
     address = get_public_address(node)
     items = {item for item, server in shop.servers.items() if server == address}
@@ -245,16 +245,16 @@ def measure_event(shop: Shop, event: Event) -> Outcome:
         unhandled = len(after.unhandled - before.unhandled)
         if shop.ledger.list_confirmed()[-1].item in after.unhandled:
             problem = problem or "worker stuck"
-    failed, wait_s = sum(1 for order in counted if order.error), round(find_longest_wait(counted), 1)
-    interventions = tuple(shop.interventions)
-    return Outcome(len(visits), failed, len(under_way), wait_s, lost, repeated, unhandled, interventions, problem)
+    failed, excused = (sum(1 for order in orders if order.error) for orders in (counted, under_way))
+    wait_s, interventions = round(find_longest_wait(counted), 1), tuple(shop.interventions)
+    return Outcome(len(visits), failed, excused, wait_s, lost, repeated, unhandled, interventions, problem)
 
 
 def list_under_way(visits: Sequence[Order], items: Collection[str], removals: Sequence[float]) -> list[Order]:
-    """Return the failed visits for the `items` of a lost server that began before the balancer first removed it."""
+    """Return the visits for the `items` of a lost server that began before the balancer first removed it."""
     started_at = min(order.sent_at for order in visits)
     removed_at = next((at for at in removals if at > started_at), started_at)
-    return [order for order in visits if order.error and order.item in items and order.sent_at < removed_at]
+    return [order for order in visits if order.item in items and order.sent_at < removed_at]
 
 
 def find_longest_wait(visits: Sequence[Order]) -> float:

@@ -129,7 +129,8 @@ class Swarm(System):
         if len(self.nodes) == 1:
             return []
         volumes = [VOLUMES[service] for service, role in HOMES.items() if self.get_server(role) == lost]
-        return [f"swarm node fence {lost.name} --yes", *(f"swarm volume restore {name} --yes" for name in volumes)]
+        restores = [f"swarm volume restore {name} --yes --detach" for name in volumes]
+        return [f"swarm node fence {lost.name} --yes", *restores]
 
 
 class Compose(System):
