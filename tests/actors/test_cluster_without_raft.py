@@ -21,7 +21,7 @@ from swarm.actors.manager.planner_loop import ControlLoop
 from swarm.ca.identity import Peer, PeerRole
 from swarm.model.changes import Change, Create, Update
 from swarm.model.features import VERSION
-from swarm.model.ids import ClusterId, FileNumber, Instant, NodeId, RevisionNumber, ServiceId
+from swarm.model.ids import ClusterId, FileNumber, NodeId, RevisionNumber, ServiceId
 from swarm.model.objects import Cluster, ClusterFile, Node, Revision, Service, Task
 from swarm.model.specs import (
     FileReference,
@@ -45,19 +45,12 @@ from swarm.testing.doubles.task_store import MemoryTaskStore
 from swarm.testing.executor import SimulatedExecutor, SimulatedMachine, TaskScript
 from swarm.wire.routing.links import Links, open_links
 from swarm.wire.routing.router import open_router
+from tests.actors.clocks import TrioClock
 
 CLUSTER = ClusterId("c")
 MANAGER = Peer(PeerRole.MANAGER, "m", CLUSTER, 4e9)
 ADDRESS = "10.0.0.1:4242"
 WEB = ServiceSpec("web", TaskSpec(ProcessSpec(("serve",)), restart=RestartPolicy(delay_s=1.0)), Replicated(6))
-
-
-class TrioClock:
-    def now(self) -> Instant:
-        return Instant(1.8e9 + trio.current_time())
-
-    def monotonic(self) -> float:
-        return trio.current_time()
 
 
 class Front(Actor):
@@ -83,7 +76,7 @@ class World:
 
     @asynccontextmanager
     async def manager(self) -> AsyncIterator[None]:
-        entropy, clock = SystemEntropy(), TrioClock()
+        entropy, clock = SystemEntropy(), TrioClock(1.8e9)
         async with open_router(entropy) as router:
             router.me = MANAGER
             router.enter_manager_role(lambda: True, no_leader)
@@ -112,7 +105,7 @@ class World:
     @asynccontextmanager
     async def worker(self, name: str) -> AsyncIterator[Links]:
         """Run one incarnation of a worker. Its simulated host and its task records persist afterward."""
-        entropy, clock = SystemEntropy(), TrioClock()
+        entropy, clock = SystemEntropy(), TrioClock(1.8e9)
         machine = self.machines.setdefault(name, SimulatedMachine(lambda _: self.script))
         record = self.records.setdefault(name, MemoryTaskStore())
         if self.store.node(NodeId(name)) is None:

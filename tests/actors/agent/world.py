@@ -14,7 +14,7 @@ from swarm.actors.agent.config import AgentConfig
 from swarm.actors.agent.messages import SessionUpdate
 from swarm.actors.agent.tasks.volume_gate import StartGate
 from swarm.model.errors import ErrorCode
-from swarm.model.ids import FileNumber, Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
+from swarm.model.ids import FileNumber, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Task, TaskStatus
 from swarm.model.specs import ContainerSpec, FileReference, NodeDescription, Port, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind, PublishMode, TaskState
@@ -40,6 +40,7 @@ from swarm.wire.messages.dispatcher import (
     SessionOpened,
 )
 from swarm.wire.messages.usage import RenewLease
+from tests.actors.clocks import TrioClock
 
 S = TaskState
 ME = NodeId("me")
@@ -49,14 +50,6 @@ FILES = (
     FileReference(FileKind.CONFIG, "site", FileNumber(1), target="site.conf"),
 )
 """The secret and the config that the service `database` uses."""
-
-
-class TrioClock:
-    def now(self) -> Instant:
-        return Instant(1000.0 + trio.current_time())
-
-    def monotonic(self) -> float:
-        return trio.current_time()
 
 
 class Highest:

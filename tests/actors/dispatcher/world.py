@@ -13,7 +13,7 @@ from swarm.actors.dispatcher.dispatcher import Dispatcher
 from swarm.actors.dispatcher.secret_drivers import PluginDialer
 from swarm.ca.certificates import KEY_RANDOM_BYTES, SERIAL_RANDOM_BYTES, create_root_certificate, generate_key
 from swarm.model.changes import Change, Create
-from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceId, TaskId, Version
+from swarm.model.ids import ClusterId, NodeId, RevisionNumber, ServiceId, TaskId, Version
 from swarm.model.objects import Cluster, Node, Revision, Service, Task, TaskStatus
 from swarm.model.specs import ClusterSettings, NodeDescription, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState, TaskState
@@ -34,6 +34,7 @@ from swarm.wire.messages.dispatcher import (
     SessionOpened,
     TaskReport,
 )
+from tests.actors.clocks import TrioClock
 
 NOW = 1.8e9
 ROOT, NEW_ROOT = (
@@ -44,14 +45,6 @@ N1, N2 = NodeId("n1"), NodeId("n2")
 SPEC = ServiceSpec("web", TaskSpec(ProcessSpec(("true",))))
 SERVICE = Service(ServiceId("s"), SPEC)
 HOST = NodeDescription(hostname="host1")
-
-
-class TrioClock:
-    def now(self) -> Instant:
-        return Instant(NOW + trio.current_time())
-
-    def monotonic(self) -> float:
-        return trio.current_time()
 
 
 def caller(node_id: str = N1, role: str = "worker", address: str = "10.0.0.7:555") -> Caller:
@@ -166,6 +159,6 @@ async def world(
     async with open_scope("leader") as scope, AsyncExitStack() as stack:
         store_ref = await scope.start("store", lambda: actor)
         ref = await scope.start(
-            "dispatcher", lambda: Dispatcher(store_ref, TrioClock(), SystemEntropy(), 1, dial_plugin=dial_plugin)
+            "dispatcher", lambda: Dispatcher(store_ref, TrioClock(NOW), SystemEntropy(), 1, dial_plugin=dial_plugin)
         )
         yield World(ref, store_ref, actor, stack)

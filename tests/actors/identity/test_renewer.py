@@ -17,7 +17,7 @@ from swarm.ca import certificates as pki
 from swarm.ca.credentials import Credentials
 from swarm.ca.identity import PeerRole
 from swarm.ca.unlock_key import UNLOCK_KEY_BYTES
-from swarm.model.ids import ClusterId, Instant, NodeId
+from swarm.model.ids import ClusterId, NodeId
 from swarm.model.states import Role
 from swarm.ports.entropy import SystemEntropy
 from swarm.ports.storage.node_file import NodeFile
@@ -28,6 +28,7 @@ from swarm.runtime.scope import Scope, open_scope
 from swarm.runtime.turn import Turn
 from swarm.testing.doubles.memory_files import MemoryFiles
 from swarm.wire.messages.ca import IssuedCertificate, RenewCertificate, RenewExpiredCertificate, RetireCertificates
+from tests.actors.clocks import TrioClock
 
 START = 1.8e9
 DAY = 86400.0
@@ -44,18 +45,6 @@ def looks_rarely(monkeypatch: pytest.MonkeyPatch) -> None:
     renewals here are days apart.
     """
     monkeypatch.setattr(renewer, "CLOCK_CHECK_INTERVAL_S", 6 * 3600.0)
-
-
-class TrioClock:
-    """A wall clock that follows the virtual clock and can jump ahead of it."""
-
-    slept_s = 0.0
-
-    def now(self) -> Instant:
-        return Instant(START + trio.current_time() + self.slept_s)
-
-    def monotonic(self) -> float:
-        return trio.current_time()
 
 
 class NodeActor(Actor):
@@ -99,7 +88,7 @@ class Authority:
 
 
 def issue_leaf(csr: bytes, by: Authority, role: PeerRole | None = None) -> bytes:
-    now = TrioClock().now() if trio.lowlevel.in_trio_run() else START
+    now = TrioClock(START).now() if trio.lowlevel.in_trio_run() else START
     return pki.CertificateAuthority(by.root, by.key_of).issue(
         csr, node_id=by.node_id, cluster_id="c", role=role or by.role, expiry_s=by.life_s, serial=SERIAL, now=now
     )
@@ -119,7 +108,7 @@ async def start(scope: Scope, life_s: float = 90 * DAY) -> tuple[World, object]:
     state.save_credentials(Credentials(issue_leaf(pki.create_csr(key), authority), key, ROOT))
     told: list[CredentialsChanged] = []
     node = await scope.start("node", lambda: NodeActor(told))
-    ref = await scope.start("renewer", lambda: Renewer(state, authority, node, TrioClock(), SystemEntropy()))
+    ref = await scope.start("renewer", lambda: Renewer(state, authority, node, TrioClock(START), SystemEntropy()))
     return World(state, authority, told), ref
 
 
@@ -185,7 +174,7 @@ async def test_expired_certificate_is_renewed_over_an_anonymous_link(autojump_cl
         await trio.sleep(0.1 * DAY)
         assert world.authority.asked[-1][1] is True
         assert world.state.require_credentials().key_pem == key, "proved by its own key"
-        assert world.told[-1].peer.expires_at > TrioClock().now()
+        assert world.told[-1].peer.expires_at > TrioClock(START).now()
 
 
 async def test_host_suspended_past_expiry_renews_at_the_next_clock_check(
@@ -194,10 +183,10 @@ async def test_host_suspended_past_expiry_renews_at_the_next_clock_check(
     async with open_scope("node") as scope:
         world, _ = await start(scope)
         await trio.sleep(DAY)
-        monkeypatch.setattr(TrioClock, "slept_s", 100 * DAY)
+        monkeypatch.setattr(TrioClock, "skew", 100 * DAY)
         await trio.sleep(renewer.CLOCK_CHECK_INTERVAL_S + 1)
         assert [anonymous for _, anonymous in world.authority.asked] == [True]
-        assert world.told[-1].peer.expires_at > TrioClock().now()
+        assert world.told[-1].peer.expires_at > TrioClock(START).now()
 
 
 @pytest.mark.parametrize(

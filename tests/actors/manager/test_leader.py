@@ -13,12 +13,13 @@ from swarm.actors.manager import leader
 from swarm.actors.meters import Meters
 from swarm.actors.quarantine import QuarantineRegistry
 from swarm.model.changes import Create
-from swarm.model.ids import ClusterId, Instant, NodeId, Version
+from swarm.model.ids import ClusterId, NodeId, Version
 from swarm.model.objects import Cluster, Node
 from swarm.model.store.store import Store
 from swarm.ports.entropy import SystemEntropy
 from swarm.runtime.scope import open_scope
 from swarm.testing.doubles.local_store import LocalStoreActor
+from tests.actors.clocks import TrioClock
 
 PLANNERS = (
     "scheduler",
@@ -47,14 +48,6 @@ PLANNERS = (
     "image-backups",
     "recovery",
 )
-
-
-class TrioClock:
-    def now(self) -> Instant:
-        return Instant(1000.0 + trio.current_time())
-
-    def monotonic(self) -> float:
-        return trio.current_time()
 
 
 async def test_every_planner_runs_in_the_leaders_scope(

@@ -44,20 +44,9 @@ from swarm.runtime import (
 )
 from swarm.runtime.actor import RESUBSCRIBE_DELAY_S
 from swarm.runtime.step import step
+from tests.actors.clocks import TrioClock
 
 VIEW: Any = object()
-
-
-class TrioClock:
-    """Wall time that follows the virtual clock."""
-
-    skew = 0.0
-
-    def now(self) -> Instant:
-        return Instant(1000.0 + trio.current_time() + self.skew)
-
-    def monotonic(self) -> float:
-        return trio.current_time()
 
 
 class NoIds:

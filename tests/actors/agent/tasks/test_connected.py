@@ -25,7 +25,8 @@ from swarm.runtime import Actor, Turn, handles, open_scope
 from swarm.testing.doubles.task_files import MemoryTaskFiles
 from swarm.testing.executor import SimulatedController, SimulatedMachine
 from swarm.testing.sim.containers import SimulatedContainers
-from tests.actors.agent.world import ME, Highest, S, TrioClock
+from tests.actors.agent.world import ME, Highest, S
+from tests.actors.clocks import TrioClock
 
 PLACE = NodeNetwork("backend", 1, "10.64.0.0/16", "10.64.7.0/24", "10.64.7.1")
 MOVED = NodeNetwork("backend", 2, "10.65.0.0/16", "10.65.7.0/24", "10.65.7.1")
