@@ -5,12 +5,14 @@
             run_story(seed)
 
 `--seed` sets the first seed, and `--budget` multiplies every budget. A test always runs its first seed, and finishes each
-seed that it begins. So `--seed N --budget 0` repeats exactly one.
+seed that it begins. So `--seed N --budget 0` repeats exactly one. A test that is marked `stories` counts only CPU time,
+because it runs at a low priority.
 """
 
 from __future__ import annotations
 
 import itertools
+import os
 import shlex
 import time
 from collections.abc import Callable, Iterator
@@ -31,14 +33,19 @@ def seeds(request: pytest.FixtureRequest) -> Callable[[float], Iterator[int]]:
     first, factor = request.config.getoption("--seed"), request.config.getoption("--budget")
 
     def draw(budget_s: float) -> Iterator[int]:
-        deadline = time.monotonic() + budget_s * factor
+        read_clock = _read_cpu_s if request.node.get_closest_marker("stories") else time.monotonic
+        deadline = read_clock() + budget_s * factor
         for seed in itertools.count(first):
             request.node.stash[_DRAWN] = range(first, seed + 1)
             yield seed
-            if time.monotonic() >= deadline:
+            if read_clock() >= deadline:
                 return
 
     return draw
+
+
+def _read_cpu_s() -> float:
+    return sum(os.times()[:4])
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
@@ -61,3 +68,9 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
             command = f"pytest {shlex.quote(item.nodeid)}{soak} --seed {drawn[-1]} --budget 0"
             report.sections.append(("To repeat the last seed", command))
     return report
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    for report in terminalreporter.getreports("passed"):
+        if count := dict(report.user_properties).get("seeds"):
+            terminalreporter.write_line(f"{count:7} seeds  {report.nodeid}")

@@ -11,7 +11,13 @@ from pathlib import Path
 import pytest
 
 SAMPLE = """
-import itertools, types
+import itertools, time, types, pytest
+
+@pytest.mark.stories
+def test_story(seeds, monkeypatch):
+    used_s = itertools.count(step=0.25)
+    monkeypatch.setattr("tests.budget.os", types.SimpleNamespace(times=lambda: (next(used_s), 0, 0, 0, time.time())))
+    list(seeds(budget_s=3))
 
 def test_sample(seeds, monkeypatch, request):
     monkeypatch.setattr("tests.budget.time", types.SimpleNamespace(monotonic=itertools.count().__next__))
@@ -37,6 +43,10 @@ def run_sample(directory: Path, options: str) -> str:
 )
 def test_budget_scales_the_seeds_and_the_time_limit(tmp_path: Path, options: str, expected: str) -> None:
     assert expected in run_sample(tmp_path, options)
+
+
+def test_story_counts_cpu_time_and_reports_its_seeds(tmp_path: Path) -> None:
+    assert " 12 seeds  test_sample.py::test_story" in run_sample(tmp_path, "")
 
 
 def test_zero_budget_runs_one_seed(tmp_path: Path) -> None:

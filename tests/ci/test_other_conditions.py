@@ -50,7 +50,7 @@ def test_readme_targets_pass_on_a_newer_python(tmp_path, version) -> None:
 
 def test_decisions_and_transport_are_covered(tmp_path) -> None:
     coverage, data = (sys.executable, "-m", "coverage"), str(tmp_path / "data")
-    run(*coverage, "run", "-m", "pytest", "-q", *COVERING_TESTS, COVERAGE_FILE=data)
+    run(*coverage, "run", "-m", "pytest", "-q", "-m", "not stories", *COVERING_TESTS, COVERAGE_FILE=data)
     run(*coverage, "json", "-o", tmp_path / "report", COVERAGE_FILE=data)
     files = json.loads((tmp_path / "report").read_text())["files"]
     for package in COVERED_PACKAGES:

@@ -83,7 +83,7 @@ def test_every_operator_request_is_classified_once() -> None:
     assert sorted([*WRITES, *READS, *NOT_COMMANDS]) == tags
 
 
-@pytest.mark.timeout(1800)  # two minutes of CPU time, on a core that it may share with five other testers
+@pytest.mark.timeout(3600)  # two minutes of CPU time, on a core that it may share with five other testers
 def test_every_write_request_is_sent_by_a_random_scenario(monkeypatch: pytest.MonkeyPatch) -> None:
     # Use busier operators and fewer kinds of faults than usual, so that a few seeds reach the rare commands.
     monkeypatch.setattr(storm, "ACTIONS_S", 0.4)

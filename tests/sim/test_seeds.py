@@ -34,7 +34,7 @@ STORIES = {
 
 
 @pytest.mark.stories
-@pytest.mark.timeout(1800)  # one large story, run twice, takes minutes at a low priority
+@pytest.mark.timeout(3600)  # one large story, run twice, takes minutes at a low priority
 @pytest.mark.parametrize(("setting", "budget_s"), STORIES.values(), ids=STORIES)
 def test_stories_violate_no_invariant(setting: Setting, budget_s: float, seeds) -> None:
     for outcome in setting.run_seeds(map(str, seeds(budget_s))):

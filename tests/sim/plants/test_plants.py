@@ -21,7 +21,7 @@ from tests.sim.runner import Setting
 
 
 @pytest.mark.stories
-@pytest.mark.timeout(1800)  # for the search, after a change to the product has moved the seed
+@pytest.mark.timeout(3600)  # for the search, after a change to the product has moved the seed
 @pytest.mark.filterwarnings("default:record the seed")
 @pytest.mark.parametrize("name", sorted(PLANTS))
 def test_plant_is_found(name: str) -> None:
