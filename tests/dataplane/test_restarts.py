@@ -30,7 +30,7 @@ pytestmark = [
 ]
 
 MANAGER, WORKER = "a", "w"
-HOST, PUBLISHED_PORT, RESTARTS = "shop.test", 8080, 20
+HOST, PUBLISHED_PORT = "shop.test", 8080
 REQUEST = ("--path", "/cgi-bin/page", "--virtual-host", HOST)
 CONTAINER = ("--image", TEST_IMAGE, "--no-resolve-image", "--stop-grace-period", "0s", *QUICK)
 MUSL_LOOKUP = """
@@ -155,11 +155,13 @@ def fetch(nodes: Lab, node: str, name: str) -> str:
     return nodes.on[node].docker("exec", container, "sh", "-c", f"wget -qO- http://{name}/ 2>&1; true").strip()
 
 
-def test_restarts_lose_no_request(nodes: Lab) -> None:
+@pytest.mark.parametrize("restarts", [6, pytest.param(20, marks=pytest.mark.soak)])
+def test_restarts_lose_no_request(nodes: Lab, restarts: int) -> None:
+    """Six restarts end each daemon once in each way."""
     containers = list_containers(nodes)
     ways = itertools.cycle(itertools.product((signal.SIGKILL, None, signal.SIGTERM), (MANAGER, WORKER)))
     with expect_no_lost_request(nodes):
-        for how, name in itertools.islice(ways, RESTARTS):
+        for how, name in itertools.islice(ways, restarts):
             end_daemon(nodes, name, how)
             nodes.start(name)
             wait_until(

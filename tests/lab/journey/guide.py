@@ -26,8 +26,7 @@ SHOP_LABS = (
 
 Nothing can follow `cluster`, which upgrades the servers, or `recovery`, which replaces them.
 """
-SHOP_GUIDES = tuple(name for names in SHOP_LABS for name in names)
-GUIDES = ("install", *SHOP_GUIDES)
+GUIDES = ("install", *itertools.chain(*SHOP_LABS))
 
 Action = Callable[..., str | None]
 

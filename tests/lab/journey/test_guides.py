@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from tests.lab.journey.guide import GUIDES, SHOP_GUIDES, SHOP_LABS, Guide
+from tests.lab.journey.guide import GUIDES, SHOP_LABS, Guide
 from tests.lab.journey.page import Anchor, Commands, Step, keep_sections, parse_blocks, read_page
 from tests.lab.journey.reader import Reader, needs_reader, open_reader
 
@@ -76,9 +76,16 @@ def test_install_guide() -> None:
 
 
 @pytest.mark.lab
-@pytest.mark.alone  # The guide to volumes has an at-most-one database, and shares its lab.
 @needs_reader
-@pytest.mark.parametrize("name", SHOP_GUIDES)
+@pytest.mark.parametrize(
+    "name",
+    # The guide to volumes has an at-most-one database.
+    [
+        pytest.param(name, marks=pytest.mark.alone if "volumes" in names else ())
+        for names in SHOP_LABS
+        for name in names
+    ],
+)
 def test_guide(shop: SharedShop, name: str) -> None:
     with shop.lend(name) as reader:
         story = load_story(name)(reader)

@@ -46,12 +46,13 @@ def lab(start_cluster) -> Lab:
     return lab
 
 
-@pytest.mark.parametrize("count", [6, pytest.param(50, marks=[pytest.mark.soak, pytest.mark.timeout(7200)])])
-def test_releases_of_two_sites_side_by_side_lose_no_request(lab, seeds, count):
-    release = partial(SiteOperator.run_releases, count=count)
+@pytest.mark.soak
+@pytest.mark.timeout(7200)
+def test_releases_of_two_sites_side_by_side_lose_no_request(lab, seeds):
+    release = partial(SiteOperator.run_releases, count=50)
     for seed in map(str, seeds(budget_s=30)):
         with ThreadPoolExecutor() as threads:
-            jobs = [threads.submit(check_site, lab, it, f"{it}{seed}-{count}", seed, release) for it in SERVERS]
+            jobs = [threads.submit(check_site, lab, it, f"{it}{seed}-series", seed, release) for it in SERVERS]
         for job in jobs:
             job.result()
 

@@ -215,6 +215,7 @@ def test_failed_replacement_keeps_node(lab: SshLab) -> None:
     assert observe(node) == before
 
 
+@pytest.mark.soak
 @needs_release
 def test_removed_python_is_repaired(lab: SshLab) -> None:
     """Upgrades of the distribution remove the Python that the program was installed with."""
@@ -246,6 +247,7 @@ def test_removed_python_is_repaired(lab: SshLab) -> None:
     assert "idle" in lab.swarm("service", "ls").stdout
 
 
+@pytest.mark.soak
 @needs_release
 def test_upgrade_takes_newer_python(lab: SshLab) -> None:
     """An upgrade moves a working environment to the system's newer Python, and an undo moves it back."""
@@ -255,6 +257,7 @@ def test_upgrade_takes_newer_python(lab: SshLab) -> None:
     assert act(lab, "revert")["environment_version"] == [3, 11]
 
 
+@pytest.mark.soak
 def test_install_on_used_server(lab: SshLab) -> None:
     """The server has the owner's files in swarm's place, a strict umask, a noexec /tmp, and another mirror."""
     node = lab.add("m1", Tree.PREPARED)
@@ -289,6 +292,7 @@ def test_install_on_used_server(lab: SshLab) -> None:
     node.run("swarm status && test ! -e /opt/swarm")
 
 
+@pytest.mark.soak
 def test_install_on_empty_server(lab: SshLab) -> None:
     node = lab.add("m1")
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
@@ -317,6 +321,7 @@ def test_install_on_empty_server(lab: SshLab) -> None:
     assert node.run("dpkg --audit; systemctl is-enabled docker; systemctl is-active docker") == "enabled\nactive"
 
 
+@pytest.mark.soak
 def test_install_keeps_docker_ce(lab: SshLab) -> None:
     node = lab.add("m1")
     node.run("sh", "-ec", BUILD_STUB, "containerd.io", ":")

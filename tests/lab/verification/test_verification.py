@@ -198,6 +198,7 @@ def test_backup_of_the_wrong_directory_fails(shop: Shop) -> None:
     shop.verify(error="initialized a PostgreSQL database")
 
 
+@pytest.mark.soak
 def test_scheduled_verification_passes(shop: Shop) -> None:
     shop.deploy(settings=", verify: '* * * * *'")
     shop.back_up()
