@@ -15,10 +15,20 @@ from tests.lab.journey.reader import Reader, needs_reader, open_reader
 
 SHOP_SECTIONS = ("1. Create the cluster", "2. Set up backups and alerts", "3. Write the application", "4. Deploy")
 """The part of the tutorial on which the guides' examples build."""
+LONG_GUIDES = ("cluster", "recovery")
+"""These install the program on many servers, and take longer than the others together."""
 
 
 def load_story(name: str) -> type[Guide]:
     return importlib.import_module(f"tests.lab.journey.guides.{name.replace('-', '_')}").Story
+
+
+def mark_guides() -> Iterator[object]:
+    """Yield the guides as parameters. A lab runs alone if it has the at-most-one database of the guide to volumes."""
+    for names in SHOP_LABS:
+        marks = [pytest.mark.alone] if "volumes" in names else []
+        for name in names:
+            yield pytest.param(name, marks=[*marks, pytest.mark.soak] if name in LONG_GUIDES else marks)
 
 
 def read_shop_steps() -> list[Step]:
@@ -69,6 +79,7 @@ def test_shop_of_the_guides_is_deployed_by_the_tutorial() -> None:
 
 
 @pytest.mark.lab
+@pytest.mark.soak
 @needs_reader
 def test_install_guide() -> None:
     with open_reader("install") as reader:
@@ -77,15 +88,7 @@ def test_install_guide() -> None:
 
 @pytest.mark.lab
 @needs_reader
-@pytest.mark.parametrize(
-    "name",
-    # The guide to volumes has an at-most-one database.
-    [
-        pytest.param(name, marks=pytest.mark.alone if "volumes" in names else ())
-        for names in SHOP_LABS
-        for name in names
-    ],
-)
+@pytest.mark.parametrize("name", list(mark_guides()))
 def test_guide(shop: SharedShop, name: str) -> None:
     with shop.lend(name) as reader:
         story = load_story(name)(reader)
