@@ -24,7 +24,7 @@ from attrs import frozen
 from tests.dataplane.https import PrivateCa
 from tests.lab.balancer import Balancer, run_balancer
 from tests.lab.host import ROOT, run
-from tests.lab.images import Image, build_postgres, build_python, build_redis
+from tests.lab.images import PGDATA, Image, build_postgres, build_python, build_redis
 from tests.lab.ledger import Ledger, Order, find_lost, find_repeated
 from tests.lab.machines import Node
 from tests.lab.servers import SshLab, get_public_address, open_servers
@@ -154,7 +154,14 @@ class Shop:
 
     def _is_complete(self) -> bool:
         is_balanced = all(self.balancer.is_up[get_public_address(one)] for one in self.system.nodes if one.is_running)
-        return is_balanced and sorted(one.service for one in self.list_containers()) == sorted([*HOMES, "worker"])
+        containers = self.list_containers()
+        if not is_balanced or sorted(one.service for one in containers) != sorted([*HOMES, "worker"]):
+            return False
+        # If two servers have shared the volume, the first to stop has deleted the lock file. The other one then serves
+        # for up to a minute before it notices and exits, which must not count against the next event.
+        database = next(one for one in containers if one.service == "db")
+        has_lock = f"docker exec {database.id} test -e {PGDATA}/postmaster.pid"
+        return not database.node.attempt(has_lock).returncode
 
     def list_containers(self) -> list[Container]:
         """Return the running containers of the example's four permanent services."""
