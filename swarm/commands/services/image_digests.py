@@ -88,12 +88,14 @@ def resolve_image(
     *,
     plan_only: bool = False,
     has_build_section: bool = False,
+    is_from_registry: bool = False,
 ) -> ServiceSpec:
     """Return the spec with its image pinned to a digest. The digest comes from the locally built image, from an
     image that was pushed to the cluster, or from the registry.
 
     `source` is the value of `--image-from`. See `pin_registry_digest` for `unresponsive_registries` and `on_note`.
-    `has_build_section` says that the Compose file builds this image.
+    `has_build_section` says that the Compose file builds this image. `is_from_registry` says that the service now runs
+    the registry's image. If the lookup fails, only a known build may replace that one, since any other image may be older.
     """
     if source not in ("", *ImageFrom):
         exit_with_usage_error(f"--image-from {source!r} is not valid: use one of {', '.join(ImageFrom)}")
@@ -109,23 +111,30 @@ def resolve_image(
         plan_only=plan_only,
         is_local_image=source == ImageFrom.HERE,
         has_build_section=has_build_section,
+        is_from_registry=is_from_registry,
     )
     if pinned is not None:
         return pinned
-    image = get_container(spec).image
-    if get_registry_host(image):
-        # The cluster may hold an earlier build of this name. It must not stand in for an unreachable registry.
-        return ask_registry(on_note=on_note)
-    if _is_named_after_stack(image, spec.name):
+    runtime = get_container(spec)
+    has_host = bool(get_registry_host(runtime.image))
+    if not has_host and _is_named_after_stack(runtime.image, spec.name):
         # On Docker Hub, such a name would belong to a stranger.
         return pin_cluster_image(context, spec) or ask_registry(on_note=on_note)
-    reasons: list[str] = []
-    pinned = ask_registry(on_note=reasons.append)
-    if pinned is spec and (cluster_image := pin_cluster_image(context, spec)) is not None:
-        return cluster_image
-    for reason in reasons:
-        (on_note or partial(_note_unresolved_image, image))(reason)
-    return pinned
+    found = _look_up_image(runtime, unresponsive_registries, context)
+    if isinstance(found, ImagePlatforms):
+        return _record_platforms(_pin_digest(spec, found.digest), found)
+    may_use_push = (has_build_section or not has_host) and (found.is_missing or not is_from_registry)
+    if may_use_push and (pushed := pin_cluster_image(context, spec)) is not None:
+        return pushed
+    (on_note or partial(_note_unresolved_image, runtime.image))(found.reason)
+    return spec
+
+
+def runs_registry_image(stored: ServiceSpec | None, image: str) -> bool:
+    """Return True if the service is pinned to a digest that the registry has reported for this image's tag."""
+    if stored is None or stored.image_platforms is None:
+        return False
+    return has_same_tag(get_image(stored), image) and get_image(stored).endswith(f"@{stored.image_platforms.digest}")
 
 
 def resolve_updated_image(
@@ -150,7 +159,13 @@ def resolve_updated_image(
 
     is_pinned = "@" in before and has_same_tag(before, image)
     return resolve_image(
-        context, new, unresponsive_registries, source, refuse if is_pinned else None, plan_only=plan_only
+        context,
+        new,
+        unresponsive_registries,
+        source,
+        refuse if is_pinned else None,
+        plan_only=plan_only,
+        is_from_registry=runs_registry_image(old, image),
     )
 
 
@@ -223,6 +238,7 @@ def pin_local_image(
     plan_only: bool = False,
     is_local_image: bool = False,
     has_build_section: bool = False,
+    is_from_registry: bool = False,
 ) -> ServiceSpec | None:
     """Make a locally built image available to the nodes, and return the spec pinned to the image's digest. Return None
     if the image was not built locally.
@@ -233,7 +249,11 @@ def pin_local_image(
     """
     if not _has_mutable_image(spec):
         return None
-    is_build = partial(_is_local_build, context, spec, unresponsive_registries, has_build_section)
+
+    def is_presumed_build() -> bool:
+        return not is_from_registry and _has_name_of_build(context, spec, has_build_section)
+
+    is_build = partial(_is_local_build, context, spec, unresponsive_registries, is_presumed_build)
     if uses_login(context):
         return _pin_uploaded_image(context, spec, is_build, plan_only, is_local_image)
     image = get_container(spec).image
@@ -302,7 +322,11 @@ def _pin_digest(spec: ServiceSpec, digest: str) -> ServiceSpec:
 
 
 def _is_local_build(
-    context: Context, spec: ServiceSpec, unresponsive_registries: set[str], has_build_section: bool, origin: ImageOrigin
+    context: Context,
+    spec: ServiceSpec,
+    unresponsive_registries: set[str],
+    is_presumed_build: Callable[[], bool],
+    origin: ImageOrigin,
 ) -> bool:
     """Return True if the local image is a build, and False if it is or may be some version of its registry's image.
 
@@ -317,8 +341,7 @@ def _is_local_build(
         if found.digest not in origin.digests:
             _require_earlier_version(context, runtime, origin, unresponsive_registries)
         return False
-    # With a namespace or a registry in its name, a service's build may also have been pushed from elsewhere, and pulled.
-    if found.is_missing or (has_build_section and "/" not in runtime.image) or _has_name_of_build(context, spec):
+    if found.is_missing or is_presumed_build():
         return True
     output.note(
         f"warning: this machine's image {runtime.image} is not used, because it may be an old pull and the registry "
@@ -327,11 +350,14 @@ def _is_local_build(
     return False
 
 
-def _has_name_of_build(context: Context, spec: ServiceSpec) -> bool:
+def _has_name_of_build(context: Context, spec: ServiceSpec, has_build_section: bool) -> bool:
     """Return True if the image has the name that Compose gives this service's build, or that of an earlier push."""
     image = get_container(spec).image
     if get_registry_host(image):
         return False
+    # With a namespace in its name, a service's build may also have been pushed from elsewhere, and pulled.
+    if has_build_section and "/" not in image:
+        return True
     is_compose_name = "_" in spec.name and image.partition(":")[0].replace("_", "-") == spec.name.lower().replace(
         "_", "-"
     )

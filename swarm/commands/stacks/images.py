@@ -25,17 +25,17 @@ from swarm.commands.services.image_digests import (
     ImageFrom,
     add_registry_credentials,
     get_container,
-    pin_cluster_image,
     pin_planned_digest,
     replace_image,
     resolve_image,
+    runs_registry_image,
     uses_login,
 )
 from swarm.commands.stacks.unresolved_tags import report_unresolved_tags
 from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH, get_registry_auth, replace_registry_auth
 from swarm.model.image import add_default_tag, format_image_name, is_immutable_reference, to_familiar_name
 from swarm.model.objects import Service
-from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.model.specs import ServiceSpec
 from swarm.model.specs.services import get_image
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import UpdateService
@@ -118,14 +118,14 @@ def _resolve_images(
 
     `failures` collects the error of each failed lookup, by image name with its tag.
     """
-    stored = {service.spec.name: service.spec.task.runtime for service in services}
+    stored = {service.spec.name: service.spec for service in services}
     # A service without a `build` section may use the image that another service builds.
     built = {add_default_tag(get_container(spec).image) for spec in stack.services if spec.name in stack.built}
     resolved: dict[str, ServiceSpec] = {}
     silent: set[str] = set()
     for spec in stack.services:
         image, before = add_default_tag(get_container(spec).image), stored.get(spec.name)
-        is_new = not isinstance(before, ContainerSpec) or format_image_name(before.image) != image
+        is_new = before is None or format_image_name(get_image(before)) != image
         # A fresh build is deployed regardless of `--resolve-image`, which only concerns registries.
         is_fresh = build and image in built and not is_immutable_reference(get_container(spec).image)
         if is_fresh or (is_new if resolve is ResolveImagePolicy.CHANGED else resolve is not ResolveImagePolicy.NEVER):
@@ -133,12 +133,13 @@ def _resolve_images(
                 if is_fresh:
                     pinned = _pin_fresh_build(context, spec, plan)
                 else:
-                    # If the stack builds the image, another source is tried next, so the reason is printed at once.
-                    on_note = None if image in built else partial(failures.__setitem__, image)
-                    pinned = resolve_image(
-                        context, spec, silent, "", on_note, plan_only=plan, has_build_section=image in built
-                    )
-                    pinned = _require_earlier_build(context, stack, pinned, plan) if image in built else pinned
+                    is_from_registry = any(runs_registry_image(stored.get(it.name), image) for it in stack.services)
+                    needs_build = image in built and not is_from_registry
+                    # A missing build ends the deploy, so the reason is printed at once.
+                    on_note = None if needs_build else partial(failures.__setitem__, image)
+                    facts = {"has_build_section": image in built, "is_from_registry": is_from_registry}
+                    pinned = resolve_image(context, spec, silent, "", on_note, plan_only=plan, **facts)
+                    pinned = _require_earlier_build(stack, pinned, plan) if needs_build else pinned
                 resolved[image] = pinned
             spec = replace_image(spec, get_container(resolved[image]).image)
             spec = evolve(spec, image_platforms=resolved[image].image_platforms)
@@ -185,18 +186,17 @@ def _pin_fresh_build(context: Context, spec: ServiceSpec, plan: bool) -> Service
     return resolve_image(context, spec, set(), ImageFrom.HERE, plan_only=plan)
 
 
-def _require_earlier_build(context: Context, stack: Stack, spec: ServiceSpec, plan: bool) -> ServiceSpec:
+def _require_earlier_build(stack: Stack, spec: ServiceSpec, plan: bool) -> ServiceSpec:
     """Return the spec of a service that has a `build` section, pinned to a digest. Exit with an error if its image
     exists nowhere. A dry run only warns, because it often runs before the build.
     """
     image = get_container(spec).image
-    pinned = spec if "@" in image else pin_cluster_image(context, spec)
-    if pinned is not None:
-        return pinned
-    text = f"image {image} is not on this machine, and no registry has it, nor does the cluster"
+    if "@" in image:
+        return spec
+    text = f"found no build of image {image} on this machine, in its registry or in the cluster"
     build_command = f"`docker compose -p {stack.name} build`"
     if not plan:
-        exit_with_error(text, hint=f"run {build_command}, or add --build")
+        exit_with_error(text, hint=f"add --build, or run {build_command} if you have not built it yet")
     output.note(f"warning: {text}; the deploy will fail unless you run {build_command} or add --build")
     return pin_planned_digest(spec)
 

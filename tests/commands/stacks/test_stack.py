@@ -315,8 +315,8 @@ def test_unbuilt_image_error_suggests_the_build_command(
     with pytest.raises(SystemExit):
         deploy_stack(cluster, "shop", (), DeployOptions(), WaitOptions(quiet=True))
     said = capsys.readouterr().err
-    assert "image shop-web is not on this machine, and no registry has it" in said
-    assert "`docker compose -p shop build`, or add --build" in said
+    assert "found no build of image shop-web" in said
+    assert "add --build, or run `docker compose -p shop build`" in said
     assert cluster.changes == []
 
 

@@ -15,16 +15,17 @@ from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
 from swarm.commands.stacks.images import ResolveImagePolicy
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker import image_pulls
-from swarm.model.specs import ImagePlatforms
+from swarm.model.specs import ImagePlatforms, Platform
+from swarm.model.specs.services import get_image
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import GetService, ListServices, ServiceView
-from swarm.wire.messages.images import GetImageOrigin, InspectRegistryImage, LookUpImage
+from swarm.wire.messages.images import GetImageOrigin, ImageOrigin, InspectRegistryImage, LookUpImage
 from tests.commands.stacks.test_releases import Cluster
 
 OLD, NEW = (f"sha256:{digit * 64}" for digit in "12")
 AUTO, ALWAYS, CHANGED = ResolveImagePolicy.AUTO, ResolveImagePolicy.ALWAYS, ResolveImagePolicy.CHANGED
 REFUSAL = ExecutorError("toomanyrequests")
-Registry = dict[str, str | ExecutorError]
+Registry = dict[str, str | ImagePlatforms | ExecutorError]
 
 
 class RegistryCluster(Cluster):
@@ -52,16 +53,16 @@ def registry(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Registry:
     def inspect(image: str, *_: object) -> ImagePlatforms:
         if isinstance(answer := answers.get(image, OLD), ExecutorError):
             raise answer
-        return ImagePlatforms(answer)
+        return answer if isinstance(answer, ImagePlatforms) else ImagePlatforms(answer)
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(image_pulls, "inspect_registry_image", inspect)
     return answers
 
 
-def deploy(cluster: Cluster, images: dict[str, str], setting: str = "a", **options: Any) -> int:
+def deploy(cluster: Cluster, images: dict[str, str], setting: str = "a", keys: str = "", **options: Any) -> int:
     sources = {name: f"image: '{image}'" if image else "build: ." for name, image in images.items()}
-    lines = [f"  {name}: {{{it}, network_mode: bridge, user: {setting}}}" for name, it in sources.items()]
+    lines = [f"  {name}: {{{it}, network_mode: bridge, user: {setting}, {keys}}}" for name, it in sources.items()]
     Path("compose.yaml").write_text("\n".join(["services:", *lines]))
     try:
         deploy_stack(cluster, "shop", (), DeployOptions(**options), WaitOptions())
@@ -103,6 +104,38 @@ def test_failed_lookup_fails_the_deploy_that_relies_on_it(
     assert "toomanyrequests" in said and "shop_web" in said and OLD[:19] in said and "pulls the image" not in said
     assert ("the deploy would fail" in said) == bool(plan and code)
     assert deploy(cluster, {"web": image}, setting, resolve=CHANGED) == 0
+
+
+class UsedCluster(RegistryCluster):
+    """A cluster to which `OLD` was once pushed under every name. The local engine may have it too."""
+
+    origin = None
+
+    def ask_or_raise(self, request, timeout_s):
+        if isinstance(request, GetImageOrigin) and self.origin:
+            return self.origin
+        return OLD if isinstance(request, LookUpImage) else super().ask_or_raise(request, timeout_s)
+
+
+@pytest.mark.parametrize("image", ["nginx:1", "acme/web:1", "r.test/web:1"])
+@pytest.mark.parametrize("keys", ["", "build: ."])
+@pytest.mark.parametrize("origin", [None, ImageOrigin(None, (OLD,), offered=OLD)])
+def test_no_older_image_replaces_that_of_an_unreachable_registry(image, keys, origin, registry, monkeypatch):
+    cluster, registry[image] = UsedCluster("socket"), ImagePlatforms(NEW, (Platform(),))
+    assert deploy(cluster, {"web": image}, keys=keys) == 0
+    monkeypatch.setattr(UsedCluster, "origin", origin)
+    registry[image] = REFUSAL
+    for setting in "bc":
+        assert deploy(cluster, {"web": image}, setting, keys) == 0
+        assert get_image(cluster.world.service("shop_web").spec) == f"{image}@{NEW}"
+
+
+def test_pushed_image_replaces_one_that_its_registry_no_longer_has(registry):
+    cluster, registry["acme/web:1"] = UsedCluster("socket"), ImagePlatforms(NEW, (Platform(),))
+    assert deploy(cluster, {"web": "acme/web:1"}) == 0
+    registry["acme/web:1"] = ExecutorError("manifest unknown")
+    assert deploy(cluster, {"web": "acme/web:1"}) == 0
+    assert get_image(cluster.world.service("shop_web").spec).endswith(OLD)
 
 
 @pytest.mark.parametrize("error", [REFUSAL, image_pulls.RegistryTimeout("no answer")])
