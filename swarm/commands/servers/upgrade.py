@@ -165,6 +165,8 @@ async def run_upgrade(options: UpgradeOptions, program: Program) -> _Outcome:
             await _roll(cluster, survey, options, restart)
             if held_at and not holds and not is_final:  # An earlier run may have failed on its last node.
                 await ServiceChecks(cluster, restart).require_health(cluster.observer)
+            if holds:
+                await for_each(cluster.servers, _remove_progress_mark)
         lines = [f"{'upgraded to' if holds else 'every node already runs'} {name}"]
         if is_final:
             lines.append(f"finalizing has begun: complete it with `{command} --finalize`")
@@ -190,10 +192,17 @@ async def _stage(cluster: Cluster, survey: _Survey, program: Program) -> None:
             await server.run(steps.REMOVE_MARK, steps.MARK_PATH)
         if nodes[server].undone_digest and nodes[server].id in survey.changing_ids:
             await server.run(steps.REMOVE_MARK, steps.UNDONE_PATH)
+        if nodes[server].is_reached and not survey.plan.spared_ids:  # The earlier run got to its last node.
+            await server.run(steps.REMOVE_MARK, steps.REACHED_PATH)
         await programs.stage(server, program)
         server.show("waiting for its turn" if nodes[server].id in survey.changing_ids else "up to date")
 
     await for_each(cluster.servers, stage)
+
+
+async def _remove_progress_mark(server: Server) -> None:
+    await server.run(steps.REMOVE_MARK, steps.REACHED_PATH)
+    server.show("ready")
 
 
 async def _back_up(cluster: Cluster, keeper: Member, location: str) -> None:
@@ -208,6 +217,7 @@ async def _back_up(cluster: Cluster, keeper: Member, location: str) -> None:
 async def _activate(holds: dict[str, int], member: Member, unlock_key: bytes) -> None:
     if hold := holds[member.node_id]:
         await member.server.run(steps.WRITE_HOLD, steps.HOLD_PATH, str(hold))
+    await member.server.run(steps.WRITE_REACHED, steps.REACHED_PATH, "")
     await programs.finish(member.server, await member.server.run(steps.ACTIVATE, stdin=unlock_key))
 
 
@@ -391,7 +401,7 @@ async def _survey(cluster: Cluster, planner: Planner) -> _Survey:
 
 async def _read_node(member: Member, state: ClusterState | None) -> NodeFacts:
     installation = await programs.read_installation(member.server)
-    paths = (steps.HOLD_PATH, steps.MARK_PATH, steps.UNDONE_PATH)
+    paths = (steps.HOLD_PATH, steps.MARK_PATH, steps.UNDONE_PATH, steps.REACHED_PATH)
     traces = parse_facts(await member.server.run(steps.READ_TRACES, *paths))
     status = await read_status(member)
     listed = state.find_node(member.node_id) if state is not None else None
@@ -404,6 +414,7 @@ async def _read_node(member: Member, state: ClusterState | None) -> NodeFacts:
         hold=parse_hold(traces["hold"].encode() if "hold" in traces else None).version,
         is_marked="marked" in traces,
         undone_digest=traces.get("undone", ""),
+        is_reached="reached" in traces,
     )
 
 

@@ -1,13 +1,14 @@
 """Plans `swarm cluster upgrade`, `--undo` and `--finalize` from what the servers have now. Pure.
 
-No journal records how far an earlier run got. Each server has up to three traces of an upgrade instead:
+No journal records how far an earlier run got. Each server has up to four traces of an upgrade instead:
 
     the hold             written before the new program starts; removed when the node no longer needs it
     the previous program kept by the first switch under that hold
+    the progress mark    written before the node restarts with a new program; removed once all nodes have
     the finalizing mark  written on every server before any hold ends, and removed last
 
 A previous program may return only while its hold has lasted without a break: the node has then stored nothing that the
-program cannot read. So a previous program without a hold is never used, and a mark on any server rules out an undo.
+program cannot read. So a previous program without a hold is never used, and one finalizing mark rules out an undo.
 An undo also records the program that it returns to, so that repeating it succeeds, while an undo after `--finalize` fails.
 """
 
@@ -49,6 +50,8 @@ class NodeFacts:
     """Whether the server has the finalizing mark."""
     undone_digest: str = ""
     """The digest of the program to which the last undo returned, or "" if there was no undo."""
+    is_reached: bool = False
+    """Whether the server has the progress mark."""
 
     @property
     def is_held(self) -> bool:
@@ -122,9 +125,8 @@ def plan_upgrade(nodes: Sequence[NodeFacts], program: Program) -> UpgradePlan:
         refusals += [Refusal(f"{node.name}: {problem}") for problem in check_program(program, node.installation)]
         refusals += _check_starting_point(node, program, is_final)
     switched = [it for it in nodes if it.installation.previous_digest and (it.is_held or is_final)]
-    # A staged program that another node has installed shows a later run, which stopped before this node.
-    installed = {it.installation.digest for it in switched}
-    reached_ids = {it.id for it in switched if it.installation.staged_digest not in installed}
+    # Without any progress mark, the last run has either finished, or was made by a client that writes none.
+    reached_ids = {it.id for it in switched if it.is_reached} or {it.id for it in switched}
     spared_ids = frozenset(it.id for it in outdated if switched and it.id not in reached_ids)
     return UpgradePlan(tuple(changes), tuple(refusals), spared_ids)
 

@@ -22,6 +22,8 @@ UNDONE_FILE = "pki/undone"
 """The digest of the program to which `swarm cluster upgrade --undo` has returned. The daemon does not read it. It is in
 `pki`, which that program's `swarm leave` erases too. An unknown file would keep it from reusing the state directory.
 """
+REACHED_FILE = "pki/upgrade-reached"
+"""The marker of a node that an unfinished `swarm cluster upgrade` has restarted. It is in `pki` like `UNDONE_FILE`."""
 PROXY_LOG_NAME, OLD_PROXY_LOG_NAME = "proxy.log", "proxy.log.1"
 """The file names of the current and the rotated log of an ingress node's proxy."""
 DOCKER_SOCKET_NAME = "docker.sock"

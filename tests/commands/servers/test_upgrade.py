@@ -377,6 +377,19 @@ def test_an_interrupted_upgrade_still_repairs_the_node_that_failed(cluster, monk
     assert {it.program for it in cluster.nodes} == {NEWER}
 
 
+@pytest.mark.parametrize("changes", range(1, 6))
+@pytest.mark.parametrize("is_fixed", [False, True])
+def test_staging_a_third_program_does_not_hide_which_node_failed(cluster, monkeypatch, changes, is_fixed):
+    hold(cluster)
+    break_web(cluster, monkeypatch, lambda it: it.program is not NEW)
+    fail(cluster, "upgrade", NEWER)
+    program = NEW if is_fixed else make_program("as bad", NEWER.protocol)
+    assert cluster.run("upgrade", program, kill_after=changes) is None
+    with suppress(SwarmError):
+        cluster.run("upgrade", program)
+    assert cluster.restarts == ["w1", "w1"]
+
+
 def test_another_program_repairs_a_service_that_fails_on_every_node(cluster, monkeypatch):
     hold(cluster)
     break_web(cluster, monkeypatch, lambda it: it.program is NEW)
