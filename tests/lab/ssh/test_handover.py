@@ -19,7 +19,7 @@ from tests.lab.ssh.handover.shop import SERVERS, Shop
 from tests.lab.ssh.release import needs_release
 from tests.released.releases import HELD_RELEASE
 
-pytestmark = [pytest.mark.lab, pytest.mark.needs(*CLIENT_NEEDS), needs_release, pytest.mark.alone]
+pytestmark = [pytest.mark.lab, pytest.mark.needs(*CLIENT_NEEDS), needs_release, pytest.mark.alone, pytest.mark.soak]
 
 RESTORED_DATABASE = "--image postgres:17 --no-resolve-image --mount source=restored,target=/var/lib/postgresql/data"
 

@@ -26,7 +26,7 @@ from tests.lab.traffic import Browser, run_traffic
 from tests.lab.trees import Tree
 from tests.released.releases import HELD_RELEASE
 
-pytestmark = [pytest.mark.lab, pytest.mark.alone, pytest.mark.needs(*CLIENT_NEEDS)]
+pytestmark = [pytest.mark.lab, pytest.mark.alone, pytest.mark.soak, pytest.mark.needs(*CLIENT_NEEDS)]
 
 NAMES = ("m1", "m2", "m3")
 WAIT_S = 600
@@ -175,14 +175,7 @@ def reboot_with_drain(lab: SshLab, home: str) -> None:
     assert swarm(lab, "exec", "db", "--", "cat", "/data/log").split()[-3:] == ["start", "stop", "start"]
 
 
-@pytest.mark.parametrize(
-    "variant",
-    [
-        "plain",
-        pytest.param("drain", marks=pytest.mark.soak),
-        pytest.param("held", marks=[pytest.mark.soak, needs_release]),
-    ],
-)
+@pytest.mark.parametrize("variant", ["plain", "drain", pytest.param("held", marks=needs_release)])
 def test_interrupted_reboot_continues(lab: SshLab, variant: str) -> None:
     """With `drain`, a reboot with `--drain` follows. With `held`, the cluster begins with the old release."""
     options = [f"--package={build_package(HELD_RELEASE.commit)}"] if variant == "held" else []

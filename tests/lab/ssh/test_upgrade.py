@@ -1,7 +1,7 @@
 """Upgrades three locked managers of the old release, and kills the client on the way.
 
-The cluster is built by hand, and the client has no login. After the first upgrade, the new daemon crashes on two servers,
-and the upgrade is undone without a quorum. The second upgrade is finalized. Only the crash may restart a task.
+The cluster is built by hand, and the client has no login. In the long form, the new daemon crashes on two servers, and the
+upgrade is undone without a quorum, and repeated. It is then finalized. Only the crash may restart a task.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from contextlib import suppress
 
 import pytest
 
-from swarm.commands.servers.upgrade_steps import BACKUP_PATH, HOLD_PATH, MARK_PATH
+from swarm.commands.servers.upgrade_steps import BACKUP_PATH, HOLD_PATH, MARK_PATH, REACHED_PATH
 from swarm.model.features import VERSION
 from tests.lab.servers import CLIENT_NEEDS, SshLab
 from tests.lab.ssh.release import form_released_cluster, needs_release
@@ -66,7 +66,7 @@ def check_cluster(lab: SshLab, protocol: int, *, is_new: bool, is_held: bool) ->
     for server in lab.machines.values():
         status = json.loads(server.run("swarm status --format json"))
         assert (status["state"], "protocol_version" in status) == ("ready", is_new)
-        traces = server.attempt(f"ls -d {HOLD_PATH} {MARK_PATH} /usr/lib/swarm.*").stdout.split()
+        traces = server.attempt(f"ls -d {HOLD_PATH} {MARK_PATH} {REACHED_PATH} /usr/lib/swarm.*").stdout.split()
         assert traces == (["/usr/lib/swarm.previous", HOLD_PATH] if is_held else []), traces
 
 
@@ -101,11 +101,15 @@ def check_finalize(lab: SshLab, steps: str) -> None:
     assert list_tasks(lab) == tasks
 
 
-@pytest.mark.parametrize(
-    "steps", [RESTARTS, pytest.param(ALL_CHANGES, marks=pytest.mark.soak)], ids=["restarts", "all"]
-)
-def test_killed_upgrade_continues(lab: SshLab, steps: str) -> None:
+def test_killed_upgrade_continues(lab: SshLab) -> None:
     build_cluster(lab)
-    check_upgrade(lab, steps)
-    check_undo_without_quorum(lab, steps)
-    check_finalize(lab, steps)
+    check_upgrade(lab, RESTARTS)
+    check_finalize(lab, RESTARTS)
+
+
+@pytest.mark.soak
+def test_upgrade_and_undo_continue_after_a_kill_at_every_change(lab: SshLab) -> None:
+    build_cluster(lab)
+    check_upgrade(lab, ALL_CHANGES)
+    check_undo_without_quorum(lab, ALL_CHANGES)
+    check_finalize(lab, ALL_CHANGES)
