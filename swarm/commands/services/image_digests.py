@@ -130,9 +130,9 @@ def resolve_image(
     return spec
 
 
-def runs_registry_image(stored: ServiceSpec | None, image: str) -> bool:
+def runs_registry_image(stored: ServiceSpec, image: str) -> bool:
     """Return True if the service is pinned to a digest that the registry has reported for this image's tag."""
-    if stored is None or stored.image_platforms is None:
+    if stored.image_platforms is None:
         return False
     return has_same_tag(get_image(stored), image) and get_image(stored).endswith(f"@{stored.image_platforms.digest}")
 

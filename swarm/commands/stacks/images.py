@@ -118,7 +118,8 @@ def _resolve_images(
 
     `failures` collects the error of each failed lookup, by image name with its tag.
     """
-    stored = {service.spec.name: service.spec for service in services}
+    names = {spec.name for spec in stack.services}
+    stored = {service.spec.name: service.spec for service in services if service.spec.name in names}
     # A service without a `build` section may use the image that another service builds.
     built = {add_default_tag(get_container(spec).image) for spec in stack.services if spec.name in stack.built}
     resolved: dict[str, ServiceSpec] = {}
@@ -129,20 +130,21 @@ def _resolve_images(
         # A fresh build is deployed regardless of `--resolve-image`, which only concerns registries.
         is_fresh = build and image in built and not is_immutable_reference(get_container(spec).image)
         if is_fresh or (is_new if resolve is ResolveImagePolicy.CHANGED else resolve is not ResolveImagePolicy.NEVER):
+            running = next((it for it in stored.values() if runs_registry_image(it, image)), None)
             if image not in resolved:
                 if is_fresh:
                     pinned = _pin_fresh_build(context, spec, plan)
                 else:
-                    is_from_registry = any(runs_registry_image(stored.get(it.name), image) for it in stack.services)
-                    needs_build = image in built and not is_from_registry
+                    needs_build = image in built and running is None
                     # A missing build ends the deploy, so the reason is printed at once.
                     on_note = None if needs_build else partial(failures.__setitem__, image)
-                    facts = {"has_build_section": image in built, "is_from_registry": is_from_registry}
+                    facts = {"has_build_section": image in built, "is_from_registry": running is not None}
                     pinned = resolve_image(context, spec, silent, "", on_note, plan_only=plan, **facts)
                     pinned = _require_earlier_build(stack, pinned, plan) if needs_build else pinned
                 resolved[image] = pinned
-            spec = replace_image(spec, get_container(resolved[image]).image)
-            spec = evolve(spec, image_platforms=resolved[image].image_platforms)
+            # After a failed lookup, a service without a digest to keep gets that of the others with its image.
+            source = running if running and is_new and image in failures else resolved[image]
+            spec = evolve(replace_image(spec, get_image(source)), image_platforms=source.image_platforms)
         yield spec
 
 

@@ -24,6 +24,7 @@ from tests.commands.stacks.test_releases import Cluster
 
 OLD, NEW = (f"sha256:{digit * 64}" for digit in "12")
 AUTO, ALWAYS, CHANGED = ResolveImagePolicy.AUTO, ResolveImagePolicy.ALWAYS, ResolveImagePolicy.CHANGED
+LINUX = Platform(os="linux", architecture="amd64")
 REFUSAL = ExecutorError("toomanyrequests")
 Registry = dict[str, str | ImagePlatforms | ExecutorError]
 
@@ -121,13 +122,14 @@ class UsedCluster(RegistryCluster):
 @pytest.mark.parametrize("keys", ["", "build: ."])
 @pytest.mark.parametrize("origin", [None, ImageOrigin(None, (OLD,), offered=OLD)])
 def test_no_older_image_replaces_that_of_an_unreachable_registry(image, keys, origin, registry, monkeypatch):
-    cluster, registry[image] = UsedCluster("socket"), ImagePlatforms(NEW, (Platform(),))
+    cluster, registry[image] = UsedCluster("socket"), ImagePlatforms(NEW, (LINUX,))
+    cluster.world.add_node("c", executors=("docker",), platform=LINUX)
     assert deploy(cluster, {"web": image}, keys=keys) == 0
     monkeypatch.setattr(UsedCluster, "origin", origin)
     registry[image] = REFUSAL
     for setting in "bc":
-        assert deploy(cluster, {"web": image}, setting, keys) == 0
-        assert get_image(cluster.world.service("shop_web").spec) == f"{image}@{NEW}"
+        assert deploy(cluster, {"added": image, "web": image}, setting, keys) == 0
+        assert {get_image(cluster.world.service(it).spec) for it in ("shop_web", "shop_added")} == {f"{image}@{NEW}"}
 
 
 def test_pushed_image_replaces_one_that_its_registry_no_longer_has(registry):
