@@ -161,11 +161,11 @@ async def run_upgrade(options: UpgradeOptions, program: Program) -> _Outcome:
             if needs_backup:
                 await _back_up(cluster, keeper, backup)
             remedy = "run the command again to continue" + ("" if is_final else f", or `{command} --undo` to go back")
-            restart = Restart(partial(_activate, holds), remedy, ignored_services=options.ignored_services)
+            restart = Restart(partial(_activate, program, holds), remedy, ignored_services=options.ignored_services)
             await _roll(cluster, survey, options, restart)
             if held_at and not holds and not is_final:  # An earlier run may have failed on its last node.
                 await ServiceChecks(cluster, restart).require_health(cluster.observer)
-            if holds:
+            if holds or any(node.reached_digest for node in survey.nodes):
                 await for_each(cluster.servers, _remove_progress_mark)
         lines = [f"{'upgraded to' if holds else 'every node already runs'} {name}"]
         if is_final:
@@ -192,8 +192,6 @@ async def _stage(cluster: Cluster, survey: _Survey, program: Program) -> None:
             await server.run(steps.REMOVE_MARK, steps.MARK_PATH)
         if nodes[server].undone_digest and nodes[server].id in survey.changing_ids:
             await server.run(steps.REMOVE_MARK, steps.UNDONE_PATH)
-        if nodes[server].is_reached and not survey.plan.spared_ids:  # The earlier run got to its last node.
-            await server.run(steps.REMOVE_MARK, steps.REACHED_PATH)
         await programs.stage(server, program)
         server.show("waiting for its turn" if nodes[server].id in survey.changing_ids else "up to date")
 
@@ -214,10 +212,10 @@ async def _back_up(cluster: Cluster, keeper: Member, location: str) -> None:
     output.note(f"the cluster's state is backed up in {location}; {protection}")
 
 
-async def _activate(holds: dict[str, int], member: Member, unlock_key: bytes) -> None:
+async def _activate(program: Program, holds: dict[str, int], member: Member, unlock_key: bytes) -> None:
     if hold := holds[member.node_id]:
         await member.server.run(steps.WRITE_HOLD, steps.HOLD_PATH, str(hold))
-    await member.server.run(steps.WRITE_REACHED, steps.REACHED_PATH, "")
+    await member.server.run(steps.WRITE_REACHED, steps.REACHED_PATH, program.digest)
     await programs.finish(member.server, await member.server.run(steps.ACTIVATE, stdin=unlock_key))
 
 
@@ -414,7 +412,7 @@ async def _read_node(member: Member, state: ClusterState | None) -> NodeFacts:
         hold=parse_hold(traces["hold"].encode() if "hold" in traces else None).version,
         is_marked="marked" in traces,
         undone_digest=traces.get("undone", ""),
-        is_reached="reached" in traces,
+        reached_digest=traces.get("reached", ""),
     )
 
 

@@ -16,7 +16,7 @@ BACKUP_PATH = "/var/backups/swarm/before-upgrade.backup"
 READ_TRACES = Step(
     "looking for an earlier upgrade",
     '[ ! -e "$1" ] || echo "hold=$(head -c 100 "$1" | tr "\\n" " ")"; [ ! -e "$2" ] || echo marked=;'
-    ' [ ! -e "$3" ] || echo "undone=$(head -n 1 "$3")"; [ ! -e "$4" ] || echo reached=',
+    ' [ ! -e "$3" ] || echo "undone=$(head -n 1 "$3")"; [ ! -e "$4" ] || echo "reached=$(head -n 1 "$4")"',
 )
 """Arguments: the paths of the hold, of the finalizing mark, of the record of an undo, and of the progress mark."""
 

@@ -23,7 +23,7 @@ UNDONE_FILE = "pki/undone"
 `pki`, which that program's `swarm leave` erases too. An unknown file would keep it from reusing the state directory.
 """
 REACHED_FILE = "pki/upgrade-reached"
-"""The marker of a node that an unfinished `swarm cluster upgrade` has restarted. It is in `pki` like `UNDONE_FILE`."""
+"""The digest of the program with which an unfinished upgrade has restarted the node. See `UNDONE_FILE` for the place."""
 PROXY_LOG_NAME, OLD_PROXY_LOG_NAME = "proxy.log", "proxy.log.1"
 """The file names of the current and the rotated log of an ingress node's proxy."""
 DOCKER_SOCKET_NAME = "docker.sock"

@@ -390,6 +390,24 @@ def test_staging_a_third_program_does_not_hide_which_node_failed(cluster, monkey
     assert cluster.restarts == ["w1", "w1"]
 
 
+def test_progress_of_an_earlier_program_does_not_let_a_failure_spread(cluster, monkeypatch):
+    break_web(cluster, monkeypatch, lambda it: it.program is NEW and it.name == "m3")
+    fail(cluster, "upgrade")
+    break_web(cluster, monkeypatch, lambda it: it.program is NEWER)
+    for _ in range(2):
+        fail(cluster, "upgrade", NEWER)
+    assert [it.name for it in cluster.nodes if it.program is NEWER] == ["w1"]
+
+
+def test_an_interrupted_return_to_the_good_program_keeps_the_progress(cluster, monkeypatch):
+    hold(cluster)
+    break_web(cluster, monkeypatch, lambda it: it.program is NEWER)
+    fail(cluster, "upgrade", NEWER)
+    assert cluster.run("upgrade", NEW, kill_after=4) is None
+    fail(cluster, "upgrade", NEWER)
+    assert cluster.restarts == ["w1"]
+
+
 def test_another_program_repairs_a_service_that_fails_on_every_node(cluster, monkeypatch):
     hold(cluster)
     break_web(cluster, monkeypatch, lambda it: it.program is NEW)
