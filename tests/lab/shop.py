@@ -165,13 +165,15 @@ class Shop:
 
     def list_containers(self) -> list[Container]:
         """Return the running containers of the example's four permanent services."""
+        # If a container exits while the disk is full, the engine cannot save that, and `docker ps` keeps listing it.
+        command = "docker inspect --format='{{if .State.Running}}{{.Id}} {{.Name}}{{end}}' $(docker ps --quiet)"
         return [
             Container(service, node, container_id)
             for node in self.system.nodes
             if node.is_running
             for container_id, service in re.findall(
                 r"^(\w+) \S*?shop[-_](web|worker|db|redis)\b",
-                node.attempt("docker", "ps", "--format={{.ID}} {{.Names}}").stdout,
+                node.attempt(command).stdout,
                 re.MULTILINE,
             )
         ]
