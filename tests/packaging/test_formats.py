@@ -92,11 +92,13 @@ def work() -> Iterator[Path]:
 
 
 @pytest.mark.needs("git", "user-namespace")
+@pytest.mark.soak
 def test_git_url_runs_example(work: Path) -> None:
     check_with_pip(f"git+{ROOT.absolute().as_uri()}", work)
 
 
 @pytest.mark.needs(*BUILD_NEEDS, "user-namespace")
+@pytest.mark.soak
 def test_wheel_runs_example(work: Path) -> None:
     check_with_pip(str(find_built_file("wheel")), work)
 

@@ -29,14 +29,15 @@ READY_S = 180
 _Result = TypeVar("_Result")
 
 
-def test_applications_keep_their_content(start_cluster):
+@pytest.mark.parametrize("sites", [SITES[:1], pytest.param(SITES, marks=pytest.mark.soak)], ids=["wordpress", "all"])
+def test_applications_keep_their_content(start_cluster, sites):
     cluster = start_cluster(1, 1, form=False)
     manager, worker = cluster.nodes
     create_images(worker, "1")
     create_images(manager, "2")
     cluster.form()
     with cluster.lab.network.hub.entered():
-        Story(manager, worker).play()
+        Story(manager, worker, sites).play()
 
 
 def run(node: Node, line: str) -> str:
@@ -64,9 +65,9 @@ def retry(request: Callable[[], _Result]) -> _Result:
 class Story:
     """The steps, each of which takes all applications from one state to the next."""
 
-    def __init__(self, manager: Node, worker: Node) -> None:
+    def __init__(self, manager: Node, worker: Node, sites: tuple[type[Site], ...]) -> None:
         self._manager, self._worker = manager, worker
-        self._sites: list[Site] = [site(worker.address) for site in SITES]
+        self._sites: list[Site] = [site(worker.address) for site in sites]
         self._words: list[str] = []
         self._originals = ""
 

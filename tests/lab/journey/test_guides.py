@@ -15,8 +15,8 @@ from tests.lab.journey.reader import Reader, needs_reader, open_reader
 
 SHOP_SECTIONS = ("1. Create the cluster", "2. Set up backups and alerts", "3. Write the application", "4. Deploy")
 """The part of the tutorial on which the guides' examples build."""
-LONG_GUIDES = ("cluster", "recovery")
-"""These install the program on many servers, and take longer than the others together."""
+LONG_GUIDES = ("cluster", "recovery", "services")
+"""These install the program on many servers, or deploy many times, and take longer than the others together."""
 
 
 def load_story(name: str) -> type[Guide]:

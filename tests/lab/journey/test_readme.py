@@ -35,6 +35,7 @@ def test_readme_can_be_executed_and_begins_with_setup() -> None:
 
 @pytest.mark.lab
 @needs_reader
+@pytest.mark.soak
 def test_readme() -> None:
     (setup, *site), database = read_sections()
     with open_reader("readme") as reader:

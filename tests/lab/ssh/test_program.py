@@ -190,6 +190,7 @@ def test_replacement_is_undone(lab: SshLab, old: str, new: str) -> None:
 
 
 @needs_release
+@pytest.mark.soak
 def test_failed_replacement_keeps_node(lab: SshLab) -> None:
     node = add_node(lab, "archive")
     node.run(f"sed -i 's/^RestartSec=2/RestartSec=3/' {UNIT}; systemctl daemon-reload")

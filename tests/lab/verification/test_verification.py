@@ -158,6 +158,7 @@ def test_good_backup_passes_in_isolation_until_the_bucket_is_damaged(shop: Shop)
     shop.verify(error="cannot be restored")
 
 
+@pytest.mark.soak
 def test_backups_of_damaged_files_fail(shop: Shop) -> None:
     shop.deploy()
     table = shop.fill()
