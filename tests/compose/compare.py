@@ -70,6 +70,10 @@ DIFFERENCES = (
         ours="env:.* (expected|must have the form) NAME=VALUE",
     ),
     Difference("An unknown volume option is refused instead of ignored", ours="option .* is not supported here"),
+    Difference(
+        "A `net.*` sysctl on the host network is refused when the file is read, instead of when the container starts",
+        ours="sysctl 'net[.].* cannot be set for a container on the host network",
+    ),
 )
 """All intentional differences. Any other difference is a bug."""
 
