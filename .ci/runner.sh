@@ -76,6 +76,7 @@ run_steps() { # [--dry-run] [NAME...]
     done
     state=$(mktemp -d)
     trap clean_up EXIT
+    trap 'exit 130' INT  # pytest handles Ctrl-C, so Bash would go on to the next step
     : >"$state/results"
     set_up
     for name in "${steps[@]}"; do

@@ -23,6 +23,7 @@ step_very_bad() { echo "bad output"; run false; echo unreachable; }
 step_endless() { sleep 1000; }
 step_late() { sleep 0.2; echo "late output"; }
 step_fine() { :; }
+step_interrupted() { kill -INT $$; sleep 0.2; false; }
 steps=('fine&' good)
 run_steps "$@"
 """
@@ -54,12 +55,18 @@ def test_failed_step_fails_the_run(keep_going: str, steps: str, results: list[st
 
 def test_unknown_step_is_refused_before_any_step_runs() -> None:
     code, output = run_bash("-c", SCRIPT, "ci", "good", "bad")
-    assert code == 2 and output.startswith("unknown step bad; choose from: endless fine good late very-bad")
+    assert code == 2 and output.startswith("unknown step bad; choose from: endless fine good interrupted late")
 
 
 def test_exclusive_step_waits_for_the_background() -> None:
     code, output = run_bash("-c", SCRIPT, "ci", "late&", "good!", keep_going="true")
     assert code == 0 and output.index("late output") < output.index("good output")
+
+
+def test_interruption_ends_the_run_even_if_the_step_handles_it() -> None:
+    command = 'exec env --default-signal=INT bash -c "$0" ci interrupted good'  # A background job ignores the signal.
+    code, output = run_bash("-c", command, SCRIPT, keep_going="true")
+    assert code == 130 and "torn down" in output and "good output" not in output
 
 
 def test_full_run_has_each_group_once_with_new_seeds() -> None:
