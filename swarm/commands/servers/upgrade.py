@@ -165,7 +165,7 @@ async def run_upgrade(options: UpgradeOptions, program: Program) -> _Outcome:
             await _roll(cluster, survey, options, restart)
             if held_at and not holds and not is_final:  # An earlier run may have failed on its last node.
                 await ServiceChecks(cluster, restart).require_health(cluster.observer)
-            if holds or any(node.reached_digest for node in survey.nodes):
+            if holds or any(node.progress_digest for node in survey.nodes):
                 await for_each(cluster.servers, _remove_progress_mark)
         lines = [f"{'upgraded to' if holds else 'every node already runs'} {name}"]
         if is_final:
@@ -199,7 +199,7 @@ async def _stage(cluster: Cluster, survey: _Survey, program: Program) -> None:
 
 
 async def _remove_progress_mark(server: Server) -> None:
-    await server.run(steps.REMOVE_MARK, steps.REACHED_PATH)
+    await server.run(steps.REMOVE_MARK, steps.PROGRESS_PATH)
     server.show("ready")
 
 
@@ -215,7 +215,7 @@ async def _back_up(cluster: Cluster, keeper: Member, location: str) -> None:
 async def _activate(program: Program, holds: dict[str, int], member: Member, unlock_key: bytes) -> None:
     if hold := holds[member.node_id]:
         await member.server.run(steps.WRITE_HOLD, steps.HOLD_PATH, str(hold))
-    await member.server.run(steps.WRITE_REACHED, steps.REACHED_PATH, program.digest)
+    await member.server.run(steps.WRITE_PROGRESS, steps.PROGRESS_PATH, program.digest)
     await programs.finish(member.server, await member.server.run(steps.ACTIVATE, stdin=unlock_key))
 
 
@@ -399,7 +399,7 @@ async def _survey(cluster: Cluster, planner: Planner) -> _Survey:
 
 async def _read_node(member: Member, state: ClusterState | None) -> NodeFacts:
     installation = await programs.read_installation(member.server)
-    paths = (steps.HOLD_PATH, steps.MARK_PATH, steps.UNDONE_PATH, steps.REACHED_PATH)
+    paths = (steps.HOLD_PATH, steps.MARK_PATH, steps.UNDONE_PATH, steps.PROGRESS_PATH)
     traces = parse_facts(await member.server.run(steps.READ_TRACES, *paths))
     status = await read_status(member)
     listed = state.find_node(member.node_id) if state is not None else None
@@ -412,7 +412,7 @@ async def _read_node(member: Member, state: ClusterState | None) -> NodeFacts:
         hold=parse_hold(traces["hold"].encode() if "hold" in traces else None).version,
         is_marked="marked" in traces,
         undone_digest=traces.get("undone", ""),
-        reached_digest=traces.get("reached", ""),
+        progress_digest=traces.get("progress", ""),
     )
 
 

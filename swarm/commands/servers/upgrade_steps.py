@@ -5,18 +5,18 @@ from __future__ import annotations
 from swarm.commands.servers import program_steps
 from swarm.commands.servers.session import Step
 from swarm.commands.servers.unlocking import add_unlocking
-from swarm.ports.storage.paths import FINALIZING_FILE, HELD_VERSION_FILE, REACHED_FILE, ROOT_STATE_DIR, UNDONE_FILE
+from swarm.ports.storage.paths import FINALIZING_FILE, HELD_VERSION_FILE, PROGRESS_FILE, ROOT_STATE_DIR, UNDONE_FILE
 
 HOLD_PATH = str(ROOT_STATE_DIR / HELD_VERSION_FILE)
 MARK_PATH = str(ROOT_STATE_DIR / FINALIZING_FILE)
 UNDONE_PATH = str(ROOT_STATE_DIR / UNDONE_FILE)
-REACHED_PATH = str(ROOT_STATE_DIR / REACHED_FILE)
+PROGRESS_PATH = str(ROOT_STATE_DIR / PROGRESS_FILE)
 BACKUP_PATH = "/var/backups/swarm/before-upgrade.backup"
 
 READ_TRACES = Step(
     "looking for an earlier upgrade",
     '[ ! -e "$1" ] || echo "hold=$(head -c 100 "$1" | tr "\\n" " ")"; [ ! -e "$2" ] || echo marked=;'
-    ' [ ! -e "$3" ] || echo "undone=$(head -n 1 "$3")"; [ ! -e "$4" ] || echo "reached=$(head -n 1 "$4")"',
+    ' [ ! -e "$3" ] || echo "undone=$(head -n 1 "$3")"; [ ! -e "$4" ] || echo "progress=$(head -n 1 "$4")"',
 )
 """Arguments: the paths of the hold, of the finalizing mark, of the record of an undo, and of the progress mark."""
 
@@ -26,7 +26,7 @@ _REMOVE = 'set -e; rm -f "$1"; sync "${1%/*}"'
 WRITE_HOLD = Step("holding the protocol version", _WRITE)
 WRITE_MARK = Step("recording that the upgrade is final", _WRITE)
 WRITE_UNDONE = Step("noting the program to return to", _WRITE)
-WRITE_REACHED = Step("noting the progress", _WRITE)
+WRITE_PROGRESS = Step("noting the progress", _WRITE)
 REMOVE_HOLD = Step("removing the hold", _REMOVE)
 REMOVE_MARK = Step("cleaning up", _REMOVE)
 

@@ -50,7 +50,7 @@ class NodeFacts:
     """Whether the server has the finalizing mark."""
     undone_digest: str = ""
     """The digest of the program to which the last undo returned, or "" if there was no undo."""
-    reached_digest: str = ""
+    progress_digest: str = ""
     """The digest of the program in the progress mark, or "" without the mark."""
 
     @property
@@ -126,8 +126,8 @@ def plan_upgrade(nodes: Sequence[NodeFacts], program: Program) -> UpgradePlan:
         refusals += _check_starting_point(node, program, is_final)
     switched = [it for it in nodes if it.installation.previous_digest and (it.is_held or is_final)]
     # Without any progress mark, the last run has either finished, or was made by a client that writes none.
-    marked = [it for it in switched if it.reached_digest] or switched
-    reached = [it for it in marked if it.reached_digest == program.digest] or marked
+    marked = [it for it in switched if it.progress_digest] or switched
+    reached = [it for it in marked if it.progress_digest == program.digest] or marked
     spared_ids = frozenset(it.id for it in outdated if reached and it not in reached)
     return UpgradePlan(tuple(changes), tuple(refusals), spared_ids)
 

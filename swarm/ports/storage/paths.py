@@ -22,7 +22,7 @@ UNDONE_FILE = "pki/undone"
 """The digest of the program to which `swarm cluster upgrade --undo` has returned. The daemon does not read it. It is in
 `pki`, which that program's `swarm leave` erases too. An unknown file would keep it from reusing the state directory.
 """
-REACHED_FILE = "pki/upgrade-reached"
+PROGRESS_FILE = "pki/upgrade-progress"
 """The digest of the program with which an unfinished upgrade has restarted the node. See `UNDONE_FILE` for the place."""
 PROXY_LOG_NAME, OLD_PROXY_LOG_NAME = "proxy.log", "proxy.log.1"
 """The file names of the current and the rotated log of an ingress node's proxy."""

@@ -161,7 +161,7 @@ class FakeCluster:
             is_update = arguments[1:2] == ("update",)
             return self._update(machine, *arguments) if is_update else self._answer(machine, " ".join(arguments))
         if script == upgrade_steps.READ_TRACES.script:
-            traces = zip(("hold", "marked", "undone", "reached"), map(machine.files.get, arguments), strict=True)
+            traces = zip(("hold", "marked", "undone", "progress"), map(machine.files.get, arguments), strict=True)
             return Result(0, "".join(f"{name}={value}\n" for name, value in traces if value is not None))
         if script == machines.PROBE.script:
             return Result(0, str(int(self.now)))

@@ -15,7 +15,7 @@ from contextlib import suppress
 
 import pytest
 
-from swarm.commands.servers.upgrade_steps import BACKUP_PATH, HOLD_PATH, MARK_PATH, REACHED_PATH
+from swarm.commands.servers.upgrade_steps import BACKUP_PATH, HOLD_PATH, MARK_PATH, PROGRESS_PATH
 from swarm.model.features import VERSION
 from tests.lab.servers import CLIENT_NEEDS, SshLab
 from tests.lab.ssh.release import form_released_cluster, needs_release
@@ -66,7 +66,7 @@ def check_cluster(lab: SshLab, protocol: int, *, is_new: bool, is_held: bool) ->
     for server in lab.machines.values():
         status = json.loads(server.run("swarm status --format json"))
         assert (status["state"], "protocol_version" in status) == ("ready", is_new)
-        traces = server.attempt(f"ls -d {HOLD_PATH} {MARK_PATH} {REACHED_PATH} /usr/lib/swarm.*").stdout.split()
+        traces = server.attempt(f"ls -d {HOLD_PATH} {MARK_PATH} {PROGRESS_PATH} /usr/lib/swarm.*").stdout.split()
         assert traces == (["/usr/lib/swarm.previous", HOLD_PATH] if is_held else []), traces
 
 
