@@ -118,32 +118,34 @@ def _resolve_images(
 
     `failures` collects the error of each failed lookup, by image name with its tag.
     """
-    names = {spec.name for spec in stack.services}
-    stored = {service.spec.name: service.spec for service in services if service.spec.name in names}
+    images = {spec.name: add_default_tag(get_container(spec).image) for spec in stack.services}
+    stored = {service.spec.name: service.spec for service in services if service.spec.name in images}
+    unchanged = {name for name, spec in stored.items() if format_image_name(get_image(spec)) == images[name]}
     # A service without a `build` section may use the image that another service builds.
     built = {add_default_tag(get_container(spec).image) for spec in stack.services if spec.name in stack.built}
     resolved: dict[str, ServiceSpec] = {}
     silent: set[str] = set()
     for spec in stack.services:
-        image, before = add_default_tag(get_container(spec).image), stored.get(spec.name)
-        is_new = before is None or format_image_name(get_image(before)) != image
+        image, is_new = images[spec.name], spec.name not in unchanged
         # A fresh build is deployed regardless of `--resolve-image`, which only concerns registries.
         is_fresh = build and image in built and not is_immutable_reference(get_container(spec).image)
         if is_fresh or (is_new if resolve is ResolveImagePolicy.CHANGED else resolve is not ResolveImagePolicy.NEVER):
-            running = next((it for it in stored.values() if runs_registry_image(it, image)), None)
+            running = [it for it in stored.values() if runs_registry_image(it, image)]
             if image not in resolved:
                 if is_fresh:
                     pinned = _pin_fresh_build(context, spec, plan)
                 else:
-                    needs_build = image in built and running is None
+                    needs_build = image in built and not running
                     # A missing build ends the deploy, so the reason is printed at once.
                     on_note = None if needs_build else partial(failures.__setitem__, image)
-                    facts = {"has_build_section": image in built, "is_from_registry": running is not None}
+                    facts = {"has_build_section": image in built, "is_from_registry": bool(running)}
                     pinned = resolve_image(context, spec, silent, "", on_note, plan_only=plan, **facts)
                     pinned = _require_earlier_build(stack, pinned, plan) if needs_build else pinned
                 resolved[image] = pinned
-            # After a failed lookup, a service without a digest to keep gets that of the others with its image.
-            source = running if running and is_new and image in failures else resolved[image]
+            # After a failed lookup, a service without a digest to keep gets that of one that stays on the tag.
+            # The failure is then reported for that one.
+            staying = [it for it in running if it.name in unchanged and images[it.name] == image]
+            source = staying[0] if staying and is_new and image in failures else resolved[image]
             spec = evolve(replace_image(spec, get_image(source)), image_platforms=source.image_platforms)
         yield spec
 

@@ -132,6 +132,25 @@ def test_no_older_image_replaces_that_of_an_unreachable_registry(image, keys, or
         assert {get_image(cluster.world.service(it).spec) for it in ("shop_web", "shop_added")} == {f"{image}@{NEW}"}
 
 
+@pytest.mark.parametrize("other", [f"r.test/web:1@{OLD}", "r.test/web:2"])
+def test_added_service_takes_no_digest_from_one_that_has_left_the_tag(other, registry, capsys):
+    cluster = RegistryCluster("socket")
+    cluster.world.add_node("c", executors=("docker",), platform=LINUX)
+    registry["r.test/web:1"] = registry[other] = ImagePlatforms(OLD, (LINUX,))
+    assert deploy(cluster, {"web": "r.test/web:1"}) == 0
+    registry["r.test/web:1"] = REFUSAL
+    assert deploy(cluster, {"added": "r.test/web:1", "web": other}) == 0
+    assert get_image(cluster.world.service("shop_added").spec) == "r.test/web:1"
+    assert "toomanyrequests" in capsys.readouterr().err
+
+
+def test_respelled_image_name_does_not_hide_a_failed_lookup(registry):
+    cluster, registry["acme/web:latest"] = RegistryCluster("socket"), ImagePlatforms(OLD, (Platform(),))
+    assert deploy(cluster, {"web": "acme/web:latest"}) == 0
+    registry["docker.io/acme/web:latest"] = REFUSAL
+    assert deploy(cluster, {"web": "docker.io/acme/web:latest"}) == 1
+
+
 def test_pushed_image_replaces_one_that_its_registry_no_longer_has(registry):
     cluster, registry["acme/web:1"] = UsedCluster("socket"), ImagePlatforms(NEW, (Platform(),))
     assert deploy(cluster, {"web": "acme/web:1"}) == 0
