@@ -161,7 +161,9 @@ async def run_upgrade(options: UpgradeOptions, program: Program) -> _Outcome:
             if needs_backup:
                 await _back_up(cluster, keeper, backup)
             remedy = "run the command again to continue" + ("" if is_final else f", or `{command} --undo` to go back")
-            restart = Restart(partial(_activate, program, holds), remedy, ignored_services=options.ignored_services)
+            stale = [it for it in cluster.members if survey.get_node(it).progress_digest not in ("", program.digest)]
+            activate = partial(_activate, program, holds, stale)
+            restart = Restart(activate, remedy, ignored_services=options.ignored_services)
             await _roll(cluster, survey, options, restart)
             if held_at and not holds and not is_final:  # An earlier run may have failed on its last node.
                 await ServiceChecks(cluster, restart).require_health(cluster.observer)
@@ -212,10 +214,22 @@ async def _back_up(cluster: Cluster, keeper: Member, location: str) -> None:
     output.note(f"the cluster's state is backed up in {location}; {protection}")
 
 
-async def _activate(program: Program, holds: dict[str, int], member: Member, unlock_key: bytes) -> None:
+async def _activate(
+    program: Program, holds: dict[str, int], stale: list[Member], member: Member, unlock_key: bytes
+) -> None:
+    """Restart the node with the program.
+
+    Progress marks describe only the last program that reached a node. `stale` lists the members with the mark of an
+    earlier program. The first call removes those marks and empties the list.
+    """
     if hold := holds[member.node_id]:
         await member.server.run(steps.WRITE_HOLD, steps.HOLD_PATH, str(hold))
     await member.server.run(steps.WRITE_PROGRESS, steps.PROGRESS_PATH, program.digest)
+    for other in stale:
+        if other.node_id != member.node_id:
+            await other.server.run(steps.REMOVE_MARK, steps.PROGRESS_PATH)
+            other.server.show("waiting for its turn")
+    stale.clear()
     await programs.finish(member.server, await member.server.run(steps.ACTIVATE, stdin=unlock_key))
 
 

@@ -390,13 +390,23 @@ def test_staging_a_third_program_does_not_hide_which_node_failed(cluster, monkey
     assert cluster.restarts == ["w1", "w1"]
 
 
-def test_progress_of_an_earlier_program_does_not_let_a_failure_spread(cluster, monkeypatch):
+@pytest.mark.parametrize("last", [NEWER, make_program("as bad", NEWER.protocol)], ids=["same", "another"])
+def test_progress_of_an_earlier_program_does_not_let_a_failure_spread(cluster, monkeypatch, last):
+    break_web(cluster, monkeypatch, lambda it: it.program is NEW and it.name == "m3")
+    fail(cluster, "upgrade")
+    break_web(cluster, monkeypatch, lambda it: it.program in (NEWER, last))
+    fail(cluster, "upgrade", NEWER)
+    fail(cluster, "upgrade", last)
+    assert [it.name for it in cluster.nodes if it.program is last] == ["w1"]
+
+
+def test_returning_to_the_program_of_an_unfinished_upgrade_repairs_the_failed_node(cluster, monkeypatch):
     break_web(cluster, monkeypatch, lambda it: it.program is NEW and it.name == "m3")
     fail(cluster, "upgrade")
     break_web(cluster, monkeypatch, lambda it: it.program is NEWER)
-    for _ in range(2):
-        fail(cluster, "upgrade", NEWER)
-    assert [it.name for it in cluster.nodes if it.program is NEWER] == ["w1"]
+    fail(cluster, "upgrade", NEWER)
+    cluster.run("upgrade", NEW)
+    assert {it.program for it in cluster.nodes} == {NEW}
 
 
 def test_an_interrupted_return_to_the_good_program_keeps_the_progress(cluster, monkeypatch):
