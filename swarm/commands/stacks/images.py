@@ -120,13 +120,13 @@ def _resolve_images(
     """
     images = {spec.name: add_default_tag(get_container(spec).image) for spec in stack.services}
     stored = {service.spec.name: service.spec for service in services if service.spec.name in images}
-    unchanged = {name for name, spec in stored.items() if format_image_name(get_image(spec)) == images[name]}
     # A service without a `build` section may use the image that another service builds.
     built = {add_default_tag(get_container(spec).image) for spec in stack.services if spec.name in stack.built}
     resolved: dict[str, ServiceSpec] = {}
     silent: set[str] = set()
     for spec in stack.services:
-        image, is_new = images[spec.name], spec.name not in unchanged
+        image, before = images[spec.name], stored.get(spec.name)
+        is_new = before is None or format_image_name(get_image(before)) != image
         # A fresh build is deployed regardless of `--resolve-image`, which only concerns registries.
         is_fresh = build and image in built and not is_immutable_reference(get_container(spec).image)
         if is_fresh or (is_new if resolve is ResolveImagePolicy.CHANGED else resolve is not ResolveImagePolicy.NEVER):
@@ -144,8 +144,9 @@ def _resolve_images(
                 resolved[image] = pinned
             # After a failed lookup, a service without a digest to keep gets that of one that stays on the tag.
             # The failure is then reported for that one.
-            staying = [it for it in running if it.name in unchanged and images[it.name] == image]
-            source = staying[0] if staying and is_new and image in failures else resolved[image]
+            staying = [it for it in running if images[it.name] == image]
+            lacks_digest = image in failures and is_new and before not in staying
+            source = staying[0] if staying and lacks_digest else resolved[image]
             spec = evolve(replace_image(spec, get_image(source)), image_platforms=source.image_platforms)
         yield spec
 

@@ -151,6 +151,15 @@ def test_respelled_image_name_does_not_hide_a_failed_lookup(registry):
     assert deploy(cluster, {"web": "docker.io/acme/web:latest"}) == 1
 
 
+def test_added_service_shares_the_digest_of_one_whose_image_name_is_respelled(registry):
+    cluster, registry["nginx:1"] = RegistryCluster("socket"), ImagePlatforms(OLD, (LINUX,))
+    cluster.world.add_node("c", executors=("docker",), platform=LINUX)
+    assert deploy(cluster, {"web": "nginx:1"}) == 0
+    registry["docker.io/library/nginx:1"] = REFUSAL
+    assert deploy(cluster, dict.fromkeys(["added", "web"], "docker.io/library/nginx:1")) == 0
+    assert all(get_image(cluster.world.service(it).spec).endswith(OLD) for it in ("shop_added", "shop_web"))
+
+
 def test_pushed_image_replaces_one_that_its_registry_no_longer_has(registry):
     cluster, registry["acme/web:1"] = UsedCluster("socket"), ImagePlatforms(NEW, (Platform(),))
     assert deploy(cluster, {"web": "acme/web:1"}) == 0
