@@ -4,7 +4,8 @@ No journal records how far an earlier run got. Each server has up to four traces
 
     the hold             written before the new program starts; removed when the node no longer needs it
     the previous program kept by the first switch under that hold
-    the progress mark    written before the node restarts with a new program; removed once all nodes have
+    the progress mark    written before the node restarts with a new program; removed once all nodes have, or
+                         once another program reaches its first node
     the finalizing mark  written on every server before any hold ends, and removed last
 
 A previous program may return only while its hold has lasted without a break: the node has then stored nothing that the
