@@ -92,7 +92,7 @@ class ContainerConnections(Protocol):
         ...
 
     async def prompt(self, connections: Sequence[TcpConnection]) -> None:
-        """Make each connection send a packet without data, so that a peer that does not know it resets it."""
+        """Make each socket send a packet without data. A peer that does not know the connection answers with a reset."""
         ...
 
     async def is_peer_silent(self, connection: TcpConnection) -> bool:
@@ -100,7 +100,7 @@ class ContainerConnections(Protocol):
         ...
 
     async def abort(self, connections: Sequence[TcpConnection]) -> None:
-        """Make these connections fail. One that `retries_soon` goes to another task instead."""
+        """Abort these connections. A connection attempt for which `retries_soon` is true is redirected to another task."""
         ...
 
 

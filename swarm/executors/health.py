@@ -48,7 +48,7 @@ class HealthCheckFailed(TaskExited):
 
 
 class HealthMonitor:
-    """Applies `plan/nodes/health_limits.py` to one task. A restart of the daemon begins a recovery period again."""
+    """Applies `plan/nodes/health_limits.py` to one task. The recovery period starts over if the daemon restarts."""
 
     def __init__(self, workload: Workload, is_database: Callable[[], Awaitable[bool]]) -> None:
         self._workload = workload
@@ -61,7 +61,7 @@ class HealthMonitor:
         self._failed_at = 0.0
 
     def report_to(self, listener: HealthListener, reported: FailedProbe | None) -> None:
-        """Set the listener. `reported` is the last value that it got, possibly under an earlier daemon."""
+        """Set the listener. `reported` is the failure that the task's status already shows, as after a daemon restart."""
         self._listener, self._failure, self._failed_at = listener, reported, trio.current_time()
 
     def record_restart(self) -> None:
@@ -72,7 +72,7 @@ class HealthMonitor:
         self._healthy_at, self._failure = trio.current_time(), None
 
     async def extend_start_period_s(self, *, has_own_period: bool, is_listening: bool) -> float:
-        """See the function of this name."""
+        """Return the task's extended start period, or 0 if it gets none. See `health_limits.extend_start_period_s`."""
         task, given_s = await self._describe_task(), self._workload.start_period_s
         return extend_start_period_s(task, given_s, has_own_period=has_own_period, is_listening=is_listening)
 
@@ -96,7 +96,8 @@ class HealthMonitor:
                     raise _make_health_error(result, await stop())
                 await self._report(FailedProbe(result, ProbeStage.OVERDUE, period_s))
                 continue
-            # Only a probe that begins after the period can end it, because the daemon may have been frozen meanwhile.
+            # Stop the task only if a probe that began after the recovery period fails. An earlier result may be stale,
+            # because the daemon may have been frozen since.
             is_last = trio.current_time() >= self._failed_at + self._failure.default_period_s
             if (has_passed := await probe_again()) is None:
                 return
@@ -106,8 +107,10 @@ class HealthMonitor:
                 raise _make_health_error(self._failure.result, await stop())
 
     def check_exit(self, exit: Exit) -> Exit:
-        """Return the exit, but raise `HealthCheckFailed` if an unhealthy task would count as completed. An earlier
-        daemon may have sent it the stop signal.
+        """Return `exit`, or raise `HealthCheckFailed` if an unhealthy task has exited with code 0 and was not
+        interrupted.
+
+        Such a task must not count as completed, because the previous daemon may have stopped it for being unhealthy.
         """
         if self._failure is not None and exit.code == 0 and not exit.is_interrupted:
             raise _make_health_error(self._failure.result, exit)

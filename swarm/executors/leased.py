@@ -50,8 +50,9 @@ class GracefulLeasing(Protocol):
     """
 
     async def schedule_stop_signal(self, workload: Workload, at: float | None) -> None:
-        """Arrange for the task to get its stop signal at this time, or with None not at all. Each call follows one to
-        `lease`, and replaces the previous arrangement.
+        """Schedule the task's stop signal for the time `at`, or cancel it if `at` is None.
+
+        This is called after each call to `lease`, and replaces the previous schedule.
         """
         ...
 
@@ -72,11 +73,11 @@ class Leases(Protocol):
         ...
 
     async def adopt(self, workload: Workload) -> None:
-        """Hold the lease of a task that may already be running, and find out what an earlier daemon has left of it."""
+        """Like `hold`, but also restore the lease's deadline if a previous daemon has set one."""
         ...
 
     def is_expired(self, workload: Workload) -> bool:
-        """Return True if the task's lease has expired, or if the stop signal that precedes that is due."""
+        """Return True if the task's lease has expired, or is so close to expiry that the stop signal is due."""
         ...
 
     def was_found_expired(self, workload: Workload) -> bool:
@@ -114,7 +115,10 @@ class LeasedController:
         return isinstance(self.inner, SupportsRestart) and await self.inner.is_running()
 
     async def restart(self, addresses: Sequence[TaskAddress]) -> Running:
-        """Restart a task whose lease never expires. To the managers, such a task may have kept running anyway."""
+        """Restart a task whose lease never expires.
+
+        This needs no renewal, because the managers already assume that such a task may still be running.
+        """
         assert isinstance(self.inner, SupportsRestart), "the controller must support restarts"
         if not self._leases.is_unlimited(self._workload):
             raise TemporaryError("this at-most-one task needs a lease from the managers")
@@ -164,5 +168,5 @@ class LeasedController:
 
 
 def _blame_lease(exit: Exit) -> Exit:
-    """Mark an exit as no fault of the task, so that it is replaced without a restart delay or a counted attempt."""
+    """Attribute an exit to the lease's expiry, so that the task is replaced at once and uses no restart attempt."""
     return evolve(exit, detail=LEASE_EXPIRED_DETAIL, is_interrupted=True)

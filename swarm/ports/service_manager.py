@@ -49,8 +49,8 @@ def extend_timeout(seconds: float) -> None:
 class Watchdog:
     """systemd's watchdog for this process, which is off until the first ping.
 
-    Each ping carries the timeout, and systemd forgets it at the next start. With `WatchdogSec` in the unit instead, an
-    older program that sends no pings would be killed again and again.
+    Each ping carries the timeout, which systemd forgets when the unit restarts. With `WatchdogSec` in the unit instead,
+    an older program that sends no pings would be killed again and again.
     """
 
     def __init__(self) -> None:
@@ -60,13 +60,13 @@ class Watchdog:
         self._paused_until = 0.0
 
     def ping(self) -> None:
-        """Start the timeout anew. The ping is dropped if systemd is not reading its socket."""
+        """Reset the watchdog's timer. The ping is dropped if systemd is not reading its socket."""
         if self.timeout_s:
             seconds = self.timeout_s + max(0.0, self._paused_until - time.monotonic())
             _send_notification(f"WATCHDOG=1\nWATCHDOG_USEC={int(seconds * 1e6)}", socket.MSG_DONTWAIT)
 
     def allow_pause(self, seconds: float) -> None:
-        """Do not count the next `seconds`, because this process is about to be frozen on purpose."""
+        """Extend the timeout by `seconds`, because this process is about to be frozen on purpose."""
         self._paused_until = time.monotonic() + seconds
         self.ping()
 

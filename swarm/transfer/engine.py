@@ -221,7 +221,10 @@ class LocalEngine:
         return [str(other["Names"][0]).lstrip("/") for other in others if not await self._has_exited(other["Id"])]
 
     async def _has_exited(self, container: str) -> bool:
-        """Inspect a listed container, because the engine keeps listing one that has exited while its disk was full."""
+        """Return True if the container has exited or is gone.
+
+        The engine's container list is not enough: it still shows a container that exited while the disk was full.
+        """
         found = await self.inspect_container(container)
         return found is None or found["State"]["Status"] == "exited"
 

@@ -3,8 +3,8 @@
 Two independent mechanisms kill a task whose lease has expired. The executor's guard process works while the daemon is
 dead or frozen. The daemon's own check, in this module, works when the guard has been killed or stopped.
 
-Nothing is written to disk. A restarted daemon reads each lease's deadline from the guard that its predecessor has left.
-A lease that never expires has no guard, and is known from the task's record.
+Nothing is written to disk. A restarted daemon reads each lease's deadline from the guard that the previous daemon
+started. A lease that never expires has no guard, so the daemon reads its terms from the stored task.
 """
 
 from __future__ import annotations
@@ -63,14 +63,16 @@ class _Lease:
     notice_s: float = 0.0
     """Seconds before the expiry at which the task gets its stop signal."""
     terms: LeaseTerms | None = None
-    """The terms that this daemon was granted and has put into effect."""
+    """The terms of the latest renewal that this daemon has put into effect."""
     is_granted: bool = False
-    """Whether this daemon has renewed the lease. Only then may the task start: the node may have been fenced before."""
+    """Whether this daemon has renewed the lease. A task must not start on a lease that was inherited from the previous
+    daemon, because the node may have been fenced since.
+    """
     is_awaited: bool = False
     """Whether the task is waiting for this lease in order to start. Only then may an expired lease be renewed."""
     may_have_guard: bool = True
     found_expired_at: float = -math.inf
-    """When this daemon found that the lease should have had a guard, and had none."""
+    """When this daemon adopted the lease and found its guard missing, which it takes to mean that the lease has expired."""
     refusal: ExecutorError | None = None
     """The reason why the executor cannot enforce the lease."""
 
@@ -89,7 +91,9 @@ class LeaseKeeper:
         self.is_only_manager = False
         """Whether this node is the cluster's only manager, and therefore renews its own leases."""
         self.is_removed = False
-        """Whether the node has learned that it was removed, or displaced by a clone. No leader then waits for its leases."""
+        """Whether the node has learned that it was removed, or displaced by a clone. The leader may then replace the
+        node's tasks without waiting for their leases to expire.
+        """
         self._executors = executors
         self._get_assigned_terms = get_assigned_terms
         self._held: dict[TaskId, _Lease] = {}
@@ -140,7 +144,7 @@ class LeaseKeeper:
         deadline, terms = await executor.read_lease_deadline(workload), self._get_assigned_terms(id)
         self.hold(workload)
         lease = self._held[id]
-        # The guard takes precedence, because the record lags behind while the disk is full.
+        # The guard's deadline takes precedence, because the stored terms may be outdated while the disk is full.
         if deadline is not None:
             self._set_expiry(lease, deadline, compute_notice_s(workload.spec, terms))
         elif terms is not None and terms.is_unlimited:
@@ -171,7 +175,10 @@ class LeaseKeeper:
         self._renewal_requested.set()
 
     def has_missed_renewal(self, id: TaskId) -> bool:
-        """Return True if the managers have stopped renewing the task's lease, and it ends soon. Call `renew_often` first."""
+        """Return True if the managers have stopped renewing the task's lease, and the lease ends soon.
+
+        Call `renew_often` first.
+        """
         lease = self._held.get(id)
         if lease is None or self._compute_remaining_s(lease) - lease.notice_s > LEASE_DURATION_S:
             return False
@@ -310,7 +317,7 @@ class LeaseKeeper:
             elif self._may_extend(lease):
                 self._set_expiry(lease, expires_at, notice_s)
                 if terms is not None and terms != lease.terms and terms.outstanding_s > terms.duration_s:
-                    self._renewal_requested.set()  # a failover waits for the longer lease until the leader knows
+                    self._renewal_requested.set()  # confirm the shorter lease, so that a failover can start sooner
                 lease.renewed_at, lease.terms, lease.is_granted = requested_at, terms, True
         except ExecutorError as error:
             lease.refusal = error

@@ -1,8 +1,8 @@
 """Runs the agent's dispatcher sessions, one at a time: finds a manager, registers, receives updates and sends heartbeats.
 
-Any failure ends the session, except that of a commit. A new one starts after a backoff delay that grows until a
-registration succeeds. The node's tasks are not affected. The loop runs as a job of the agent and reports every event to
-it; only the agent makes decisions.
+Any failure ends the session, except a description update that the managers cannot commit, which is retried. A new
+session starts after a backoff delay that grows until a registration succeeds. The node's tasks are not affected. The
+loop runs as a job of the agent and reports every event to it; only the agent makes decisions.
 """
 
 from __future__ import annotations
@@ -252,7 +252,8 @@ class SessionLoop:
             try:
                 await dispatcher.ask(DescribeNode(session_id, description), timeout_s=CALL_TIMEOUT_S)
             except SwarmError as error:
-                # The managers' disks may be full. Heartbeats show whether the session works, and leases depend on it.
+                # The managers' disks may be full. Keep the session, because lease renewals need it. If the session
+                # itself is broken, a heartbeat will fail.
                 if error.code in (ErrorCode.TIMEOUT, ErrorCode.UNAVAILABLE):
                     last_sent = None
                     continue

@@ -45,7 +45,9 @@ class PendingNodeUpdate:
     description: NodeDescription | None = None
     waiters: list[CommitCallback] = field(factory=list)
     is_kept: bool = False
-    """Whether the update stays queued even after its waiters were told of a failure, because nobody will repeat it."""
+    """Whether the update stays queued after its waiters were told of a failure. A registration needs this if its
+    session can open without a commit, because the node will not send the update again.
+    """
 
     def merge(self, newer: PendingNodeUpdate) -> None:
         """Copy the fields that a newer update sets, and keep the waiters of both updates."""

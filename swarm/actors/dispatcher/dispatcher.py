@@ -351,7 +351,7 @@ class Dispatcher(Actor):
     async def _check_former_leader(self, raft: Ref, after_s: float) -> None:
         """Find out whether this manager was elected because the former leader's host was lost."""
         await trio.sleep(after_s)
-        with suppress(SwarmError):  # Without an answer, the former leader has as long as any other node.
+        with suppress(SwarmError):  # Without an answer, the former leader keeps the longer grace period.
             status = await raft.ask(GetRaftStatus(), timeout_s=RAFT_STATUS_TIMEOUT_S)
             await self.call_in_turn(self._presence.record_raft_silences, status.silences_s)
 
@@ -389,7 +389,7 @@ class Dispatcher(Actor):
             self._sessions.end(session.node_id, error)
 
     def _register_despite_stall(self, session: AgentSession, is_leader_confirmed: bool = False) -> None:
-        """Open the session without a commit if none succeeds, because the node needs it to renew its leases.
+        """Open the session without a commit if proposals are stalled, because lease renewals need a session.
 
         The node must be READY in the store. Otherwise a stalled proposal may be giving its tasks to another node.
         """

@@ -1,4 +1,4 @@
-"""Grants the leases of at-most-one tasks, and keeps their stored terms current. `plan/lease_terms.py` decides.
+"""Grants the leases of at-most-one tasks, and keeps their stored terms current. See `plan/lease_terms.py`.
 
 A renewal never waits for a write, so tasks keep their leases while the managers' disks are full or slow.
 """
@@ -21,7 +21,9 @@ log = logging.getLogger("swarm.dispatcher")
 
 PROPOSE_TIMEOUT_S = 30.0
 ATTEMPTS_MAX = 4
-"""The maximum number of proposals for one renewal. A proposal conflicts with each status of a task that is starting."""
+"""The maximum number of attempts to store new terms after a renewal. An attempt fails if the task's status changes
+concurrently, which is common while the task is starting.
+"""
 
 
 class LeaseGrantor:

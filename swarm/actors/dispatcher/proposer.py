@@ -28,7 +28,9 @@ PROPOSE_TIMEOUT_S = 30.0
 proposal can take days to finish, for example if a disk is full.
 """
 STALLED_AFTER_S = 2.0
-"""Seconds after which a proposal no longer delays a session. It is well below the time that an agent waits for one."""
+"""Seconds after which a proposal counts as stalled, so that READY nodes get their sessions without a commit. This is
+well below an agent's registration timeout.
+"""
 NODE_REMOVAL_ATTEMPTS_MAX = 8
 """The maximum number of attempts to remove a node. An attempt fails if the cluster object changes between the read and
 the write. More consecutive conflicts than this limit are unlikely to happen by chance.

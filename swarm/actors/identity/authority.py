@@ -220,8 +220,9 @@ class CertificateAuthorityActor(Actor):
         return IssuedCertificate(node.id, pem, cluster.trusted_roots, list_manager_addresses(view))
 
     def _verify_expired_certificate(self, request: RenewExpiredCertificate, cluster: Cluster, *, is_own: bool) -> Peer:
-        # The limit protects against the keys of discarded hosts. This manager can sign any certificate anyway, and may
-        # hold the only copy of the cluster.
+        # The grace period is limited so that the key of a discarded host cannot be used forever. This manager's own
+        # certificate is exempt: the manager can sign any certificate anyway, and may hold the only copy of the cluster
+        # state.
         grace_s = math.inf if is_own else EXPIRED_CERTIFICATE_GRACE_S
         try:
             peer = verify_chain(request.certificate_pem, cluster.trusted_roots, self._clock.now(), grace_s=grace_s)

@@ -1,7 +1,8 @@
 """Ends the connections between this node's containers and lost tasks, by the rules in `plan/networks/lost_peers.py`.
 
-Connections are listed only after an address has lost its holder or a session has begun, and then for as long as one of
-them is in doubt. An idle node does nothing.
+A *sweep* lists the containers' connections and checks their peers. It runs when a session begins or a remote address
+loses its holder, and repeats while a connection is *in doubt*: its peer's address has no holder, or a new one. At other
+times, no connections are listed.
 """
 
 from __future__ import annotations
@@ -53,7 +54,8 @@ class ConnectionSweeper:
         if state is None or (holders := state.map_address_holders()) is None:
             self._has_doubts = False
             return
-        # After a full update, this node may have missed anything, including that its own connections were aborted.
+        # A full update means that this node may have missed changes. Other nodes may even have aborted their
+        # connections to it.
         if state is not self._state:
             self._state, self._holders, self._has_doubts = state, AddressHolders(), True
         released = self._holders.update(holders, now)
@@ -67,7 +69,8 @@ class ConnectionSweeper:
             await self._abort_unreachable([it for it in doubtful if it.peer not in holders])
 
     async def _list_doubtful(self, place: NodeNetwork, now: float) -> list[TcpConnection]:
-        # An attempt to connect needs help only if the node has translated it, and so keeps sending it to one task.
+        # A socket that is still connecting matters only if it connects to a virtual IP, because conntrack then sends
+        # every retry to the same task.
         listed = await self._connections.list_open(place)
         connections = [it for it in listed if not it.is_connecting or it.peer != it.remote[0]]
         unsettled = {it.peer for it in connections if not self._holders.is_settled(it.peer, now)}
@@ -85,7 +88,7 @@ class ConnectionSweeper:
         async with trio.open_nursery() as nursery:
             for connection in {it.peer: it for it in connections}.values():
                 nursery.start_soon(probe, connection)
-        # An address may have got a holder during the probes.
+        # An address may have been given to a new container during the probes.
         state = self._get_state()
         if (
             state is not None

@@ -35,7 +35,7 @@ TAKE_OVER_TIMEOUT_S = 30.0
 HAND_OVER_TIMEOUT_S = 5.0
 """Seconds for which a stopping daemon keeps answering while the interim resolver starts."""
 HOLDER_CHECK_INTERVAL_S = 1.0
-"""Seconds between pings to the holder."""
+"""Seconds between pings to the `SocketHolder`, which starts the interim resolver if the pings stop."""
 JOURNAL_SLACK_BYTES = 1 << 16
 """The journal is rewritten when it exceeds twice its initial size by this much."""
 

@@ -199,7 +199,7 @@ class NetworksActor(Actor):
         part.reconciler.trigger()
 
     def _check_connections(self, attachment: NodeAttachment) -> None:
-        """Have the network's connections with lost tasks ended, if the executor can do that."""
+        """Trigger a sweep that ends the network's connections with lost tasks, if the executor supports that."""
 
         def get_state() -> NetworkState | None:
             return None if attachment.place is None else self._table.get(attachment.place.name)

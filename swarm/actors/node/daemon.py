@@ -51,9 +51,9 @@ GC_BUSY_THRESHOLD_S = 0.001
 """The duration, in seconds, at which a garbage collection is considered busy, meaning that it had many objects to process."""
 GC_FULL_CHECK_INTERVAL_S = 10.0
 GC_FULL_GROWTH_RATIO = 1.03
-"""The growth of the heap since the last full collection at which the next one is due. It is about 2 MB on a small node."""
+"""The factor by which the heap must grow before the next full collection. That growth is about 2 MB on a small node."""
 GC_FULL_REST_FACTOR = 500
-"""The rest after a full collection, as a multiple of its CPU time."""
+"""The minimum wait after a full collection, as a multiple of the CPU time that the collection took."""
 GC_FULL_HEAP_BLOCKS_MAX = 1_500_000
 """The largest heap whose growth triggers a full collection. Larger heaps are left to `GC_THRESHOLDS`.
 
@@ -92,8 +92,8 @@ async def collect_young_generations() -> None:
 async def collect_oldest_generation() -> None:
     """Run a full collection whenever the heap has grown, unless it is so large that the pause would disturb Raft.
 
-    A task's actor and controller form reference cycles, and live long enough to reach the oldest generation. By
-    `GC_THRESHOLDS` alone, those of finished tasks would accumulate for hours.
+    A task's actor and controller form reference cycles, and live long enough to reach the oldest generation. With
+    `GC_THRESHOLDS` alone, the cycles of finished tasks would accumulate for hours.
     """
     live_blocks = sys.getallocatedblocks()
     while True:
@@ -199,7 +199,7 @@ async def _run_until_signal(
 
 
 async def _ping_watchdog(started: trio.Event) -> None:
-    await started.wait()  # A start may take any time.
+    await started.wait()  # Startup has no time limit, so the watchdog stays off until it is over.
     watchdog = service_manager.get_watchdog()
     while watchdog.timeout_s:
         watchdog.ping()

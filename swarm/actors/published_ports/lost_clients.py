@@ -1,8 +1,8 @@
-"""Resets the clients of published ports whose task has been given up with its node.
+"""Resets connections through published ports to tasks that the cluster has given up because their node is DOWN.
 
-Their sockets are on other machines. So this node forgets where it has sent each connection, and prompts the client for a
-packet, which another task or this host answers with a reset. As on cluster networks, a task that still answers keeps
-its connections.
+The clients' sockets are on other machines, so this node cannot abort them. Instead, it deletes each connection's
+conntrack flow and *prompts* the client: it makes the client send a packet, which another task or this host answers with
+a reset. As on cluster networks, a task that still answers keeps its connections.
 """
 
 from __future__ import annotations
@@ -28,7 +28,9 @@ CHECK_INTERVAL_S = 4.0
 """Seconds between checks while a task that was given up still has connections."""
 PROBE_ATTEMPTS = 2
 PROMPTS, PROMPT_INTERVAL_S = 6, 3.0
-"""The prompts must outlast the ten seconds for which a port without tasks drops all packets."""
+"""The number of prompts, and the seconds between them. Together they must outlast `NO_BACKEND_GRACE_S`, during which a
+port without tasks drops all packets.
+"""
 
 
 class LostClients:

@@ -93,7 +93,9 @@ class Mesh(Actor):
         self._empty_hidden_ports: set[PortKey] = set()
         """The hidden ports that lead to no task."""
         self._holds: dict[PortKey, tuple[float, trio.CancelScope]] = {}
-        """The hidden ports without a ready task, each with the length of its hold and the timer that ends it."""
+        """For each hidden port without a ready task, the seconds for which the proxy holds new requests, and the timer
+        that ends this period.
+        """
         self._expired_holds: set[PortKey] = set()
         self._hidden_port_probes: dict[PortKey, trio.CancelScope] = {}
         """The hidden ports whose tasks are all unready or on unreachable nodes, each with the job that probes it."""
@@ -240,7 +242,10 @@ class Mesh(Actor):
         self._set_probing(port, is_waiting and has_tasks)
 
     def _set_hold(self, port: PortKey, hold_s: float | None) -> None:
-        """Start a hold of this length, unless the port has one, even an expired one. None ends the port's hold."""
+        """Start the period in which the proxy holds the port's new requests, or cancel it if `hold_s` is None.
+
+        Do nothing if the port already has a period of this length, even one that has expired.
+        """
         if port in self._holds and self._holds[port][0] != hold_s:
             self._holds.pop(port)[1].cancel()
             self._expired_holds.discard(port)
@@ -259,7 +264,10 @@ class Mesh(Actor):
             self._hidden_port_probes.pop(port).cancel()
 
     async def _probe_hidden_port(self, port: PortKey) -> None:
-        """Find out whether the tasks answer anyway: a node may only have lost its daemon, and a readiness probe may be wrong."""
+        """Keep testing whether the port accepts connections, although its tasks are unready or on unreachable nodes.
+
+        An unreachable node may only have lost its daemon, and a readiness probe may be wrong.
+        """
         while True:
             with trio.move_on_after(NO_BACKEND_GRACE_S) as waiting:
                 while not await self._plane.is_listening("127.0.0.1", port[1]):  # noqa: ASYNC110

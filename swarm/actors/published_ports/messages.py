@@ -21,12 +21,12 @@ class HiddenPortStatus:
     ready: frozenset[int] = frozenset()
     """The hidden ports that have been applied to this node's nftables maps, including ports without tasks."""
     empty: frozenset[int] = frozenset()
-    """The hidden ports that no task serves and whose hold is over, or that the userspace relay cannot serve. The proxy
-    answers their routes' requests with status 503.
+    """The hidden ports that no task serves and whose requests are no longer held, or that the userspace relay cannot
+    serve. The proxy answers their routes' requests with status 503.
     """
     on_change: Callable[[], None] = lambda: None
     held: frozenset[int] = frozenset()
-    """The other hidden ports that no task serves. Their requests wait for one."""
+    """The hidden ports that no task serves, and whose requests the proxy holds until a task is ready."""
 
     def update(self, ready: frozenset[int], empty: frozenset[int], held: frozenset[int] = frozenset()) -> None:
         """Replace the status, and call `on_change` if the status has changed."""

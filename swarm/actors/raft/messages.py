@@ -125,7 +125,7 @@ class RaftStatusView:
     has_lost: bool = False
     """True if the member's log is known to be missing entries that it had acknowledged."""
     silences_s: dict[NodeId, float] = field(factory=dict)
-    """The seconds since each other member's last message, unless the link to that member has closed since then."""
+    """The seconds since the last message from each peer. A peer is omitted if its link has closed since that message."""
 
 
 @frozen

@@ -63,8 +63,8 @@ async def assess_restarts(
 async def delay_failover(cluster: Cluster, *, is_repair: bool) -> AsyncIterator[MemberAction]:
     """Yield the action that raises the delay before a restart, and restore the delay at the end.
 
-    After a failure it stays raised until it expires (`plan/nodes/failover_delay.py`), because a daemon may be down.
-    With `is_repair`, as in an undo, a failure to raise it is only a warning.
+    After a failure, the delay stays raised until it expires (`plan/nodes/failover_delay.py`), because a daemon may be
+    down. With `is_repair`, as in an undo, a failure to raise it is only a warning.
     """
     raised = FailoverDelay()
 

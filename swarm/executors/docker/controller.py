@@ -471,7 +471,9 @@ class DockerController:
         return container_info
 
     async def _wait_until_healthy(self) -> FailedProbe | None:
-        """Wait until the engine reports health or a successful exit. If the time is up first, return the failed probe."""
+        """Return None once the engine reports that the container is healthy or has exited successfully. If the
+        container uses up its start period and retries first, return the last failed probe.
+        """
         while True:
             seen = await self._observe_container()
             container_info = seen.found
@@ -506,7 +508,9 @@ class DockerController:
         return True
 
     async def _check_start(self, container_info: dict[str, Any]) -> FailedProbe | None:
-        """Report the latest failed probe of a starting container. If its time is up, return the probe instead."""
+        """Report the latest failed probe of a starting container. If the container has used up its start period and
+        retries, return the probe instead.
+        """
         probe = await self._assess_start(container_info)
         if probe is None:
             return None
@@ -518,7 +522,9 @@ class DockerController:
         return None
 
     async def _assess_start(self, found: dict[str, Any]) -> FailedProbe | None:
-        """Return the latest failed probe of a starting container, with its start period extended if it may need that."""
+        """Return the latest failed probe of a starting container, or None. The probe's stage allows for the longer
+        start period of a task that may be migrating or recovering.
+        """
         now, given_s = trio.current_time(), self._workload.start_period_s
         self._listening_since = min(self._listening_since, now) if has_open_port(found) else math.inf
         probe = assess_start(found, given_s)
@@ -543,10 +549,10 @@ class DockerController:
         self._last_observation = None
 
     async def _wait_until_unhealthy(self) -> str:
-        """Wait until the retries are used up, and return the probe's result. Return an empty string after an exit."""
+        """Wait until the container is unhealthy, and describe the failed probe. Return an empty string if it exits first."""
         found = (await self._observe_container_cached()).found
         if found is not None and self._passed_probe is None and is_running(found) and is_unhealthy(found):
-            await self._try_extra_probe(found)  # one may have passed under an earlier daemon
+            await self._try_extra_probe(found)  # the previous daemon may have seen an extra probe pass
         while (found := (seen := await self._observe_container_cached()).found) is not None:
             if get_health_state(found).get("Status") == "healthy":
                 self._passed_probe = None
@@ -560,7 +566,7 @@ class DockerController:
         return ""
 
     async def _probe_again(self) -> bool | None:
-        """Pause, and return whether an unhealthy container has recovered, or None if it has exited."""
+        """Wait for up to one start interval, then return whether the container has recovered, or None if it has exited."""
         seen = await self._observe_container_cached()
         if seen.found is not None and is_running(seen.found):
             with trio.move_on_after(get_start_interval_s(seen.found, self._spec)):

@@ -1,8 +1,9 @@
 """Runs a container's health check between the engine's own probes, so that a task gets traffic soon after it is ready.
 
 The engine's first probe comes after a whole interval, by default 30 s. Its `StartInterval` needs version 25 and a start
-period, and a shorter `Interval` would last for the container's life. **An extra probe can only pass a task.** Failures are
-counted by the engine alone, so extra probes use up no retries, and an engine that refuses them only delays the start.
+period, and a shorter `Interval` would last for the container's life. **An extra probe can make a task healthy, but
+never unhealthy.** Failures are counted by the engine alone, so extra probes use up no retries, and an engine that
+refuses them only delays the start.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ DEFAULT_SHELL = ("/bin/sh", "-c")
 
 @frozen
 class PassedProbe:
-    """An extra probe that has passed, which the engine does not know."""
+    """A successful extra probe. The engine's health state does not reflect it."""
 
     at: float
     """The Unix time at which the probe ended."""
@@ -40,7 +41,10 @@ class PassedProbe:
     """The engine's count of failed probes at that time."""
 
     def correct_health(self, found: dict[str, Any]) -> dict[str, Any]:
-        """Return an inspected container with only the later failures counted, also if they are in the start period."""
+        """Return a copy of an inspected container whose health state counts only the failures after this probe.
+
+        Those failures count even during the start period, as they would after a success of the engine's own probe.
+        """
         health = get_health_state(found)
         logged = sum(1 for _ in takewhile(self._is_later_failure, reversed(health.get("Log") or ())))
         # The log keeps only five probes. The engine's count may include one that was under way when this one passed.
@@ -78,7 +82,8 @@ async def run_extra_probe(programs: ContainerExecRunner, found: dict[str, Any]) 
                 return await process.run(_discard_output) == 0
             await run_shielded(process.aclose)
         finally:
-            # A canceled probe may finish. As process 1, PostgreSQL would take a killed orphan for a crashed backend.
+            # On cancellation, let the probe finish instead of killing it. PostgreSQL, running as process 1, would
+            # mistake a killed orphan process for a crashed backend.
             await run_shielded(process.disconnect)
     return False
 
@@ -87,7 +92,8 @@ def _may_be_initializing(found: dict[str, Any]) -> bool:
     """Return True if an inspected container exposes a TCP port, and is not seen to accept connections from outside.
 
     The images of PostgreSQL, MySQL and MongoDB initialize their data with a temporary server on a Unix socket or on
-    loopback. The usual checks pass against it, and rely on the interval to miss it.
+    loopback. Common health checks pass against that server, and work only because it is usually gone before the
+    engine's first probe.
     """
     is_server = any(port.partition("/")[2] in ("", "tcp") for port in found["Config"].get("ExposedPorts") or ())
     return is_server and all(listener.is_loopback for listener in _list_listeners(found))
@@ -108,4 +114,4 @@ def _list_listeners(found: dict[str, Any]) -> list[Listener]:
 
 
 async def _discard_output(data: bytes, is_error: bool) -> None:
-    """Discard a probe's output. Users see that of the engine's probes."""
+    """Discard a probe's output. Users see only the output of the engine's own probes."""

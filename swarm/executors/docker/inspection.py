@@ -182,8 +182,8 @@ def has_start_period(found: dict[str, Any]) -> bool:
 def assess_start(found: dict[str, Any], default_period_s: float, extended_s: float = 0.0) -> FailedProbe | None:
     """Return the latest failed probe of an inspected container that has not been healthy yet, or None if there is none.
 
-    `default_period_s` applies if neither the spec nor the image sets a start period, and `extended_s` in any case. All
-    times are the engine's, so the result survives a restart of the daemon.
+    `default_period_s` applies if neither the spec nor the image sets a start period. `extended_s` is a minimum period
+    that always applies. All times are the engine's, so the result survives a restart of the daemon.
     """
     health = get_health_state(found)
     started_at = datetime.fromisoformat(found["State"]["StartedAt"])

@@ -240,9 +240,11 @@ class ProcessController:
             return ProbeResult(None, f"the health check command cannot be run: {error.strerror}")
 
     async def _wait_until_healthy(self, watch: HealthProbe) -> None:
-        """Wait until the task is healthy or has exited. If its time is up, stop it and raise `HealthCheckFailed`."""
+        """Wait until the task is healthy or has exited. If it uses up its start period and retries first, stop it and
+        raise `HealthCheckFailed`.
+        """
         timing = watch.rhythm
-        # The task shares the host's ports, so an open one says nothing about it.
+        # The task shares the host's ports, so an open port does not show that this task is listening.
         period_s = await self.health_monitor.extend_start_period_s(
             has_own_period=bool(timing.start_period_s), is_listening=False
         )

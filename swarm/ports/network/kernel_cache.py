@@ -1,4 +1,4 @@
-"""Keeps the kernel's answers about this process's network namespace until the kernel announces a change.
+"""Caches queries about this process's network namespace until the kernel announces a change.
 
 Several repair loops read the same devices, routes and rules every few seconds, which costs a thread or a subprocess
 each time. The kernel queues its netlink notification before the call that made a change returns. Every lookup first
@@ -90,7 +90,10 @@ def cache_kernel_answers() -> Iterator[None]:
 async def read_cached(
     topic: Topic, key: Hashable, read: Callable[[], Awaitable[T]], may_keep: Callable[[T], bool]
 ) -> T:
-    """Return the result of `read`, or its last result for `key` if that is still current. Callers must not modify it."""
+    """Return the cached result for `key` if it is still current, and otherwise call `read`.
+
+    A new result is cached only if `may_keep` accepts it. Callers must not modify the result.
+    """
     if topic not in _caches:
         return await read()
     await trio.lowlevel.checkpoint_if_cancelled()

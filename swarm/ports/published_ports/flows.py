@@ -62,8 +62,8 @@ def has_established_flow(address: str, ports: Iterable[PortMapping]) -> bool:
 
 
 def _build_reply_filter(source: bytes, source_port: bytes) -> bytes:
-    """Return the filter for the TCP flows whose replies come from this address and port, if any. Kernels before 5.8
-    ignore the filter and list all flows.
+    """Return a filter for the TCP flows whose replies come from this address and port. An empty address or port matches
+    any. Kernels before 5.8 ignore the filter and list all flows.
     """
     port = pack_attribute(_SOURCE_PORT, source_port) if source_port else b""
     protocol = pack_attribute(_PROTOCOL_NUMBER, bytes([socket.IPPROTO_TCP])), port
@@ -92,7 +92,7 @@ def _is_established(flow: dict[int, bytes], destination_port: bytes, source: byt
 
 
 def find_translated_peer(connection: TcpConnection) -> str:
-    """Return the address to which this host sends a client's connection, which is the client's own choice if it has no flow."""
+    """Return a connection's destination address after NAT, or its original destination if it has no conntrack flow."""
     family, request = _get_address_family(connection.peer), NetlinkMessage(_GET, _pack_original_tuple(connection))
     try:
         with netlink.open_socket() as link:
@@ -123,7 +123,7 @@ def delete_connection_flows(connections: Iterable[TcpConnection]) -> None:
     """Delete the flows of these clients' connections."""
     with netlink.open_socket() as link:
         for connection in connections:
-            # Since it was listed, the client may have connected from the same port to another task.
+            # Since the connection was listed, the client may have connected from the same port to another task.
             if find_translated_peer(connection) != connection.peer:
                 continue
             request = NetlinkMessage(_DELETE, _pack_original_tuple(connection))

@@ -5,8 +5,8 @@ blocks on a link to the daemon. When the daemon closes the link or dies, the she
 resolver (`actors/networks/interim.py`). Queries wait in the sockets meanwhile. The next daemon connects to the Unix socket
 and receives the descriptors. Nothing here survives a boot, so a journal always describes containers of this boot.
 
-A daemon that is frozen or starved sends no pings over the link, so the shell's read times out, with the same result.
-When that daemon continues, it kills the interim resolver and starts a new holder.
+A daemon that is frozen or starved sends no pings over the link, so the shell's read times out, which also starts the
+interim resolver. When that daemon continues, it kills the interim resolver and starts a new holder.
 
 An upgrade combines a daemon of one version with an interim resolver of another. The module's name, its arguments and the
 messages below must therefore stay compatible.

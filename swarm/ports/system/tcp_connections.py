@@ -19,7 +19,7 @@ from swarm.ports.network import netlink
 from swarm.ports.system.netns_probe import PROBE_PORT, open_socket_in_namespace
 
 SILENCE_S = 2.0
-"""Seconds after which an address counts as silent. The kernel sends a second SYN after one second."""
+"""Seconds that `is_silent` waits for a reply. The kernel sends a second SYN after one second."""
 _NETLINK_SOCK_DIAG = 4
 _LIST, _DESTROY = 20, 21
 _ESTABLISHED, _SYN_SENT, _FIN_WAIT1, _FIN_WAIT2 = 1, 2, 4, 5

@@ -4,8 +4,8 @@
 replacement, so the terminal status is held back until a leader has answered. With a working leader, that costs a round
 trip and a commit. Meanwhile the task stays RUNNING, and keeps its secrets in memory.
 
-A node whose disk is full would reject the replacement, so it tries one restart even if there is a leader. If that does
-not last, the disk is the likely cause, and the leader may find a better node.
+A node whose disk is full would reject the replacement, so it tries one restart even if there is a leader. If the task
+soon exits again, the disk is the likely cause, so the exit is reported and the leader can choose another node.
 
 Only a task that this daemon has seen running is restarted. One that it found dead, as after a boot, may have been
 replaced long ago, or an operator may have declared the node to be off.
@@ -37,9 +37,9 @@ DELAY_MIN_S = 0.5
 RETRY_DELAY_S = 3.0
 """Seconds between tries while something other than the task prevents its restart."""
 FULL_DISK_DELAY_MAX_S = 10.0
-"""The longest restart delay for which a full disk keeps a task's end from a working leader."""
+"""The longest restart delay with which a task is restarted in place because of a full disk."""
 FULL_DISK_RESTART_INTERVAL_S = 60.0
-"""Seconds that a restart on a full disk must last before the task gets another."""
+"""The minimum number of seconds between two in-place restarts of a task because of a full disk."""
 
 
 @define
@@ -114,10 +114,13 @@ class InPlaceRestarter:
         return None
 
     async def _wait_for_restart(self, status: TaskStatus, delay_s: float) -> str:
-        """Return why the task is restarted here, after the delay, or an empty string as soon as the leader takes over."""
+        """Wait for the restart delay, and return the reason for restarting the task in place.
+
+        Return an empty string, possibly before the delay is over, if the exit must be reported to the leader instead.
+        """
         leader, now = self._ports.leader, trio.current_time()
         may_try = delay_s <= FULL_DISK_DELAY_MAX_S and now >= self._full_disk_restart_at + FULL_DISK_RESTART_INTERVAL_S
-        # The time is changed because SQLite does not write a row that stays the same.
+        # This write tests the disk. It has a new timestamp, because SQLite does not write an unchanged row.
         if may_try and not await self._try_persist(evolve(status, at=self._ports.clock.now())):
             self._full_disk_restart_at = now
             await trio.sleep(delay_s)

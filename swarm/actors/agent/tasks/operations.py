@@ -137,7 +137,7 @@ class TaskOperations:
     def create_controller(self, failure: FailedProbe | None = None) -> None:
         """Create the task's controller. Raise `ExecutorError` if that is impossible.
 
-        `failure` is the probe because of which the running task is reported as unhealthy, if it is.
+        If the task is already reported as unhealthy, `failure` is the probe that made it so.
         """
         self._controller = self._make_controller(self._workload, failure)
 

@@ -74,8 +74,9 @@ def _list_with_peers(place: NodeNetwork, pids: Sequence[int]) -> list[TcpConnect
 
 
 def _prompt(connections: Sequence[TcpConnection]) -> None:
-    # A new holder has another MAC address, and its announcement may have been lost while its machine was booting. The
-    # kernel would send to the old one for up to 53 s. The host delivers what it has translated.
+    # A container that reuses an IP address has a different MAC address, and its announcement may have been lost while
+    # its machine was booting. The kernel would use the old MAC address for up to 53 s. For a connection to a virtual
+    # IP, the stale neighbor entry is in the host's namespace (PID 0), because the host forwards the packets.
     peers: dict[int, set[str]] = {}
     for it in connections:
         peers.setdefault(it.pid if it.peer == it.remote[0] else 0, set()).add(it.peer)
@@ -86,8 +87,8 @@ def _prompt(connections: Sequence[TcpConnection]) -> None:
 
 
 def _abort(connections: Sequence[TcpConnection]) -> None:
-    # Without its flow, a connection's next packet reaches another task. That task accepts a SYN and resets anything
-    # else, so virtual IPs recover even on a kernel that cannot abort sockets.
+    # Without its conntrack flow, a connection's next packet reaches another task. That task accepts a SYN and resets
+    # anything else, so virtual IPs recover even on a kernel that cannot abort sockets.
     delete_connection_flows([it for it in connections if it.peer != it.remote[0]])
     abort_connections([it for it in connections if not it.retries_soon])
 
