@@ -7,6 +7,6 @@ RAISED_DELAY_S = 3600.0
 RENEWAL_LABEL = "swarm.replace-after-renewal"
 """A label on a node that has `DELAY_LABEL`. A running upgrade increments it before each restart."""
 RAISED_DELAY_LIFETIME_S = 2 * RAISED_DELAY_S
-"""Seconds without a renewal after which the leader restores the delay. A restart may begin half an hour after its
-renewal, and its node must still get the whole raised delay.
+"""Seconds without a change of `RENEWAL_LABEL` after which the leader restores the delay. A daemon's restart may begin
+half an hour after the label was incremented, and its node must still get the whole raised delay.
 """

@@ -1,7 +1,7 @@
 """Describes the failed probes of a health check. Pure.
 
 `plan/services/start_period.py` decides how long a task may take to pass its first probe, and
-`plan/nodes/health_limits.py` when its node allows it more.
+`plan/nodes/health_limits.py` decides when the task's node extends that time.
 """
 
 from __future__ import annotations

@@ -152,7 +152,7 @@ class TaskStatus:
     )
     """The restarts that the task's node has performed without a leader, or None if there were none."""
     failed_probe: Shown[FailedProbe | None] = field(default=None, metadata=ungated("progress then omits the output"))
-    """The latest failed probe of a STARTING task, or the probe because of which a task is unhealthy or FAILED."""
+    """The latest failed probe of a STARTING task, or the probe that made a task unhealthy or FAILED."""
     starting_addresses: Withheld[tuple[TaskAddress, ...]] = field(
         default=(), metadata=ungated("the task then has no name until it is healthy")
     )
@@ -273,7 +273,7 @@ class Task:
     one_off: Shown[OneOff | None] = field(default=None, metadata=since(Feature.ONE_OFF_TASKS))
     """Set if `swarm run` started the task. Such a task is not a replica: `slot` only selects its volumes."""
     follows_stable_task: Shown[bool] = field(default=False, metadata=since(Feature.ONE_SHOT_SERVICES))
-    """Whether the service had been stable when the task was created. Set only if it could otherwise complete."""
+    """Whether the service had run as a server when the task was created. Set only if it could otherwise complete."""
     start_period_s: Shown[float] = field(default=0.0, metadata=ungated("the task then gets only its check's retries"))
     """The start period of a container whose health check has none."""
     lease: Shown[LeaseTerms | None] = field(default=None, metadata=since(Feature.LEASE_TERMS))

@@ -13,8 +13,8 @@ from swarm.model.specs import GenericSpec, ServiceSpec
 from swarm.model.states import RestartCondition, TaskState
 
 ONE_SHOT_RUN_S_MAX = 1800.0
-"""Seconds after which a running task shows that its service is a server, if nothing in the spec says so. It is well below
-the hour after which queue workers are commonly told to exit.
+"""Seconds that a task must run before its service counts as a server, unless the spec already looks like a server's.
+This is well below one hour, after which queue workers are commonly configured to exit.
 """
 
 
@@ -31,7 +31,7 @@ def is_restart_open(spec: ServiceSpec) -> bool:
 
 
 def can_complete_early(spec: ServiceSpec) -> bool:
-    """Return True if the service's tasks decide whether it is a one-shot service, by exiting early with code 0.
+    """Return True if the service counts as a one-shot service when its task exits early with code 0.
 
     Ports and a health check do not rule that out, because a one-shot service often copies the settings of a server.
     """

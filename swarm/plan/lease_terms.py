@@ -1,8 +1,8 @@
 """Chooses the duration of each at-most-one task's lease, and changes it safely. Pure.
 
-**A lease protects against a competitor, so it lasts as long as the competitor would wait.** If no other node could take
-the task without an operator's decision, the lease never expires. A wrong choice here can cost availability, but never
-safety, which depends only on the stored terms (`nodes/leases.py`).
+**A lease keeps a task from running beside its replacement, so it needs to expire only just before the failover.** If no
+other node could take the task without an operator's decision, the lease never expires. A wrong choice here can cost
+availability, but never safety, which depends only on the stored terms (`nodes/leases.py`).
 """
 
 from __future__ import annotations
@@ -39,7 +39,10 @@ FAULT_TOLERANT_MANAGERS_MIN = 3
 
 
 def plan_lease_terms(view: StoreView, node_id: NodeId, enforced: Iterable[TaskLease]) -> list[Transaction]:
-    """Return a transaction for each task whose stored terms are outdated. `enforced` is what the node reports."""
+    """Return a transaction for each task whose stored terms are outdated.
+
+    `enforced` has the node's leases, with the terms that the node reports to be in effect.
+    """
     changes: list[Transaction] = []
     for lease, task, spec in _iter_tasks(view, node_id, enforced):
         terms = revise_terms(task.lease, choose_lease_duration_s(view, task, spec), lease.terms)
@@ -54,7 +57,10 @@ def list_granted_leases(view: StoreView, node_id: NodeId, requested: Iterable[Ta
 
 
 def distrust_restored_terms(view: StoreView) -> Transaction:
-    """Return the changes that treat each lease as unlimited until its node reports. It may have grown since the backup."""
+    """Return the changes that make a restored cluster treat each lease as unlimited until its node confirms the terms.
+
+    The node may have been granted a longer lease after the backup was taken.
+    """
     return tuple(
         Update(evolve(task, lease=evolve(task.lease, outstanding_s=UNLIMITED_LEASE_S)))
         for task in view.tasks()
@@ -63,12 +69,16 @@ def distrust_restored_terms(view: StoreView) -> Transaction:
 
 
 def revise_terms(stored: LeaseTerms | None, duration_s: float, enforced: LeaseTerms | None) -> LeaseTerms:
-    """Return the terms for a wanted duration. A longer lease stays outstanding until the node enforces the shorter one."""
+    """Return the terms to store for a lease that should last `duration_s`.
+
+    When a lease is shortened, `outstanding_s` keeps the longer duration until the node reports the new terms in
+    `enforced`.
+    """
     if stored is None:
         return LeaseTerms(duration_s, duration_s)
     if duration_s != stored.duration_s:
         return LeaseTerms(duration_s, max(duration_s, stored.outstanding_s), stored.serial + 1)
-    # The serial exposes a delayed report. The duration exposes a serial that was reused after a restore.
+    # Compare the serial to reject a delayed report, and the duration because a restore can cause a serial to be reused.
     if enforced is not None and (enforced.serial, enforced.duration_s) == (stored.serial, duration_s):
         return evolve(stored, outstanding_s=duration_s)
     return stored
@@ -110,7 +120,10 @@ def _is_needed_for_quorum(view: StoreView, node_id: NodeId) -> bool:
 
 
 def _is_candidate(node: Node, spec: ServiceSpec) -> bool:
-    """Return True unless an operator keeps the service off the node. One that is down or full may recover by itself."""
+    """Return True if the node's availability and the service's constraints allow the service on the node.
+
+    A node that is down, full or rebooting still counts, because it may become usable without an operator.
+    """
     is_active = node.spec.availability is Availability.ACTIVE or is_rebooting(node)
     return is_active and satisfies_constraints(node, spec.task.placement.constraints)
 
@@ -118,7 +131,7 @@ def _is_candidate(node: Node, spec: ServiceSpec) -> bool:
 def _iter_tasks(
     view: StoreView, node_id: NodeId, leases: Iterable[TaskLease]
 ) -> Iterator[tuple[TaskLease, Task, ServiceSpec]]:
-    """Yield the leases that belong to the node's unfinished tasks, if the node and all managers understand terms."""
+    """Yield the leases that belong to the node's unfinished tasks, if the node and all managers support lease terms."""
     node = view.node(node_id)
     if (
         node is None

@@ -160,7 +160,7 @@ def _decide_node_loss_change(view: StoreView, task: Task, node: Node | None) -> 
         return Advance(task.id, TaskState.REMOVE, reason=reason)
     # A local volume is not a reason: it leaves the node only once the node's tasks are known to have ended.
     specs = filter(None, (view.spec_of(task), get_strictest_spec(view, task)))
-    # Nor is a lease with terms: the dispatcher gives the task up as soon as another may start.
+    # A task whose lease has terms need not be stopped here: the dispatcher orphans it once the lease has expired.
     is_exclusive = task.lease is None and any(spec.at_most_one or find_csi_mounts(spec) for spec in specs)
     is_awaited = node.spec.availability is Availability.DRAIN or is_exclusive
     return Advance(task.id, TaskState.SHUTDOWN, reason=reason) if is_awaited and task.is_live else None

@@ -4,12 +4,14 @@
 2. was asked to stop, or
 3. could have been replaced elsewhere.
 
-The check knows nothing of the design. It imports nothing from `swarm.plan`, and reads no task's reason, origin or error.
-The simulated hosts tell it what ran, failed and was stopped. The store tells it what the operators declared, where the
-tasks and volumes were, and when the managers gave a task up, which may be long before a partitioned node hears of it.
+The check is independent of the planners. It imports nothing from `swarm.plan`, and reads no task's reason, origin or
+error. The simulated hosts tell it what ran, failed and was stopped. The store tells it what the operators declared,
+where the tasks and volumes were, and when the managers gave a task up, which may be long before a partitioned node
+hears of it.
 
-It errs toward silence. A request excuses any later stop of the tasks that it concerns, and another node counts as a place
-for a replacement even while it is down or full, because a node that is cut off cannot know that.
+The check prefers a missed violation to a false alarm. An operator's request excuses any later stop of the tasks that it
+concerns, and another node counts as a place for a replacement even while it is down or full, because a node that is cut
+off cannot know that.
 """
 
 from __future__ import annotations
@@ -45,7 +47,7 @@ LAG_S = 30.0
 DEFAULT_DELAY_S = 60.0
 """The longest failover delay of a service that declares none."""
 DATABASE_UNHEALTHY_MIN_S, STACK_UNHEALTHY_MIN_S = 300.0, 60.0
-"""The seconds beyond its check's retries for which a database, or another task of a Compose file, must be unhealthy."""
+"""The minimum seconds for which a database, and any other task of a stack, must be unhealthy before it may be stopped."""
 VOLUME_REQUESTS = frozenset(
     {"volumes.move", "volumes.promote", "volumes.update", "restores.start", "restores.confirm", "driver-volumes.update"}
 )
@@ -79,7 +81,7 @@ class _TaskFacts:
 
 
 class HarmRules:
-    """The judge of all stops in a world. Create it before the world boots."""
+    """Checks every stop of a task in a simulated world. Create it before the world boots."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -193,7 +195,7 @@ class HarmRules:
         if task.one_off is not None and (
             task.is_verification or not task.one_off.is_detached or self._one_off_removed_at >= since
         ):
-            return True  # it lasts only as long as its client wants
+            return True  # the task's client may end it at any time
         if _is_superseded(task, spec, self._services.list_since(task.service_id, since)):
             return True
         modes = [it.spec.mode for it in self._services.list_since(task.service_id, since - LAG_S) if it is not None]
@@ -240,7 +242,7 @@ class HarmRules:
         return stopped_at < run.started_at + LAG_S or self._had_older_node(since)
 
     def _had_older_node(self, since: float) -> bool:
-        """Return True if a node or manager still had short leases and no recovery periods."""
+        """Return True if any node has run a protocol version without lease terms or recovery periods since that time."""
         nodes = filter(None, (it for id in self._nodes.versions for it in self._nodes.list_since(id, since)))
         return any(node.description.version < max(Feature.LEASE_TERMS, Feature.UNHEALTHY_TASKS) for node in nodes)
 
@@ -265,7 +267,7 @@ def _is_being_shut_down(host: SimNode) -> bool:
 
 
 def _is_superseded(task: Task, spec: ServiceSpec, services: list[Service | None]) -> bool:
-    """Return True if the service was removed or changed, or if the task's run may have been ended as its job declares."""
+    """Return True if the service was removed or changed, or if the task's job has a time limit or a newer run."""
     for service in services:
         if service is None or evolve(service.spec, mode=spec.mode) != spec:
             return True

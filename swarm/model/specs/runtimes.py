@@ -84,7 +84,7 @@ class HealthCheck:
     retries: Shown[int] = 0
     start_period_s: Shown[float] = 0.0
     start_interval_s: Shown[float] = field(default=0.0, metadata=since(Feature.CONTAINER_DETAILS, needs=Reader.NODE))
-    """Seconds between checks until the first success."""
+    """Seconds between checks until the first success, and while an unhealthy task has time to recover."""
 
 
 @union_tag(1)

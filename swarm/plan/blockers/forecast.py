@@ -70,7 +70,7 @@ class ServiceForecast:
     image_nodes: frozenset[NodeId] = frozenset()
     """The nodes that must get its new image: the one where the release pulls it, and those to which a task is tied."""
     warnings: tuple[str, ...] = ()
-    """The warnings with which it would converge although replicas are stranded. Those are not in `unplaced`."""
+    """The warnings about stranded replicas, if the service would converge without them. `unplaced` is then empty."""
 
 
 @frozen

@@ -25,8 +25,9 @@ SLOT_MS = 200
 task's removal from the routing mesh and its stop signal.
 """
 CONNECT_ATTEMPTS = 30
-"""The number of attempts to connect to a task, and thus the seconds for which a request waits for one. It applies to every
-request, because the first ones after a crash arrive before any daemon knows of it.
+"""The number of attempts to connect to a task. Each takes a second, so this is also how long a request waits for a
+task. It applies to all requests, not only held ones, because requests arrive after a crash before any daemon has
+noticed it.
 """
 LOST_NODE_TIMEOUT_S = 30
 """Seconds after which a connection ends if the kernel of the task's node acknowledges neither data nor keepalive probes."""

@@ -94,8 +94,8 @@ class ProxyState:
     except that a canary's share goes to its primary route.
     """
     held_ports: frozenset[int] = frozenset()
-    """The hidden ports that are waiting for a task. Only a limited number of requests may wait with them, and a canary's
-    share goes to its primary route.
+    """The hidden ports that are waiting for a task. Only a limited number of requests may be held for each port, and a
+    canary's share goes to its primary route.
     """
 
 

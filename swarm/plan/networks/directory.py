@@ -3,7 +3,7 @@
 Pure. All state is derived from the stored services and tasks. A service keeps its name on its networks even while none
 of its tasks is running. A task keeps its node on the network from ASSIGNED until it has terminated. Its names resolve
 to it while it is an endpoint (`endpoints.py`). A task therefore loses its names before it is stopped. At other times,
-it has an unlisted entry for as long as it holds its addresses.
+it has an `UnlistedEntry` for as long as it holds its addresses.
 
 Each network keeps its entries ordered by last change, and each session stores only the version that its node has
 received. A change therefore costs one entry plus a flag for each node on the network, a slow node costs only one
@@ -448,7 +448,10 @@ def _is_own_network(view: StoreView, name: str, stacks: Collection[str]) -> bool
 
 
 def holds_addresses(task: Task, node: Node | None) -> bool:
-    """Return True unless the task, which is assigned to `node`, has ended or has been given up with its node."""
+    """Return True if the task's addresses on `node` count as in use.
+
+    They are released when the task ends, or when the node is DOWN and the task is no longer meant to run.
+    """
     return node is not None and task.is_on_node and (task.is_live or node.status.state is not NodeState.DOWN)
 
 

@@ -1,14 +1,16 @@
 """Decides which TCP connections of a node's containers may have lost their other end. Pure.
 
 A machine that loses power or its link closes no connection, and a program that only waits never finds out. The leader
-tells each node which task or container *holds* each address of a network, and the node treats a connection by its peer:
+tells each node which task or container *holds* each address of a network, and the node decides by the address of each
+connection's peer:
 
 - The peer's address has had the same holder for a while: nothing is done, even if its node is unreachable.
 - The address has no holder, and does not answer: the connection is aborted.
 - The address has a new holder, or answers without one: the connection may be to the current container or to an earlier
-  one. It is made to send a packet, and the peer's kernel resets it only if it does not know the connection.
+  one. The node *prompts* the socket, which means that it makes the socket send a packet. The peer's kernel answers with
+  a reset only if it does not know the connection.
 
-No rule depends on having seen the loss, so they also hold after a restart of the daemon or a change of the leader.
+No rule depends on having seen the loss, so the rules also work after a restart of the daemon or a change of the leader.
 """
 
 from __future__ import annotations
@@ -24,7 +26,9 @@ NEW_HOLDER_S = 20.0
 catch up with a machine that has just booted.
 """
 SYN_WAIT_MAX_S = 10.0
-"""The longest wait for a client's next SYN that is better than an error. The kernel's intervals grow to a minute."""
+"""A connection attempt is aborted instead of redirected if its next SYN is more than this many seconds away. The
+kernel's retry interval grows to a minute.
+"""
 
 
 @frozen
@@ -35,7 +39,7 @@ class TcpConnection:
     remote: tuple[str, int]
     """The address and port that this end sends to."""
     peer: str
-    """The address of the other end. It differs from that in `remote` if the node translates the connection."""
+    """The actual address of the other end. It differs from the address in `remote` if the node applies NAT."""
     is_connecting: bool = False
     pid: int = 0
     """A process in the network namespace of the socket, or 0 if the socket is not in a container."""
@@ -67,7 +71,7 @@ class AddressHolders:
         self._holders: dict[str, tuple[str, float]] = {}
 
     def update(self, holders: Mapping[str, str], now: float) -> list[str]:
-        """Record the ID of each address's holder. Return the addresses that have lost theirs since the last call."""
+        """Record the ID of each address's holder. Return the addresses whose holder has changed or gone since the last call."""
         released = [address for address, (id, _) in self._holders.items() if holders.get(address) != id]
         for address in released:
             del self._holders[address]

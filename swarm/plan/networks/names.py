@@ -8,8 +8,8 @@ A service's container name is one more alias.
 Some clients get other answers:
 
 - A task may get its own addresses (`own_names.py`).
-- Replicas may need each other to become healthy or to stop cleanly. For the tasks of one service, their slot names and
-  host names therefore resolve from the container's start to its exit.
+- Replicas may need each other to become healthy or to stop cleanly. The tasks of one service can therefore resolve each
+  other's slot names and host names for as long as the containers run.
 - A task that is overdue with its first health check may be waiting for a service that is waiting for it, so it also gets
   the starting tasks of a service that has no running one.
 
@@ -404,7 +404,8 @@ class NetworkState:
     def _add_peers(self, name: str, service: str, entries: Collection[NetworkEndpoint]) -> Collection[NetworkEndpoint]:
         """Return the entries for a slot name or host name, as a task of `service` sees them.
 
-        Two tasks share these names during an update. An endpoint then comes first, and a stopping task last.
+        Two tasks share these names during an update. An endpoint is then preferred, and a stopping task is returned
+        only if there is no other.
         """
         peers = [it for it in self._by_peer_name.get(name, {}).values() if it.endpoint.has_service_name(service)]
         if not peers or any(entry.address and entry.has_service_name(service) for entry in entries):

@@ -52,7 +52,10 @@ class FailoverDelayPlanner:
     def plan(
         self, view: StoreView, keys: Collection[str], memory: FailoverDelayMemory, now: Instant, ids: IdGenerator
     ) -> Plan[FailoverDelayMemory]:
-        """Restore the delay and remove the labels in one transaction, which a concurrent renewal makes fail."""
+        """Restore the delay and remove the labels once the delay has expired.
+
+        This is a single transaction, so it fails as a whole if an upgrade changes a label concurrently.
+        """
         nodes = [node for node in view.nodes() if _is_labeled(node)]
         if not nodes:
             return Plan(FailoverDelayMemory())

@@ -1,9 +1,12 @@
 """Decides how long a task may fail its health check before its node stops it. Pure.
 
-The invariant: **a failing check takes a task's traffic at once, but stops only a task that has had time to recover, or
-whose release is being judged.** Docker Compose never stops an unhealthy container, so the checks in Compose files say
-whether a program is ready, and not whether a restart would help. They fail while a database recovers, while a migration
-runs, and on all replicas together while a dependency is down. Other services keep Docker Swarm's rule, except databases.
+The invariant: **an unhealthy task loses its traffic at once, but is stopped only after it has had time to recover, or
+while an update is monitoring it.** Docker Compose never stops an unhealthy container, so the checks in Compose files
+say whether a program is ready, and not whether a restart would help. They fail while a database recovers, while a
+migration runs, and on all replicas together while a dependency is down.
+
+This applies to databases and to the services of stacks. Other services, jobs and one-off tasks are stopped as soon as
+they become unhealthy, as in Docker Swarm.
 """
 
 from __future__ import annotations
@@ -32,7 +35,10 @@ class FailingTask:
 
 
 def choose_recovery_period_s(task: FailingTask, uptime_s: float) -> float:
-    """Return the seconds for which a task keeps running that first passed its check `uptime_s` ago."""
+    """Return the seconds that an unhealthy task gets to recover, or 0 if it must be stopped at once.
+
+    `uptime_s` is the time since the task first passed its health check.
+    """
     monitored_s = compute_trial_s(task.spec) + (task.spec.update or UpdateConfig()).monitor_s
     if task.is_one_off or is_job(task.spec) or (task.is_update and uptime_s <= monitored_s):
         return 0.0
@@ -46,7 +52,8 @@ def extend_start_period_s(task: FailingTask, given_s: float, *, has_own_period: 
 
     `given_s` is `Task.start_period_s`. `is_listening` says that the task has had an open port throughout its retries.
     """
-    # A database listens while it recovers. An update follows an orderly stop, so it needs no recovery.
+    # A database listens during crash recovery, so `is_listening` is ignored. An update stops the old task cleanly, so
+    # its new task needs no recovery.
     may_be_recovering = task.is_database and not task.is_update
     # A migration runs before the server opens its port. A server that listens and still fails is a bad release.
     may_be_migrating = is_from_stack(task.spec) and not has_own_period and not is_listening

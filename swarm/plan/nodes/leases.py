@@ -6,11 +6,11 @@ last request, or from when it was elected; no leader can be elected between a re
 majority. The replacement therefore never starts too early, regardless of who the leader is and of what the wall clocks
 say.
 
-Leases differ in length (`plan/lease_terms.py`). The invariant: **a node never uses a longer lease than the task's stored
-`outstanding_s`, and every leader waits for that long.** A longer lease is therefore stored before it is granted, and a
-shorter one counts only after the node has reported that it enforces it. A task without terms has the minimum duration,
-which is all that a manager before protocol 14 knows. Terms are stored only while there is no such manager, and Raft
-admits none afterward.
+Leases differ in length (`plan/lease_terms.py`). The invariant: **a node never uses a longer lease than the task's
+stored `outstanding_s`, and every leader waits for that long.** A longer lease is therefore stored before it is granted,
+and a shorter one counts only after the node has reported that it enforces it. A task without terms has the minimum
+duration, which is all that a manager before protocol 14 knows. Terms are stored only while there is no such manager,
+and no such manager can join afterward.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ CLOCK_DRIFT_FACTOR = 1.1
 SAFE_REPLACEMENT_DELAY_S = CLOCK_DRIFT_FACTOR * (LEASE_DURATION_S + KILL_ALLOWANCE_S)
 """Seconds after the last renewal of a minimum lease until its task is certain to have stopped and may be replaced."""
 NOTICE_SHARE_MAX = 0.2
-"""The largest part of a lease that its task may spend on stopping."""
+"""The maximum time between a task's stop signal and its lease's expiry, as a fraction of the lease's duration."""
 
 
 def compute_lease_duration_s(failover_delay_s: float) -> float:
@@ -60,7 +60,8 @@ def needs_fencing(task: Task) -> bool:
 def compute_notice_s(spec: ServiceSpec, terms: LeaseTerms | None) -> float:
     """Return how many seconds before the end of its lease a task gets its stop signal.
 
-    A task without terms gets none. Its cluster is being upgraded, and a daemon's restart may need the whole lease.
+    Return 0 for a task without terms, which is killed without a stop signal. Its cluster may be in the middle of an
+    upgrade, and a daemon's restart may need the whole lease.
     """
     runtime = spec.task.runtime
     if terms is None or not isinstance(runtime, ProcessSpec | ContainerSpec):

@@ -47,10 +47,12 @@ DISCOVERY_PERIOD_MIN_S = 5.0
 This gives a node at least 10 s to find a leader, which is more than the longest delay between its retries.
 """
 ELECTION_MIN_S = 1.0
-"""The shortest silence of a leader, in seconds, that causes an election. A leader that was heard later has resigned."""
+"""The shortest silence of a leader, in seconds, that causes an election. If the election came sooner after the former
+leader's last message, that leader has resigned.
+"""
 ELECTION_MAX_S = 6.0
-"""The longest time in seconds that an ordinary election takes on busy hosts. After a longer one, the fault was not only
-the former leader's, and its connections may still be recovering from it.
+"""The longest time in seconds that an ordinary election takes on busy hosts. A longer election suggests a wider fault,
+such as a network outage, after which the former leader may still be reconnecting.
 """
 DAEMON_RESTART_GRACE_S = 15.0
 """Seconds that a node has to return after its daemon was stopped for an upgrade or killed. Its tasks keep running
@@ -212,7 +214,7 @@ class LivenessTracker:
         """Record that a manager has sent no Raft message for `silent_s`, although its link has stayed open.
 
         If that silence caused the election, the manager gets no extra time to find the new leader. A daemon that is
-        stopped or killed closes its links, so it is never reported here and keeps its time to restart.
+        stopped or killed closes its links, so it is never reported here and keeps the longer grace period.
         """
         watched = self._nodes.get(node_id)
         if watched is None or watched.state is NodeState.DOWN or watched.registrations:

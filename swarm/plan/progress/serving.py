@@ -59,9 +59,9 @@ class SlotCounts:
     If the service has stalled, this is instead a failed task in a stalled slot.
     """
     displaced: int = 0
-    """The number of replicas without data that have had a node, and whose up-to-date task now finds none."""
+    """The number of stateless replicas that were on a node before, and whose up-to-date task now cannot be scheduled."""
     lost_nodes: list[NodeId] = field(factory=list)
-    """For each slot that has had a task on a node that is now lost, that node."""
+    """The lost nodes on which the slots have had tasks, with one entry for each such slot."""
 
     @property
     def stranded(self) -> int:

@@ -17,7 +17,9 @@ from swarm.plan.published_ports.entries import NO_BACKEND_GRACE_S
 REPLACEMENT_HOLD_S = 60.0
 """Seconds for which new requests are held while a task is on its way. It may never arrive, as when a dependency is down."""
 EXAMINED_TASKS_MAX = 200
-"""The number of tasks above which one is assumed to be on its way, because each change of a task repeats the search."""
+"""A service with more tasks than this is assumed to have one on its way. This bounds the cost of the search, which is
+repeated whenever a task changes.
+"""
 
 
 def compute_request_hold_s(view: StoreView, service: Service) -> float:
@@ -30,7 +32,8 @@ def compute_request_hold_s(view: StoreView, service: Service) -> float:
     live = [task for task in tasks if task.is_live]
     if live and all(_is_crash_looping(view, task) for task in live):
         return 0.0
-    # Between two steps of a replacement, a slot may briefly have no task, or one that needs its predecessor's room.
+    # Between two steps of a replacement, a slot may briefly have no task, or a task that cannot be scheduled until its
+    # predecessor has stopped.
     return NO_BACKEND_GRACE_S
 
 
@@ -43,9 +46,9 @@ def _is_expected_to_serve(view: StoreView, task: Task) -> bool:
 
 
 def _is_crash_looping(view: StoreView, task: Task) -> bool:
-    # A moved task inherits the count, but has no delay.
+    # A moved task inherits the restart count, but has no restart delay.
     if task.restarts < CRASH_LOOP_EXITS or not task.start_after or task.status.was_ready:
         return False
-    # Under a limit on attempts, the count is never reset, so the failures may have been months apart.
+    # With `max_attempts`, the restart count is never reset, so the failures may have been months apart.
     spec = view.spec_of(task)
     return spec is not None and not spec.task.restart.max_attempts

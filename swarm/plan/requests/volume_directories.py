@@ -308,9 +308,10 @@ def _add_unmarked_directories(
 
 
 def _add_unreported_directories(volume: Volume, scans: Mapping[NodeId, Sequence[VolumeDirectory]]) -> Volume:
-    """Return the volume with the scanned directories that the store does not list yet, for deciding but not for storing.
+    """Return the volume with the scanned directories that the store does not list yet. Do not store the result.
 
-    Otherwise, a node that has the data but has not reported it, as after a restore, would be allowed to start empty.
+    Without these directories, a node that has the data but has not reported it, as after a restore, would be allowed to
+    start empty.
     """
     unreported = [
         evolve(it, node_id=id)

@@ -5,11 +5,11 @@ The invariant: **exit code 0 never ends a server by accident, and never fails a 
 - A task that was stopped from outside, as by a reboot, has not completed, whatever its exit code. Its node observes that.
 - Without a restart policy, a service is a server once one of its tasks has run as one (`restart.has_run_as_server`). Each
   new task records that, so the fact outlives the task history, and a node without a leader knows it.
-- Otherwise the task has completed, as with the condition `on-failure` or `none`. That fails an update only if it replaces
-  a server, for which a task that has run for the monitor period is enough.
+- Otherwise the task has completed, as with the condition `on-failure` or `none`. A completed task fails an update only
+  if it replaces a server. For this purpose, any task that has run for the monitor period counts as a server.
 
-Believing every exit code 0, as Docker Compose does, would leave down a worker that exits every hour to free its memory,
-and a server that got a stop signal which its engine did not see.
+Docker Compose treats every exit code 0 as completion. With that rule, a worker that exits every hour to free its memory
+would stay down, and so would a server that got a stop signal which its engine did not see.
 """
 
 from __future__ import annotations
@@ -26,7 +26,10 @@ from swarm.plan.services.slots import Slot
 
 
 def has_been_stable(ctx: ServiceContext, slot: Slot) -> bool:
-    """Return True if a task has run as a server in this slot since it last completed, or else in another slot."""
+    """Return True if one of the slot's tasks has run as a server, and no later one has completed.
+
+    If none of the slot's tasks has done either, return whether any live task of the service has run as a server.
+    """
     for task in reversed((*slot.leaving, *slot.tasks)):
         if task.has_completed:
             return False

@@ -344,7 +344,7 @@ def _maintain_active_task(ctx: ServiceContext, slot: Slot, task: Task, repair: S
 
 
 def _must_wait_for_node(ctx: ServiceContext, task: Task) -> bool:
-    """Return True if the task may still be running on its lost node, and no replacement for it would run."""
+    """Return True if the task may still be running on its lost node, and no other node can run a replacement."""
     node = ctx.view.node(task.node_id)
     if node is None or node.spec.availability is Availability.DRAIN or task.status.state < TaskState.STARTING:
         return False

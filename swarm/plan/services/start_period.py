@@ -9,8 +9,8 @@ start is not cut off forever, and a bad release of a healthy service fails as so
 3. A task that is stopped before it was healthy may have been migrating or recovering its data. The next attempt with the
    same spec gets the default period, and each further one twice as much.
 
-The node extends the period of a task that may be migrating or recovering (`plan/nodes/health_limits.py`). If that is not
-enough, the third rule doubles it, also outside a stack.
+The node extends the period of a task that may be migrating or recovering (`plan/nodes/health_limits.py`). If that is
+not enough, the third rule doubles the period, even for a service that is not part of a stack.
 
 Only the stored tasks count, so a service whose healthy tasks have left the history falls under the first rule again.
 """

@@ -5,7 +5,7 @@ The invariant: **a task that serves a site is not stopped for a successor that h
 1. The successor must be ready (`model/readiness.py`). Its node first keeps a new version on trial without requests, so
    a version that crashes soon after it starts costs no request.
 2. A new version then shares the requests with the old task for the same period, so a version that crashes on its first
-   request leaves the old task running. Once one task has passed, the other slots need no trial.
+   request leaves the old task running. Once one task has passed both trials, the other slots skip them.
 3. Once the update is paused, the slot returns to its old task. Restarting the new one would lose requests each time, and
    it could outlast its trials by chance.
 """
@@ -51,7 +51,10 @@ def _compute_trial_end(ctx: ServiceContext, ready_task: Task) -> Instant:
 
 
 def _find_first_trial_end(ctx: ServiceContext) -> Instant:
-    """Return when an up-to-date task will have served requests for a whole trial, or a past time if one has."""
+    """Return the earliest time, past or future, by which an up-to-date task has served requests for a whole trial.
+
+    The search stops at the first time that is in the past. The result is infinite if no such task is ready.
+    """
     first = Instant(inf)
     for task in ctx.view.tasks_of_service(ctx.service.id):
         if task.is_ready and task.status.readiness is not None and ctx.is_clean(task) and ctx.is_on_healthy_node(task):

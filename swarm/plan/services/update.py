@@ -128,8 +128,8 @@ def is_slot_busy(ctx: ServiceContext, tasks: Collection[Task]) -> bool:
 def _find_overlap_deadline(ctx: ServiceContext, tasks: Collection[Task]) -> Instant:
     """Return until when a start-first update waits for an old task that runs beside its ready successor, or `NEVER`.
 
-    Parallelism limits the extra tasks that use the nodes' memory. As in a stop-first update, a task that is lost or does
-    not stop in time is not waited for.
+    The update waits so that `parallelism` also limits the number of extra tasks, which use the nodes' memory. As in a
+    stop-first update, a task that is lost or does not stop in time is not waited for.
     """
     if len(tasks) < 2 or ctx.update_config.order is not UpdateOrder.START_FIRST:
         return NEVER

@@ -221,8 +221,10 @@ def _is_backing_off(task: Task, spec: ServiceSpec, now: Instant) -> bool:
 
 
 def _get_last_attempt_time(view: StoreView, task: Task) -> Instant:
-    """Return when the task's predecessor began to run, or else when it was replaced. A program that is waiting for a
-    timeout fails only after its dependency is back.
+    """Return when the task's predecessor began to run, or the task's own creation time if that is unknown.
+
+    The predecessor's exit time would be too late: a program that waits for a timeout may fail after its dependency is
+    back.
     """
     previous = None if task.reason is None else view.task(TaskId(task.reason.previous_task))
     return (NEVER if previous is None else previous.status.running_at) or task.created_at

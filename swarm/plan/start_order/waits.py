@@ -169,8 +169,8 @@ class DependencyChecker:
     def find_recovery_time(self, spec: ServiceSpec) -> Instant:
         """Return the latest time at which one of the spec's direct or inherited dependencies came up, or `NEVER`.
 
-        The time is that of a healthy task's last report. A report of something else, such as a pulled image, costs a
-        failing dependent one early attempt.
+        The time is estimated from the last status reports of the healthy tasks. An unrelated report, such as that of a
+        pulled image, also looks like a recovery, which only makes a failing dependent retry early once.
         """
         recovered_at, pending, seen = NEVER, list(spec.after), set(spec.after)
         while pending:

@@ -151,7 +151,7 @@ def is_step_or_node_transition(event: Event) -> bool:
 def _repeats_interrupted_step(store: Store, step: Task) -> bool:
     """Return True if the step only restores an update's task that was stopped from outside, as by a reboot.
 
-    A task of an earlier revision counts only if the step names it, and the service has returned to its task spec.
+    A stopped task of an earlier revision counts only if it is the step's `previous_task` and has the same task spec.
     """
 
     def is_repeated(task: Task) -> bool:
