@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import re
 
+from swarm.model.objects import UNLIMITED_LEASE_S
+from swarm.testing.daemons import wait_until
 from tests.lab.journey.guide import Guide, occurs
 
 READ_NOTE = "swarm exec notes_app -- cat /data/note"
 INSPECT = "swarm volume inspect notes_data"
+LIST_TASKS = "swarm svc ps notes_app --filter desired-state=running --format json"
 
 
 class Story(Guide):
@@ -25,6 +29,15 @@ class Story(Guide):
     @occurs(2)
     def check_note(self) -> None:
         self.expect(READ_NOTE, "original")
+
+    def wait_for_expiring_lease(self) -> None:
+        """A release sets `on_loss` last, so the task keeps its unlimited lease until the next renewal."""
+
+        def has_expiring_lease() -> bool:
+            (view,) = json.loads(self.reader.machines["m1"].run(LIST_TASKS))
+            return view["task"]["lease"]["outstanding_s"] < UNLIMITED_LEASE_S
+
+        wait_until(has_expiring_lease, "m2 enforces a lease that expires", timeout_s=20)
 
     def power_off(self) -> None:
         self.run("swarm exec notes_app -- sh -c 'echo last write >>/data/starts'")
