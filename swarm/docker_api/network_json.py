@@ -87,7 +87,7 @@ def render_network_services(index: ObjectIndex, network: Network) -> dict[str, A
                 for attachment in task.status.addresses
                 if make_network_key(attachment.network) == network.id
             ]
-            if addresses and task.status.state is TaskState.RUNNING:
+            if addresses and task.status.state is TaskState.RUNNING and not task.status.is_unhealthy:
                 node = view.node(task.node_id)
                 name = f"{service.spec.name}.{task.slot or task.node_id}.{task.id}"
                 host = "" if node is None else get_node_address(node)

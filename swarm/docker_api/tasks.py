@@ -55,14 +55,18 @@ def _render_task(index: ObjectIndex, task: Task) -> dict[str, Any]:
 
 def _render_task_status(task: Task) -> dict[str, Any]:
     status = task.status
+    # Proxies send traffic to every running task. In Docker Swarm, a container that is not healthy yet is starting.
+    state = TaskState.STARTING if status.is_unhealthy else status.state
     result: dict[str, Any] = {
         "Timestamp": format_api_timestamp(status.at or task.created_at),
-        "State": status.state.name.lower(),
-        "Message": status.message or status.state.name.lower(),
+        "State": state.name.lower(),
+        "Message": status.message or state.name.lower(),
     }
     waits = task.reason.text if status.state <= TaskState.PENDING and task.is_live and task.reason is not None else ""
     if error := status.error or waits or task.wait_text:
         result["Err"] = error
+    elif status.is_unhealthy:
+        result["Err"] = f"the task {status.describe_unreadiness()}"
     if task.node_id:  # clients expect this for every task that has a node
         result["ContainerStatus"] = {
             "ContainerID": status.handle,
