@@ -1,7 +1,8 @@
 """Reboots three managers under a database, local files and a routed site.
 
 One run is killed during a reboot, and the next one stops at a machine that stays off. The third finishes. Each machine
-must have rebooted exactly once, with two managers up and the site answering through two nodes at all times.
+must have rebooted exactly once, with two managers up and the site answering through two nodes at all times. No
+reboot may raise the alert `node-down`.
 """
 
 from __future__ import annotations
@@ -56,6 +57,11 @@ def list_nodes(lab: SshLab) -> dict[str, dict]:
 def locate_tasks(lab: SshLab, service: str) -> list[str]:
     views = json.loads(swarm(lab, "task", "ls", f"--service={service}", "--format=json"))
     return sorted(view["node_name"] for view in views if view["task"]["status"]["state"] == "running")
+
+
+def list_node_down_alerts(lab: SshLab, since: float) -> list[str]:
+    alerts = json.loads(swarm(lab, "alert", "status", "--all", "--format=json"))
+    return [it["text"] for it in alerts if it["kind"] == "node-down" and it["fired_at"] >= since]
 
 
 def count_reboots(lab: SshLab) -> list[int]:
@@ -191,9 +197,11 @@ def test_interrupted_reboot_continues(lab: SshLab, variant: str) -> None:
     print(swarm(lab, "node", "reboot", "--all", "--plan"))
     check_refusal(lab)
     lab.open_port()
+    began_at = time.time()
     with observe(lab, probe_proxy), observe(lab, probe_manager):
         reboot_all(lab, order)
     check_result(lab, home)
     if variant == "drain":
         with observe(lab, probe_proxy), observe(lab, probe_manager):
             reboot_with_drain(lab, home)
+    assert not list_node_down_alerts(lab, began_at)
