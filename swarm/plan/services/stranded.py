@@ -13,10 +13,11 @@ from swarm.model.ids import NodeId
 from swarm.model.ids import Slot as SlotNumber
 from swarm.model.objects import Task
 from swarm.model.placement_reasons import ReasonCode
-from swarm.model.specs import Replicated
+from swarm.model.specs import ProcessSpec, Replicated
 from swarm.model.states import TaskOrigin, TaskState
 from swarm.model.volumes.data_paths import list_written_paths
 from swarm.model.volumes.mounts import find_csi_mounts
+from swarm.model.volumes.programs import parse_command_line
 from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.order import has_exclusive_data
 from swarm.plan.services.slots import Slot, build_slot
@@ -76,6 +77,8 @@ def _is_lost(ctx: ServiceContext, task: Task) -> bool:
 
 def _has_own_data(ctx: ServiceContext, task: Task) -> bool:
     spec = ctx.spec_of(task)
+    if isinstance(spec.task.runtime, ProcessSpec) and parse_command_line("", spec.task.runtime.command).server:
+        return True  # a process has no mounts, so only its command shows that it is a database
     if list_written_paths(spec, task.slot) != list_written_paths(spec, SlotNumber(task.slot + 1)):
         return True  # each slot has its own volume, which may be on a network share or a volume plugin
     return bool(list_local_state(spec, task) or find_csi_mounts(spec)) or has_exclusive_data(ctx, task)

@@ -9,6 +9,7 @@ from swarm.model.specs import (
     Dependency,
     Mount,
     Placement,
+    ProcessSpec,
     Replicated,
     ResourceRequirements,
     Resources,
@@ -166,3 +167,16 @@ def test_dependent_starts_restarts_and_updates_without_a_stranded_replica(spec, 
         world.declare(with_image(front, "v2"))
         deploy(world, "v2")
         assert world.programs("front") == ["v2"]
+
+
+@any_node
+@pytest.mark.parametrize(("program", "version"), [("/usr/bin/etcd", "v1"), ("patroni", "v1"), ("gunicorn", "v2")])
+def test_plain_process_holds_the_update_only_if_it_is_a_database(node, program, version):
+    old, new = (evolve(SPREAD, task=evolve(SPREAD.task, runtime=ProcessSpec((program, it)))) for it in ("v1", "v2"))
+    world = lose_node(old, node)
+    world.declare(new)
+    world.pass_time(60)
+    assert list_serving(world) == [version] * 2
+    world.set_node(node, state=NodeState.READY)
+    world.pass_time(60)
+    assert list_serving(world) == ["v2"] * 3
