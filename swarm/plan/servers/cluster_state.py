@@ -153,13 +153,19 @@ def parse_nodes(document: Any, learners: frozenset[str]) -> ClusterState:
 
 
 def parse_services(services: Any, tasks: Any) -> tuple[ServiceState, ...]:
-    """Parse the output of `swarm svc ls` and `swarm task ls`. Only the tasks tell whether a running task serves its routes."""
-    unready = Counter(view["task"]["service_id"] for view in tasks if _is_running_unready(view))
+    """Parse the output of `swarm svc ls` and `swarm task ls`.
+
+    A service with an unready task is counted from its tasks. The leader's count includes those that do not serve their
+    routes, and before protocol 14 also unhealthy ones.
+    """
+    running = [view["task"] for view in tasks if _is_running_replica(view)]
+    degraded = {task["service_id"] for task in running if _is_unready(task["status"])}
+    ready = Counter(task["service_id"] for task in running if not _is_unready(task["status"]))
     return tuple(
         ServiceState(
             name=view["service"]["spec"]["name"],
             desired=view["desired"],
-            ready=view["running"] + view["completed"] - unready[view["service"]["id"]],
+            ready=view["completed"] + (ready[id] if (id := view["service"]["id"]) in degraded else view["running"]),
             keeps_failing=view["keeps_failing"],
             is_updating=(view["service"]["update_status"] or {}).get("state") in ("updating", "rollback_started"),
         )
@@ -168,11 +174,14 @@ def parse_services(services: Any, tasks: Any) -> tuple[ServiceState, ...]:
     )
 
 
-def _is_running_unready(view: Any) -> bool:
+def _is_running_replica(view: Any) -> bool:
     task = view["task"]
-    readiness = task["status"].get("readiness")
-    is_counted = task["status"]["state"] == task["desired"] == "running" and not view["is_node_down"]
-    return bool(is_counted and readiness and (readiness["closed_ports"] or readiness["trial_since"]))
+    return task["status"]["state"] == task["desired"] == "running" and not (view["is_node_down"] or task.get("one_off"))
+
+
+def _is_unready(status: Any) -> bool:
+    readiness = status.get("readiness")
+    return bool(status.get("is_withdrawn") or (readiness and (readiness["closed_ports"] or readiness["trial_since"])))
 
 
 def has_running_release(history: Any) -> bool:

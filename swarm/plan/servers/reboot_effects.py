@@ -40,6 +40,8 @@ class TaskFacts:
     at_most_one: bool = False
     lease_s: float | None = field(default=None, kw_only=True)
     """The duration of its lease, if that follows the failover delay."""
+    is_withdrawn: bool = field(default=False, kw_only=True)
+    """Whether it gets no traffic, because it is unhealthy or its node is shutting down."""
     is_stuck: bool = False
     """Whether the leader has found no way to move the task."""
     is_unsettled: bool = False
@@ -118,6 +120,7 @@ def _parse_task(view: Mapping[str, Any], service_view: Mapping[str, Any]) -> Tas
         restarts=spec.task.restart.condition is not RestartCondition.NONE,
         at_most_one=service["spec"]["at_most_one"],
         lease_s=(task.get("lease") or {}).get("duration_s"),
+        is_withdrawn=bool(task["status"].get("is_withdrawn")),
         is_stuck=(task["reason"] or {}).get("code") == "waiting",
         is_unsettled=is_updating or service_view["keeps_failing"],
         created_at=task["created_at"],
@@ -183,7 +186,7 @@ def predict_effects(
     leased = [
         task for task in serving if task.at_most_one and task.lease_s != UNLIMITED_LEASE_S and policy.loses_quorum
     ]
-    available = {task.service for task in serving if task not in leased}
+    available = {task.service for task in serving if task not in leased and not task.is_withdrawn}
     ended = _name_services(
         it for it in staying if not it.restarts or (it.is_global and policy.availability != "active")
     )
@@ -251,9 +254,9 @@ def list_unfinished_departures(local: Iterable[TaskFacts], *, moves_tasks: bool,
 
 
 def list_stranded_services(tasks: Iterable[TaskFacts], node_id: str, services: Collection[str]) -> list[str]:
-    """Return those of the services that run on the node, and nowhere else."""
+    """Return those of the services that run on the node, and get traffic nowhere else."""
     serving = [task for task in tasks if task.is_running and task.is_wanted and not task.is_job]
-    elsewhere = {task.service for task in serving if task.node_id != node_id}
+    elsewhere = {task.service for task in serving if task.node_id != node_id and not task.is_withdrawn}
     return [name for name in _name_services(serving) if name in services and name not in elsewhere]
 
 

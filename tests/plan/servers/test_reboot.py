@@ -13,6 +13,7 @@ from swarm.plan.servers.reboot_effects import (
     RebootEffects,
     RebootPolicy,
     list_loss_obstacles,
+    list_stranded_services,
     list_unfinished_departures,
     list_unfinished_returns,
     parse_tasks,
@@ -122,3 +123,11 @@ def test_reboot_waits_for_movable_tasks_jobs_and_stops():
 def test_mark_stays_while_an_interrupted_task_with_data_is_pending(service, created_at, count):
     pending = parse_tasks(SERVICES, [make_task_view(service, "", state=TaskState.PENDING, created_at=created_at)])
     assert len(list_unfinished_returns(pending, LOCAL, "a", 100)) == count
+
+
+@pytest.mark.parametrize(("is_withdrawn", "down"), [(False, ()), (True, ("shard",))])
+def test_replica_without_traffic_does_not_keep_its_service_up(is_withdrawn, down):
+    views = [make_task_view("shard", "a"), make_task_view("shard", "b", 2)]
+    views[1]["task"]["status"]["is_withdrawn"] = is_withdrawn
+    assert predict_effects(parse_tasks(SERVICES, views), "a", DRAIN, RebootPolicy()).down == down
+    assert list_stranded_services(parse_tasks(SERVICES, views), "a", ["shard"]) == list(down)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.commands.common.output import to_json
+from swarm.model.health import FailedProbe
 from swarm.model.objects import Node, NodeStatus, Service, Task, TaskStatus
 from swarm.model.readiness import Readiness
 from swarm.model.specs import NodeDescription, ReplicatedJob, ServiceSpec, TaskSpec
@@ -129,4 +131,16 @@ def test_jobs_and_tasks_that_do_not_serve_their_routes_are_not_counted():
     status = TaskStatus(TaskState.RUNNING, readiness=Readiness(closed_ports=(80,)))
     task = Task("t1", "s1", 1, desired=TaskState.RUNNING, status=status)
     views = [ServiceView(web, 2, 2), ServiceView(job, 0, 1)]
-    assert parse_services(to_json(views), to_json([TaskView(task, "web", "m1")])) == (ServiceState("web", 2, 1),)
+    tasks = [TaskView(it, "web", "m1") for it in (task, evolve(task, status=TaskStatus(TaskState.RUNNING)))]
+    assert parse_services(to_json(views), to_json(tasks)) == (ServiceState("web", 2, 1),)
+
+
+@pytest.mark.parametrize("running", [1, 2], ids=["current leader", "older leader"])
+@pytest.mark.parametrize("readiness", [None, Readiness(closed_ports=(80,))])
+def test_unhealthy_task_is_subtracted_once(running, readiness):
+    view = ServiceView(Service("s1", ServiceSpec("web", TaskSpec(None))), running=running, desired=2)
+    healthy = TaskStatus(TaskState.RUNNING)
+    unhealthy = evolve(healthy, is_withdrawn=True, failed_probe=FailedProbe("exit code 1"), readiness=readiness)
+    tasks = [Task("t", "s1", 1, desired=TaskState.RUNNING, status=it) for it in (healthy, unhealthy)]
+    (web,) = parse_services(to_json([view]), to_json([TaskView(task, "web", "m1") for task in tasks]))
+    assert web.ready == 1
