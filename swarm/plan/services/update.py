@@ -450,5 +450,7 @@ def classify_slot(ctx: ServiceContext, tasks: Collection[Task]) -> SlotNeed:
         return SlotNeed.EXAMINE if busy else SlotNeed.NOTHING
     if task.origin is TaskOrigin.UPDATE and not task.node_id:
         return SlotNeed.EXAMINE  # an earlier update has left this slot down, so it goes before those that still run
+    if task.status.is_unhealthy:
+        return SlotNeed.EXAMINE  # it goes first, or the update could stop the only task that gets traffic
     is_other = ctx.is_halted or is_update_attempted(ctx, tasks) or is_unplaced_slot((task,))
     return SlotNeed.EXAMINE if is_other or find_failed_prefetch(ctx, (task,)) else SlotNeed.UPDATE_LATER

@@ -1,8 +1,9 @@
-"""Tests that a start-first update runs no more extra tasks than its parallelism allows."""
+"""Tests that an update limits its extra tasks to its parallelism, and replaces healthy tasks last."""
 
 import pytest
 from attrs import evolve
 
+from swarm.model.health import FailedProbe
 from swarm.model.specs import Global, Replicated, UpdateConfig
 from swarm.model.states import NodeState, TaskState, UpdateOrder, UpdateState
 from swarm.plan.services.restart import OLD_TASK_STOP_TIMEOUT_S
@@ -64,3 +65,23 @@ def test_stopping_task_on_a_lost_node_is_not_waited_for():
     world.set_node("a", state=NodeState.DOWN)
     world.run()
     assert world.update_state() is UpdateState.COMPLETED
+
+
+@pytest.mark.parametrize("order", UpdateOrder)
+@pytest.mark.parametrize("healthy", [0, 1])
+@pytest.mark.parametrize("mode", [Replicated(3), Global()])
+def test_unhealthy_tasks_are_replaced_before_the_healthy_one(mode, healthy, order):
+    old = spec(mode=mode, update=UpdateConfig(delay_s=20, order=order))
+    world = World("a b c")
+    world.create(old)
+    world.declare(evolve(old, task=spec(version="2").task))
+    world.pass_time(600)
+    tasks = world.running()
+    serving = tasks.pop(healthy)
+    for task in tasks:
+        world.report(task.id, TaskState.RUNNING, is_withdrawn=True, failed_probe=FailedProbe("exit code 1"))
+    world.declare(evolve(old, task=spec(version="3").task))
+    world.pass_time(30)
+    assert world.task(serving.id).is_ready and sorted(world.programs()) == ["2", "3", "3"]
+    world.pass_time(60)
+    assert (world.programs(), world.update_state()) == (["3"] * 3, UpdateState.COMPLETED)
