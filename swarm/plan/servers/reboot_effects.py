@@ -39,7 +39,7 @@ class TaskFacts:
     restarts: bool = True
     at_most_one: bool = False
     lease_s: float | None = field(default=None, kw_only=True)
-    """The duration of its lease, if that follows the failover delay."""
+    """The duration of the task's lease, which may be `UNLIMITED_LEASE_S`, or None if the task has no lease terms."""
     is_withdrawn: bool = field(default=False, kw_only=True)
     """Whether it gets no traffic, because it is unhealthy or its node is shutting down."""
     is_stuck: bool = False

@@ -1,10 +1,11 @@
-"""Lets an update pass a slot whose node is lost while no other node has room for its task. Pure.
+"""Lets an update skip a slot whose node is lost while no other node has room for its task. Pure.
 
-Such a slot is *stranded*. Its step could never finish, so its pending task gets the new spec without being a step, and
-the update goes on with the other slots. The scheduler places steps first, so that task cannot take the room of theirs.
+Such a slot is *stranded*. The update would wait indefinitely for the slot's *step*, the task that it creates there
+(`update.py`). The slot therefore gets a pending task that has the new spec but is not a step, and the update continues
+with the other slots. The scheduler places steps first, so this task cannot take the capacity that they need.
 
-A replica with data of its own is never stranded. It may be a member of a replicated database, which would lose its quorum
-if the update stopped a second member, so its step holds the update until the node returns.
+A replica with data of its own is never stranded. It may be a member of a replicated database, which would lose its
+quorum if the update stopped a second member, so the update waits until the node returns.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from swarm.plan.volumes.local_state import list_local_state
 
 
 def list_displaced_tasks(ctx: ServiceContext, slot: Slot) -> list[Task]:
-    """Return the slot's pending tasks if it is a replica without data that has had a node, but now finds none."""
+    """Return the slot's pending tasks if its replica is stateless, was on a node before, and now cannot be scheduled."""
     usable = [task for task in slot.live if not _is_lost(ctx, task)]
     if any(task.node_id or not task.status.error or task.status.state > TaskState.PENDING for task in usable):
         return []
@@ -35,7 +36,7 @@ def list_displaced_tasks(ctx: ServiceContext, slot: Slot) -> list[Task]:
 
 
 def find_lost_node(ctx: ServiceContext, slot: Slot) -> NodeId | None:
-    """Return a lost node on which the slot has had a task. A removed node does not count: its room will not come back."""
+    """Return a lost node on which the slot has had a task. Removed nodes do not count, because they cannot return."""
     return next((it.node_id for it in reversed(slot.tasks) if _is_lost(ctx, it) and ctx.view.node(it.node_id)), None)
 
 
@@ -50,7 +51,10 @@ def count_stranded_replicas(ctx: ServiceContext) -> int:
 
 
 def renew_stranded_task(ctx: ServiceContext, slot: Slot) -> SlotRepair | None:
-    """Return the changes that take a stranded slot out of the update's way, or None if there are none."""
+    """Return the changes that give a stranded slot an up-to-date pending task for which the update does not wait.
+
+    Return None if the slot needs no such change.
+    """
     has_other_slots = isinstance(ctx.spec.mode, Replicated) and ctx.spec.mode.replicas > 1
     if not has_other_slots or ctx.is_halted or ctx.awaits_dependencies or ctx.spec.at_most_one:
         return None
