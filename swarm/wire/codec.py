@@ -2,14 +2,15 @@
 
 `model/codec/plain.py` converts objects to plain data with code generated for each class: a heartbeat takes half a
 microsecond, and a batch of Raft messages takes one. Data from a peer is validated against the declared types. A
-mismatch raises INVALID, never any other exception. A request that returns nothing has an empty reply body.
+mismatch raises INVALID, never any other exception. A request that returns nothing has an empty reply body. If
+it gains a reply in a later version, that reply must be optional.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sized
 from types import NoneType
-from typing import Any
+from typing import Any, get_args
 
 import msgpack
 
@@ -109,6 +110,8 @@ def decode_reply(declaration: WireMessage, body: bytes) -> Any:
     """Decode a reply or stream item. Raises INVALID if the bytes do not match its type."""
     if declaration.reply in (None, NoneType):
         return None
+    if not body and NoneType in get_args(declaration.reply):
+        return None  # from an older version, in which the request returned nothing
     return _decode_body(declaration, declaration.reply, body, "answer", is_from_node=declaration.by_nodes)
 
 

@@ -85,6 +85,12 @@ def test_none_reply_is_encoded_as_empty_body() -> None:
             encode_reply(what, "something")
 
 
+def test_empty_reply_of_an_older_version_is_none_only_if_the_reply_is_optional() -> None:
+    assert decode_reply(find_declaration_by_tag("dispatcher.renew_lease"), b"") is None  # as sent before protocol 14
+    with pytest.raises(SwarmError, match="cannot be read"):
+        decode_reply(get_declaration(ListServices()), b"")
+
+
 def test_every_declared_message_has_encoder_and_decoder() -> None:
     from swarm.model.codec.plain import get_decoder, get_encoder
 
