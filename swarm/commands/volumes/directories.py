@@ -247,7 +247,7 @@ def _iter_unfenced_warnings(context: Context, view: VolumeView) -> Iterator[str]
         if node_view is not None and node_view.node.status.state is NodeState.DOWN and not is_fenced(node_view.node):
             yield (
                 f"{primary.hostname} is down but not fenced. If the node is only partitioned, its tasks still "
-                f"write to the old primary. Switch it off and run `swarm node fence {primary.hostname}` first"
+                f"write to the old primary. Switch it off and run `swarm node fence {primary.node_id}` first"
             )
 
 

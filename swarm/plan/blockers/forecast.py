@@ -26,6 +26,7 @@ from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.data_paths import count_concurrent_tasks
 from swarm.model.volumes.mounts import is_data_path
+from swarm.plan.nodes.fencing import describe_fence_wait
 from swarm.plan.nodes.host_paths import apply_path_facts
 from swarm.plan.nodes.numbers import NodeNumbersPlanner
 from swarm.plan.progress.progress import compute_service_progress
@@ -70,7 +71,9 @@ class ServiceForecast:
     image_nodes: frozenset[NodeId] = frozenset()
     """The nodes that must get its new image: the one where the release pulls it, and those to which a task is tied."""
     warnings: tuple[str, ...] = ()
-    """The warnings about stranded replicas, if the service would converge without them. `unplaced` is then empty."""
+    """The warnings about replicas that would wait for a fence, or about stranded replicas if the service would converge
+    without them. `unplaced` contains neither.
+    """
 
 
 @frozen
@@ -255,6 +258,7 @@ def _add_tasks(view: StoreView, store: Store, forecast: ServiceForecast) -> Serv
         unplaced=tuple(unplaced),
         already_unplaced=sum(_is_unplaced(view, task) and bool(task.status.error) for task in before),
         running_nodes=frozenset({task.node_id for task in before if task.is_up}),
+        warnings=tuple(filter(None, (describe_fence_wait(store, task) for task in placed))),
     )
 
 

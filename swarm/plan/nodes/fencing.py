@@ -10,16 +10,40 @@ from attrs import evolve
 
 from swarm.model.changes import Advance, Transaction, Update
 from swarm.model.ids import Instant
-from swarm.model.objects import Node, TaskStatus
+from swarm.model.objects import Node, Task, TaskStatus
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.states import NodeState, TaskState
-from swarm.model.store.node_names import format_node_name
+from swarm.model.store.node_names import format_node_name, format_task_name
 from swarm.model.store.view import StoreView
+from swarm.plan.nodes.leases import needs_fencing
 
 
 def is_fenced(node: Node) -> bool:
     """Return True if the node is DOWN and an operator has fenced it since it went down."""
     return node.status.state is NodeState.DOWN and 0 < node.status.since <= node.fenced_at
+
+
+def describe_needed_fence(view: StoreView, task: Task) -> str:
+    """Return a request to fence the task's node, or an empty string if no fence is needed.
+
+    A fence is needed if the task was asked to stop, its node is down, and its lease never expires.
+    """
+    node = view.node(task.node_id) if needs_fencing(task) and not task.is_live else None
+    if node is None or node.status.state is not NodeState.DOWN:
+        return ""
+    name = format_node_name(view, node.id)
+    return (
+        f"{format_task_name(view, task)} may still be running on {name}, which is down, and no replacement can start "
+        f"(--at-most-one); if {name} is powered off, run `swarm node fence {name}`"
+    )
+
+
+def describe_fence_wait(view: StoreView, task: Task) -> str:
+    """Return a request for the fence without which a replacement task cannot start, or an empty string."""
+    if not task.is_live or not task.slot:
+        return ""
+    slot_tasks = view.slots_of_service(task.service_id).get(task.slot, ())
+    return next(filter(None, (describe_needed_fence(view, other) for other in slot_tasks)), "")
 
 
 def build_fence_transaction(view: StoreView, node: Node, now: Instant) -> Transaction:

@@ -13,6 +13,7 @@ from swarm.model.reports.progress import DrainProgress
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.plan.nodes.fencing import describe_needed_fence
 from swarm.plan.progress.waits import describe_stalled_node
 from swarm.plan.volumes.left_behind import list_drain_warnings
 from swarm.plan.volumes.migration import check_move_source, find_colocated_volumes, find_drain_moves
@@ -61,7 +62,7 @@ def compute_drain_progress(
 
     A drain has converged when no task and no migrating volume remains, and the replacements run. A DOWN node cannot
     confirm that a task has stopped. Tasks that such a node was asked to stop are not counted, because their
-    replacements already run elsewhere.
+    replacements already run elsewhere. A task whose replacement needs a fence gets a warning.
     """
     node = view.node(node_id)
     state = node.status.state if node is not None else NodeState.DOWN
@@ -69,12 +70,13 @@ def compute_drain_progress(
     if state is NodeState.DOWN:
         live = [task for task in remaining if task.is_live]
         if remaining and not live:
+            fences = filter(None, (describe_needed_fence(view, task) for task in remaining))
             return DrainProgress(
                 node_id,
                 0,
                 converged=True,
                 blocked=(_DEFERRED_STOP_MESSAGE,),
-                left_behind=list_drain_warnings(view, node_id),
+                left_behind=(*fences, *list_drain_warnings(view, node_id)),
             )
         remaining = live
     migrations = (

@@ -35,7 +35,6 @@ from swarm.model.states import (
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quantities import pluralize
-from swarm.plan.nodes.leases import needs_fencing
 from swarm.plan.progress.serving import SlotCounts, count_slots
 from swarm.plan.progress.stall_detection import describe_stall, has_failed_to_start, is_held_at_gate, is_unschedulable
 from swarm.plan.progress.waits import collect_wait_reasons, describe_stalled_node, format_slot_name
@@ -264,8 +263,6 @@ def _build_removal_progress(view: StoreView, service_id: ServiceId, tasks: Colle
     text = f"{pluralize(len(stopping), 'task')} stopping" if stopping else done
     counts = sorted(Counter(task.node_id for task in stopping).items())
     waits = tuple(f"{count} on {absence}" for id, count in counts if (absence := _describe_unreachable_node(view, id)))
-    if any(needs_fencing(task) and _describe_unreachable_node(view, task.node_id) for task in stopping):
-        waits += ("if that server is powered off, run `swarm node fence`",)
     if not tasks:
         return ServiceProgress(service_id, "", 0, 0, converged=True, removed=True, text="removed")
     return ServiceProgress(

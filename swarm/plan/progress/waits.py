@@ -12,6 +12,7 @@ from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
 from swarm.model.states import NodeState, TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.plan.nodes.fencing import describe_needed_fence
 from swarm.plan.progress.serving import SlotCounts
 from swarm.plan.services.completion import has_succeeded
 from swarm.plan.services.context import ServiceContext
@@ -108,6 +109,8 @@ def collect_wait_reasons(ctx: ServiceContext, counts: SlotCounts) -> Iterator[No
             counts.stopping += 1
             if stall := describe_stalled_node(ctx.view, task.node_id):
                 counts.waits[f"stopping on {stall}"] = None
+            if fence := describe_needed_fence(ctx.view, task):
+                counts.waits[fence] = None
         _record_wait_reason(ctx, task, counts.waits)
         is_overdue = task.status.readiness is not None and task.status.readiness.is_overdue
         failed = task.revision >= since and (_has_failed(ctx, task) or is_overdue)

@@ -78,7 +78,8 @@ def find_departed_node_problem(view: StoreView, volume: Volume) -> VolumeProblem
 def _describe_loss(view: StoreView, volume: Volume, now: Instant) -> VolumeLoss:
     primary, group = volume.homes[0], find_used_group(view, volume)
     node, replicas = find_data_node(view, primary), find_common_replicas(group)
-    node_name = primary.hostname or primary.node_id
+    # The stored name is ambiguous once a replacement server with the same hostname has joined.
+    node_name = (primary.hostname or primary.node_id) if node is None else format_node_name(view, node.id)
     node_status = (
         f"has been lost for {format_span(now - node.status.since)}" if node is not None else "left the cluster"
     )

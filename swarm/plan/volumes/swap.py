@@ -174,7 +174,8 @@ def preview_swap(view: StoreView, names: Sequence[str], node_id: NodeId) -> Swap
         else:
             node = view.node(primary.node_id)
             is_unfenced = node is not None and is_node_lost(node) and not is_fenced(node)
-            replaced.append(ReplacedVolume(name, primary.hostname, is_node_lost(node), is_unfenced))
+            node_name = primary.hostname if node is None else format_node_name(view, node.id)
+            replaced.append(ReplacedVolume(name, node_name, is_node_lost(node), is_unfenced))
     service_ids = {task.service_id for name in names for task in find_desired_consumers(view, name)}
     return SwapPreview(
         format_node_name(view, node_id),

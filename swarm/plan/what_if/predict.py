@@ -21,6 +21,7 @@ from swarm.model.store.node_names import format_node_name, format_task_name
 from swarm.model.store.store import Store
 from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.plan.ingress.nodes import list_ingress_nodes
+from swarm.plan.nodes.fencing import describe_fence_wait
 from swarm.plan.nodes.grace_period import get_replace_after_s
 from swarm.plan.nodes.leases import LeaseTracker, compute_replacement_delay_s, get_strictest_spec, needs_fencing
 from swarm.plan.nodes.liveness import (
@@ -325,6 +326,8 @@ def _build_task_outcome(store: Store, task: Task, start_time: Instant, origin: s
         return PredictedTask(
             format_task_name(store, now), origin, "", text=now.status.error or "no suitable node has been found yet"
         )
+    if fence := describe_fence_wait(store, now):
+        return PredictedTask(format_task_name(store, now), origin, "", text=fence)
     after_s = max(0.0, _get_start_time(now) - start_time)
     return PredictedTask(
         format_task_name(store, now),

@@ -24,6 +24,7 @@ from swarm.model.states import TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.store import Store
 from swarm.plan.ingress.hidden_ports import assign_hidden_ports
+from swarm.plan.nodes.fencing import describe_fence_wait
 from swarm.plan.scheduler.planner import Scheduler
 from swarm.plan.services.context import shorten_id
 from swarm.plan.services.global_services import GlobalPlanner
@@ -184,4 +185,6 @@ def _describe_task_reason(store: Store, task: Task) -> str:
     now = store.task(task.id) or task
     if now.status.state < TaskState.ASSIGNED and now.is_live:
         return f"would wait: {now.status.error or 'no suitable node has been found yet'}"
+    if fence := describe_fence_wait(store, now):
+        return f"would wait: {fence}"
     return now.reason.text if now.reason is not None else ""

@@ -245,7 +245,7 @@ def test_promote_empty_names_all_data_as_lost(capsys: Capture) -> None:
 )
 def test_promote_warns_if_the_old_primary_may_still_run(node: object, warns: bool, capsys: Capture) -> None:
     promote(make_leader({GetNode: [node]}))
-    assert ("swarm node fence w1" in capsys.readouterr().err) == warns
+    assert (f"swarm node fence {W1}" in capsys.readouterr().err) == warns
 
 
 @pytest.mark.parametrize(("is_terminal", "code"), [(False, 2), (True, 1)])

@@ -7,12 +7,14 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from swarm.model.changes import Create
 from swarm.model.ids import NodeId
-from swarm.model.objects import Service
+from swarm.model.objects import Node, Service
 from swarm.model.specs import Replicated
 from swarm.model.states import NodeState
 from swarm.model.text.quantities import format_span
 from swarm.model.volumes.replicas import FailoverPolicy
+from swarm.plan.requests.nodes import fence_node
 from swarm.plan.volumes.explain import VolumeLoss, find_departed_node_problem, find_volume_loss
 from swarm.plan.volumes.failover import (
     abandon_node_volumes,
@@ -22,8 +24,9 @@ from swarm.plan.volumes.failover import (
     list_volumes_only_on,
 )
 from swarm.plan.volumes.replication_planner import ReplicationPlanner
+from swarm.plan.volumes.swap import preview_swap
 from tests.plan.volumes.replication_world import ReplicationWorld, make_replicating_world
-from tests.plan.volumes.world import database
+from tests.plan.volumes.world import database, make_node_description
 from tests.plan.world import list_remaining_changes, service_progress
 
 
@@ -47,6 +50,17 @@ def explain_loss(world: ReplicationWorld) -> VolumeLoss | None:
     service: Service = world.service("db")
     task = world.live("db")[-1]
     return find_volume_loss(world.store, service.spec, service.id, task.slot, world.now)
+
+
+def test_fence_hints_identify_the_lost_node_after_a_server_with_its_hostname_has_joined() -> None:
+    world, home, other = make_world_with_stale_replica()
+    world.lose(home)
+    world.go_on(240)
+    world.commit(Create(Node(NodeId("new"), description=make_node_description(home))))
+    hinted = explain_loss(world).advice.split("`")[1].removeprefix("swarm node fence ")
+    (replaced,) = preview_swap(world.store, ["data"], NodeId(other)).volumes
+    assert hinted == replaced.node == f"{home}/{home}"  # the hostname and the ID
+    assert fence_node(world.store, hinted, world.now)[0].id == home
 
 
 def test_lost_volume_fails_over_only_after_its_node_is_fenced() -> None:

@@ -6,15 +6,18 @@ from typing import Any
 
 import pytest
 import trio
+from attrs import evolve
 
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.leased import LEASE_EXPIRED_DETAIL
 from swarm.model.ids import TaskId
+from swarm.model.objects import UNLIMITED_LEASE_S, LeaseTerms, TaskLease
 from swarm.plan.nodes.leases import LEASE_DURATION_S
 from swarm.runtime import ErrorCode, SwarmError, Turn, handles
 from swarm.testing.executor import SimulatedExecutor, SimulatedMachine, TaskScript, use_script
+from swarm.wire.messages.dispatcher import CLONE_DETAIL_KEY
 from swarm.wire.messages.usage import RenewLease
-from tests.actors.agent.world import Bench, FakeDispatcher, S, task
+from tests.actors.agent.world import Bench, FakeDispatcher, Hang, S, task
 
 
 @pytest.mark.parametrize("bug", [ExecutorError("its engine is elsewhere"), KeyError("Id")])
@@ -145,3 +148,54 @@ async def test_task_that_waited_long_for_its_first_lease_starts(autojump_clock: 
         bench.dispatcher.is_cut_off = False
         await trio.sleep(120)
         assert list_running(bench) == ["a", "b"]
+
+
+UNLIMITED = LeaseTerms(UNLIMITED_LEASE_S, UNLIMITED_LEASE_S)
+CLONE_REFUSAL = SwarmError(ErrorCode.DENIED, "this host is a clone", {CLONE_DETAIL_KEY: "10.0.0.1"})
+
+
+def make_bench_with_terms(terms: LeaseTerms) -> Bench:
+    class Granting(FakeDispatcher):
+        @handles(RenewLease)
+        def renew_lease(self, request: RenewLease, turn: Turn[Any]) -> Any:
+            return tuple(TaskLease(it.task_id, terms) for it in request.leases)
+
+    bench = Bench(dispatcher=Granting())
+    bench.dispatcher.first = (bench.assignments(evolve(task("a", service="ledger"), lease=terms), full=True),)
+    return bench
+
+
+@pytest.mark.parametrize("terms", [UNLIMITED, LeaseTerms(3600, 3600)])
+@pytest.mark.parametrize("restarts_after_s", [5, 60])
+async def test_node_that_a_clone_has_displaced_stops_its_task_for_good(
+    autojump_clock: Any, terms: LeaseTerms, restarts_after_s: float
+) -> None:
+    bench = make_bench_with_terms(terms)
+    async with bench.agent():
+        await trio.sleep(5)
+        (run,) = bench.machine.tasks.values()
+        bench.dispatcher.refuse_open = CLONE_REFUSAL
+        await bench.dispatcher_ref.tell(Hang())
+        await trio.sleep(restarts_after_s)
+        assert run.is_running == (restarts_after_s < LEASE_DURATION_S)
+    # The next daemon reaches no manager, and its record of the task still has the long lease.
+    bench.dispatcher = FakeDispatcher()
+    bench.dispatcher.refuse_open = SwarmError(ErrorCode.UNAVAILABLE, "no leader")
+    async with bench.agent():
+        for delay_s in (LEASE_DURATION_S, 60):
+            await trio.sleep(delay_s)
+            assert list_running(bench) == []
+
+
+@pytest.mark.parametrize("refusal", [CLONE_REFUSAL, SwarmError(ErrorCode.UNAVAILABLE, "no leader")])
+async def test_clone_does_not_use_the_lease_on_its_disk(autojump_clock: Any, refusal: SwarmError) -> None:
+    bench = make_bench_with_terms(UNLIMITED)
+    async with bench.agent():
+        await trio.sleep(5)
+        assert list_running(bench) == ["a"]
+    bench.machine.power_off()  # a clone boots as the original would after a power failure
+    bench.dispatcher = FakeDispatcher()
+    bench.dispatcher.refuse_open = refusal
+    async with bench.agent():
+        await trio.sleep(60)
+        assert list_running(bench) == []
