@@ -111,7 +111,7 @@ def restore(options: StartOptions, file: str, passphrase: str | None, keeps_webh
         output.note(
             f"the restored state does not include the former managers: {', '.join(restored.forgotten)}. If this is "
             "only a rehearsal, leave them running: nothing has changed for them. Before you use the restored cluster "
-            "in their place, stop them for good, including their tasks: power them off, or run `swarm leave --force` on "
+            "in their place, stop them and their tasks: power them off, or run `swarm leave --force` on "
             "them. After that command, they can rejoin with a token"
         )
     warn_about_unserved_routes(restored)

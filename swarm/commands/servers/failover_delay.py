@@ -138,8 +138,8 @@ def _describe_delay(delay: FailoverDelay) -> str:
 
 def _describe_leftover(delay: FailoverDelay) -> str:
     command = f"swarm cluster update --replace-after {delay.former_value}"
-    expiry = f"an upgraded leader restores the delay after {RAISED_DELAY_LIFETIME_S / 3600:g} hours"
-    return f"{_describe_delay(delay)}, until this command succeeds or you run `{command}`; otherwise, {expiry}"
+    expiry = f"An upgraded leader also restores the delay after {RAISED_DELAY_LIFETIME_S / 3600:g} hours"
+    return f"{_describe_delay(delay)}, until this command succeeds or you run `{command}`. {expiry}"
 
 
 async def _read_delay(cluster: Cluster) -> FailoverDelay:

@@ -75,8 +75,7 @@ def build_spec_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:
     yield "Platforms", ", ".join(f"{platform.os}/{platform.architecture}" for platform in task.placement.platforms)
     yield (
         "Restart",
-        _format_restart_policy(task.restart)
-        + "; not if it completes before it has run as a server" * can_complete_early(spec),
+        _format_restart_policy(task.restart) + "; a one-shot task is not restarted" * can_complete_early(spec),
     )
     if spec.replace_after_s is not None:
         yield "Replace", f"{spec.replace_after_s:g} s after its node stops responding"
@@ -163,7 +162,7 @@ def _format_restart_policy(restart: RestartPolicy) -> str:
     attempts = f", at most {restart.max_attempts} times" if restart.max_attempts else ""
     window = f" within {restart.window_s:g} s" if restart.max_attempts and restart.window_s else ""
     growing = ", backing off to 1 min after failures" if restart.has_backoff else ""
-    at_once = "" if restart.has_explicit_delay else "at once if it had stayed up, else "
+    at_once = "" if restart.has_explicit_delay else "at once after a stable run, otherwise "
     return f"{restart.condition.value}, {at_once}after {restart.delay_s:g} s{growing}{attempts}{window}"
 
 

@@ -13,7 +13,7 @@ from swarm.commands.tables import SERVICES_HEADER, format_mode, format_service_r
 from swarm.wire.messages.control import ListServices, ServiceView
 
 OUTDATED_WARNING = (
-    "these replica counts may be outdated, because the managers cannot write changes to disk; "
+    "these replica counts may be outdated, because the managers have not yet saved recent changes; "
     "run `swarm status` on each manager to see why"
 )
 SERVICE_LISTING = Listing[ServiceView](

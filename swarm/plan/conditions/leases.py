@@ -30,5 +30,5 @@ def assess_unfenced_tasks(view: StoreView, service: Service, now: Instant) -> It
                 f"service {service.spec.name} may still be running on {name}, which is down; "
                 f"bring {name} back, or make sure that it is powered off and then fence it"
             )
-            yield Problem(Level.ERROR, "needs a fence", text, f"swarm node fence {quote_for_shell(name)}")
+            yield Problem(Level.ERROR, "needs fencing", text, f"swarm node fence {quote_for_shell(name)}")
             return

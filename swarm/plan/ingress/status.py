@@ -266,7 +266,7 @@ class RouteAssessor:
         if fallback:
             text = f"{name} has no running task for its route: {effect}"
             return RouteProblem(ProblemKind.NO_TASK, Severity.WARNING, text)
-        text = f"{name} has no running task for its route: requests get status 503, unless one starts soon"
+        text = f"{name} has no running task for its route: requests get status 503, unless a task starts soon"
         return RouteProblem(ProblemKind.NO_TASK, Severity.OUTAGE, text)
 
 

@@ -292,7 +292,7 @@ FAILURES = (
     RouteFailure("wrong-port", RouteWorld.close_ports, "shop.1 accepts no connections at port 8000", "unavailable", 1, 30),
     RouteFailure("some-tasks-do-not-listen", _close_some_ports, "shop.1 and 1 other task accept no connections at port 8000"),
     RouteFailure(
-        "no-task", _fail_tasks, "shop has no running task for its route: requests get status 503, unless one starts soon",
+        "no-task", _fail_tasks, "shop has no running task for its route: requests get status 503, unless a task starts soon",
         "unavailable", 1, 30,
     ),
     RouteFailure(

@@ -160,7 +160,7 @@ def test_crashed_canary_is_not_an_outage() -> None:
     world.pass_time(20)
     assert list_shop_problems(world) == [
         ("degraded", "shop has no running task for its route: service app gets its share of the requests"),
-        ("unavailable", "shop has no running task for its route: requests get status 503, unless one starts soon"),
+        ("unavailable", "shop has no running task for its route: requests get status 503, unless a task starts soon"),
     ]  # fmt: skip
 
 
