@@ -57,6 +57,10 @@ class TaskFacts:
     def is_running(self) -> bool:
         return self.state in (TaskState.STARTING, TaskState.RUNNING)
 
+    @property
+    def gets_traffic(self) -> bool:
+        return self.state is TaskState.RUNNING and not self.is_withdrawn
+
 
 @frozen
 class DrainForecast:
@@ -186,7 +190,7 @@ def predict_effects(
     leased = [
         task for task in serving if task.at_most_one and task.lease_s != UNLIMITED_LEASE_S and policy.loses_quorum
     ]
-    available = {task.service for task in serving if task not in leased and not task.is_withdrawn}
+    available = {task.service for task in serving if task not in leased and task.gets_traffic}
     ended = _name_services(
         it for it in staying if not it.restarts or (it.is_global and policy.availability != "active")
     )
@@ -256,8 +260,9 @@ def list_unfinished_departures(local: Iterable[TaskFacts], *, moves_tasks: bool,
 def list_stranded_services(tasks: Iterable[TaskFacts], node_id: str, services: Collection[str]) -> list[str]:
     """Return those of the services that run on the node, and get traffic nowhere else."""
     serving = [task for task in tasks if task.is_running and task.is_wanted and not task.is_job]
-    elsewhere = {task.service for task in serving if task.node_id != node_id and not task.is_withdrawn}
-    return [name for name in _name_services(serving) if name in services and name not in elsewhere]
+    elsewhere = {task.service for task in serving if task.node_id != node_id and task.gets_traffic}
+    local = _name_services(task for task in serving if task.node_id == node_id)
+    return [name for name in local if name in services and name not in elsewhere]
 
 
 def list_unfinished_returns(

@@ -131,3 +131,15 @@ def test_replica_without_traffic_does_not_keep_its_service_up(is_withdrawn, down
     views[1]["task"]["status"]["is_withdrawn"] = is_withdrawn
     assert predict_effects(parse_tasks(SERVICES, views), "a", DRAIN, RebootPolicy()).down == down
     assert list_stranded_services(parse_tasks(SERVICES, views), "a", ["shard"]) == list(down)
+
+
+def test_starting_replica_does_not_keep_its_service_up():
+    views = [make_task_view("shard", "a"), make_task_view("shard", "b", 2, state=TaskState.STARTING)]
+    assert predict_effects(parse_tasks(SERVICES, views), "a", DRAIN, RebootPolicy()).down == ("shard",)
+    assert list_stranded_services(parse_tasks(SERVICES, views), "a", ["shard"]) == ["shard"]
+
+
+def test_unhealthy_service_that_has_left_the_node_does_not_hold_its_reboot():
+    view = make_task_view("shard", "b")
+    view["task"]["status"]["is_withdrawn"] = True
+    assert list_stranded_services(parse_tasks(SERVICES, [view]), "a", ["shard"]) == []
