@@ -306,8 +306,13 @@ class Task:
 
     @property
     def is_up(self) -> bool:
-        """Whether the task is running and is meant to be running."""
+        """Whether the task is running and is meant to be running. It may be unhealthy: see `is_healthy`."""
         return self.status.state == RUNNING and self.desired <= COMPLETE
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether the task is up and does not fail its health check. Only such a task counts as a working replica."""
+        return self.is_up and not self.status.is_unhealthy
 
     @property
     def is_ready(self) -> bool:

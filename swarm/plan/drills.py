@@ -1,7 +1,7 @@
 """Checks whether a failure drill is safe, and measures its effects. Pure.
 
 A drill freezes one node for a while to simulate its loss. The cluster state is polled throughout the drill, and tasks
-on the frozen node are not counted as running.
+that are unhealthy or on the frozen node are not counted as running.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from swarm.model.specs import GlobalJob, ReplicatedJob
 from swarm.model.states import NodeState, TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.text.quantities import pluralize
 
 JOB_MODES = (ReplicatedJob, GlobalJob)
 """The service modes whose tasks run to completion. A job task that is not running does not indicate downtime."""
@@ -83,6 +84,8 @@ def _iter_drill_blockers(view: StoreView) -> Iterator[str]:
                     f"{waiting} task{'' if waiting == 1 else 's'} of service {name} "
                     f"{'is' if waiting == 1 else 'are'} not running"
                 )
+            if unhealthy := sum(task.is_up and not task.is_healthy for task in view.tasks_of_service(service.id)):
+                yield f"service {name} has {pluralize(unhealthy, 'unhealthy task')}"
 
 
 def describe_quorum_loss(view: StoreView, lost_node: Node) -> str:
@@ -125,7 +128,7 @@ class DrillTracker:
         """Create a tracker for a drill that starts now."""
         course = cls(node_id, format_node_name(view, node_id), now)
         for service in view.services():
-            running = [task for task in view.tasks_of_service(service.id) if task.is_up]
+            running = [task for task in view.tasks_of_service(service.id) if task.is_healthy]
             moved = sum(task.node_id == node_id for task in running)
             if moved and not isinstance(service.spec.mode, JOB_MODES):
                 course._services[service.id] = _TrackedService(service.spec.name, moved, len(running))
@@ -139,7 +142,7 @@ class DrillTracker:
             self.noticed_s = now - self.began
         for id, service in self._services.items():
             # The store may still show the frozen node's tasks as running, so they are excluded explicitly.
-            running = sum(task.is_up and task.node_id != self.node_id for task in view.tasks_of_service(id))
+            running = sum(task.is_healthy and task.node_id != self.node_id for task in view.tasks_of_service(id))
             if not running and service.gap_began is None:
                 service.gap_began = now
             elif running and service.gap_began is not None:

@@ -173,7 +173,7 @@ def _is_warmed_up(task: Task, now: Instant) -> bool:
 
     A start time in the future comes from a skewed clock and is treated as long enough.
     """
-    return task.is_up and not 0 <= now - task.status.running_at < WARMUP_S
+    return task.is_healthy and not 0 <= now - task.status.running_at < WARMUP_S
 
 
 def _get_metric_sample(

@@ -273,7 +273,7 @@ def _collect_service_metrics(tally: TaskTally, lost_task_counts: Mapping[Service
     yield make_labeled_family(
         GAUGE,
         "swarm_service_tasks_running",
-        "Number of tasks running on nodes that are not down.",
+        "Number of healthy tasks running on nodes that are not down.",
         [(name, max(0, service.running - lost)) for name, service, lost in rows],
     )
     yield make_labeled_family(

@@ -296,6 +296,8 @@ def build_task_row(view: TaskView) -> TaskRow:
         runs=format_image_name(view.image),
         ports=format_published_ports(status),
     )
+    if task.is_up and not task.is_healthy:
+        row = evolve(row, tone=Tone.WAITING, note=status.describe_unreadiness())
     return evolve(row, tone=Tone.WAITING, state="unknown", note=NODE_DOWN_TEXT) if view.is_node_down else row
 
 

@@ -66,7 +66,7 @@ def assess_outage(view: StoreView, service: Service, now: Instant) -> Evaluation
 
 def _is_serving(view: StoreView, task: Task) -> bool:
     """Return True if the task runs, is healthy and, if it has routes, serves at least one of them."""
-    if not task.is_up or task.status.is_unhealthy or _is_on_down_node(view, task):
+    if not task.is_healthy or _is_on_down_node(view, task):
         return False
     readiness, spec = task.status.readiness, view.spec_of(task)
     return (

@@ -243,7 +243,7 @@ class RouteAssessor:
         """
         ports: dict[RevisionNumber, int] = {}
         for task in self._view.tasks_of_service(service.id):
-            node = self._view.node(task.node_id) if task.is_up and not task.status.is_unhealthy else None
+            node = self._view.node(task.node_id) if task.is_healthy else None
             if node is None or node.status.state is NodeState.DOWN:
                 continue
             if task.revision not in ports:

@@ -73,7 +73,5 @@ def _count_running_tasks(view: StoreView, tasks: Iterable[Task]) -> int:
     return sum(
         1
         for task in tasks
-        if task.is_up
-        and not task.status.is_unhealthy
-        and ((node := view.node(task.node_id)) is None or node.status.state is not NodeState.DOWN)
+        if task.is_healthy and ((node := view.node(task.node_id)) is None or node.status.state is not NodeState.DOWN)
     )

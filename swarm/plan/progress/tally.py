@@ -38,7 +38,7 @@ class ServiceTally:
     members.
     """
     running: int = 0
-    """The number of tasks whose observed and desired states are both running, including tasks on DOWN nodes."""
+    """The number of healthy running tasks, including tasks on DOWN nodes."""
     wanted: int = 0
     """The number of tasks that are meant to be running."""
     failures: int = 0
@@ -113,7 +113,7 @@ class TaskTally:
         counts: Counter[ServiceId] = Counter()
         for node_id in self._down:
             for task in view.tasks_of_node(node_id):
-                counts[task.service_id] += task.status.state is RUNNING and task.is_live and not task.one_off
+                counts[task.service_id] += task.is_healthy and not task.one_off
         return counts
 
     def _update_service(self, id: ServiceId, service: Service | None) -> None:
@@ -157,7 +157,7 @@ class TaskTally:
         key = int(state)
         states[key] = states.get(key, 0) + delta
         if desired <= COMPLETE:
-            if state is RUNNING:
+            if state is RUNNING and task.is_healthy:
                 tally.running += delta
             if desired <= RUNNING or state < COMPLETE:
                 tally.wanted += delta

@@ -159,7 +159,7 @@ class RemovalCandidate:
     node: NodeId
     runs: bool
     steady: bool
-    """Whether the slot has exactly one task, on a healthy node."""
+    """Whether the slot has exactly one task, which is on a healthy node and does not fail its health check."""
     data: OriginalDataClaim = OriginalDataClaim.NONE
     serves_site: bool = False
     """Whether the slot has a ready task behind a route, on a node that is not lost."""
@@ -173,6 +173,7 @@ def build_removal_candidate(ctx: ServiceContext, slot_number: int, tasks: Iterab
     current = [task for task in tasks if task.is_live] or tasks[-1:]
     node = current[0].node_id
     steady = len(current) == 1 and bool(node) and ctx.get_task_node_condition(current[0]) is NodeCondition.FINE
+    steady = steady and not current[0].status.is_unhealthy
     runs = any(task.is_ready for task in current)
     serves_site = bool(ctx.spec.routes) and any(
         task.is_ready and ctx.get_task_node_condition(task) is not NodeCondition.LOST for task in current
@@ -222,7 +223,7 @@ def _find_original_data_nodes(ctx: ServiceContext, task: Task) -> set[NodeId]:
 def choose_slots_to_remove(candidates: Collection[RemovalCandidate], surplus: int) -> Slices[list[SlotId]]:
     """Return the `surplus` slots to remove when scaling down, in order of removal.
 
-    Slots that are unassigned, on a lost or draining node, or have several tasks are removed first. After that, slots
+    Slots that are unassigned, unhealthy, on a lost or draining node, or have several tasks go first. After that, slots
     are taken from the nodes that have the most, preferring those that are not running and then the highest numbers. The
     order is total: it does not depend on the input order, and removing some slots does not change which come next.
 

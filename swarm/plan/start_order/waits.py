@@ -334,7 +334,7 @@ class DependencyChecker:
 
     def _count_healthy_tasks(self, tasks: Iterable[Task]) -> int:
         """Count the tasks that are running and, if they have a health check, healthy."""
-        return sum(task.is_up and not task.status.is_unhealthy and self._is_status_trusted(task) for task in tasks)
+        return sum(task.is_healthy and self._is_status_trusted(task) for task in tasks)
 
     def _is_status_trusted(self, task: Task) -> bool:
         node, spec = self.view.node(task.node_id), self.view.spec_of(task)

@@ -385,9 +385,10 @@ def _list_running_tasks(store: Store, id: ServiceId) -> list[Task]:
 def _find_outages(
     store: Store, running_tasks: dict[ServiceId, list[Task]], scenario: WhatIfScenario, now: Instant
 ) -> Iterator[PredictedOutage]:
-    """Yield an outage for each service that lost all of its running tasks."""
+    """Yield an outage for each service that lost all of its healthy tasks or, if it had none, all of its running tasks."""
     for id, tasks in running_tasks.items():
-        if tasks and all(task.node_id in scenario.lost for task in tasks):
+        needed = [task for task in tasks if task.is_healthy] or tasks
+        if needed and all(task.node_id in scenario.lost for task in needed):
             service, former = store.service(id), {task.id for task in tasks}
             starts = [_get_start_time(task) for task in _list_running_tasks(store, id) if task.id not in former]
             seconds = min(starts) - now + _estimate_startup_s(tasks) if starts else None
