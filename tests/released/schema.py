@@ -14,6 +14,8 @@ renamed or moved.
 |---|---|
 | `struct` (positional fields) | append a field that has a default |
 | any other (`roots`, `enum`, `union`, `object`) | add a key anywhere |
+
+A root `reply TAG` that is added to an existing `message TAG` must be optional, because older versions send no reply body.
 """
 
 from __future__ import annotations
@@ -92,6 +94,11 @@ def _compare_records(before: Record, after: Record) -> Iterator[str]:
         for key, description in after.entries.items():
             if key not in before.entries and " = " not in description:
                 yield f"{key} was added without a default"
+    if before.kind == ROOTS:
+        for key, description in after.entries.items():
+            is_gained_reply = key not in before.entries and key.replace("reply ", "message ", 1) in before.entries
+            if is_gained_reply and not description.endswith(" | None"):
+                yield f"{key} was added to an existing request, so it must be optional"
 
 
 def _strip_labels(description: str) -> str:

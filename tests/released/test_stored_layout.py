@@ -25,7 +25,7 @@ from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.state_dir import TunnelKeyPair
 from swarm.raft import codec as raft_codec
 from swarm.wire.registry import list_declarations
-from tests.released.schema import ROOTS, Labels, Record, Schema, check_pinned, format_schema
+from tests.released.schema import ROOTS, Labels, Record, Schema, check_pinned, find_breaking_changes, format_schema
 
 LAYOUT = Path(__file__).parents[1] / "testdata" / "stored_layout.txt"
 
@@ -150,3 +150,13 @@ def test_compatible_change_fails_until_it_is_recorded(pinned: Path, change: dict
         check_pinned(pinned, make_layout(**change), rewrite=False)
     check_pinned(pinned, make_layout(**change), rewrite=True)
     check_pinned(pinned, make_layout(**change), rewrite=False)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_compatible"),
+    [(None, int | None, True), (None, int, False), (int, None, False), (int, int | None, False), (int, str, False)],
+)
+def test_reply_type_may_change_only_from_nothing_to_optional(before: Any, after: Any, is_compatible: bool) -> None:
+    old, new = (describe_layout({"message ask": str} | ({"reply ask": it} if it else {})) for it in (before, after))
+    assert (find_breaking_changes(old, new) == []) == is_compatible
+    assert find_breaking_changes(describe_layout({}), new) == []  # a new request may have any reply

@@ -48,8 +48,8 @@ class RenewLease(Request[tuple[TaskLease, ...] | None]):
     """Renew the leases of the calling node's at-most-one tasks, and get their terms.
 
     A lease is measured from just before this request was sent. Without terms, it lasts `LEASE_DURATION_S`. The reply
-    comes once a quorum has confirmed that the receiver is still the leader. The reply is None rather than an empty
-    tuple, because a node before protocol 14 expects None. Fails with NOT_FOUND if the session is unknown.
+    comes once a quorum has confirmed that the receiver is still the leader. The reply is None if there are no terms to
+    report, as it always is from a leader before protocol 14. Fails with NOT_FOUND if the session is unknown.
     """
 
     is_urgent: ClassVar[bool] = True
