@@ -31,7 +31,7 @@ from swarm.ports.network.net import DialError
 from swarm.ports.storage.daemon_log import rotate_log
 from swarm.ports.storage.paths import CONTAINERS_SOCKET, DOCKER_SOCKET_NAME, SOCKET_NAME, default_state_dir
 from swarm.ports.system.machine import raise_open_files_limit
-from swarm.ports.system.memory import discard_generated_source
+from swarm.ports.system.memory import discard_generated_source, release_free_pages
 from swarm.runtime.errors import ActorFailed, ErrorCode, SwarmError
 from swarm.wire.messages.node import NodeStatusView
 
@@ -103,6 +103,7 @@ async def collect_oldest_generation() -> None:
         if live_blocks * GC_FULL_GROWTH_RATIO < blocks <= GC_FULL_HEAP_BLOCKS_MAX:
             cpu_before_s = read_thread_cpu_s()
             gc.collect()
+            release_free_pages()
             live_blocks = sys.getallocatedblocks()
             await trio.sleep((read_thread_cpu_s() - cpu_before_s) * GC_FULL_REST_FACTOR)
 

@@ -1,9 +1,12 @@
-"""Frees memory that importing modules leaves behind in a long-running process."""
+"""Frees memory that a long-running process no longer uses."""
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import linecache
+
+from swarm.ports.system.syscalls import load_libc
 
 IMPORT_GC_THRESHOLD_ALLOCATIONS = 2_000
 """The number of allocations between garbage collections while a daemon loads its code."""
@@ -27,3 +30,13 @@ def discard_generated_source() -> None:
     rarely returns it to the system.
     """
     linecache.clearcache()
+
+
+def release_free_pages() -> None:
+    """Return the free pages of the C heap to the system, which takes a few milliseconds.
+
+    By itself, glibc returns only the pages at the end of a heap, so a busy process grows as its heaps fragment. Other C
+    libraries have no `malloc_trim`.
+    """
+    if trim := getattr(load_libc(), "malloc_trim", None):
+        trim(ctypes.c_size_t(0))

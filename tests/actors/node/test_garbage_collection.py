@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import gc
+import mmap
+import platform
 import sys
 import weakref
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -40,3 +43,22 @@ async def test_old_cycles_are_freed_only_once_a_small_heap_has_grown(
     assert not await is_old_garbage_freed(10)
     assert await is_old_garbage_freed(blocks // 10)
     assert not await is_old_garbage_freed(blocks // 3)
+
+
+def read_resident_mb() -> float:
+    return int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE / 1e6
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc keeps free pages")
+async def test_full_collection_returns_free_pages(
+    autojump_clock: Any, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(daemon, "GC_FULL_HEAP_BLOCKS_MAX", sys.maxsize)
+    monkeypatch.setattr(daemon, "GC_FULL_GROWTH_RATIO", 0)
+    gc.collect()
+    buffers = [bytes([number % 256]) * 50_000 for number in range(1000)]
+    del buffers[::2]  # leaves 25 MB of holes in the heap
+    before_mb = read_resident_mb()
+    nursery.start_soon(collect_oldest_generation)
+    await trio.sleep(GC_FULL_CHECK_INTERVAL_S + 1)
+    assert before_mb - read_resident_mb() > 15
