@@ -145,7 +145,7 @@ def run_workload(cluster: Cluster) -> list[Sample]:
             workload.ended.set()
     for deployer in deployers:
         deployer.result()
-    assert workload.count("crashes") > 1
+    assert workload.count("crashes") > len(samples) / 2, "the crash loop did not last"
     return samples
 
 
