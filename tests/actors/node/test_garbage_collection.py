@@ -49,7 +49,11 @@ def read_resident_mb() -> float:
     return int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE / 1e6
 
 
-@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc keeps free pages")
+def probe_glibc() -> str:
+    return "" if platform.libc_ver()[0] == "glibc" else "the C library is not glibc"
+
+
+@pytest.mark.needs(probe=probe_glibc)
 async def test_full_collection_returns_free_pages(
     autojump_clock: Any, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
