@@ -6,7 +6,7 @@ that have their default value.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cache
 from typing import Any, NamedTuple, get_args
 
@@ -24,18 +24,21 @@ class _FieldPlan(NamedTuple):
     has_nested_gates: bool
 
 
-def compute_version(value: Any, reader: Reader) -> int:
-    """Return the lowest protocol version with which `reader` understands an attrs object or a collection of them."""
-    return int(_raise_version(FIRST_PROTOCOL_VERSION, value, reader))
+def compute_version(value: Any, reader: Reader, minimum: int = FIRST_PROTOCOL_VERSION) -> int:
+    """Return the lowest protocol version with which `reader` understands an attrs object or a collection of them.
+
+    The result is at least `minimum`. A higher minimum is faster, because the walk skips the gates up to that version.
+    """
+    return int(_raise_version(minimum, value, reader, minimum))
 
 
-def _raise_version(version: int, value: Any, reader: Reader) -> int:
+def _raise_version(version: int, value: Any, reader: Reader, minimum: int) -> int:
     cls: type = type(value)
     if cls in (tuple, list, frozenset, dict):
         for item in value.values() if cls is dict else value:
-            version = _raise_version(version, item, reader)
+            version = _raise_version(version, item, reader, minimum)
         return version
-    class_gates, fields = _plan_walk(cls, reader)
+    class_gates, fields = _plan_walk(cls, reader, minimum)
     if class_gates:
         version = _apply_gates(version, value, class_gates)
     for name, default, gates, has_nested_gates in fields:
@@ -45,7 +48,7 @@ def _raise_version(version: int, value: Any, reader: Reader) -> int:
         if gates and item != default:
             version = _apply_gates(version, item, gates)
         if has_nested_gates:
-            version = _raise_version(version, item, reader)
+            version = _raise_version(version, item, reader, minimum)
     return version
 
 
@@ -57,19 +60,23 @@ def _apply_gates(version: int, value: object, gates: tuple[Gate, ...]) -> int:
 
 
 @cache
-def _plan_walk(cls: type, reader: Reader) -> tuple[tuple[Gate, ...], tuple[_FieldPlan, ...]]:
-    """Return the class's own gates for this reader, and the fields that have or may contain one."""
+def _plan_walk(cls: type, reader: Reader, minimum: int) -> tuple[tuple[Gate, ...], tuple[_FieldPlan, ...]]:
+    """Return the class's own gates above `minimum` for this reader, and the fields that have or may contain one."""
+
+    def select(gates: Iterable[Gate]) -> tuple[Gate, ...]:
+        return tuple(gate for gate in gates if gate.needs >= reader and gate.feature > minimum)
+
     plans = []
     for field in get_stored_fields(cls) if attrs.has(cls) else ():
         if UNGATED in field.metadata:
             continue
-        gates = tuple(gate for gate in list_field_gates(field) if gate.needs >= reader)
-        has_nested_gates = any(any(_plan_walk(inner, reader)) for inner in iter_classes(field.type))
+        gates = select(list_field_gates(field))
+        has_nested_gates = any(any(_plan_walk(inner, reader, minimum)) for inner in iter_classes(field.type))
         if gates or has_nested_gates:
             make_default = get_default_factory(field)
             default = attrs.NOTHING if make_default is None else make_default()
             plans.append(_FieldPlan(field.name, default, gates, has_nested_gates))
-    return tuple(gate for gate in CLASS_GATES.get(cls, ()) if gate.needs >= reader), tuple(plans)
+    return select(CLASS_GATES.get(cls, ())), tuple(plans)
 
 
 def list_field_gates(field: attrs.Attribute[Any]) -> list[Gate]:

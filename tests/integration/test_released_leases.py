@@ -1,4 +1,4 @@
-"""Tests the lease of an at-most-one task while two real daemons are upgraded from the last release without lease terms."""
+"""Tests the lease of an at-most-one task while real daemons switch from and to the last release without lease terms."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 
 import pytest
@@ -27,19 +29,26 @@ RELEASE = next(release for release in RELEASES if release.protocol == Feature.LE
 pytestmark = [pytest.mark.integration, pytest.mark.alone, pytest.mark.needs("git", probe=RELEASE.probe_history)]
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("older", ["m", "w"])
-def test_lease_expires_until_both_nodes_are_upgraded_and_then_needs_a_fence(older: str, tmp_path: Path) -> None:
-    program = RELEASE.extract_program(tmp_path)
+@contextmanager
+def use_program(program: Path) -> Iterator[None]:
+    """Run the cluster's commands with the `swarm` package in this directory."""
 
     def run_release(arguments, environment, stdin, timeout_s):
         command = ["env", f"PYTHONPATH={program}", "PYTHONSAFEPATH=1", sys.executable, "-m", "swarm", *arguments]
         return subprocess.run(command, env=environment, input=stdin, capture_output=True, text=True, timeout=timeout_s)
 
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(daemons, "run_command", run_release)
+        yield
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("older", ["m", "w"])
+def test_lease_expires_until_both_nodes_are_upgraded_and_then_needs_a_fence(older: str, tmp_path: Path) -> None:
+    program = RELEASE.extract_program(tmp_path)
+
     def start(name: str) -> None:
-        with pytest.MonkeyPatch.context() as patch:
-            if name == older:
-                patch.setattr(daemons, "run_command", run_release)
+        with use_program(program) if name == older else nullcontext():
             cluster.start(name)
 
     def read_leases() -> list[float | None]:
@@ -88,3 +97,31 @@ def test_lease_expires_until_both_nodes_are_upgraded_and_then_needs_a_fence(olde
         swarm.run("node", "rm", "--force", "w")
         assert not (tmp_path / "twice").exists()
         assert all("Traceback" not in cluster.log(name) for name in cluster.names)
+
+
+@pytest.mark.soak
+def test_downgraded_manager_stops_at_lease_terms_and_runs_again_after_an_upgrade(tmp_path: Path) -> None:
+    program = RELEASE.extract_program(tmp_path)
+
+    def read_leases() -> list[float | None]:
+        return [(view["task"]["lease"] or {}).get("duration_s") for view in swarm.tasks("db")]
+
+    def downgrade_and_upgrade(error: str) -> None:
+        cluster.kill("m")
+        with use_program(program), pytest.raises(RuntimeError, match=error):
+            cluster.start("m")
+        cluster.start("m")
+        (pid,) = read_start_pids(tmp_path)
+        assert is_process_alive(pid) and read_leases() == [UNLIMITED_LEASE_S]
+
+    with local_cluster() as cluster:
+        cluster.start("m")
+        swarm = Services(cluster)
+        assert_converged(swarm.create("db", "--at-most-one", command=("sh", "-c", PROGRAM, str(tmp_path))))
+        wait_until(lambda: read_leases() == [UNLIMITED_LEASE_S], "the lease never expires", 30)
+        time.sleep(2 * LEASE_RENEWAL_INTERVAL_S)
+        downgrade_and_upgrade("of the log cannot be applied: unknown format .* upgrade this manager")
+
+        swarm.run("cluster", "update", "--snapshot-interval", "1")
+        wait_until(lambda: any(cluster.directory.glob("m/raft/snapshot-*")), "a snapshot is written", 30)
+        downgrade_and_upgrade("the snapshot at index .* cannot be read: unknown format")

@@ -24,8 +24,20 @@ from swarm.model.codec.changes import (
 )
 from swarm.model.codec.columns import get_column_codec
 from swarm.model.codec.plain import CodecError
+from swarm.model.features import VERSION, Feature
 from swarm.model.ids import id_from_bytes
-from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, Task, TaskStatus, Volume
+from swarm.model.objects import (
+    Cluster,
+    ClusterFile,
+    LeaseTerms,
+    Network,
+    Node,
+    Revision,
+    Service,
+    Task,
+    TaskStatus,
+    Volume,
+)
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.specs import ContainerSpec, FileReference, GenericResource, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import FileKind, TaskState
@@ -184,6 +196,17 @@ def test_error_for_corrupt_bytes_does_not_reveal_their_content() -> None:
         assert "unter2" not in str(refused.value)
 
 
+@pytest.mark.parametrize("others", [0, COLUMNAR_ROWS_MIN])
+@pytest.mark.parametrize(("lease", "format_byte"), [(None, 1), (LeaseTerms(60.0, 60.0), Feature.LEASE_TERMS)])
+def test_one_task_with_lease_terms_sets_the_format(others: int, lease: LeaseTerms | None, format_byte: int) -> None:
+    task = Task("t", "s", 1, follows_stable_task=True, start_period_s=1.0)
+    tasks = [*[task] * others, attrs.evolve(task, lease=lease)]
+    groups: list[Transaction] = [(Update(it),) for it in tasks]
+    entry, segment = encode_transactions(groups), encode_objects(tasks)
+    assert entry[0] == segment[0] == format_byte
+    assert (decode_transactions(entry), decode_objects(segment)) == (groups, tasks)
+
+
 def pack_entry(*parts: Any) -> bytes:
     return b"\x01" + msgpack.packb(list(parts))
 
@@ -193,6 +216,7 @@ def pack_entry(*parts: Any) -> bytes:
     [
         (b"", "format none"),
         (b"\x02\x90", "unknown format 2"),
+        (bytes((VERSION + 1, 0x90)), f"unknown format {VERSION + 1}"),
         (b"\x01", "corrupt"),
         (b"\x01\xc1", "corrupt"),
         (pack_entry(), "corrupt"),

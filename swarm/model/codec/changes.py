@@ -9,6 +9,9 @@ The transaction boundaries and the order of the changes are stored next to the t
     order: null if there is one table, otherwise one byte per change with the number of its table
     table: [code, rows] or [code, count, column]
 
+The format byte is 1, or the protocol version that the rows need if that is 14 or higher. The layout is the same. A
+downgraded manager therefore stops at such data, instead of dropping the fields that it does not know.
+
 The format byte and the codes are persisted, so their meaning must never change.
 """
 
@@ -29,12 +32,17 @@ from swarm.model.changes import Advance, AppendAudit, Assign, Change, Create, De
 from swarm.model.codec.columns import get_column_codec
 from swarm.model.codec.plain import CodecError, get_decoder, get_encoder
 from swarm.model.failures import TaskFailure
+from swarm.model.features import VERSION, Reader
+from swarm.model.gates import compute_version
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
 from swarm.model.stacks import Release, Stack, StackPart
 from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.inventory import DataMount
 
 FORMAT_VERSION = 1
+_FORMAT_1_PROTOCOL_MAX = 13
+"""The last protocol version whose releases read only format 1."""
+_READABLE_FORMATS = (FORMAT_VERSION, *range(_FORMAT_1_PROTOCOL_MAX + 1, VERSION + 1))
 ENTRY_BYTES_MAX = 3 << 19
 """The maximum size of a Raft entry, and therefore of a single transaction (1.5 MiB). The limit exists because every
 Raft member holds many entries in memory, and sending one entry must not tie up a connection for long.
@@ -164,7 +172,9 @@ def _pack_tables(
         numbers = {code: number for number, code in enumerate(tables)}
         order = bytes([numbers[code] for code in codes])
     written = [_encode_table(code, rows, types[code]) for code, rows in tables.items()]
-    return bytes((FORMAT_VERSION,)) + cast(bytes, msgpack.packb([sizes, order, *written]))
+    protocol = compute_version(tables, Reader.STORE, minimum=_FORMAT_1_PROTOCOL_MAX)
+    format_byte = protocol if protocol > _FORMAT_1_PROTOCOL_MAX else FORMAT_VERSION
+    return bytes((format_byte,)) + cast(bytes, msgpack.packb([sizes, order, *written]))
 
 
 def _encode_table(code: int, rows: list[Any], cls: type) -> list[Any]:
@@ -178,8 +188,10 @@ def _is_size_list(sizes: Any) -> bool:
 
 
 def _unpack_tables(data: bytes, types: dict[int, type]) -> tuple[Any, list[tuple[int, list[Any]]], bytes | None]:
-    if not data or data[0] != FORMAT_VERSION:
-        raise CodecError(f"unknown format {data[0] if data else 'none'}; this version supports format {FORMAT_VERSION}")
+    if not data or data[0] not in _READABLE_FORMATS:
+        raise CodecError(
+            f"unknown format {data[0] if data else 'none'}; this version reads data up to protocol {VERSION}"
+        )
     try:
         sizes, order, *tables = msgpack.unpackb(memoryview(data)[1:], strict_map_key=False)
         decoded = [(table[0], _decode_table(table, types)) for table in tables]
