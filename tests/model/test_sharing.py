@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import sys
+import weakref
+
 from attrs import evolve
 
 from swarm.model.changes import Create, Transaction, Update
@@ -75,8 +78,21 @@ def test_restored_store_also_shares_specs() -> None:
 def test_spec_cache_is_bounded() -> None:
     shared = SharedSpecs()
     first = shared.share(make_spec("web", "0"), None)
-    for number in range(1, INTERNED_SPECS_MAX + 1):
-        shared.share(make_spec("web", str(number)), None)
+    _in_use = [shared.share(make_spec("web", str(number)), None) for number in range(1, INTERNED_SPECS_MAX + 1)]
     again = shared.share(make_spec("web", "0"), None)
-    assert again == first
+    assert again == first and again.task is not first.task
     assert shared.share(make_spec("api", "0"), None).task is again.task
+
+
+def test_unused_spec_is_freed() -> None:
+    shared = SharedSpecs()
+    reference = weakref.ref(shared.share(make_spec("web", "0"), None).task)
+    assert reference() is None
+
+
+def test_specs_with_the_same_hash_stay_different() -> None:
+    base = make_spec("web", "0")
+    first, second = (evolve(base, task=evolve(base.task, force_update=number)) for number in (0, sys.hash_info.modulus))
+    assert hash(first.task) == hash(second.task)
+    shared = SharedSpecs()
+    assert [shared.share(spec, None) for spec in (first, second, first)] == [first, second, first]

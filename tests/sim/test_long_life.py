@@ -18,7 +18,6 @@ from swarm.ca.certificates import create_csr, parse_validity, verify_chain
 from swarm.ca.credentials import Credentials
 from swarm.executors.base import Workload
 from swarm.model.specs import Route
-from swarm.model.store import sharing
 from swarm.model.users import UserRole
 from swarm.plan.networks import versioned_table
 from swarm.plan.scheduler import node_set
@@ -59,7 +58,6 @@ def advance_clocks(world: World, seconds: float) -> None:
 @pytest.fixture(autouse=True)
 def shrink_histories(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lower the limits of bounded histories, so that they are full within the first third of a story."""
-    monkeypatch.setattr(sharing, "INTERNED_SPECS_MAX", 4)
     monkeypatch.setattr(versioned_table, "TOMBSTONES_MAX", 2)
     monkeypatch.setattr(node_set, "CHANGE_LOG_ENTRIES_MIN", 4)
     monkeypatch.setattr(failures, "EXPIRY_INTERVAL_S", 10.0)

@@ -281,7 +281,7 @@ class GlobalJob:
 ServiceMode: TypeAlias = Replicated | Global | ReplicatedJob | GlobalJob
 
 
-@frozen(weakref_slot=False)
+@frozen
 class TaskSpec:
     """The template for a service's tasks. When it changes, running tasks have to be replaced."""
 

@@ -8,6 +8,8 @@ services use.
 
 from __future__ import annotations
 
+from weakref import WeakValueDictionary
+
 from attrs import evolve
 
 from swarm.model.specs import ServiceSpec, TaskSpec
@@ -21,12 +23,12 @@ sharing of memory.
 
 
 class SharedSpecs:
-    """The pool of interned task specs."""
+    """The pool of interned task specs, keyed by their hashes. A spec leaves the pool when nothing else refers to it."""
 
     __slots__ = ("_tasks",)
 
     def __init__(self) -> None:
-        self._tasks: dict[TaskSpec, TaskSpec] = {}
+        self._tasks: WeakValueDictionary[int, TaskSpec] = WeakValueDictionary()
 
     def share(self, spec: ServiceSpec, counterpart: ServiceSpec | None) -> ServiceSpec:
         """Return a spec that equals `spec` and shares memory with existing specs where possible.
@@ -39,5 +41,5 @@ class SharedSpecs:
         tasks = self._tasks
         if len(tasks) >= INTERNED_SPECS_MAX:
             tasks.clear()
-        task = tasks.setdefault(spec.task, spec.task)
-        return spec if task is spec.task else evolve(spec, task=task)
+        task = tasks.setdefault(hash(spec.task), spec.task)
+        return spec if task is spec.task or task != spec.task else evolve(spec, task=task)
