@@ -1,4 +1,4 @@
-"""Provides `frozen`, which behaves like `attrs.frozen` but defines a class in less time and memory.
+"""Defines and inspects attrs classes. `frozen` behaves like `attrs.frozen`, but takes less time and memory.
 
 attrs compiles `__eq__`, `__hash__` and `__repr__` for each class. A command defines hundreds of classes and calls
 almost none of these methods, so this decorator installs closures instead, which need no compiler. Comparisons are
@@ -13,12 +13,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from operator import attrgetter
 from reprlib import recursive_repr
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Annotated, Any, cast, get_args, get_origin
 
 import attrs
 
-__all__ = ["frozen"]
+__all__ = ["frozen", "get_default_factory", "get_stored_fields"]
 
+_ATTRS_FACTORY: Any = attrs.Factory
 _REPLACED_METHODS = {"__eq__", "__ne__", "__hash__", "__repr__", "__getstate__", "__setstate__"}
 
 
@@ -96,3 +97,27 @@ if TYPE_CHECKING:
     from attrs import frozen  # mypy understands only the decorator of attrs itself
 else:
     frozen = _define_frozen
+
+
+def get_stored_fields(cls: type[Any]) -> tuple[attrs.Attribute[Any], ...]:
+    """Return the fields of a class in their stored order, with their types resolved and without access marks.
+
+    Raises `TypeError` if a field is keyword-only or has an alias.
+    """
+    attrs.resolve_types(cls)
+    fields = tuple(field for field in attrs.fields(cls) if field.init)
+    for field in fields:
+        if field.alias != field.name or field.kw_only:
+            raise TypeError(f"{cls.__name__}.{field.name} must be a positional field without an alias")
+        # attrs resolves a class only once, and cattrs may have done so already, so `include_extras=False` is not enough.
+        if get_origin(field.type) is Annotated:
+            object.__setattr__(field, "type", get_args(field.type)[0])
+    return fields
+
+
+def get_default_factory(field: attrs.Attribute[Any]) -> Callable[[], Any] | None:
+    """Return a function that returns the field's default, or None if the field has no default."""
+    default: Any = field.default
+    if default is attrs.NOTHING:
+        return None
+    return cast("Callable[[], Any]", default.factory) if isinstance(default, _ATTRS_FACTORY) else lambda: default

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, get_args
 
 import attrs
 
-from swarm.model.codec.plain_class import get_default_factory, get_stored_fields
+from swarm.classes import get_default_factory, get_stored_fields
 from swarm.model.features import CLASS_GATES, UNGATED, Gate, Reader
 from swarm.model.specs import FIRST_PROTOCOL_VERSION
 

@@ -15,9 +15,8 @@ from typing import Any, TypeAlias
 
 import attrs
 
-from swarm.classes import frozen
+from swarm.classes import frozen, get_default_factory
 from swarm.model.access.privileges import Privilege, Requirement
-from swarm.model.codec.plain_class import get_default_factory
 from swarm.model.specs import Port, ServiceSpec
 from swarm.model.text.quote import quote_input, truncate_input
 

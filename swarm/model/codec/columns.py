@@ -22,9 +22,10 @@ from typing import Any, cast
 
 import attrs
 
+from swarm.classes import get_default_factory, get_stored_fields
 from swarm.model.codec.construct import make_constructor
 from swarm.model.codec.plain import CodecError, get_decoder, get_encoder
-from swarm.model.codec.plain_class import get_default_factory, get_stored_fields, is_enum, unwrap_newtype
+from swarm.model.codec.plain_class import is_enum, unwrap_newtype
 
 SAME, FEW, VALUES, RANGE, FIELDS = range(5)
 DICTIONARY_REPEATS_MIN = 2

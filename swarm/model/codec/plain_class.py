@@ -16,10 +16,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum
-from typing import Annotated, Any, NoReturn, cast, get_args, get_origin
+from typing import Any, NoReturn, cast
 
 import attrs
 
+from swarm.classes import get_default_factory, get_stored_fields
 from swarm.model.codec.construct import make_constructor
 
 GetHook = Callable[[Any], Callable[..., Any]]
@@ -109,22 +110,6 @@ def _generate_field_expression(
     return f"hook{field_index}(values[{field_index}], type{field_index})"
 
 
-def get_stored_fields(cls: type[Any]) -> tuple[attrs.Attribute[Any], ...]:
-    """Return the fields of a class in their stored order, with their types resolved and without access marks.
-
-    Raises `TypeError` if a field is keyword-only or has an alias.
-    """
-    attrs.resolve_types(cls)
-    fields = tuple(field for field in attrs.fields(cls) if field.init)
-    for field in fields:
-        if field.alias != field.name or field.kw_only:
-            raise TypeError(f"{cls.__name__}.{field.name} must be a positional field without an alias")
-        # attrs resolves a class only once, and cattrs may have done so already, so `include_extras=False` is not enough.
-        if get_origin(field.type) is Annotated:
-            object.__setattr__(field, "type", get_args(field.type)[0])
-    return fields
-
-
 def unwrap_newtype(type: Any) -> Any:
     """Return the underlying type of a `NewType`. Any other type is returned unchanged."""
     while hasattr(type, "__supertype__"):
@@ -134,11 +119,3 @@ def unwrap_newtype(type: Any) -> Any:
 
 def is_enum(kind: Any) -> bool:
     return isinstance(kind, type) and issubclass(kind, Enum)
-
-
-def get_default_factory(field: attrs.Attribute[Any]) -> Callable[[], Any] | None:
-    """Return a function that returns the field's default, or None if the field has no default."""
-    default: Any = field.default
-    if default is attrs.NOTHING:
-        return None
-    return cast("Callable[[], Any]", default.factory) if isinstance(default, _ATTRS_FACTORY) else lambda: default

@@ -16,8 +16,7 @@ from typing import Any
 
 import attrs
 
-from swarm.classes import frozen
-from swarm.model.codec.plain_class import get_stored_fields
+from swarm.classes import frozen, get_stored_fields
 from swarm.model.ingress.validation import ROUTES_PER_SERVICE_MAX
 from swarm.model.rules.network_rules import NETWORKS_PER_TASK_MAX
 from swarm.model.rules.secret_rules import FILES_PER_TASK_MAX
