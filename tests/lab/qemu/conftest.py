@@ -60,6 +60,15 @@ def shop(request: pytest.FixtureRequest, shared: SharedShop) -> Shop:
 
 
 @pytest.fixture
+def finished_shop(request: pytest.FixtureRequest, shared: SharedShop) -> Shop:
+    """Return a shop whose job has finished. Until then, each upgrade waits five minutes for the stack's release."""
+    if shared.shop is None or not shared.shop.declared:
+        shared.replace(request.node.name)
+    shared.shop.finish_job()
+    return shared.shop
+
+
+@pytest.fixture
 def abandoned_shop(request: pytest.FixtureRequest, shared: SharedShop) -> Shop:
     """Return a shop whose server is a node of some cluster, which the test may leave."""
     if shared.shop is None:

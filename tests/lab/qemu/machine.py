@@ -21,6 +21,8 @@ from tests.lab.machines import Lab
 from tests.lab.qemu.build import build_disk, build_server_tree
 
 MEMORY_MIB = 1536
+CPUS = 2
+"""With one CPU, a daemon that starts beside its tasks can miss the two minutes that an upgrade allows."""
 TIMEOUT_S = 900
 """Seconds after which a boot, a shutdown or a command counts as hung."""
 NICENESS = -10
@@ -120,7 +122,7 @@ class Server:
         return [
             # QEMU ends with this process, even if this process is killed.
             *self._space.inside, "setpriv", "--pdeathsig=KILL", "nice", "-n", str(NICENESS - os.nice(0)),
-            "qemu-system-x86_64", "-accel", "tcg", "-cpu", "Nehalem", "-m", str(MEMORY_MIB),
+            "qemu-system-x86_64", "-accel", "tcg", "-cpu", "Nehalem", "-smp", str(CPUS), "-m", str(MEMORY_MIB),
             "-nodefaults", "-display", "none", "-no-reboot",
             "-kernel", f"{self.tree}/vmlinuz", "-initrd", f"{self.tree}/initrd.img", "-append", kernel_options,
             "-drive", f"file={self._disk},if=virtio,cache=unsafe", "-device", "virtio-rng-pci",

@@ -68,6 +68,12 @@ class Shop:
         )
         self.wait_for_declared_state()
 
+    def finish_job(self) -> None:
+        """Let the job finish, and wait until the service that depends on it runs."""
+        self.run(f"touch {FOLDER}/may-finish")
+        self.declared = self.declared - {"shop_migrate"} | {"shop_report"}
+        self.wait_for_declared_state()
+
     def abandon_stack(self) -> None:
         """Stop writing rows, and expect no service any longer."""
         self.declared = frozenset()

@@ -68,18 +68,6 @@ def test_upgrade_restarts_no_task(released_shop: Shop) -> None:
     shop.swarm("cluster", "update", "--replace-after=default")
 
 
-def test_upgrade_from_this_version_keeps_at_most_one_tasks(shop: Shop) -> None:
-    """Upgrade from the package to the client's wheel, and undo that. No task restarts, however slow the daemon is."""
-    tasks = _list_lasting_tasks(shop)
-    for flags in ((), ("--undo",)):
-        daemon = _get_daemon_pid(shop)
-        shop.run_client("cluster", "upgrade", *flags)
-        assert _get_daemon_pid(shop) != daemon, "the old daemon still runs"
-        shop.assert_unit_runs_node()
-        shop.wait_for_declared_state()
-        assert _list_lasting_tasks(shop) == tasks, "tasks were replaced"
-
-
 def test_unit_holds_processes(shop: Shop) -> None:
     """The daemon, the proxy and plain processes belong to the unit. Only tasks are exposed to the OOM killer."""
     protected = {"the daemon": _get_daemon_pid(shop), **{f"proxy {pid}": pid for pid in _list_proxy_pids(shop)}}
@@ -163,9 +151,20 @@ def test_daemon_outlasts_memory_exhaustion(shop: Shop) -> None:
 
 def test_finished_job_starts_dependent(shop: Shop) -> None:
     """Let the job finish at last. Only now does the service that waits for it start."""
-    shop.run(f"touch {FOLDER}/may-finish")
-    shop.declared = shop.declared - {"shop_migrate"} | {"shop_report"}
-    shop.wait_for_declared_state()
+    shop.finish_job()
+
+
+def test_upgrade_from_this_version_keeps_at_most_one_tasks(finished_shop: Shop) -> None:
+    """Upgrade from the package to the client's wheel, and undo that. No task restarts, however slow the daemon is."""
+    shop = finished_shop
+    tasks = _list_lasting_tasks(shop)
+    for flags in ((), ("--undo",)):
+        daemon = _get_daemon_pid(shop)
+        shop.run_client("cluster", "upgrade", *flags)
+        assert _get_daemon_pid(shop) != daemon, "the old daemon still runs"
+        shop.assert_unit_runs_node()
+        shop.wait_for_declared_state()
+        assert _list_lasting_tasks(shop) == tasks, "tasks were replaced"
 
 
 def test_up_starts_unit(abandoned_shop: Shop) -> None:
