@@ -169,17 +169,17 @@ def collect_metric_samples(
 
 
 def _is_warmed_up(task: Task, now: Instant) -> bool:
-    """Return True if the task has been running and healthy long enough for its metrics to be used.
+    """Return True if the task has been running long enough for its metrics to be used.
 
     A start time in the future comes from a skewed clock and is treated as long enough.
     """
-    return task.is_healthy and not 0 <= now - task.status.running_at < WARMUP_S
+    return task.is_up and not 0 <= now - task.status.running_at < WARMUP_S
 
 
 def _get_metric_sample(
     view: StoreView, task: Task, metric: ScaleMetric, metric_index: int, reported_usage: ReportedUsage | None
 ) -> MetricSample | None:
-    if reported_usage is None:
+    if reported_usage is None or not task.is_healthy:  # an unhealthy task gets no traffic, so its load says nothing
         return None
     if metric.measure in (MetricKind.CPU, MetricKind.MEMORY):
         spec = view.spec_of(task)

@@ -12,11 +12,12 @@ from swarm.model.health import FailedProbe
 from swarm.model.objects import Task
 from swarm.model.specs.autoscale import Autoscale, MetricKind, ScaleMetric
 from swarm.model.states import Availability, NodeState
+from swarm.model.usage import TaskUsage
 from swarm.plan.drills import DrillTracker, ServiceImpact, list_drill_blockers
 from swarm.plan.nodes.task_step import mark_health
 from swarm.plan.progress.tally import TaskTally
 from swarm.plan.slices import run_to_completion
-from swarm.plan.usage import UsageTracker, collect_metric_samples
+from swarm.plan.usage import ReportedUsage, UsageTracker, collect_metric_samples
 from swarm.plan.what_if.predict import WhatIfScenario, predict_scenario
 from swarm.wire.messages.control import TaskView
 from tests.plan.world import CountingIds, World, spec
@@ -51,12 +52,14 @@ def test_scale_down_keeps_the_only_healthy_replica_while_it_moves():
     assert world.task(healthy.id).is_ready
 
 
-def test_autoscaling_ignores_an_unhealthy_replica():
+def test_autoscaling_counts_an_unhealthy_replica_without_its_load():
     world, tasks = make_world()
     report_unhealthy(world, tasks[0])
     scaled = evolve(world.service().spec, autoscale=Autoscale(1, 5, (ScaleMetric(MetricKind.CPU, 70),)))
-    (samples,) = collect_metric_samples(world.store, evolve(world.service(), spec=scaled), UsageTracker(), world.now)
-    assert len(samples) == 1
+    tracker = UsageTracker()
+    tracker.tasks.update({task.id: ReportedUsage(TaskUsage(task.id, cpus=1), world.now) for task in tasks})
+    (samples,) = collect_metric_samples(world.store, evolve(world.service(), spec=scaled), tracker, world.now)
+    assert {sample and sample.value for sample in samples} == {None, 100}
 
 
 def test_unhealthy_replica_blocks_a_drill():
