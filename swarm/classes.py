@@ -100,7 +100,8 @@ else:
 
 
 def get_stored_fields(cls: type[Any]) -> tuple[attrs.Attribute[Any], ...]:
-    """Return the fields of a class in their stored order, with their types resolved and without access marks.
+    """Return the fields of a class in their stored order, with their types resolved and stripped of `Annotated` marks
+    such as `Shown`.
 
     Raises `TypeError` if a field is keyword-only or has an alias.
     """

@@ -100,7 +100,9 @@ class ContainerConnections(Protocol):
         ...
 
     async def abort(self, connections: Sequence[TcpConnection]) -> None:
-        """Abort these connections. A connection attempt for which `retries_soon` is true is redirected to another task."""
+        """Abort these connections. A socket that is about to resend its SYN (`TcpConnection.retries_soon`) is
+        redirected to another task instead.
+        """
         ...
 
 

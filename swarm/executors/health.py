@@ -82,10 +82,11 @@ class HealthMonitor:
         probe_again: Callable[[], Awaitable[bool | None]],
         stop: Callable[[], Awaitable[Exit]],
     ) -> None:
-        """Return when the task has exited. If it stays unhealthy for too long, stop it and raise `HealthCheckFailed`.
+        """Monitor the task's health until the task exits. If it stays unhealthy for too long, stop it and raise
+        `HealthCheckFailed`.
 
-        `wait_until_unhealthy` returns the last probe's result, or an empty string if the task exits first. `probe_again`
-        pauses, and returns whether one more probe passes, or None if the task has exited.
+        `wait_until_unhealthy` returns the last probe's result, or an empty string if the task exits first.
+        `probe_again` pauses, and returns whether one more probe passes, or None if the task has exited.
         """
         while True:
             if self._failure is None:

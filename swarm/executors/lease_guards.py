@@ -13,7 +13,7 @@ from swarm.ports.system import guards
 from swarm.ports.system.guards import DeadlineGuard, TaskProcessMarkers
 
 SIGNAL_LOOKUP_TIMEOUT_S = 1.0
-"""Seconds for which a renewal waits for the runtime to name a task's stop signal."""
+"""Seconds for which a lease renewal waits to look up a task's stop signal in the runtime."""
 
 
 class LeaseGuardMixin:

@@ -73,7 +73,9 @@ class Leases(Protocol):
         ...
 
     async def adopt(self, workload: Workload) -> None:
-        """Like `hold`, but also restore the lease's deadline if a previous daemon has set one."""
+        """Keep renewing the lease of a task that may already be running, and take over the deadline that a previous
+        daemon has set for it, if any.
+        """
         ...
 
     def is_expired(self, workload: Workload) -> bool:
@@ -81,7 +83,9 @@ class Leases(Protocol):
         ...
 
     def was_found_expired(self, workload: Workload) -> bool:
-        """Return True if this daemon has just adopted the task, and found no lease that was still valid."""
+        """Return True if `adopt` found that the task's lease had already expired. The result is False again after
+        `LEASE_DURATION_S`, so that a later exit is not blamed on the lease.
+        """
         ...
 
     def is_unlimited(self, workload: Workload) -> bool:

@@ -150,7 +150,7 @@ class TaskStatus:
     in_place_restarts: Shown[InPlaceRestarts | None] = field(
         default=None, metadata=ungated("these restarts then use up no attempts")
     )
-    """The restarts that the task's node has performed without a leader, or None if there were none."""
+    """The restarts that the task's node has performed without a leader or with a full disk, or None if there were none."""
     failed_probe: Shown[FailedProbe | None] = field(default=None, metadata=ungated("progress then omits the output"))
     """The latest failed probe of a STARTING task, or the probe that made a task unhealthy or FAILED."""
     starting_addresses: Withheld[tuple[TaskAddress, ...]] = field(
@@ -207,7 +207,9 @@ class LeaseTerms:
     duration_s: Shown[float]
     """The duration that each renewal grants."""
     outstanding_s: Shown[float]
-    """The longest duration that the node may still be using. It is at least `duration_s`."""
+    """The longest duration that the node may still be enforcing, and so the one that a failover must wait for. After
+    the lease is shortened, it exceeds `duration_s` until the node confirms the new terms.
+    """
     serial: Shown[int] = 1
     """A number that increases whenever `duration_s` changes."""
 
@@ -273,7 +275,9 @@ class Task:
     one_off: Shown[OneOff | None] = field(default=None, metadata=since(Feature.ONE_OFF_TASKS))
     """Set if `swarm run` started the task. Such a task is not a replica: `slot` only selects its volumes."""
     follows_stable_task: Shown[bool] = field(default=False, metadata=since(Feature.ONE_SHOT_SERVICES))
-    """Whether the service had run as a server when the task was created. Set only if it could otherwise complete."""
+    """Whether the service had already run as a server when the task was created, so that exit code 0 does not complete
+    it. Set only for a service that could be a one-shot service (`can_complete_early`).
+    """
     start_period_s: Shown[float] = field(default=0.0, metadata=ungated("the task then gets only its check's retries"))
     """The start period of a container whose health check has none."""
     lease: Shown[LeaseTerms | None] = field(default=None, metadata=since(Feature.LEASE_TERMS))

@@ -13,8 +13,8 @@ from swarm.model.specs import GenericSpec, ServiceSpec
 from swarm.model.states import RestartCondition, TaskState
 
 ONE_SHOT_RUN_S_MAX = 1800.0
-"""Seconds that a task must run before its service counts as a server, unless the spec already looks like a server's.
-This is well below one hour, after which queue workers are commonly configured to exit.
+"""Seconds that a task must run before its service counts as a server, unless `looks_like_server` is true of the spec.
+This is well below one hour, because queue workers are commonly configured to exit every hour and must be restarted.
 """
 
 

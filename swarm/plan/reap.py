@@ -7,7 +7,8 @@ longer needed.
 - Task history is deleted, oldest first, when a slot has more tasks than the limit. Three kinds of tasks are kept: those
   that may still be running, those whose termination the orchestrator has not handled yet, and the newest one, which
   shows whether the slot is finished. While the newest task waits for its dependencies, the last one that started is
-  kept too. The last task that had a node is deleted last, because it shows whether the slot is stranded.
+  kept too. The last task that had a node is deleted last, because it shows whether the slot's node was lost
+  (`services/stranded.py`).
 - A revision is deleted when its service has more revisions than the limit and no task refers to it. Revisions that the
   next one duplicates are deleted first. All revisions of a removed service are deleted along with its last tasks.
 - A version of a secret or config is deleted when a newer one exists and no revision or release refers to it. An old

@@ -49,8 +49,8 @@ def extend_timeout(seconds: float) -> None:
 class Watchdog:
     """systemd's watchdog for this process, which is off until the first ping.
 
-    Each ping carries the timeout, which systemd forgets when the unit restarts. With `WatchdogSec` in the unit instead,
-    an older program that sends no pings would be killed again and again.
+    Each ping sets the timeout, and systemd forgets it when the unit restarts. The unit does not use `WatchdogSec`,
+    because after a downgrade, systemd would keep killing an older daemon that sends no pings.
     """
 
     def __init__(self) -> None:

@@ -124,7 +124,8 @@ class HarmRules:
         facts.has_substitute = any(
             _is_substitute(it, task, facts.spec) for it in store.tasks_of_service(task.service_id)
         )
-        # A lease expires without a call to the host, so it is noticed here.
+        # The expiry of a lease does not call `on_stop`, so such a stop is judged here, when the managers give the task
+        # up.
         for host in self._world.nodes.values():
             run = host.machine.tasks.tasks.get(task.id)
             if (
@@ -174,7 +175,9 @@ class HarmRules:
             )
 
     def _had_runtime_stopped(self, host: SimNode, facts: _TaskFacts) -> bool:
-        """Return True if the managers heard of a real stop of the runtime. The task may have started again since."""
+        """Return True if the host's runtime has really been stopped, and the node has reported it as unresponsive since
+        the task was created. The task may have started again since.
+        """
         nodes = filter(None, self._nodes.list_since(facts.task.node_id, facts.created_at))
         return host.machine.tasks.runtime_stops > 0 and any(node.description.silent for node in nodes)
 
@@ -231,7 +234,7 @@ class HarmRules:
         )
 
     def _is_known_limit(self, run: SimulatedTask, facts: _TaskFacts, stopped_at: float) -> bool:
-        """Return True for the limits that docs/design/stops.md lists."""
+        """Return True if the stop is one of the known exceptions that docs/design/stops.md lists."""
         started_state = TaskState.STARTING if facts.task.one_off is None else TaskState.RUNNING
         if facts.given_up_at <= stopped_at and facts.task.status.state < started_state:
             return True  # the managers had not heard that it started

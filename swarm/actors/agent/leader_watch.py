@@ -1,8 +1,9 @@
 """Finds out whether this node can reach a leader that has a quorum and can commit.
 
-An open session does not prove it: a node notices a lost leader only after a heartbeat has failed, and a leader notices a
-lost quorum only after an election timeout. A lease request does, because the leader answers it only after a round trip
-to a majority. That round trip writes nothing, so an empty status report then tests the managers' disks.
+An open session does not prove it: a node notices a lost leader only after a heartbeat has failed, and a leader notices
+a lost quorum only after an election timeout. A lease request does, because the leader answers it only after a round
+trip to a majority. That round trip writes nothing, so the node then sends an empty status report, which the leader
+answers only after a commit.
 """
 
 from __future__ import annotations

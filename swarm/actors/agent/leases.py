@@ -34,7 +34,7 @@ LEASE_REMAINING_AT_START_MIN_S = 8.0
 LEASE_WAIT_TIMEOUT_S = 5.0
 """Seconds that a starting task waits for a lease from the managers before its status reports the delay."""
 RENEWAL_TIMEOUT_S = 5.0
-"""Seconds that a renewal waits for the leader, and then for the executor."""
+"""The timeout in seconds for each step of a renewal: the request to the leader, and the call to the executor."""
 RETRY_DELAY_S = 1.0
 SHUTDOWN_RENEWAL_INTERVAL_S = 0.5
 """Seconds between renewals while the machine shuts down. The managers may be shutting down too, so a task should have
@@ -58,10 +58,12 @@ class _Lease:
 
     workload: Workload
     renewed_at: float
-    """When the latest granted renewal was requested, or else when this daemon began to hold the lease."""
+    """When the latest successful renewal was requested. Before the first one, when this daemon began to track the
+    lease.
+    """
     expires_at: float
     notice_s: float = 0.0
-    """Seconds before the expiry at which the task gets its stop signal."""
+    """Seconds between the task's stop signal and the expiry, or 0 if the task is killed without a stop signal."""
     terms: LeaseTerms | None = None
     """The terms of the latest renewal that this daemon has put into effect."""
     is_granted: bool = False
@@ -183,7 +185,8 @@ class LeaseKeeper:
         if lease is None or self._compute_remaining_s(lease) - lease.notice_s > LEASE_DURATION_S:
             return False
         age_s = self._read_clock(lease.workload) - lease.renewed_at
-        # The lease from before the shutdown may be as old as one slow renewal without anything being wrong.
+        # A renewal may take `RENEWAL_TIMEOUT_S` even if nothing is wrong, so that much of the lease's age does not
+        # count.
         overdue_s = age_s - RENEWAL_TIMEOUT_S
         if not self.is_only_manager:  # Otherwise no manager can have gone, and a late renewal is merely slow.
             overdue_s = max(overdue_s, min(age_s, trio.current_time() - self._renewing_often_since))

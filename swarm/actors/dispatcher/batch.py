@@ -45,8 +45,9 @@ class PendingNodeUpdate:
     description: NodeDescription | None = None
     waiters: list[CommitCallback] = field(factory=list)
     is_kept: bool = False
-    """Whether the update stays queued after its waiters were told of a failure. A registration needs this if its
-    session can open without a commit, because the node will not send the update again.
+    """Whether to keep retrying the update after its waiters have received an error. Normally the update is then
+    dropped, because the node sends it again. A READY node's registration sets this flag: its session may open without a
+    commit, and the node then has no reason to register again.
     """
 
     def merge(self, newer: PendingNodeUpdate) -> None:
@@ -59,7 +60,7 @@ class PendingNodeUpdate:
         self.is_kept |= newer.is_kept
 
     def fail_waiters(self, error: SwarmError) -> bool:
-        """Report an error to the waiters. Return True if the update must still be written."""
+        """Report an error to the waiters. Return True if the update must stay queued, as no node will resend it."""
         waiters, self.waiters = self.waiters, []
         notify_waiters(waiters, error)
         return self.is_kept or not waiters
@@ -172,7 +173,7 @@ class PendingWrites:
 
     def fail(self, batch: WriteBatch, error: SwarmError) -> None:
         """Report an error to the waiters of a batch that is not known to have been applied. All task statuses are
-        queued again, and so are the node updates that have no waiters.
+        queued again, and so are the node updates that have no waiters or have `is_kept` set.
         """
         notify_waiters(batch.status_waiters, error)
         for task_id, lost in batch.statuses.items():
@@ -188,7 +189,7 @@ class PendingWrites:
 
     def fail_waiters(self, error: SwarmError) -> None:
         """Report an error to all waiters, because the next proposal may not happen for a long time. All task statuses
-        stay queued, and so do the node updates that have no waiters.
+        stay queued, and so do the node updates that have no waiters or have `is_kept` set.
         """
         waiters, self.status_waiters = self.status_waiters, deque()
         notify_waiters([waiter for _, waiter in waiters], error)

@@ -182,7 +182,10 @@ class Dispatcher(Actor):
 
     @handles(ReportStatus)
     def report_status(self, request: ReportStatus, turn: Turn[ReportAck]) -> ReportAck | None:
-        """Record the statuses. Reply once they are committed, or immediately if none of them is new."""
+        """Record the statuses. Reply once they are committed, or immediately if none of them is new.
+
+        An empty report tests whether the managers can commit, so its reply always waits for a commit.
+        """
         session = self._sessions.require_session(turn.caller, request.session_id)
         if request.reports == ():
             self._pending_writes.add_probe(_make_reply_waiter(turn))
@@ -349,7 +352,10 @@ class Dispatcher(Actor):
             self._propose_pending_writes()
 
     async def _check_former_leader(self, raft: Ref, after_s: float) -> None:
-        """Find out whether this manager was elected because the former leader's host was lost."""
+        """Wait `after_s`, then pass on how long each manager has been silent in Raft.
+
+        A former leader whose silence caused the election is then marked as DOWN without extra time to find this leader.
+        """
         await trio.sleep(after_s)
         with suppress(SwarmError):  # Without an answer, the former leader keeps the longer grace period.
             status = await raft.ask(GetRaftStatus(), timeout_s=RAFT_STATUS_TIMEOUT_S)

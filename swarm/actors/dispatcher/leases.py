@@ -45,7 +45,7 @@ class LeaseGrantor:
         return list_granted_leases(view, node_id, leases) or None
 
     def revise_terms(self, view: StoreView, node_id: NodeId, leases: tuple[TaskLease, ...]) -> None:
-        """Start to store new terms for the leases that need them."""
+        """Start a job that updates the node's outdated lease terms in the store, unless one is already running."""
         if node_id not in self._revising and plan_lease_terms(view, node_id, leases):
             self._revising.add(node_id)
             self._actor.job(self._store_terms, view, node_id, leases)

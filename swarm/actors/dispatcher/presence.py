@@ -200,7 +200,7 @@ class NodePresence:
             self._pending_writes.add_status(task.id, status, TaskReason(ReasonCode.NODE_DOWN, reason))
 
     def _now(self) -> float:
-        # Messages that arrived during a stall may be handled before the next tick.
+        # Also subtract a stall that `tick` has not recorded yet, because messages may be handled before the next tick.
         now = self._clock.monotonic()
         return now - self._stalled_s - self._measure_stall_s(now)
 

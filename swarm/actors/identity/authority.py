@@ -228,7 +228,8 @@ class CertificateAuthorityActor(Actor):
             peer = verify_chain(request.certificate_pem, cluster.trusted_roots, self._clock.now(), grace_s=grace_s)
             same_key = encode_csr_public_key(request.csr_pem) == encode_certificate_public_key(request.certificate_pem)
         except CertificateError as error:
-            # A manager whose clock is far behind gets this answer from itself.
+            # A manager whose clock is far behind rejects even its own certificate, so the hint warns against deleting
+            # the only copy of the cluster state.
             hint = f"{_REJOIN_HINT}, but only if another manager works: otherwise that directory holds the cluster"
             raise _make_denied_error(f"the certificate cannot be renewed: {error}; {hint}") from None
         if peer.valid_from < cluster.certificates_since.get(peer.node_id, 0.0):

@@ -184,7 +184,9 @@ class ProxyActor(Actor):
             self._reconciler.trigger()
 
     def _get_unserved_ports(self) -> tuple[frozenset[int], frozenset[int]]:
-        """Return the routes' hidden ports whose requests are refused, and those whose requests are held."""
+        """Return two sets of the routes' hidden ports: those whose requests get status 503, and those whose requests
+        wait.
+        """
         return self._node.mesh.empty & self._table.hidden_ports, self._node.mesh.held & self._table.hidden_ports
 
     def _handle_mesh_change(self) -> None:

@@ -27,7 +27,9 @@ SWEEP_INTERVAL_MIN_S = 1.0
 RECHECK_INTERVAL_S = 4.0
 """Seconds between sweeps while a connection is in doubt."""
 CONCURRENT_PROBES_MAX = 256
-"""The number of addresses that are probed at once, each with a socket. It covers all containers of one lost node."""
+"""The maximum number of addresses that are probed at once. Each probe needs a socket. The limit is high enough to probe
+all containers of one lost node together.
+"""
 
 
 class ConnectionSweeper:
@@ -54,8 +56,8 @@ class ConnectionSweeper:
         if state is None or (holders := state.map_address_holders()) is None:
             self._has_doubts = False
             return
-        # A full update means that this node may have missed changes. Other nodes may even have aborted their
-        # connections to it.
+        # A new state object comes from a full update, so this node may have missed changes, and other nodes may even
+        # have aborted their connections to it. Treat every address's holder as new.
         if state is not self._state:
             self._state, self._holders, self._has_doubts = state, AddressHolders(), True
         released = self._holders.update(holders, now)

@@ -46,7 +46,9 @@ class LostClients:
         self.reconciler = Reconciler(actor, self._plan_operation, self._handle_result, self._log_problem, retry)
 
     def _list_lost_targets(self) -> set[tuple[str, int]]:
-        """Return the mesh address of each node that is DOWN, with each published port for which it has no task left."""
+        """Return a (mesh address, port) pair for each DOWN node and each published TCP port for which it has no task
+        left.
+        """
         me = self._table.get_node_number(self._node_id)
         return {
             (get_mesh_address(peer.number, me), port[1])

@@ -242,9 +242,10 @@ class Mesh(Actor):
         self._set_probing(port, is_waiting and has_tasks)
 
     def _set_hold(self, port: PortKey, hold_s: float | None) -> None:
-        """Start the period in which the proxy holds the port's new requests, or cancel it if `hold_s` is None.
+        """Start the timer of a hidden port that has no ready task, or cancel the timer if `hold_s` is None.
 
-        Do nothing if the port already has a period of this length, even one that has expired.
+        For `hold_s` seconds, the proxy lets new requests wait for a task. After that, it answers them with status 503.
+        A call with an unchanged `hold_s` does not restart the timer, even if the timer has expired.
         """
         if port in self._holds and self._holds[port][0] != hold_s:
             self._holds.pop(port)[1].cancel()
@@ -283,7 +284,7 @@ class Mesh(Actor):
         self._report_hidden_ports(self._hidden_status.ready)
 
     def _report_hidden_ports(self, ready: frozenset[int]) -> None:
-        """Tell the `proxy` actor which hidden ports are ready, and whose requests it must hold or refuse.
+        """Tell the `proxy` actor which hidden ports are ready, and for which ones it must hold or refuse requests.
 
         A port that the userspace relay cannot serve is reported as having no tasks. If the relay could not bind the
         port, the program that is using it would otherwise receive the route's requests.

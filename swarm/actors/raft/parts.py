@@ -178,10 +178,10 @@ class RaftDriver:
     def on_write_failure(self, reason: str) -> None:
         """Record that writes are failing. Nothing is acknowledged until the disk recovers.
 
-        A leader transfers leadership once the others have committed an entry without it, which shows that they can
-        write their votes. Until then it remains the leader, because it can still serve reads and renew leases. Any
-        other member fails its pending proposals, because its log cannot grow and so it cannot learn whether they were
-        committed.
+        A leader transfers leadership once the other members have committed an entry that it could not write. That shows
+        that their disks work, so they can hold an election. Until then it remains the leader, because it can still
+        serve reads and renew leases. Any other member fails its pending proposals, because its log cannot grow and so
+        it cannot learn whether they were committed.
         """
         if not self.problem:
             log.error("cannot write the Raft log: %s; waiting for the disk", reason)

@@ -161,7 +161,9 @@ class DockerController:
         self._address_listener: AddressListener | None = None
         self._probe_listener: ProbeListener | None = None
         self._passed_probe: PassedProbe | None = None
-        """The extra probe that has passed, until the engine also finds the container healthy."""
+        """The latest successful extra probe (`extra_probes.py`). It is cleared once the engine also finds the container
+        healthy.
+        """
         self._listening_since = math.inf
         """The Trio time since which the starting container has had an open port."""
         self._directories = DirectoryReader(self._engine)
@@ -508,8 +510,9 @@ class DockerController:
         return True
 
     async def _check_start(self, container_info: dict[str, Any]) -> FailedProbe | None:
-        """Report the latest failed probe of a starting container. If the container has used up its start period and
-        retries, return the probe instead.
+        """Return the latest failed probe of a starting container that has used up its start period and retries.
+
+        While the container still has time, return None, and report any failed probe to the listener.
         """
         probe = await self._assess_start(container_info)
         if probe is None:
@@ -522,8 +525,10 @@ class DockerController:
         return None
 
     async def _assess_start(self, found: dict[str, Any]) -> FailedProbe | None:
-        """Return the latest failed probe of a starting container, or None. The probe's stage allows for the longer
-        start period of a task that may be migrating or recovering.
+        """Return the latest failed probe of a starting container, or None.
+
+        Before the probe's `stage` says that the task has failed, the start period is extended if the task may be
+        migrating or recovering its data.
         """
         now, given_s = trio.current_time(), self._workload.start_period_s
         self._listening_since = min(self._listening_since, now) if has_open_port(found) else math.inf

@@ -1,8 +1,8 @@
 """Runs a container's health check between the engine's own probes, so that a task gets traffic soon after it is ready.
 
-The engine's first probe comes after a whole interval, by default 30 s. Its `StartInterval` needs version 25 and a start
-period, and a shorter `Interval` would last for the container's life. **An extra probe can make a task healthy, but
-never unhealthy.** Failures are counted by the engine alone, so extra probes use up no retries, and an engine that
+The engine's first probe comes after a whole interval, by default 30 s. Its `StartInterval` setting needs Docker 25 and
+a start period, and a shorter `Interval` would last for the container's life. **An extra probe can make a task healthy,
+but never unhealthy.** Failures are counted by the engine alone, so extra probes use up no retries, and an engine that
 refuses them only delays the start.
 """
 
@@ -41,13 +41,16 @@ class PassedProbe:
     """The engine's count of failed probes at that time."""
 
     def correct_health(self, found: dict[str, Any]) -> dict[str, Any]:
-        """Return a copy of an inspected container whose health state counts only the failures after this probe.
+        """Return a copy of an inspected container with the health state that it would have if the engine had run this
+        probe.
 
-        Those failures count even during the start period, as they would after a success of the engine's own probe.
+        A successful probe resets the count of consecutive failures and ends the start period. The copy therefore counts
+        all of the engine's probes that have failed since this one, and no earlier ones.
         """
         health = get_health_state(found)
         logged = sum(1 for _ in takewhile(self._is_later_failure, reversed(health.get("Log") or ())))
-        # The log keeps only five probes. The engine's count may include one that was under way when this one passed.
+        # The log keeps only five probes, so also use the growth of the engine's count. Subtract one for a probe that
+        # may have been under way when this one passed.
         streak = max(logged, health.get("FailingStreak", 0) - self.failing_streak - 1)
         corrected = {**health, "FailingStreak": streak, "Status": "unhealthy" if streak else "healthy"}
         return {**found, "State": {**found["State"], "Health": corrected}}
@@ -105,7 +108,9 @@ def has_open_port(found: dict[str, Any]) -> bool:
 
 
 def _list_listeners(found: dict[str, Any]) -> list[Listener]:
-    """Return an inspected container's TCP listeners. The list is empty if they cannot be seen, as in a shared network."""
+    """Return an inspected container's TCP listeners. The list is empty if they cannot be seen, as when the container
+    shares the network namespace of the host or of another container.
+    """
     pid, mode = found["State"]["Pid"], found["HostConfig"].get("NetworkMode") or ""
     # The PID may belong to another host or namespace.
     if mode == "host" or mode.startswith("container:") or found["Id"] not in read_cgroup_paths(pid):

@@ -9,8 +9,9 @@ The transaction boundaries and the order of the changes are stored next to the t
     order: null if there is one table, otherwise one byte per change with the number of its table
     table: [code, rows] or [code, count, column]
 
-The format byte is 1, or the protocol version that the rows need if that is 14 or higher. The layout is the same. A
-downgraded manager therefore stops at such data, instead of dropping the fields that it does not know.
+If the rows need protocol version 14 or higher, the format byte is that version. Otherwise it is 1. The layout is the
+same in both cases, but a downgraded manager refuses the newer data instead of dropping the fields that it does not
+know.
 
 The format byte and the codes are persisted, so their meaning must never change.
 """

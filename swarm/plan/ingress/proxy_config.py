@@ -37,7 +37,9 @@ COUNTER_COUNT = FIRST_BUCKET_INDEX + len(LATENCY_BOUNDS_MS) + 1
 OPEN_FILES_MAX = 131_072
 """The number of files that HAProxy may open, unless the daemon's limit is lower."""
 HELD_REQUESTS_MAX = 1000
-"""The maximum number of held requests for each hidden port. It is also capped at a quarter of the proxy's client limit."""
+"""The maximum number of requests that may wait for a task at each hidden port. It is also capped at a quarter of the
+proxy's client limit.
+"""
 _FILES_PER_CLIENT = 4
 """The sockets of a request: the client's, both ends of the connection to the relay, and the task's."""
 _RESERVED_FILES = 512

@@ -2,8 +2,8 @@
 
 Pure. All state is derived from the stored services and tasks. A service keeps its name on its networks even while none
 of its tasks is running. A task keeps its node on the network from ASSIGNED until it has terminated. Its names resolve
-to it while it is an endpoint (`endpoints.py`). A task therefore loses its names before it is stopped. At other times,
-it has an `UnlistedEntry` for as long as it holds its addresses.
+to it while it is an endpoint (`endpoints.py`). A task therefore loses its names before it is stopped. While a task has
+addresses but is not an endpoint, it has an `UnlistedEntry`, whose names only its own service can resolve.
 
 Each network keeps its entries ordered by last change, and each session stores only the version that its node has
 received. A change therefore costs one entry plus a flag for each node on the network, a slow node costs only one

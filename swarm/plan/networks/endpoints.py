@@ -4,7 +4,8 @@ A task is an endpoint while it is running, is meant to keep running, and its nod
 
 A DOWN node may only have lost its daemon, and its tasks may still be serving. Such a *stranded* task therefore remains
 an endpoint while its service has no other, because withdrawing it could only take the service down. This ends when the
-task is given up. It does not apply to an at-most-one task without lease terms, which is killed within seconds.
+task is given up. It does not apply to an at-most-one task without lease terms (`Task.lease`), whose short lease kills
+it within seconds.
 """
 
 from __future__ import annotations

@@ -10,8 +10,8 @@ Some clients get other answers:
 - A task may get its own addresses (`own_names.py`).
 - Replicas may need each other to become healthy or to stop cleanly. The tasks of one service can therefore resolve each
   other's slot names and host names for as long as the containers run.
-- A task that is overdue with its first health check may be waiting for a service that is waiting for it, so it also gets
-  the starting tasks of a service that has no running one.
+- Two services may each need the other in order to become healthy. For a task whose health check is overdue, the name of
+  a service without running tasks therefore resolves to that service's starting tasks.
 
 Several services may claim the same name; `precedence.py` decides between them. Nodes receive entries rather than names,
 so a task costs one entry however many names it has. Lookups never contact another node.
@@ -185,8 +185,8 @@ class NetworkPeer:
     mtu: int = field(default=0, metadata=ungated("without it, networks keep their MTU"))
     """The node's `NodeDescription.network_mtu`."""
     kept_ports: tuple[int, ...] | None = field(default=None, metadata=ungated("the node then resets no connection"))
-    """The published ports of the node's tasks that have not been given up. Set only for the routing mesh, and only
-    while the node is DOWN.
+    """The published ports of a DOWN node's tasks that are still meant to run. Other nodes may reset the connections
+    that they forward to its other ports. None unless the node is DOWN and this entry is for the routing mesh.
     """
 
 
@@ -206,7 +206,9 @@ class NetworkChange:
     """The IDs of removed peers and entries."""
     unlisted: tuple[UnlistedEntry, ...] = field(default=(), metadata=ungated("only endpoints then have names"))
     has_all_holders: bool = field(default=False, metadata=ungated("the node then aborts no connection"))
-    """Whether the update comes from a leader that sends `unlisted`, so that an address without an entry has no holder."""
+    """Whether the leader is new enough to send `unlisted`. Only then does a missing entry prove that an address is
+    unused.
+    """
 
 
 @frozen
@@ -472,7 +474,7 @@ class NetworkState:
             yield _NameInterpretation(service, self._by_service_name.get(service, {}).values())
         service, _, last = name.rpartition(".")
         hosts = self._hosts.get(name, {}).values()
-        # A peer's name whose last label is a number is its slot name.
+        # A name that ends in a number, such as `db.2`, is a slot name. Its unlisted tasks are added below, not here.
         yield _NameInterpretation(
             name, hosts if service and last.isdecimal() else self._add_peers(name, client_service, hosts), is_host=True
         )

@@ -1,8 +1,8 @@
 """Restores the failover delay that an interrupted `swarm cluster upgrade` has left raised. Pure.
 
 A running upgrade changes a node label before each restart. The delay expires once the labels have stayed the same for
-`RAISED_DELAY_LIFETIME_S`. The leader measures that time itself, so no two clocks are compared, and a new leader starts over.
-Only labels and an existing setting are written, so this also works while the upgrade is held.
+`RAISED_DELAY_LIFETIME_S`. The leader measures that time itself, so no two clocks are compared, and a new leader starts
+over. Only labels and an existing setting are written, so this also works before the upgrade is finalized.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ def is_fenced(node: Node) -> bool:
 
 
 def describe_needed_fence(view: StoreView, task: Task) -> str:
-    """Return a request to fence the task's node, or an empty string if no fence is needed.
+    """Return a message that asks the operator to fence the task's node, or an empty string if no fence is needed.
 
     A fence is needed if the task was asked to stop, its node is down, and its lease never expires.
     """
@@ -39,7 +39,9 @@ def describe_needed_fence(view: StoreView, task: Task) -> str:
 
 
 def describe_fence_wait(view: StoreView, task: Task) -> str:
-    """Return a request for the fence without which a replacement task cannot start, or an empty string."""
+    """Return a message that asks the operator to fence a node, if this task cannot start until its predecessor's node
+    is fenced. Otherwise return an empty string.
+    """
     if not task.is_live or not task.slot:
         return ""
     slot_tasks = view.slots_of_service(task.service_id).get(task.slot, ())

@@ -24,7 +24,8 @@ def get_task_replace_after_s(view: StoreView, task: Task, own_spec: ServiceSpec)
 
 def list_tasks_to_orphan(view: StoreView, node_id: NodeId, now: Instant) -> list[Task]:
     """Return the tasks to orphan on a node that has been DOWN for a day. Tasks are excluded if their service is
-    configured to wait longer for the node, or if the terms of a lease decide when they are given up.
+    configured to wait longer for the node, or if they have lease terms. Such a task may run until its lease expires or
+    its node is fenced.
     """
     return [
         task

@@ -50,7 +50,8 @@ def choose_recovery_period_s(task: FailingTask, uptime_s: float) -> float:
 def extend_start_period_s(task: FailingTask, given_s: float, *, has_own_period: bool, is_listening: bool) -> float:
     """Return the seconds from its start that a task gets to pass its first probe, or 0 if its period is not extended.
 
-    `given_s` is `Task.start_period_s`. `is_listening` says that the task has had an open port throughout its retries.
+    `given_s` is `Task.start_period_s`. `has_own_period` says that the health check sets a start period. `is_listening`
+    says that the task has had an open port for as long as the check's retries take.
     """
     # A database listens during crash recovery, so `is_listening` is ignored. An update stops the old task cleanly, so
     # its new task needs no recovery.

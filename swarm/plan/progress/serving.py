@@ -67,7 +67,8 @@ class SlotCounts:
     def stranded(self) -> int:
         """The number of replicas that are missing only because nodes are lost, or 0 if no replica runs.
 
-        They need not be the slots that were on those nodes, because slots compete for the remaining room.
+        Only the counts are compared. A slot from a lost node may take the last free capacity, so that a different slot
+        is the one without a node.
         """
         return min(self.displaced, len(self.lost_nodes)) if self.served else 0
 

@@ -50,7 +50,9 @@ class MeshDirectory:
         """The IDs of the nodes that have a routing mesh entry. The set is empty as long as no task or service has an entry.
         """
         self._kept_tasks: dict[TaskId, NodeId] = {}
-        """The tasks that have contributed to the `kept_ports` of a node."""
+        """The node of each task whose ports are listed in a DOWN node's `kept_ports`. A change to the task updates that
+        list.
+        """
         self._port = 0
         self._stranded = StrandedTasks()
         self._unread: list[ServiceId] = []
@@ -244,7 +246,7 @@ def _build_port_mappings(spec: ServiceSpec) -> tuple[tuple[PortMapping, ...], tu
 
 
 def _list_kept_ports(view: StoreView, node: Node) -> list[tuple[TaskId, int]]:
-    """Return each published port of the node's tasks that have not been given up."""
+    """Return a (task ID, published port) pair for each port of the node's tasks that still hold their addresses."""
     specs = {task.id: view.spec_of(task) for task in view.tasks_of_node(node.id) if holds_addresses(task, node)}
     return [(id, port.published) for id, spec in specs.items() if spec is not None for port in spec.ports]
 

@@ -50,7 +50,9 @@ class PortPublisher:
     the published ports in `ways`, because a node with an older version would open them to all clients.
     """
     request_hold_s: float = NO_BACKEND_GRACE_S
-    """The result of `compute_request_hold_s`. An older leader does not send it, and an older node ignores it."""
+    """Seconds for which the proxies keep holding new requests after the service has lost its last task
+    (`request_hold.py`). An older leader does not send this field, and an older node ignores it.
+    """
 
     @property
     def mappings(self) -> tuple[PortMapping, ...]:

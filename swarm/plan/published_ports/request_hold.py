@@ -1,8 +1,9 @@
 """Decides for how long the proxies hold a service's new requests once it has no task to serve them. Pure.
 
-Only the leader knows whether a task is on its way, so it sends this period with the service's mesh entry. The reason for
-the gap does not matter: a crash, a stop-first update and a lost node are treated alike. Each node counts the period from
-when it lost the last task or the period changed, so a hold also ends without a leader.
+To *hold* a request is to let it wait for a task instead of answering with status 503. Only the leader knows whether a
+task is on its way, so it sends this period with the service's mesh entry. The reason for the gap does not matter: a
+crash, a stop-first update and a lost node are treated alike. Each node counts the period from when it lost the last
+task or the period changed, so a hold also ends without a leader.
 """
 
 from __future__ import annotations
@@ -15,7 +16,9 @@ from swarm.plan.progress.stall_detection import CRASH_LOOP_EXITS, is_unschedulab
 from swarm.plan.published_ports.entries import NO_BACKEND_GRACE_S
 
 REPLACEMENT_HOLD_S = 60.0
-"""Seconds for which new requests are held while a task is on its way. It may never arrive, as when a dependency is down."""
+"""Seconds for which new requests are held while a task is on its way. There is a limit because the task may never
+become ready, as when a dependency is down.
+"""
 EXAMINED_TASKS_MAX = 200
 """A service with more tasks than this is assumed to have one on its way. This bounds the cost of the search, which is
 repeated whenever a task changes.
@@ -46,7 +49,7 @@ def _is_expected_to_serve(view: StoreView, task: Task) -> bool:
 
 
 def _is_crash_looping(view: StoreView, task: Task) -> bool:
-    # A moved task inherits the restart count, but has no restart delay.
+    # Test `start_after` too, because a task that was only moved inherits the restart count, but has no restart delay.
     if task.restarts < CRASH_LOOP_EXITS or not task.start_after or task.status.was_ready:
         return False
     # With `max_attempts`, the restart count is never reset, so the failures may have been months apart.

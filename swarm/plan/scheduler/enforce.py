@@ -149,7 +149,10 @@ def find_unfit_tasks(
 
 
 def _can_eviction_help(view: StoreView, vacancies: Vacancies, task: Task, spec: ServiceSpec) -> bool:
-    """Return True if the task has not started, or if another node can run its replacement. Claim that node's capacity."""
+    """Return True if the task has not started, or if another node can run its replacement.
+
+    In the second case, the replacement's capacity is claimed in `vacancies`, so that no other task counts on it.
+    """
     if task.status.state < TaskState.STARTING:
         return True
     service = view.service(task.service_id)

@@ -14,7 +14,7 @@ from swarm.plan.scheduler.filters import find_first_failure
 from swarm.plan.scheduler.requirements import build_placement_demand
 
 RECHECK_INTERVAL_S = 10.0
-"""Seconds between checks of whether a task that had to stay can now run elsewhere."""
+"""Seconds between checks for a task that was left on its node because no other node could run a replacement."""
 
 
 class Vacancies:

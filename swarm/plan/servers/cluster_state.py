@@ -155,8 +155,9 @@ def parse_nodes(document: Any, learners: frozenset[str]) -> ClusterState:
 def parse_services(services: Any, tasks: Any) -> tuple[ServiceState, ...]:
     """Parse the output of `swarm svc ls` and `swarm task ls`.
 
-    A service with an unready task is counted from its tasks. The leader's count includes those that do not serve their
-    routes, and before protocol 14 also unhealthy ones.
+    If a service has an unready task, its ready tasks are counted from the task list. The leader's count of running
+    tasks would be too high: it includes tasks that do not serve their routes, and before protocol 14 also unhealthy
+    ones.
     """
     running = [view["task"] for view in tasks if _is_running_replica(view)]
     degraded = {task["service_id"] for task in running if _is_unready(task["status"])}

@@ -258,7 +258,7 @@ def list_unfinished_departures(local: Iterable[TaskFacts], *, moves_tasks: bool,
 
 
 def list_stranded_services(tasks: Iterable[TaskFacts], node_id: str, services: Collection[str]) -> list[str]:
-    """Return those of the services that run on the node, and get traffic nowhere else."""
+    """Return the `services` that run on this node and have no task on another node that gets traffic."""
     serving = [task for task in tasks if task.is_running and task.is_wanted and not task.is_job]
     elsewhere = {task.service for task in serving if task.node_id != node_id and task.gets_traffic}
     local = _name_services(task for task in serving if task.node_id == node_id)

@@ -2,7 +2,8 @@
 
 The invariant: **exit code 0 never ends a server by accident, and never fails a one-shot service.**
 
-- A task that was stopped from outside, as by a reboot, has not completed, whatever its exit code. Its node observes that.
+- A task that was stopped from outside, as by a reboot, has not completed, whatever its exit code. Its node detects and
+  reports such a stop.
 - Without a restart policy, a service is a server once one of its tasks has run as one (`restart.has_run_as_server`). Each
   new task records that, so the fact outlives the task history, and a node without a leader knows it.
 - Otherwise the task has completed, as with the condition `on-failure` or `none`. A completed task fails an update only

@@ -305,8 +305,9 @@ class ServiceContext:
     def get_start_time(self, task: Task) -> Instant:
         """Return the time at which the task's restart delay expires.
 
-        If clock skew would make the delay longer than intended, it is treated as already expired. The delay also ends
-        when the `order` planner clears `waits_for`, which it does early only if a dependency has recovered.
+        If clock skew would make the delay longer than intended, it is treated as already expired. For a task with
+        dependencies, the delay also ends when the `order` planner clears `waits_for`. The planner does that before the
+        delay is over only if a dependency has recovered.
         """
         spec = self.spec_of(task)
         if spec.after and not task.waits_for:

@@ -156,9 +156,9 @@ def get_end_time(task: Task) -> Instant:
 def compute_restart_delay_s(ended_task: Task, policy: RestartPolicy) -> float:
     """Return the number of seconds to wait before starting the replacement of a task that exited on its own.
 
-    Unless the user has set a delay, a task that has stayed up is replaced at once. The next few restarts use the default
-    delay, which then doubles with each failure. The previous delay is derived from the record of `ended_task`, so no
-    other state is needed.
+    Unless the user has set a delay, a task that ran for `STABLE_UPTIME_S` is replaced at once. After shorter runs, the
+    first few restarts use the default delay, which then doubles with each failure. The previous delay is derived from
+    the record of `ended_task`, so no other state is needed.
     """
     if has_stayed_up(ended_task) and not policy.has_explicit_delay:
         return 0.0

@@ -46,7 +46,7 @@ def choose_start_period_s(ctx: ServiceContext, slot: Slot, revision: RevisionNum
         return DEFAULT_START_PERIOD_S
     if not healthy.status.is_slow_start:
         return 0.0
-    # A dependency that recovered may have ended the restart delay early.
+    # A task with dependencies may have started before `start_after`, because a dependency's recovery ends the delay.
     began_at = healthy.created_at if ctx.spec_of(healthy).after else max(healthy.created_at, healthy.start_after)
     took_s = (healthy.status.running_at or get_end_time(healthy)) - began_at
     return float(min(max(0, round(2 * took_s)), DEFAULT_START_PERIOD_S))

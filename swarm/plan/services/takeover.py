@@ -5,7 +5,8 @@ The invariant: **a task that serves a site is not stopped for a successor that h
 1. The successor must be ready (`model/readiness.py`). Its node first keeps a new version on trial without requests, so
    a version that crashes soon after it starts costs no request.
 2. A new version then shares the requests with the old task for the same period, so a version that crashes on its first
-   request leaves the old task running. Once one task has passed both trials, the other slots skip them.
+   request leaves the old task running. Once one task of the new version has passed both trials, the tasks in the other
+   slots skip them.
 3. Once the update is paused, the slot returns to its old task. Restarting the new one would lose requests each time, and
    it could outlast its trials by chance.
 """

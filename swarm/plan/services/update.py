@@ -126,10 +126,11 @@ def is_slot_busy(ctx: ServiceContext, tasks: Collection[Task]) -> bool:
 
 
 def _find_overlap_deadline(ctx: ServiceContext, tasks: Collection[Task]) -> Instant:
-    """Return until when a start-first update waits for an old task that runs beside its ready successor, or `NEVER`.
+    """Return the time until which a start-first update waits for the slot's old task to stop, or `NEVER` if it does not
+    wait.
 
-    The update waits so that `parallelism` also limits the number of extra tasks, which use the nodes' memory. As in a
-    stop-first update, a task that is lost or does not stop in time is not waited for.
+    The wait begins once the new task is ready. It makes `parallelism` also limit the number of extra tasks, which use
+    the nodes' memory. As in a stop-first update, a task that is lost or does not stop in time is not waited for.
     """
     if len(tasks) < 2 or ctx.update_config.order is not UpdateOrder.START_FIRST:
         return NEVER
@@ -451,6 +452,6 @@ def classify_slot(ctx: ServiceContext, tasks: Collection[Task]) -> SlotNeed:
     if task.origin is TaskOrigin.UPDATE and not task.node_id:
         return SlotNeed.EXAMINE  # an earlier update has left this slot down, so it goes before those that still run
     if task.status.is_unhealthy:
-        return SlotNeed.EXAMINE  # it goes first, or the update could stop the only task that gets traffic
+        return SlotNeed.EXAMINE  # update it first, or the update could stop the only healthy task
     is_other = ctx.is_halted or is_update_attempted(ctx, tasks) or is_unplaced_slot((task,))
     return SlotNeed.EXAMINE if is_other or find_failed_prefetch(ctx, (task,)) else SlotNeed.UPDATE_LATER

@@ -170,7 +170,8 @@ class DependencyChecker:
         """Return the latest time at which one of the spec's direct or inherited dependencies came up, or `NEVER`.
 
         The time is estimated from the last status reports of the healthy tasks. An unrelated report, such as that of a
-        pulled image, also looks like a recovery, which only makes a failing dependent retry early once.
+        pulled image, also looks like a recovery, which is harmless: a failing task that depends on the service just
+        retries early once.
         """
         recovered_at, pending, seen = NEVER, list(spec.after), set(spec.after)
         while pending:

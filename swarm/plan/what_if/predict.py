@@ -191,8 +191,9 @@ def _simulate_scenario(dry_run: DryRun, scenario: WhatIfScenario, affected_tasks
 
 
 def _list_detections(store: Store, scenario: WhatIfScenario) -> list[tuple[float, NodeState, frozenset[NodeId]]]:
-    """Return after how many seconds the lost nodes change their state, as (delay, state, nodes), in order of time. If
-    the leader is lost, the delays start at the election.
+    """Return the state changes of the lost nodes as (delay in seconds, new state, nodes), earliest first.
+
+    If the leader is lost, the delays are measured from the election of the next leader.
     """
     lost = scenario.lost
     if store.cluster is None:

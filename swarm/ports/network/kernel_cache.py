@@ -26,7 +26,7 @@ AGE_MAX_S = 300.0
 QUEUE_BYTES = 4096
 """The size of a notification queue. It can be small, because an overflow also signals a change."""
 DRAINED_MESSAGES_MAX = 64
-"""The number of notifications that one lookup discards. This empties the queue unless it keeps filling."""
+"""The maximum number of notifications that one lookup discards. It is enough to empty a full queue."""
 _NETLINK_ROUTE = 0
 
 

@@ -104,7 +104,10 @@ def find_translated_peer(connection: TcpConnection) -> str:
 
 
 def list_forwarded_connections(targets: AbstractSet[tuple[str, int]]) -> list[TcpConnection]:
-    """Return the clients' ends of the established connections that this host translates to these IPv4 addresses and ports."""
+    """Return the established connections that this host forwards by NAT to these IPv4 addresses and ports.
+
+    Each connection is described from the client's side, so `local` is the client's address.
+    """
     connections = []
     with netlink.open_socket() as link:
         # Each request scans the whole table, and a cluster may publish thousands of ports.

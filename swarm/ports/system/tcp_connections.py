@@ -36,7 +36,7 @@ _NEIGHBOR_BYTES, _NEIGHBOR_ADDRESS = 12, 1
 """The size of `ndmsg`, and the attribute after it that holds the IP address."""
 _IPV4_MAPPED_PREFIX = bytes(10) + b"\xff\xff"
 _SYN_ACK = 0x5012
-"""The length and flags of a TCP header without options."""
+"""The data offset and flags of a SYN-ACK's TCP header without options."""
 _HOP_LIMIT = 64
 
 

@@ -89,7 +89,8 @@ def find_surge_violation(
     once_paused: Collection[TaskId],
     committed_at: Mapping[str, float],
 ) -> str:
-    """Return why starting this step makes its update run too many extra tasks, or "" if it does not.
+    """Return a violation if starting this task makes a start-first update run more extra tasks than its parallelism
+    allows, and otherwise "".
 
     `running` has, for each slot of the service, the tasks that actually run on the hosts. The other arguments are those
     of `find_parallelism_violation`.

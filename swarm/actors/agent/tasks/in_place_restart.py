@@ -37,7 +37,9 @@ DELAY_MIN_S = 0.5
 RETRY_DELAY_S = 3.0
 """Seconds between tries while something other than the task prevents its restart."""
 FULL_DISK_DELAY_MAX_S = 10.0
-"""The longest restart delay with which a task is restarted in place because of a full disk."""
+"""The longest restart delay, in seconds, that still allows an in-place restart because of a full disk. With a longer
+delay, the task is handled as if the disk had room.
+"""
 FULL_DISK_RESTART_INTERVAL_S = 60.0
 """The minimum number of seconds between two in-place restarts of a task because of a full disk."""
 

@@ -137,7 +137,8 @@ class TaskOperations:
     def create_controller(self, failure: FailedProbe | None = None) -> None:
         """Create the task's controller. Raise `ExecutorError` if that is impossible.
 
-        If the task is already reported as unhealthy, `failure` is the probe that made it so.
+        If the task's status already says that it is unhealthy, as after a daemon restart, `failure` is the failed
+        health check probe from that status.
         """
         self._controller = self._make_controller(self._workload, failure)
 

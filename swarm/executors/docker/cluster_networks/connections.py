@@ -35,7 +35,9 @@ class DockerConnections:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self._pids: dict[int, dict[str, int]] = {}
-        """For each network number, the main process of each engine endpoint. A restarted container has a new endpoint."""
+        """For each network number, the PID of each container by its Docker endpoint ID. A restarted container has a new
+        endpoint ID, so its old PID is never used.
+        """
 
     async def list_open(self, place: NodeNetwork) -> Sequence[TcpConnection]:
         network = await self._engine.find("network", format_bridge_name(place.number)) or {}
