@@ -71,8 +71,8 @@ class ServiceForecast:
     image_nodes: frozenset[NodeId] = frozenset()
     """The nodes that must get its new image: the one where the release pulls it, and those to which a task is tied."""
     warnings: tuple[str, ...] = ()
-    """The warnings about replicas that would wait for a fence, or about stranded replicas if the service would converge
-    without them. `unplaced` contains neither.
+    """The warnings about replicas that cannot start until a node is fenced. If the service would converge without the
+    replicas for which only a down node has room, the warnings about those instead. Neither kind is in `unplaced`.
     """
 
 
