@@ -129,20 +129,24 @@ def _start_update_steps(ctx: ServiceContext, rollout: Rollout, step: UpdateStep,
     for slot in step.start:
         changes += replace_slot(ctx, slot)
     begun = [slot.id for slot in step.start]
+    started = frozenset(begun)
     while more and rollout.waiting:
         if draft.changes_left <= 0:
             ctx.plan_again(RESUME_SLOT)  # resume here, since a full rescan would be too expensive
             break
         draft.changes_left -= 1
-        begun.append(rollout.waiting.popleft())
-        next_slot = rollout.slot_at(ctx, begun[-1])
+        slot_id = rollout.waiting.popleft()
+        if slot_id in started:
+            continue  # it needed attention after it was queued, and the view does not show its new task yet
+        begun.append(slot_id)
+        next_slot = rollout.slot_at(ctx, slot_id)
         if next_slot is not None and classify_slot(ctx, next_slot.tasks) is SlotNeed.UPDATE_LATER:
             changes += replace_slot(ctx, next_slot)
             more -= 1
         else:
             # This slot was already handled elsewhere and may get no further events. Replan it, so that it does not
             # count as a started step.
-            ctx.plan_again(begun[-1])
+            ctx.plan_again(slot_id)
     return begun
 
 

@@ -85,3 +85,21 @@ def test_unhealthy_tasks_are_replaced_before_the_healthy_one(mode, healthy, orde
     assert world.task(serving.id).is_ready and sorted(world.programs()) == ["2", "3", "3"]
     world.pass_time(60)
     assert (world.programs(), world.update_state()) == (["3"] * 3, UpdateState.COMPLETED)
+
+
+@pytest.mark.parametrize("order", UpdateOrder)
+@pytest.mark.parametrize("mode", [Replicated(4), Global()])
+def test_task_that_recovers_during_an_update_is_replaced_once(mode, order):
+    old = spec(mode=mode, update=UpdateConfig(parallelism=2, delay_s=20, order=order))
+    world = World("a b c d")
+    world.create(old)
+    world.run()
+    world.declare(evolve(old, task=spec(version="2").task))
+    world.pass_time(5)
+    task = next(task for task in world.running() if world.program(task) == "1")
+    world.report(task.id, TaskState.RUNNING, is_withdrawn=True, failed_probe=FailedProbe("exit code 1"))
+    world.pass_time(2)
+    world.report(task.id, TaskState.RUNNING)
+    world.pass_time(60)
+    assert world.update_state() is UpdateState.COMPLETED
+    assert sum(world.program(task) == "2" for task in world.tasks()) == 4
