@@ -6,12 +6,14 @@ import re
 
 import pytest
 import trio
+from attrs import evolve
 
 from swarm.model.reports.blockers import BlockerPolicy
-from swarm.model.specs import Placement
+from swarm.model.specs import Placement, Replicated
 from swarm.model.states import Availability
 from swarm.model.users import UserRole
 from swarm.model.volumes.replicas import FailoverPolicy
+from swarm.plan.conditions.leases import assess_unfenced_tasks
 from swarm.plan.progress.drain import compute_drain_progress
 from swarm.runtime import ErrorCode, SwarmError
 from swarm.testing.sim.containers import simulated_containers
@@ -22,6 +24,7 @@ from swarm.wire.messages.what_if import RunWhatIf
 from tests.plan.stacks.world import declare, service
 from tests.sim.scenario_helpers import assert_no_violations, change_node, update_web_service
 from tests.sim.test_lease_terms import assert_survives, find_task, inject, list_tasks, make_spec, start
+from tests.sim.test_one_off_tasks import run_detached
 from tests.sim.test_reply_canaries import get_service, log_in
 from tests.sim.test_volumes import start_database
 
@@ -106,6 +109,26 @@ def test_drain_of_an_unfenced_node_warns_that_its_task_is_not_replaced():
             assert list_commands(*progress.left_behind) == [FENCE_W1]
 
     assert_no_violations("drain", story)
+
+
+def test_replica_that_waits_for_a_lost_one_off_task_asks_for_a_fence():
+    async def story(world):
+        await start(world, make_spec(ON_W1))
+        await update_web_service(world, evolve(make_spec(ON_W1), mode=Replicated(0)))
+        await trio.sleep(10)
+        await run_detached(world, "m1")
+        await trio.sleep(10)
+        await world.crash("w1", power=True)
+        await update_web_service(world, make_spec(ON_W2))
+        await trio.sleep(120)
+        assert not list_tasks(world)
+        problems = assess_unfenced_tasks(world.checkers.store, get_service(world, "web"), 0)
+        assert [problem.remedy for problem in problems] == [FENCE_W1]
+        await world.ask("m1", FenceNode("w1"))
+        await trio.sleep(10)
+        assert find_task(world)[0] == "w2"
+
+    assert_no_violations("one-off", story)
 
 
 async def assert_failover_as_predicted(world, delay_s):

@@ -20,7 +20,8 @@ from swarm.plan.nodes.leases import needs_fencing
 @condition("fence-needed", SERVICE, Check.SERVICE)
 def assess_unfenced_tasks(view: StoreView, service: Service, now: Instant) -> Iterator[Problem]:
     """Report an at-most-one task that should be stopped or replaced, but may run for good on a node that is down."""
-    for task in filter(needs_fencing, view.tasks_of_service(service.id)):
+    one_off_tasks = (task for task in view.one_off_tasks_of(service.id) if not task.is_verification)
+    for task in filter(needs_fencing, (*view.tasks_of_service(service.id), *one_off_tasks)):
         node = view.node(task.node_id)
         if node is None or node.status.state is not NodeState.DOWN:
             continue
