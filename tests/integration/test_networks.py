@@ -57,6 +57,20 @@ class MultiHostCluster:
             return set()
         return {line.split()[1] for line in found.splitlines() if line.startswith("Address")}
 
+    def does_engine_refuse_to_forward(self, name: str, service: str) -> bool:
+        """Return whether the engine's name server refuses a plain container that has the gateway as its `--dns`.
+
+        Some engines forward no query from an internal network (moby/moby#47822), among them Debian 12's.
+        """
+        docker = self.on[name].docker
+        container = docker("ps", "--quiet", "--filter", f"label=swarm.service.name={service}").split()[0]
+        (network,) = json.loads(docker("inspect", "--format", "{{json .NetworkSettings.Networks}}", container))
+        gateway = docker("network", "inspect", "--format", "{{(index .IPAM.Config 0).Gateway}}", network).strip()
+        script = (
+            f"nslookup -type=a {service} {gateway} >/dev/null && {{ nslookup -type=a {service} 127.0.0.11; true; }}"
+        )
+        return "SERVFAIL" in docker("run", "--rm", "--network", network, "--dns", gateway, IMAGE, "sh", "-c", script)
+
     def wait_for(self, name: str, count: int) -> None:
         """Wait until the client on node `name` resolves `db` to `count` tasks."""
         wait_until(lambda: len(self.addresses(name, "db")) == count, f"{count} tasks of db are found on {name}")
@@ -123,7 +137,8 @@ def test_engines_name_server_finds_services(
         return {line for line in found.partition("Name:")[2].splitlines() if line.startswith("Address")}
 
     wait_until(look_up, "the gateway knows the service")
-    assert look_up("127.0.0.11") == look_up()
+    is_refused = "backend" not in options and spread.does_engine_refuse_to_forward("w", name)
+    assert look_up("127.0.0.11") == (set() if is_refused else look_up())
 
 
 def test_dns_records_follow_the_tasks_and_survive_manager_loss(spread: MultiHostCluster) -> None:
