@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from swarm.plan.ingress.last_rules import LAST_RULES_MAX
 from tests.lab.cluster import Cluster
 from tests.lab.images import build_busybox
 from tests.lab.machines import Node
@@ -28,6 +29,10 @@ pytestmark = [pytest.mark.lab, pytest.mark.soak, pytest.mark.timeout(3 * 3600)]
 SCALE = float(os.environ.get("SWARM_SOAK_SCALE", "1"))
 DEPLOYS, RUNS = round(1000 * SCALE), round(5000 * SCALE)
 SITES, JOBS = 5, 8
+HOSTS_PER_DEPLOY = LAST_RULES_MAX // 50
+"""The number of hosts that a deploy replaces. A stack remembers its former hosts, and each step of a release writes them
+to the Raft log. That history is then full after 50 deploys of each site, which is within the first third of the run.
+"""
 SAMPLE_INTERVAL_S = 10.0
 STALL_S = 300.0
 """Seconds without progress after which the test fails."""
@@ -110,7 +115,7 @@ class Workload:
             name = f"site{site}" if site else f"preview{version}"
             compose = build_site(name, at_most_one=site == 1)
             web = compose["services"]["web"]
-            web["x-routes"].append(f"{name}-{version}.{DOMAIN}:8000")
+            web["x-routes"] += [f"{name}-{version}-{number}.{DOMAIN}:8000" for number in range(HOSTS_PER_DEPLOY)]
             web["environment"] = {"VERSION": str(version)}
             web["deploy"] = place_service(site) | {"update_config": {"monitor": "1s"}}
             deploy_stack(self._cluster, name, compose if site else {"services": {"web": web}})
