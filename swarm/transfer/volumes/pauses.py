@@ -26,7 +26,11 @@ log = logging.getLogger("swarm.volumes")
 UNPAUSE_RETRY_INTERVAL_S = 5.0
 """Seconds between attempts to unpause the containers that are still recorded as paused."""
 LATE_PAUSE_WINDOW_S = 60.0
-"""Seconds after an unanswered pause call during which the engine may still carry it out."""
+"""Seconds after a pause call during which the engine's "not paused" is not final.
+
+The engine may still carry out a call that it has not answered. It also applies containerd's events late, so the end of an
+earlier pause can make it report a frozen container as running for a moment.
+"""
 _NOT_PAUSED_MESSAGES = ("not paused", "not running", "no such container")
 """Substrings of the engine's errors that mean that a container does not need to be unpaused."""
 
@@ -78,11 +82,11 @@ class ContainerPauses:
         self._engine = engine
         self._record = record
         self._lock = trio.Lock()
-        self._unanswered: dict[str, float] = {}
-        """Maps a container to the time until which a timed-out pause call may still take effect."""
+        self._retry_until: dict[str, float] = {}
+        """Maps a container to the time until which only a successful unpause removes it from the record."""
 
     async def run(self) -> NoReturn:
-        """Periodically unpause containers left paused by a killed transfer process or by a pause call that timed out."""
+        """Periodically unpause containers left paused by a killed transfer process or by a failed call to the engine."""
         while True:
             async with self.lock():
                 pass
@@ -116,21 +120,22 @@ class ContainerPauses:
     async def _pause_container(self, container: str) -> None:
         recorded = self._record.read()
         self._record.write([*dict.fromkeys((*recorded, container))])
-        self._unanswered[container] = trio.current_time() + LATE_PAUSE_WINDOW_S
+        self._retry_until[container] = trio.current_time() + LATE_PAUSE_WINDOW_S
+        answered = trio.Event()
 
         async def request_pause() -> None:
             await self._engine.pause(container)
-            del self._unanswered[container]
+            answered.set()
 
         try:
             # Shielded: if a shutdown cancelled this call, the unpause could reach the engine before the pause.
             await run_shielded(request_pause)
         except EngineError as error:
             if "already paused" in str(error) and container not in recorded:
-                del self._unanswered[container]
+                del self._retry_until[container]
                 self._record.write(recorded)  # somebody else paused it, so this process must not unpause it
             raise
-        if container in self._unanswered:
+        if not answered.is_set():
             raise EngineUnavailable(f"timed out waiting for the engine to pause container {container}")
 
     async def _unpause_recorded_containers(self) -> list[str]:
@@ -148,9 +153,9 @@ class ContainerPauses:
                 ):
                     log.warning("cannot unpause container %s: %s", container, error)
                     remaining.append(container)
-                elif trio.current_time() < self._unanswered.get(container, -math.inf):
+                elif trio.current_time() < self._retry_until.get(container, -math.inf):
                     remaining.append(container)
-        self._unanswered = {name: until for name, until in self._unanswered.items() if name in remaining}
+        self._retry_until = {name: until for name, until in self._retry_until.items() if name in remaining}
         with suppress(OSError):  # on a full disk the longer record stays, which is harmless
             self._record.write(remaining)
         return unpaused
