@@ -73,6 +73,7 @@ from swarm.model.volumes.inventory import DataMount
 from swarm.model.volumes.local import Volume as Volume
 from swarm.model.volumes.local import VolumeMove as VolumeMove
 from swarm.model.volumes.local import VolumePrimary as VolumePrimary
+from swarm.model.volumes.served import DataCheck, DataChoice
 from swarm.model.volumes.writers import WriterConflict
 
 
@@ -159,6 +160,8 @@ class TaskStatus:
     """The addresses of a STARTING task that is waiting for its health check."""
     is_slow_start: Shown[bool] = field(default=False, metadata=ungated("the next task then gets only its retries"))
     """Whether the task has reached `ProbeStage.OVERDUE` while it was starting."""
+    has_left_database: Shown[bool] = field(default=False, metadata=ungated("the update then fails like any other"))
+    """Whether the node has stopped the task because it did not serve its slot's database."""
 
     @property
     def is_unhealthy(self) -> bool:
@@ -282,6 +285,8 @@ class Task:
     """The start period of a container whose health check has none."""
     lease: Shown[LeaseTerms | None] = field(default=None, metadata=since(Feature.LEASE_TERMS))
     """The terms of an at-most-one task's lease. Without them, the lease has the minimum duration."""
+    data_check: Withheld[DataCheck | None] = field(default=None, metadata=ungated("the node then checks nothing"))
+    """The request that the node hold the task to its slot's database, or None if the slot cannot have one."""
 
     @property
     def is_live(self) -> bool:
@@ -480,6 +485,10 @@ class Revision:
     """Whether the spec's image was distributed by the nodes, rather than by a registry, when the revision was created."""
     rollback: Shown[RollbackDetails | None] = field(default=None, metadata=ungated("`note` says the same"))
     """The details of the service's rollback that created this revision, if one did."""
+    data_choice: Shown[DataChoice] = field(
+        default=DataChoice.KEEP, metadata=ungated("no task is checked while an older manager is left")
+    )
+    """The databases that the revision's tasks may serve."""
 
     @property
     def id(self) -> str:

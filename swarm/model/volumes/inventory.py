@@ -9,9 +9,11 @@ from __future__ import annotations
 import re
 from enum import StrEnum
 
+from attrs import field
+
 from swarm.classes import frozen
-from swarm.model.features import Feature, class_since
-from swarm.model.ids import NEVER, Instant, NodeId, ServiceId, Slot, Version
+from swarm.model.features import Feature, class_since, ungated
+from swarm.model.ids import NEVER, Instant, NodeId, RevisionNumber, ServiceId, Slot, Version
 from swarm.model.union_tags import union_tag
 from swarm.model.visibility import Shown
 from swarm.model.volumes.contents import DirectoryContent
@@ -31,6 +33,34 @@ class DataMountKind(StrEnum):
     IMAGE = "image"
     """An anonymous volume that only the image declares."""
     BIND = "bind"
+
+
+@frozen(weakref_slot=False)
+class ServedDatabase:
+    """A database that a node has seen a slot's processes use. See `served.py`."""
+
+    content: DirectoryContent
+    """The kind of database, or FILES for a SQLite file."""
+    path: str
+    """The database's directory or SQLite file, relative to the mount point. Empty for the mounted directory itself."""
+    service_id: ServiceId = ServiceId("")
+    revision: RevisionNumber = RevisionNumber(0)
+    """The revision of the last task that used the database, or that gave it up."""
+    version: str = ""
+    """The major version of a PostgreSQL database, as in its file `PG_VERSION`."""
+    other_sources: tuple[str, ...] = ()
+    """The sources of the other directories that the task could write to."""
+    is_given_up: bool = False
+    """Whether the user has chosen to run the slot without this database."""
+
+    @property
+    def is_sqlite(self) -> bool:
+        return not self.content.is_database
+
+    @property
+    def description(self) -> str:
+        """A noun phrase, such as `a PostgreSQL database`."""
+        return "a SQLite database" if self.is_sqlite else self.content.description
 
 
 @union_tag("DataMount")
@@ -70,6 +100,10 @@ class DataMount:
     version: Version = Version(0)
     departed_host: str = ""
     """The hostname of the node, if it has left the cluster and the slot waits for it. See `plan/volumes/departed.py`."""
+    databases: tuple[ServedDatabase, ...] = field(default=(), metadata=ungated("no task is then held to a database"))
+    """The databases in the directory that this slot has served. Other slots may mount them without serving them."""
+    has_sqlite_file: bool = field(default=False, metadata=ungated("the directory then counts as ordinary files"))
+    """Whether the last scan found a SQLite file. That does not change `content`, as SQLite allows several writers."""
 
     @property
     def id(self) -> str:
@@ -95,6 +129,11 @@ class DataMount:
     @property
     def is_database(self) -> bool:
         return self.content.is_database
+
+    @property
+    def holds_sqlite(self) -> bool:
+        """Whether a scan has found a SQLite file, or the slot has used one that lies deeper than a scan goes."""
+        return self.has_sqlite_file or any(database.is_sqlite for database in self.databases)
 
     @property
     def is_essential(self) -> bool:

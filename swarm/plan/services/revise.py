@@ -26,6 +26,7 @@ from swarm.model.specs.services import is_job as is_job
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, UpdateState
 from swarm.model.store.references import find_missing_references
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.served import DataChoice
 from swarm.plan.images.holders import has_cluster_image
 from swarm.plan.ingress.hidden_ports import assign_hidden_ports
 from swarm.plan.ingress.rollback import keep_later_route_changes
@@ -47,6 +48,7 @@ def revise_service(
     note: str = "",
     keeps_previous: bool = False,
     starts_run: bool | None = None,
+    data_choice: DataChoice = DataChoice.KEEP,
 ) -> Transaction:
     """Return the transaction for a user's change to a service. See the module docstring for the effect on an update in
     progress.
@@ -57,7 +59,10 @@ def revise_service(
     state = service.update_status.state if service.update_status else UpdateState.UNKNOWN
     if starts_run is None:
         starts_run = does_update_start_run(service.spec, spec, is_dormant=_is_awaiting_manual_run(service))
-    if spec == service.spec and not (starts_run and is_job(spec)) and state not in PAUSED_UPDATE_STATES:
+    # A service whose tasks fail for lack of its database has the right spec already, and needs only the choice.
+    is_new_choice = data_choice is DataChoice.ANY and has_task_left_database(view, service)
+    is_unchanged = spec == service.spec and not is_new_choice
+    if is_unchanged and not (starts_run and is_job(spec)) and state not in PAUSED_UPDATE_STATES:
         return (Update(evolve(service, updated_at=now)),)
     same = can_keep_tasks(service.spec, spec)
     only_scaled = same and service.spec != spec == evolve(
@@ -79,7 +84,14 @@ def revise_service(
         or equals_ignoring_registry_auth(spec, service.spec)
         else service.revision,
         starts_run=starts_run,
+        data_choice=data_choice,
     )
+
+
+def has_task_left_database(view: StoreView, service: Service) -> bool:
+    """Return True if a node has stopped a task of the current revision because it did not serve its slot's database."""
+    tasks = view.tasks_of_service(service.id)
+    return any(task.status.has_left_database and task.revision == service.revision for task in tasks)
 
 
 def equals_ignoring_registry_auth(spec: ServiceSpec, other: ServiceSpec) -> bool:
@@ -137,11 +149,14 @@ def build_next_revision(
     previous: RevisionNumber | None,
     starts_run: bool = False,
     rollback: RollbackDetails | None = None,
+    data_choice: DataChoice = DataChoice.KEEP,
 ) -> Transaction:
     """Return the transaction that gives the service its next revision.
 
     If the service is a job and `starts_run` is true, a new run replaces the runs in progress. Otherwise the change
     neither starts nor stops a run.
+
+    A choice about data lasts until the tasks' spec changes again, because the service may have no tasks meanwhile.
     """
     spec = assign_hidden_ports(view, service.id, spec)
     newest = max((revision.number for revision in view.revisions_of(service.id)), default=service.revision)
@@ -158,8 +173,19 @@ def build_next_revision(
         due_after=service.due_after if spec.schedule == service.spec.schedule else now,
     )
     changed = allocate_vip_numbers(view, changed)
+    current = view.revision(service.id, service.revision)
+    if data_choice is DataChoice.KEEP and current is not None and can_keep_tasks(service.spec, spec):
+        data_choice = current.data_choice
     revision = Revision(
-        service.id, number, spec, now, author, note, has_cluster_image=has_cluster_image(view, spec), rollback=rollback
+        service.id,
+        number,
+        spec,
+        now,
+        author,
+        note,
+        has_cluster_image=has_cluster_image(view, spec),
+        rollback=rollback,
+        data_choice=data_choice,
     )
     return Update(changed), Create(revision)
 

@@ -35,6 +35,7 @@ from swarm.model.states import (
 )
 from swarm.model.store.references import find_missing_references
 from swarm.model.store.route_checks import find_route_port_conflicts
+from swarm.model.volumes.served import DataChoice
 from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.ingress.claims import record_route_claims
 from swarm.plan.ingress.last_rules import record_last_rules
@@ -417,6 +418,7 @@ def _roll_back(ctx: ServiceContext, target: Revision, failure_text: str, depende
         status=UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=ctx.now, message=f"rolled back: {failure_text}"),
         previous=None,
         rollback=rollback,
+        data_choice=DataChoice.RETURN,
     )
     left = {route.host for route in ctx.service.spec.routes} - {route.host for route in spec.routes}
     return record_last_rules(

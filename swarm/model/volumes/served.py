@@ -1,0 +1,78 @@
+"""Defines the rule for data, and finds the databases that it holds a slot to. Pure.
+
+**A slot that has served a database never serves another one, or none, unless the user chose that.**
+
+Each node records which databases a slot's processes use (`DataMount.databases`), and checks the slot's next task against
+those records (`plan/nodes/served_databases.py`). The leader reads the same records to refuse a change early.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import StrEnum
+from posixpath import basename, join, normpath
+
+from swarm.classes import frozen
+from swarm.model.ids import ServiceId
+from swarm.model.volumes.inventory import DataMount, ServedDatabase
+
+
+class DataChoice(StrEnum):
+    """What the author of a revision allows its tasks to serve. Naming another volume or path needs no such choice."""
+
+    KEEP = "keep"
+    """Only the slot's database."""
+    RETURN = "return"
+    """Also a database that the slot has served earlier. This is the choice of a rollback."""
+    ANY = "any"
+    """Any database, or none. This is the choice of `--yes`."""
+
+
+@frozen(weakref_slot=False)
+class DataCheck:
+    """What a node needs from the leader to check a task's databases."""
+
+    choice: DataChoice = DataChoice.KEEP
+    records: tuple[DataMount, ...] = ()
+    """The slot's records that have databases, and those that removed services have left on the task's sources. The task's
+    node may lack them, because a named volume can move.
+    """
+
+
+@frozen
+class SlotDatabase:
+    """A served database, with the record of the directory that holds it."""
+
+    record: DataMount
+    database: ServedDatabase
+
+    @property
+    def container_path(self) -> str:
+        """The path at which the slot saw the database."""
+        return normpath(join(self.record.target, self.database.path))
+
+    @property
+    def kind(self) -> str:
+        """What a database has in common with one that takes its place: its server, or the name of a SQLite file."""
+        return f"/{basename(self.container_path)}" if self.database.is_sqlite else self.database.content.value
+
+
+def list_served_databases(records: Iterable[DataMount]) -> list[SlotDatabase]:
+    """Return all databases that the records show, except in directories that the user has declared disposable."""
+    return [SlotDatabase(record, it) for record in records if not record.is_disposable for it in record.databases]
+
+
+def list_current_databases(records: Iterable[DataMount], service_id: ServiceId) -> list[SlotDatabase]:
+    """Return the databases that a slot is held to: of each kind, those that it served last, unless it gave them up.
+
+    `records` are the slot's. They may also come from removed services, whose databases rank below those of `service_id`.
+    """
+
+    def rank(served: SlotDatabase) -> tuple[bool, float, int, bool]:
+        is_own = served.database.service_id == service_id
+        removed_at = 0.0 if is_own else served.record.last_used_at
+        return is_own, removed_at, served.database.revision, served.database.is_given_up
+
+    served = list_served_databases(records)
+    newest = {it.kind: rank(it) for it in sorted(served, key=rank)}
+    return [it for it in served if rank(it) == newest[it.kind] and not it.database.is_given_up]
