@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing
 
 from swarm.testing.daemons import wait_until
-from tests.lab.journey.page import Step, check_anchors, parse_steps, read_page
+from tests.lab.journey.page import Step, check_anchors, drop_section, parse_steps, read_page
 from tests.lab.journey.reader import HOST, PATIENCE_S, JourneyError, Reader
 from tests.lab.ledger import Ledger
 from tests.lab.traffic import Browser, run_traffic
@@ -27,6 +27,8 @@ SHOP_LABS = (
 Nothing can follow `cluster`, which upgrades the servers, or `recovery`, which replaces them.
 """
 GUIDES = ("install", *itertools.chain(*SHOP_LABS))
+CHORES_SECTION = "Database chores"
+"""The section of `volumes` that replaces the shop's database. The later guides need that, so `test_chores.py` runs it."""
 
 Action = Callable[..., str | None]
 
@@ -49,10 +51,14 @@ class Guide:
     @classmethod
     def read_steps(cls, page: str) -> list[Step]:
         """Return the steps of the named page. Raise `PageError` if its anchors do not match this story."""
-        steps, methods = parse_steps(read_page(page)), filter(inspect.isfunction, vars(cls).values())
+        steps, methods = parse_steps(cls._read_text(page)), filter(inspect.isfunction, vars(cls).values())
         counts = {method.__name__: getattr(method, "times", 1) for method in methods}
         check_anchors(steps, {name: count for name, count in counts.items() if not name.startswith("_")})
         return steps
+
+    @staticmethod
+    def _read_text(page: str) -> str:
+        return drop_section(read_page(page), CHORES_SECTION)
 
     def follow(self, page: str) -> None:
         self.reader.report(f"{page}.md")

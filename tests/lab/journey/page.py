@@ -117,6 +117,12 @@ def keep_sections(page: str, titles: Collection[str]) -> str:
     )
 
 
+def drop_section(page: str, title: str) -> str:
+    """Return a page with empty lines in place of a `##` section, if it has that section."""
+    section = re.compile(rf"^## {re.escape(title)}\n.*?(?=^## |\Z)", re.MULTILINE | re.DOTALL)
+    return section.sub(lambda found: "\n" * found[0].count("\n"), page)
+
+
 def merge_yaml(document: str, addition: str) -> str:
     """Return a YAML document with the keys of `addition`. Mappings are merged, and other values are replaced."""
 
