@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from posixpath import normpath
 
 from attrs import field
@@ -62,18 +61,26 @@ def list_written_paths(spec: ServiceSpec, slot: Slot = FIRST_SLOT) -> list[DataP
     runtime = spec.task.runtime
     if type(runtime) is not ContainerSpec or not runtime.mounts:
         return []
+    paths, budget = list[DataPath](), ExpansionBudget()
+    for mount in filter(_is_written, runtime.mounts):
+        source = expand_for_slot(mount.source, spec, slot, budget)
+        subpath = normpath(f"/{mount.subpath}")[1:] if source else normpath(mount.target)
+        paths.append(DataPath(source and normpath(source), subpath, resolve_writers(mount, runtime), mount))
+    return paths
+
+
+def expand_for_slot(text: str, spec: ServiceSpec, slot: Slot, budget: ExpansionBudget) -> str:
+    """Return a template's value in one slot, or the template itself if it also depends on the node or the task."""
+    if "{{" not in text:
+        return text
     values: dict[str, TemplateValue] = {
         "Service": {"Name": spec.name, "Labels": dict(spec.labels)},
         "Task": {"Slot": spec.format_task_suffix(slot, "")},
     }
-    paths, budget = list[DataPath](), ExpansionBudget()
-    for mount in filter(_is_written, runtime.mounts):
-        source = mount.source
-        with suppress(TemplateError):
-            source = expand_template(source, values, budget=budget)
-        subpath = normpath(f"/{mount.subpath}")[1:] if source else normpath(mount.target)
-        paths.append(DataPath(source and normpath(source), subpath, resolve_writers(mount, runtime), mount))
-    return paths
+    try:
+        return expand_template(text, values, budget=budget)
+    except TemplateError:
+        return text
 
 
 def _is_written(mount: Mount) -> bool:

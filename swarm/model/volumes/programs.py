@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 from swarm.classes import frozen
 from swarm.model.specs import ContainerSpec
-from swarm.model.text.command_lines import IMAGE_PROGRAM, Command, is_setting, list_commands
+from swarm.model.text.command_lines import IMAGE_PROGRAM, SCRIPT_LENGTH_MAX, Command, is_setting, list_commands
 from swarm.model.volumes.contents import DirectoryContent
 
 _SERVERS = {
@@ -24,10 +24,14 @@ _SERVERS = {
     "sqlservr": DirectoryContent.SQL_SERVER,
     "etcd": DirectoryContent.ETCD,
     "prometheus": DirectoryContent.PROMETHEUS,
+    **dict.fromkeys(("elasticsearch", "opensearch"), DirectoryContent.ELASTICSEARCH),
 }
 """The well-known servers, by the name of their program."""
-_BASE_IMAGES = dict.fromkeys(("pgvector", "postgis", "timescaledb"), "postgres")
-"""The images that add extensions to a well-known server's image, and keep its command."""
+_SERVERS_BY_IMAGE = {
+    **dict.fromkeys(("postgresql", "pgvector", "postgis", "timescaledb"), "postgres"),
+    "mongodb": "mongod",
+}
+"""The images that run a well-known server, but are not named after its program."""
 _NO_DATA_OPTIONS = frozenset({"--version", "-V", "--help", "--sentinel"})
 """The options with which a server does not open its database."""
 _UTILITY_PATTERN = re.compile(
@@ -37,6 +41,7 @@ _UTILITY_PATTERN = re.compile(
 """Matches the commands that surround the main program in a script."""
 _GENERIC_NAME_PATTERN = re.compile(r"|.*\.sh|init|run|start|main|app|server|supervisord|s6-svscan|java|node|python.*")
 """Matches the names that unrelated images give to unrelated programs."""
+_ASSIGNMENT_PATTERN = re.compile(r"""(?<![^\s;&(])([A-Z_]+)=["']?([^\s"';&|)]*)""")
 
 
 @frozen
@@ -47,6 +52,8 @@ class Program:
     """The last component of the image's repository, such as `postgres`."""
     commands: tuple[Command, ...]
     """At least one command. The last one is the main program."""
+    variables: tuple[tuple[str, str], ...] = ()
+    """The variables that the command line itself sets, in order. A `cd` sets `PWD`."""
 
     @property
     def server(self) -> DirectoryContent | None:
@@ -64,7 +71,7 @@ def parse_program(spec: ContainerSpec, image_command: Sequence[str] = ()) -> Pro
 def guess_program(spec: ContainerSpec) -> Program:
     """Return the program of a container, assuming that an image named after a well-known server runs that server."""
     program = parse_program(spec)
-    name = _BASE_IMAGES.get(program.image_name, program.image_name)
+    name = "sqlservr" if "mssql/server" in spec.image else _SERVERS_BY_IMAGE.get(program.image_name, program.image_name)
     server = next((each for each in (name, f"{name}d", f"{name}-server") if each in _SERVERS), None)
     return program if server is None else parse_program(spec, [server])
 
@@ -76,8 +83,10 @@ def parse_command_line(image: str, words: Sequence[str], image_command: Sequence
     servers = [each for each in commands if _identify_server(each)]
     significant = [each for each in commands if each[0] == IMAGE_PROGRAM or not _UTILITY_PATTERN.fullmatch(each[0])]
     name = image.partition("@")[0].rpartition("/")[2].partition(":")[0]
+    variables = _ASSIGNMENT_PATTERN.findall(" ".join(words)[:SCRIPT_LENGTH_MAX])
+    variables += [("PWD", each[-1]) for each in commands if each[0] == "cd"]
     # A script of nothing but utilities has no main program, so only the same script is the same program.
-    return Program(name, tuple(servers or significant or [(" ".join(words),)]))
+    return Program(name, tuple(servers or significant or [(" ".join(words),)]), tuple(variables))
 
 
 def is_same_server(one: Program, other: Program) -> bool:
