@@ -15,7 +15,7 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.backups.policy import Retention
 from swarm.model.cluster_files import list_used_files
-from swarm.model.features import Feature, class_since, since
+from swarm.model.features import Feature, class_since, since, ungated
 from swarm.model.ids import NEVER, FileNumber, Instant, TaskId, Version
 from swarm.model.specs import LATEST_FILE_NUMBER, CsiVolumeSpec, FileReference, Labels, Route, ServiceSpec
 from swarm.model.specs.networks import NetworkSpec
@@ -23,9 +23,12 @@ from swarm.model.states import FileKind
 from swarm.model.union_tags import union_tag
 from swarm.model.visibility import Redacted, Shown, Visibility, Withheld
 from swarm.model.volumes.replicas import FailoverPolicy
+from swarm.model.volumes.served import DataChoice
 
 BACKUP_STEP_KIND = "backup-policy"
 """The value of `ReleaseStep.kind` for a step that changes a volume's backup policy."""
+ALL_SERVICES = "*"
+"""The entry of `Release.any_data_for` that stands for every service."""
 
 
 # --- declarations --------------------------------------------------------------------------------------------------
@@ -251,6 +254,10 @@ class Release:
     """The time at which the release entered its phase, or `NEVER` for the first one."""
     warnings: Redacted[tuple[str, ...]] = field(default=(), metadata=since(Feature.RELEASE_WARNINGS))
     """Warnings about the parts of its file that a successful deploy did not apply."""
+    any_data_for: Shown[tuple[str, ...]] = field(
+        default=(), metadata=ungated("no task is checked while an older manager is left")
+    )
+    """The names of the services for which the author has chosen `DataChoice.ANY`, or `ALL_SERVICES`."""
 
     @property
     def id(self) -> str:
@@ -269,6 +276,14 @@ class Release:
     def steps(self) -> tuple[ReleaseStep, ...]:
         """The steps that the release is working through."""
         return self.rollback_steps if self.phase is ReleasePhase.ROLLBACK else self.changes
+
+    def get_data_choice(self, service_name: str) -> DataChoice:
+        """Return the choice for the revision that the current steps give a service."""
+        is_chosen = service_name in self.any_data_for or ALL_SERVICES in self.any_data_for
+        # The author's choice was for the version that has failed.
+        if is_chosen and self.phase is not ReleasePhase.ROLLBACK:
+            return DataChoice.ANY
+        return DataChoice.RETURN if self.is_restoring else DataChoice.KEEP
 
 
 def make_release_key(stack: str, number: int) -> str:

@@ -47,6 +47,7 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.model.update_order import restore_automatic_order
 from swarm.model.users import USER_PREFIX, User, UserRole
+from swarm.model.volumes.served import DataChoice
 from swarm.plan.backups.groups import list_covered_volumes, preview_ended_backups, warn_about_ended_backups
 from swarm.plan.losses.mounts import list_mount_losses
 from swarm.plan.ownership import resolve_user
@@ -124,6 +125,15 @@ def prepare_requested_spec(
     ) and not get_registry_auth(restored) else warnings
 
 
+_ServiceWrite = api.CreateService | api.UpdateService | api.RollbackService
+
+
+def _get_data_choice(request: _ServiceWrite) -> DataChoice:
+    if request.allows_any_data:
+        return DataChoice.ANY
+    return DataChoice.RETURN if isinstance(request, api.RollbackService) else DataChoice.KEEP
+
+
 def _prepare_revision_reply(
     before: StoreView, id: str, spec: ServiceSpec, warnings: tuple[str, ...]
 ) -> ReplyBuilder[api.ServiceWriteResult]:
@@ -176,8 +186,9 @@ class ControlApi(
 
         def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[api.ServiceWriteResult]]:
             spec, warnings = prepare_requested_spec(view, self._get_author(turn), request)
+            author, now, choice = self._get_author(turn), self._clock.now(), _get_data_choice(request)
             id, group = service_requests.create_service(
-                view, spec, self._get_author(turn), self._clock.now(), self._manager.entropy, request.message
+                view, spec, author, now, self._manager.entropy, request.message, data_choice=choice
             )
             group = (*build_version_guards(view, request.spec), *group)
             losses = list_mount_losses(view, [spec], user=find_user(view, self._get_author(turn)))
@@ -196,8 +207,9 @@ class ControlApi(
             spec, warnings = prepare_requested_spec(
                 view, self._get_author(turn), request, find_service(view, request.id)
             )
+            author, now, choice = self._get_author(turn), self._clock.now(), _get_data_choice(request)
             group = service_requests.update_service(
-                view, request.id, request.version, spec, self._get_author(turn), self._clock.now(), request.message
+                view, request.id, request.version, spec, author, now, request.message, data_choice=choice
             )
             group = (*build_version_guards(view, request.spec), *group)
             return group, _prepare_revision_reply(view, request.id, spec, warnings)
@@ -243,8 +255,9 @@ class ControlApi(
     def rollback_service(self, request: api.RollbackService, turn: Turn[api.ServiceWriteResult]) -> None:
 
         def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[api.ServiceWriteResult]]:
+            author, now, choice = self._get_author(turn), self._clock.now(), _get_data_choice(request)
             id, group = service_requests.rollback_service(
-                view, request.who, request.to_revision, self._get_author(turn), self._clock.now(), request.message
+                view, request.who, request.to_revision, author, now, request.message, data_choice=choice
             )
             spec = next(it.object.spec for it in group if isinstance(it, Update) and isinstance(it.object, Service))
             _, kept_rules = service_requests.build_restored_spec(view, find_service(view, id), request.to_revision)

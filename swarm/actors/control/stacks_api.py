@@ -126,6 +126,7 @@ class StacksApi(OperatorApiActor):
             raise SwarmError(ErrorCode.INVALID, "the timeout must not be negative")
         name, ids = draft.stack, self._manager.entropy
         draft = evolve(draft, message=request.message, timeout_s=min(request.timeout_s, RELEASE_TIMEOUT_MAX_S))
+        draft = evolve(draft, any_data_for=request.any_data_for or ())
         deadline_s = trio.current_time() + HOST_CHECKS_TIMEOUT_S
         for _ in range(WRITE_ATTEMPTS_MAX):
             view, now = await self._read_latest_view(), self._clock.now()

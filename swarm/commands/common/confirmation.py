@@ -7,13 +7,17 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from enum import Enum, auto
 
 import typer
 
 from swarm.commands.common import output
 from swarm.commands.common.context import exit_with_error, exit_with_usage_error
+
+_is_strict = ContextVar("is_strict", default=False)
 
 
 class ScriptPolicy(Enum):
@@ -27,6 +31,26 @@ class ScriptPolicy(Enum):
     """Read the answer from standard input anyway."""
 
 
+@contextmanager
+def fail_on_questions(*, is_strict: bool, is_confirmed: bool = False) -> Iterator[None]:
+    """Apply `--strict` to the block: every question fails the command, even in a plan. With `--yes`, there are none."""
+    token = _is_strict.set(is_strict and not is_confirmed)
+    try:
+        yield
+    finally:
+        _is_strict.reset(token)
+
+
+def is_strict() -> bool:
+    """Return True if a question fails the command."""
+    return _is_strict.get()
+
+
+def should_preview(*, is_confirmed: bool, is_plan: bool = False) -> bool:
+    """Return True if `confirm` would act on a change's losses, so that the command must fetch them beforehand."""
+    return is_strict() or (not is_confirmed and not is_plan and is_interactive())
+
+
 def confirm(
     effects: Iterable[str], question: str, *, is_confirmed: bool = False, in_script: ScriptPolicy = ScriptPolicy.WARN
 ) -> None:
@@ -38,11 +62,14 @@ def confirm(
     if in_script is ScriptPolicy.WARN:
         losses = list(effects)
         output.warn(losses)
-        if not losses or not is_interactive():
+        if not losses or not (is_strict() or is_interactive()):
             return
     else:
         for line in effects:
             output.note(line)
+    if is_strict():
+        hint = "if that is intended, repeat the command without --strict"
+        exit_with_error("nothing was changed: this needs a confirmation, and --strict is set", hint=hint)
     if is_confirmed:
         return
     if in_script is ScriptPolicy.REFUSE:

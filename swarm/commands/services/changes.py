@@ -6,7 +6,7 @@ import sys
 from collections.abc import Sequence
 
 from swarm.commands.common import output
-from swarm.commands.common.confirmation import confirm, is_interactive
+from swarm.commands.common.confirmation import confirm, is_interactive, is_strict
 from swarm.commands.common.context import Context
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.ingress.waiting import wait_for_routes
@@ -26,10 +26,11 @@ rarely intended and can exhaust a host's memory.
 
 def confirm_large_scale_up(context: Context, old_spec: ServiceSpec | None, new_spec: ServiceSpec) -> None:
     """Ask for confirmation before starting a very large number of tasks, and exit if the user declines. Scripts are
-    never prompted.
+    never prompted, and fail only with `--strict`.
     """
     new = _count_concurrent_tasks(new_spec) - (_count_concurrent_tasks(old_spec) if old_spec is not None else 0)
-    if new <= UNCONFIRMED_TASKS_PER_NODE_MAX or not (is_interactive() and sys.stdout.isatty()):
+    is_watched = is_interactive() and sys.stdout.isatty()
+    if new <= UNCONFIRMED_TASKS_PER_NODE_MAX or not (is_watched or is_strict()):
         return
     nodes = sum(
         view.node.status.state is NodeState.READY and view.node.spec.availability is Availability.ACTIVE

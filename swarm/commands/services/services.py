@@ -10,7 +10,7 @@ from attrs import evolve
 
 from swarm.commands.common import output
 from swarm.commands.common.backup_coverage import fetch_covered_volumes, report_ended_backups
-from swarm.commands.common.confirmation import confirm, is_interactive
+from swarm.commands.common.confirmation import confirm, is_interactive, should_preview
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, exit_with_usage_error, report_usage_errors
 from swarm.commands.common.losses import fetch_effects, list_effects, omit_shown
 from swarm.commands.common.progress import WaitOptions
@@ -59,13 +59,14 @@ def update(
 
     new_routes: list[Route] = []
     shown: list[str] = []
+    is_reviewed = should_preview(is_confirmed=is_confirmed, is_plan=plan_only)
 
     def change_spec(spec: ServiceSpec) -> ServiceSpec:
         nonlocal had_routes
         had_routes = bool(spec.routes)
         new = build_updated_spec(spec, flags, command)
         new_routes[:] = new.routes
-        if not (plan_only or is_confirmed):
+        if is_reviewed:
             confirm_large_scale_up(context, spec, new)
         if flags.get("with_registry_auth"):
             new = add_registry_credentials(new)
@@ -73,13 +74,14 @@ def update(
             return new
         return resolve_updated_image(context, spec, new, silent, flags.get("image_from", ""), plan_only=plan_only)
 
-    def review(service: Service, request: UpdateService) -> None:
-        old, new = (getattr(spec.task.runtime, "mounts", ()) for spec in (service.spec, request.spec))
-        if old != new and not (plan_only or is_confirmed) and is_interactive():
+    def review(service: Service, request: UpdateService) -> UpdateService:
+        request = evolve(request, allows_any_data=is_confirmed)
+        if is_reviewed and (service.spec.task, service.spec.labels) != (request.spec.task, request.spec.labels):
             plan = context.ask_or_raise(evolve(request, plan_only=True), DAEMON_REQUEST_TIMEOUT_S)
             effects = omit_shown(list_effects(plan.losses), shown)  # a retry does not repeat the question
             confirm(effects, f"Update {service.spec.name} anyway?")
             shown.extend(effects)
+        return evolve(request, allows_any_data=True) if shown else request
 
     written = update_service_spec(context, name_or_id, change_spec, plan_only, review)
     written = evolve(written, warnings=omit_shown(written.warnings, shown))
@@ -128,10 +130,11 @@ def rollback(
     revision = None if to_revision is None else RevisionNumber(to_revision)
     spec = context.ask(GetService(name_or_id)).service.spec
     had_routes = not wait.detach and bool(spec.routes)
-    effects = fetch_effects(context, PreviewServiceRollback(name_or_id, revision))
-    effects += fetch_access_warnings(context, [spec])
+    losses = fetch_effects(context, PreviewServiceRollback(name_or_id, revision))
+    effects = [*losses, *fetch_access_warnings(context, [spec])]
     confirm(effects, f"Roll back {name_or_id} anyway?", is_confirmed=is_confirmed)
-    written = context.ask(RollbackService(name_or_id, to_revision=revision))
+    is_chosen = is_confirmed or (bool(losses) and is_interactive())
+    written = context.ask(RollbackService(name_or_id, to_revision=revision, allows_any_data=is_chosen))
     written = evolve(written, warnings=omit_shown(written.warnings, effects))
     report_and_wait(context, written, False, wait, had_routes=had_routes)
 
@@ -169,10 +172,10 @@ def update_service_spec(
     name_or_id: str,
     change_spec: Callable[[ServiceSpec], ServiceSpec],
     plan_only: bool,
-    review: Callable[[Service, UpdateService], None] = lambda service, request: None,
+    review: Callable[[Service, UpdateService], UpdateService] = lambda service, request: request,
 ) -> ServiceWriteResult:
     """Apply `change_spec` to a service's spec and write the result back, retrying if another client modified the
-    service concurrently. `review` sees each request before it is sent.
+    service concurrently. `review` sees each request, and returns the one to send.
     """
 
     def build_request() -> UpdateService:
@@ -186,7 +189,6 @@ def update_service_spec(
                 supports_routes=True,
                 supports_route_options=True,
             )
-        review(service, request)
-        return request
+        return review(service, request)
 
     return context.update_with_retry(build_request)

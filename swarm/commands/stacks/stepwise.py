@@ -25,7 +25,7 @@ from swarm.plan.stacks.specs import merge_with_stored_spec
 from swarm.plan.stacks.steps import plan_steps, resolve_declaration
 from swarm.runtime.errors import ErrorCode
 from swarm.wire.messages.backups import ListBackupTargets
-from swarm.wire.messages.control import ServiceWriteResult
+from swarm.wire.messages.control import CreateService, ListTasks, ServiceWriteResult
 from swarm.wire.messages.networks import CreateNetworkResult
 from swarm.wire.messages.secrets import UpdateFile, UpdateFileResult
 from swarm.wire.messages.stacks import DeployResult, StackProblem, build_step_request
@@ -35,8 +35,8 @@ from swarm.wire.messages.volumes import ListVolumes
 class StepwiseDeploy:
     """A deploy that the command plans and carries out itself."""
 
-    def __init__(self, context: Context, declaration: StackDeclaration) -> None:
-        self._context = context
+    def __init__(self, context: Context, declaration: StackDeclaration, *, is_confirmed: bool = False) -> None:
+        self._context, self._is_confirmed = context, is_confirmed
         self._listed = fetch_inventory(context)
         self._inventory = Inventory(
             tuple([view.service for view in self._listed.services]),
@@ -56,7 +56,7 @@ class StepwiseDeploy:
             self._context.ask(ListBackupTargets(targets))  # fails for an unknown target, before anything has changed
         for file in declaration.files:
             self._preview_file_update(file)
-        inventory = self._inventory
+        inventory = evolve(self._inventory, given_up_databases=self._fetch_given_up_databases())
         steps = plan_steps(resolve_declaration(declaration, inventory), inventory, prune=prune)
         unchanged = {spec.name for spec in declaration.services} - {step.name for step in steps if step.is_listed}
         unfinished = [view.service for view in self._listed.services if view.running < view.desired]
@@ -65,6 +65,18 @@ class StepwiseDeploy:
             warnings=tuple(find_empty_volume_warnings(declaration, inventory)),
             notes=tuple(list_notes(declaration, inventory, prune)),
             unfinished=tuple([service for service in unfinished if service.spec.name in unchanged]),
+        )
+
+    def _fetch_given_up_databases(self) -> frozenset[str]:
+        """Return the names of the services whose tasks fail for lack of a database that `--yes` gives up."""
+        declared = {spec.name for spec in self._declaration.services} if self._is_confirmed else set()
+        failing = [it.service for it in self._listed.services if it.running < it.desired]
+        return frozenset(
+            service.spec.name
+            for service in failing
+            if service.spec.name in declared
+            for view in self._context.ask(ListTasks(service=service.id))
+            if view.task.status.has_left_database and view.task.revision == service.revision
         )
 
     def _preview_file_update(self, file: StackFile) -> None:
@@ -114,6 +126,10 @@ class StepwiseDeploy:
             merge = partial(
                 merge_with_stored_spec, desired=desired, stale_files=self._inventory.stale.get(step.name, ())
             )
-            return update_service_spec(self._context, stored.id, merge, False)
+            return update_service_spec(
+                self._context, stored.id, merge, False, lambda _, it: evolve(it, allows_any_data=self._is_confirmed)
+            )
         request = self._file_updates.get((step.kind, step.name)) or build_step_request(step, self._declaration, stored)
+        if isinstance(request, CreateService):
+            request = evolve(request, allows_any_data=self._is_confirmed)
         return None if request is None else self._context.ask(request)

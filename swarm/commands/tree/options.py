@@ -34,6 +34,11 @@ Format = Annotated[
 ]
 Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Only display IDs")]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not prompt for confirmation")]
+YesToLosses = Annotated[
+    bool,
+    typer.Option("--yes", "-y", help="Do not prompt for confirmation, and let services start without their databases"),
+]
+Strict = Annotated[bool, typer.Option("--strict", help="Fail, changing nothing, wherever a terminal would prompt")]
 IgnoreService = Annotated[
     list[str] | None,
     typer.Option("--ignore-service", metavar="SERVICE", help="Continue even if this service is not ready (repeatable)"),

@@ -18,10 +18,12 @@ from swarm.commands.tree.options import (
     Running,
     Since,
     Socket,
+    Strict,
     Tail,
     Timeout,
     Timestamps,
     Yes,
+    YesToLosses,
     build_context,
     build_wait_options,
     now,
@@ -95,9 +97,11 @@ def deploy(
         ),
     ] = False,
     build: Annotated[bool, typer.Option("--build", help="Build images with docker compose before deploying")] = False,
-    yes: Yes = False,
+    yes: YesToLosses = False,
+    strict: Strict = False,
 ) -> None:
     """Deploy or update a stack from a Compose file and wait until it is running."""
+    from swarm.commands.common.confirmation import fail_on_questions
     from swarm.commands.common.context import exit_with_usage_error, parse_choice_flag
     from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
     from swarm.commands.stacks.images import ResolveImagePolicy
@@ -108,7 +112,8 @@ def deploy(
     resolve = parse_choice_flag("--resolve-image", ResolveImagePolicy, resolve_image)
     policy = parse_choice_flag("--on-failure", FailurePolicy, on_failure)
     options = DeployOptions(prune, plan, resolve, with_registry_auth, build, tuple(env_file or ()), policy, yes)
-    deploy_stack(context.copy_with_message(message), name, file or (), options, wait)
+    with fail_on_questions(is_strict=strict, is_confirmed=yes):
+        deploy_stack(context.copy_with_message(message), name, file or (), options, wait)
 
 
 @app.command("history")
@@ -138,12 +143,15 @@ def rollback(
     ] = None,
     plan: PlanOnly = False,
     message: ReleaseMessage = "",
-    yes: Yes = False,
+    yes: YesToLosses = False,
+    strict: Strict = False,
 ) -> None:
     """Return a stack to an earlier release, without running its jobs again."""
+    from swarm.commands.common.confirmation import fail_on_questions
     from swarm.commands.stacks import releases
 
-    releases.roll_back(context.copy_with_message(message), name, to, plan, wait, is_confirmed=yes)
+    with fail_on_questions(is_strict=strict, is_confirmed=yes):
+        releases.roll_back(context.copy_with_message(message), name, to, plan, wait, is_confirmed=yes)
 
 
 @app.command("ls")

@@ -20,9 +20,11 @@ from swarm.commands.tree.options import (
     Running,
     Since,
     Socket,
+    Strict,
     Tail,
     Timestamps,
     Yes,
+    YesToLosses,
     build_context,
     make_name_argument,
     make_names_argument,
@@ -55,6 +57,8 @@ def svc_create(
     message: Message = "",
     *,
     flags: dict[str, Any],
+    yes: YesToLosses = False,
+    strict: Strict = False,
 ) -> None:
     """Create a service and wait until it is running.
 
@@ -74,9 +78,11 @@ def svc_create(
     By default, a health check runs every 30 seconds, may take 30 seconds, and must fail three times. A container finds
     the items of a --generic-resource in DOCKER_RESOURCE_KIND.
     """
+    from swarm.commands.common.confirmation import fail_on_questions
     from swarm.commands.services.create import create_service
 
-    create_service(context.copy_with_message(message), flags, command or (), plan, wait)
+    with fail_on_questions(is_strict=strict, is_confirmed=yes):
+        create_service(context.copy_with_message(message), flags, command or (), plan, wait, is_confirmed=yes)
 
 
 @app.command("update", cls=PanelCommand)
@@ -91,7 +97,8 @@ def svc_update(
     message: Message = "",
     *,
     flags: dict[str, Any],
-    yes: Yes = False,
+    yes: YesToLosses = False,
+    strict: Strict = False,
 ) -> None:
     """Update a service and wait until its tasks are updated.
 
@@ -99,9 +106,11 @@ def svc_update(
     --gpus 0 removes the request for GPUs. --autoscale-on replaces all existing metrics. A published port keeps its mode
     unless you state one, such as mode=ingress.
     """
+    from swarm.commands.common.confirmation import fail_on_questions
     from swarm.commands.services import services
 
-    services.update(context.copy_with_message(message), name, flags, command or (), plan, wait, is_confirmed=yes)
+    with fail_on_questions(is_strict=strict, is_confirmed=yes):
+        services.update(context.copy_with_message(message), name, flags, command or (), plan, wait, is_confirmed=yes)
 
 
 @app.command("scale")
@@ -118,11 +127,14 @@ def svc_scale(
         ),
     ],
     message: Message = "",
+    strict: Strict = False,
 ) -> None:
     """Scale one or more replicated services."""
+    from swarm.commands.common.confirmation import fail_on_questions
     from swarm.commands.services import services
 
-    services.scale(context.copy_with_message(message), targets, wait)
+    with fail_on_questions(is_strict=strict):
+        services.scale(context.copy_with_message(message), targets, wait)
 
 
 @app.command("rollback")
@@ -133,12 +145,15 @@ def svc_rollback(
     name: Name,
     to: Annotated[int | None, typer.Option("--to", help="Revision number (default: the previous one)")] = None,
     message: Message = "",
-    yes: Yes = False,
+    yes: YesToLosses = False,
+    strict: Strict = False,
 ) -> None:
     """Roll a service back to an earlier revision."""
+    from swarm.commands.common.confirmation import fail_on_questions
     from swarm.commands.services import services
 
-    services.rollback(context.copy_with_message(message), name, to, wait, is_confirmed=yes)
+    with fail_on_questions(is_strict=strict, is_confirmed=yes):
+        services.rollback(context.copy_with_message(message), name, to, wait, is_confirmed=yes)
 
 
 @app.command("run")
@@ -161,11 +176,13 @@ def svc_runs(context: Context, name: Name) -> None:
 
 @app.command("rm")
 @pass_context
-def svc_rm(context: Context, wait: WaitOptions, names: Names, yes: Yes = False) -> None:
+def svc_rm(context: Context, wait: WaitOptions, names: Names, yes: Yes = False, strict: Strict = False) -> None:
     """Remove services and their tasks."""
+    from swarm.commands.common.confirmation import fail_on_questions
     from swarm.commands.services import services
 
-    services.remove(context, names, wait, is_confirmed=yes)
+    with fail_on_questions(is_strict=strict, is_confirmed=yes):
+        services.remove(context, names, wait, is_confirmed=yes)
 
 
 @app.command("ls")

@@ -33,6 +33,7 @@ from swarm.model.states import UpdateOrder, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.model.templates.specs import warn_about_unexpanded_templates
 from swarm.model.text.quote import quote_input
+from swarm.model.volumes.served import DataChoice
 from swarm.plan.cron.planner import start_manual_run
 from swarm.plan.images.holders import has_cluster_image, is_image_lost
 from swarm.plan.images.platforms import check_image_platform
@@ -249,6 +250,7 @@ def create_service(
     message: str = "",
     *,
     starts_run: bool = True,
+    data_choice: DataChoice = DataChoice.KEEP,
 ) -> tuple[ServiceId, Transaction]:
     """Return the new service's ID, and the transaction that creates the service with its first revision.
 
@@ -286,6 +288,7 @@ def create_service(
         author=author,
         note=format_revision_note("created", message),
         has_cluster_image=has_cluster_image(view, spec),
+        data_choice=data_choice,
     )
     return id, (Create(service), Create(revision))
 
@@ -300,6 +303,7 @@ def update_service(
     message: str = "",
     *,
     starts_run: bool | None = None,
+    data_choice: DataChoice = DataChoice.KEEP,
 ) -> Transaction:
     """Return the transaction that makes `spec` the service's next revision.
 
@@ -320,7 +324,9 @@ def update_service(
     check_automatic_failover(view, service.id, spec)
     check_virtual_ip_capacity(view, allocate_vip_numbers(view, evolve(service, spec=spec)))
     note = format_revision_note(", ".join(describe_spec_changes(service.spec, spec)) or "no change", message)
-    return revise_service(view, service, spec, now, author=author, note=note, starts_run=starts_run)
+    return revise_service(
+        view, service, spec, now, author=author, note=note, starts_run=starts_run, data_choice=data_choice
+    )
 
 
 def rollback_service(
@@ -330,6 +336,8 @@ def rollback_service(
     author: NodeId,
     now: Instant,
     message: str = "",
+    *,
+    data_choice: DataChoice = DataChoice.RETURN,
 ) -> tuple[ServiceId, Transaction]:
     """Return the service's ID and the transaction that rolls it back to its previous revision, or to `target_revision`.
 
@@ -391,6 +399,7 @@ def rollback_service(
         previous=service.revision,
         starts_run=starts_run,
         rollback=RollbackDetails(),
+        data_choice=data_choice,
     )
     return service.id, group
 

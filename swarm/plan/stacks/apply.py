@@ -264,10 +264,10 @@ def _build_service_changes(view: StoreView, ctx: StepContext, step: ReleaseStep)
     )
     # The warnings of an automatic rollback become part of the release's error, so advice about the spec is left out.
     warnings = (*kept_rules, *(() if is_automatic_rollback else warnings))
-    author, message = ctx.author, ctx.release.message
+    author, message, choice = ctx.author, ctx.release.message, ctx.release.get_data_choice(step.name)
     if service is None:
         _, changes = service_requests.create_service(
-            view, spec, author, ctx.now, ctx.ids, message, starts_run=not is_restoring
+            view, spec, author, ctx.now, ctx.ids, message, starts_run=not is_restoring, data_choice=choice
         )
     else:
         # A job runs if its work has changed or its last run has failed, and never for a rollback.
@@ -278,7 +278,7 @@ def _build_service_changes(view: StoreView, ctx: StepContext, step: ReleaseStep)
             or needs_retry(view, service)
         )
         changes = service_requests.update_service(
-            view, service.id, service.version, spec, author, ctx.now, message, starts_run=starts_run
+            view, service.id, service.version, spec, author, ctx.now, message, starts_run=starts_run, data_choice=choice
         )
     marked = [_mark_change(view, ctx, change, service) for change in changes]
     return (*build_version_guards(view, requested), *marked), warnings

@@ -53,6 +53,8 @@ class Inventory:
     """The HTTP and HTTPS ports of the ingress proxies, which no service may use while the cluster has routes."""
     overdue_handovers: tuple[Handover, ...] = ()
     """The pairs of services that run a server on the same data directory, where only one is still in the Compose file."""
+    given_up_databases: frozenset[str] = frozenset()
+    """The names of the services whose tasks fail for lack of a database that the release's author now gives up."""
 
 
 def read_inventory(

@@ -253,6 +253,8 @@ def _choose_actions(
         return [(StepVerb.REMOVE, "its mode changes" if is_restoring else "it becomes a job"), (StepVerb.CREATE, "")]
     if text := _describe_change(service, spec, () if is_restoring else inventory.stale.get(spec.name, ())):
         return [(StepVerb.UPDATE, text)]
+    if spec.name in inventory.given_up_databases:
+        return [(StepVerb.UPDATE, "start without its database")]
     if spec.name not in inventory.failed_jobs:
         return []
     if not is_restoring:

@@ -26,6 +26,7 @@ from swarm.model.stacks import Release, ReleaseKind, ReleaseResult, ReleaseStep,
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, User, UserRole, is_granted
+from swarm.model.volumes.served import DataChoice
 from swarm.plan.conditions.rules import Problem
 from swarm.plan.conditions.stacks import assess_releases
 from swarm.plan.losses.backups import list_backup_losses
@@ -36,6 +37,7 @@ from swarm.plan.requests.service_specs import drop_unusable_hints
 from swarm.plan.requests.services import TemplateCheck, format_revision_note
 from swarm.plan.requests.stack_registration import has_labeled_objects
 from swarm.plan.requests.transactions import find_commit_error
+from swarm.plan.services.revise import has_task_left_database
 from swarm.plan.slices import Slices
 from swarm.plan.stacks import history
 from swarm.plan.stacks.access_rules import RuleLocks
@@ -124,7 +126,7 @@ def propose_deploy(
         raise SwarmError(ErrorCode.INVALID, problem)
     _apply(scratch, catch_up_history(scratch, draft.stack, draft.kind, draft.created_at, ids))
     user = find_author(scratch, NodeId(draft.author))
-    inventory = yield from read_inventory(scratch, declaration, user, draft.created_at)
+    inventory = yield from _read_release_inventory(scratch, draft, declaration, user)
     conflicts = find_conflicts(declaration, inventory)
     warnings = list(_find_creator_warnings(scratch, user, draft.stack))
     warnings += warn_about_rules_on_paths(scratch, declaration.services)
@@ -159,6 +161,15 @@ def propose_deploy(
     return evolve(proposal, result=evolve(proposal.result, warnings=tuple(warnings), notes=notes))
 
 
+def _read_release_inventory(
+    view: StoreView, draft: Release, declaration: StackDeclaration, user: User | None
+) -> Slices[Inventory]:
+    inventory = yield from read_inventory(view, declaration, user, draft.created_at)
+    chosen = [it for it in inventory.services if draft.get_data_choice(it.spec.name) is DataChoice.ANY]
+    names = frozenset([service.spec.name for service in chosen if has_task_left_database(view, service)])
+    return evolve(inventory, given_up_databases=names)
+
+
 def _find_creator_warnings(view: StoreView, author: User | None, name: str) -> Iterator[str]:
     """Warn an admin if a deployer who was never granted this stack's name owns it by having created it."""
     stack = view.stacks.get(name)
@@ -181,7 +192,7 @@ def propose_rollback(
     target = choose_rollback_target(scratch, draft.stack, number)
     locks = RuleLocks(scratch, draft, draft.created_at)
     declaration, kept_rules = locks.limit_declaration(build_restored_declaration(scratch, target))
-    inventory = yield from read_inventory(scratch, declaration, None, draft.created_at)
+    inventory = yield from _read_release_inventory(scratch, draft, declaration, None)
     steps = plan_steps(declaration, inventory, prune=True, is_restoring=True)
     lost_images = tuple(find_lost_images(scratch, target))
     conflicts = list(find_name_conflicts(declaration, inventory))

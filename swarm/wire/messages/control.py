@@ -148,6 +148,10 @@ class CreateService(Request[ServiceWriteResult]):
     plan_only: Unrestricted[bool] = False
     message: Unrestricted[str] = ""
     """The author's reason for the change, such as `ticket 12`."""
+    allows_any_data: Unrestricted[bool | None] = field(
+        default=None, metadata=ungated("an older leader refuses no loss")
+    )
+    """Whether the user has chosen `DataChoice.ANY`, or None if the client offers no such choice."""
 
 
 @wire_message("control.service.update", to="control", at=At.LEADER, roles=OPERATORS)
@@ -172,6 +176,10 @@ class UpdateService(Request[ServiceWriteResult]):
     """Whether the client knows about scopes, `strip_prefix`, `timeout` and `compress`. If this is False, a route that is
     otherwise unchanged keeps them, and an unchanged update order stays automatic.
     """
+    allows_any_data: Unrestricted[bool | None] = field(
+        default=None, metadata=ungated("an older leader refuses no loss")
+    )
+    """See `CreateService`."""
 
 
 @wire_message("control.service.rollback", to="control", at=At.LEADER, roles=OPERATORS)
@@ -186,6 +194,10 @@ class RollbackService(Request[ServiceWriteResult]):
     who: Unrestricted[str]
     to_revision: Unrestricted[RevisionNumber | None] = None
     message: Unrestricted[str] = ""
+    allows_any_data: Unrestricted[bool | None] = field(
+        default=None, metadata=ungated("an older leader refuses no loss")
+    )
+    """See `CreateService`."""
 
 
 @wire_message("control.service.remove", to="control", at=At.LEADER, roles=OPERATORS)

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from typing import Annotated, Any
 
-from attrs import asdict
+from attrs import asdict, field
 
 from swarm.classes import frozen
+from swarm.model.features import ungated
 from swarm.model.objects import Service
 from swarm.model.reports.blockers import BlockerPolicy
 from swarm.model.reports.releases import DeployResult as DeployResult
@@ -58,6 +59,10 @@ class DeployStack(Request[DeployResult]):
     on_blockers: Unrestricted[BlockerPolicy] = BlockerPolicy.IGNORE
     resolved_images: Unrestricted[tuple[str, ...]] = ()
     """The images that the client has just found or is going to upload, which no node needs to look for."""
+    any_data_for: Unrestricted[tuple[str, ...] | None] = field(
+        default=None, metadata=ungated("an older leader refuses no loss")
+    )
+    """See `Release`. It is None if the client offers no such choice."""
 
 
 @frozen
@@ -95,6 +100,10 @@ class RollbackStack(Request[DeployResult]):
     plan_only: Unrestricted[bool] = False
     message: Unrestricted[str] = ""
     timeout_s: Unrestricted[float] = 0.0
+    any_data_for: Unrestricted[tuple[str, ...] | None] = field(
+        default=None, metadata=ungated("an older leader refuses no loss")
+    )
+    """See `DeployStack`."""
 
 
 @frozen

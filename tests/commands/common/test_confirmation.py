@@ -18,9 +18,10 @@ from swarm.commands.local import recover, stopping
 from swarm.commands.volumes import archives
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import NodeStatus, Service
-from swarm.model.reports.losses import DataLoss
+from swarm.model.reports.losses import DataLoss, LossKind
 from swarm.model.reports.views import FileView
 from swarm.model.specs import ContainerSpec, CsiVolumeSpec, Mount, NodeDescription, Route, ServiceSpec, TaskSpec
+from swarm.model.stacks import ALL_SERVICES
 from swarm.model.states import FileKind, NodeState
 from swarm.model.store.store import Store
 from swarm.model.volumes.csi import CsiVolume
@@ -33,6 +34,8 @@ from tests.released.sample_daemon import SampleDaemon
 LOSS = "the data is lost"
 LABELS = {STACK_LABEL: "x"}
 SAMPLE_VALUES = {
+    (DataLoss, "kind"): LossKind.LEFT_BEHIND,
+    (DataLoss, "name"): "x",
     (DataLoss, "text"): LOSS,
     (DataLoss, "needs_confirmation"): True,
     (stacks.DeployResult, "problems"): (),
@@ -55,6 +58,7 @@ COMMANDS = [
     ("stack deploy x -d --prune --resolve-image never", stacks.DeployStack, LOSS, 0),
     ("stack rollback x -d", stacks.RollbackStack, LOSS, 0),
     ("stack rm x", stacks.RemoveStack, "deletes its secrets", 0),
+    ("svc create -d --name x --image x --no-resolve-image", control.CreateService, LOSS, 0),
     ("svc update x -d --mount-rm /a", control.UpdateService, LOSS, 0),
     ("svc rollback x -d", control.RollbackService, LOSS, 0),
     ("svc rm x -d", control.RemoveService, LOSS, 0),
@@ -74,7 +78,8 @@ COMMANDS = [
     ("volume promote x x -d", volumes.PromoteDirectory, "will continue from", 2),
     ("volume prune x -d", volumes.PruneDirectories, "exists nowhere else", 2),
 ]
-REPLIES_WITH_WARNINGS = stacks.DeployStack, stacks.RollbackStack, control.UpdateService, control.RollbackService
+STACK_CHANGES = stacks.DeployStack, stacks.RollbackStack
+REPLIES_WITH_WARNINGS = *STACK_CHANGES, control.CreateService, control.UpdateService, control.RollbackService
 
 
 class Stream(io.StringIO):
@@ -94,7 +99,7 @@ class Daemon(SampleDaemon):
         if self.preview_error and type(request).__module__ == losses.__name__:
             raise SwarmError(self.preview_error, "no preview")
         if type(request) is self.change and not any(getattr(request, it, False) for it in ("plan_only", "is_dry_run")):
-            self.is_changed = True
+            self.is_changed, self.request = True, request
             if not isinstance(request, REPLIES_WITH_WARNINGS):
                 self.change_and_exit()
         return super().ask(request)
@@ -142,6 +147,49 @@ def test_loss_is_shown_once_and_happens_only_if_allowed(line, change, words, scr
     if prompt or script_code == 0:
         (shown,) = [text for text in preview.splitlines() if words in text]
         assert stderr.count(words) == 1 and (script_code or shown.startswith("warning: "))
+
+
+WRITES = [it[:2] for it in COMMANDS if it[1] in REPLIES_WITH_WARNINGS]
+
+
+@pytest.mark.parametrize(
+    ("flag", "answer", "chosen"), [("", None, ()), ("", "y\n", ("x",)), ("--yes", None, (ALL_SERVICES,))]
+)
+@pytest.mark.parametrize(("line", "change"), WRITES)
+def test_only_a_confirmation_gives_up_a_database(line, change, flag, answer, chosen, run):
+    daemon = Daemon(change)
+    run(f"{line} {flag}", daemon, answer)
+    if change in STACK_CHANGES:
+        assert daemon.request.any_data_for == chosen
+    else:
+        assert daemon.request.allows_any_data is bool(chosen)
+
+
+def test_confirming_the_deletion_of_backups_gives_up_no_database(run):
+    daemon = Daemon(stacks.DeployStack, values={(DataLoss, "kind"): LossKind.DELETED})
+    run(WRITES[0][0], daemon, "y\n")
+    assert daemon.request.any_data_for == ()
+
+
+@pytest.mark.parametrize("answer", [None, "y\n"])
+@pytest.mark.parametrize(("line", "change"), [*WRITES, ("svc rm x -d", control.RemoveService)])
+def test_strict_fails_exactly_where_a_terminal_would_ask(line, change, answer, run):
+    has_plan = not line.startswith(("svc rollback", "svc rm"))
+    for flags in ("--strict", "--strict --plan") if has_plan else ("--strict",):
+        daemon = Daemon(change)
+        code, stderr = run(f"{line} {flags}", daemon, answer)
+        assert (code, daemon.is_changed, stderr.count(LOSS), "[y/N]" in stderr) == (1, False, 1, False), stderr
+    confirmed, harmless = Daemon(change), Daemon(change, values={(DataLoss, "needs_confirmation"): False})
+    assert (run(f"{line} --strict --yes", confirmed, answer)[0], confirmed.is_changed) == (0, True)
+    assert (run(f"{line} --strict", harmless, answer)[0], harmless.is_changed) == (0, True)
+
+
+@pytest.mark.parametrize("flags", ["--strict", "--strict --plan"])
+def test_strict_fails_on_an_override_file(flags, run, tmp_path):
+    (tmp_path / "compose.override.yaml").write_text("services: {x: {command: debug, ports: ['9229:9229']}}")
+    daemon = Daemon(stacks.DeployStack, values={(DataLoss, "needs_confirmation"): False})
+    code, stderr = run(f"{WRITES[0][0]} {flags}", daemon, None)
+    assert (code, daemon.is_changed) == (1, False) and "compose.override.yaml" in stderr
 
 
 PREVIEWED = [it[:2] for it in COMMANDS if it[2] == LOSS and it[1] is not control.RemoveNode]

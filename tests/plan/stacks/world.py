@@ -99,9 +99,9 @@ class StackWorld(World):
         proposal = run_to_completion(validation.propose_deploy(scratch, draft, declaration, prune, checks, self.ids))
         return proposal.result if plan_only else self._start(proposal)
 
-    def roll_back_stack(self, number: int | None = None, author: str = OPERATOR) -> DeployResult:
+    def roll_back_stack(self, number: int | None = None, author: str = OPERATOR, **fields: Any) -> DeployResult:
         """Validate a rollback and store its release, without running the planners."""
-        draft = Release("shop", 0, ReleaseKind.ROLLBACK, author, self.now)
+        draft = Release("shop", 0, ReleaseKind.ROLLBACK, author, self.now, **fields)
         scratch = run_to_completion(validation.copy_store(self.store, "shop", author))
         return self._start(
             run_to_completion(validation.propose_rollback(scratch, draft, number, validation.RequestChecks(), self.ids))
