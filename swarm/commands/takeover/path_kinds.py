@@ -23,6 +23,7 @@ from swarm.commands.compose.stack import Stack
 from swarm.commands.takeover.drift import list_containers
 from swarm.model.compose_projects import ComposeProject, HostPath, HostPathKind, ProjectContainer, ProjectMount
 from swarm.model.directory_content import DirectoryContent
+from swarm.plan.formatting import format_list
 
 CONFIGURATION_BYTES_MAX = 1 << 20
 """The size up to which a writable directory may well be configuration, so that its becoming a volume is worth a note."""
@@ -78,6 +79,21 @@ def choose_kinds(
             remark = f"{key} shares files with a volume, so it is copied too, and later edits of it have no effect"
             choices[key] = KindChoice(PathKind.VOLUME, remark)
     return choices
+
+
+def describe_shipped_paths(
+    stack: Stack, project: ComposeProject, found: Mapping[str, HostPath], choices: Mapping[str, KindChoice]
+) -> str:
+    """Return one remark on all paths that stop following the node's files although the file did not ask for that."""
+    keys = [path.key for path in stack.paths if path.kind is None and choices[path.key].kind is PathKind.FILES]
+    if not keys:
+        return ""
+    # What another program keeps up to date is usually a directory, so those are named first.
+    keys.sort(key=lambda key: found[key].kind is not HostPathKind.DIRECTORY)
+    return (
+        f"the release has its own copy of {format_list(keys)}, so changes on {project.hostname}, such as a renewed "
+        f"certificate, arrive only with the next deploy; to keep a bind mount, add {format_setting(keys[0], PathKind.BIND)}"
+    )
 
 
 def _choose_kind(

@@ -25,7 +25,7 @@ from swarm.commands.takeover.data import DataPlan, find_unmet_constraints, list_
 from swarm.commands.takeover.images import find_running_images
 from swarm.commands.takeover.mirrors import Mirror, fetch_mirror
 from swarm.commands.takeover.node import ProjectNode
-from swarm.commands.takeover.path_kinds import choose_kinds, is_data_directory, locate_paths
+from swarm.commands.takeover.path_kinds import choose_kinds, describe_shipped_paths, is_data_directory, locate_paths
 from swarm.model.compose_projects import ComposeProject
 from swarm.model.reports.blockers import BlockerPolicy
 from swarm.model.specs.services import get_image
@@ -134,6 +134,7 @@ def _resolve_paths(
     shippable = frozenset(path.key for path in stack.paths if examine(path).kind in _SHIPPABLE_KINDS)
     choices = choose_kinds(stack, node.project, found, shippable)
     remarks += filter(None, (choice.remark for choice in choices.values()))
+    remarks += filter(None, [describe_shipped_paths(stack, node.project, found, choices)])
     paths = tuple([evolve(path, kind=choices[path.key].kind, path=on_node[path.key]) for path in stack.paths])
     resolved = resolve_paths(node.context, evolve(stack, paths=paths), directory, examine)
     return evolve(resolved, stack=evolve(resolved.stack, paths=paths))

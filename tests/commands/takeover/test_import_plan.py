@@ -19,7 +19,7 @@ from swarm.commands.takeover import drift
 from swarm.commands.takeover.data import plan_data
 from swarm.commands.takeover.images import find_running_images
 from swarm.commands.takeover.mirrors import Mirror, write_mirror
-from swarm.commands.takeover.path_kinds import choose_kinds, locate_paths
+from swarm.commands.takeover.path_kinds import choose_kinds, describe_shipped_paths, locate_paths
 from swarm.model.compose_projects import (
     ComposeProject,
     HostFile,
@@ -148,6 +148,22 @@ def test_writable_directories_are_volumes_and_so_is_all_that_shares_their_files(
     kinds = {key: it.kind for key, it in choose_kinds(stack, make_project(), found, frozenset(found)).items()}
     assert all(kinds[key] is PathKind.VOLUME for key in kinds if is_writable[key])
     assert all(kinds[outer] is kinds[inner] for outer in kinds for inner in kinds if find_subpath(outer, inner))
+
+
+def describe_shipped(found, top=""):
+    stack = read(f"volumes: {[f'{key}:/m{number}:ro' for number, key in enumerate(found)]}", top)
+    choices = choose_kinds(stack, make_project(), found, frozenset(found))
+    return describe_shipped_paths(stack, make_project(), found, choices)
+
+
+def test_one_remark_says_which_paths_stop_following_the_node():
+    remark = describe_shipped({f"./{number}.conf": OLD_FILE for number in range(30)} | {"./certs": FILES})
+    assert "next deploy" in remark and "`x-paths: {./certs: bind}`" in remark and len(remark) < 300
+
+
+@pytest.mark.parametrize("kind", ["bind", "files"])
+def test_path_whose_kind_the_file_demands_needs_no_remark(kind):
+    assert describe_shipped({"./certs": FILES}, f"x-paths: {{./certs: {kind}}}") == ""
 
 
 def test_paths_are_located_by_the_containers_and_not_by_the_checkout():
