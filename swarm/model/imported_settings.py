@@ -2,18 +2,22 @@
 
 A Compose file does not say that an anonymous volume has data, or that a service needs the machine that it runs on. The
 import therefore mounts a named volume in place of the anonymous one, and constrains the service to the project's node.
-Each setting lasts until the file makes a choice of its own.
+Each setting lasts until the file makes a choice of its own. The mount also outlasts its service
+(`plan/volumes/imported.py`).
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from posixpath import normpath
 
 from attrs import evolve
 
+from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ContainerSpec, Mount, ServiceSpec
 from swarm.model.states import MountType, NetworkMode
+from swarm.model.volumes.project_paths import name_path
 
 IMPORTED_VOLUME_LABEL = "swarm.imported"
 """The label of a mount that replaces an anonymous volume."""
@@ -24,14 +28,26 @@ _FILES_OF_EVERY_NODE = ("/etc/localtime", "/etc/timezone")
 
 def keep_imported_settings(desired: ServiceSpec, stored: ServiceSpec) -> ServiceSpec:
     """Return `desired` with the settings that an import gave to `stored`, except those that `desired` overrides."""
-    if not isinstance(stored.task.runtime, ContainerSpec):
-        return desired
-    desired = add_imported_volumes(
-        desired, [mount for mount in stored.task.runtime.mounts if IMPORTED_VOLUME_LABEL in mount.labels]
-    )
+    desired = add_imported_volumes(desired, list_imported_volumes(stored))
     hostname = stored.labels.get(IMPORTED_NODE_LABEL, "")
     is_constrained = hostname and _format_constraint(hostname) in stored.task.placement.constraints
     return constrain_to_node(desired, hostname) if is_constrained else desired
+
+
+def name_imported_volume(stack: str, service_key: str, target: str) -> str:
+    """Return the name of the volume that replaces an anonymous one. It identifies such volumes, so it must never change."""
+    return name_path(stack, "./" + re.sub("/+", "_", f"{service_key}{target}"), with_digest=True)
+
+
+def build_imported_mount(stack: str, volume: str, target: str, *, is_read_only: bool) -> Mount:
+    """Return the mount of a volume that replaces an anonymous one."""
+    return Mount(target, volume, read_only=is_read_only, labels={STACK_LABEL: stack, IMPORTED_VOLUME_LABEL: "true"})
+
+
+def list_imported_volumes(spec: ServiceSpec) -> list[Mount]:
+    """Return the spec's mounts that replace anonymous volumes."""
+    mounts = spec.task.runtime.mounts if isinstance(spec.task.runtime, ContainerSpec) else ()
+    return [mount for mount in mounts if IMPORTED_VOLUME_LABEL in mount.labels]
 
 
 def add_imported_volumes(spec: ServiceSpec, volumes: Iterable[Mount]) -> ServiceSpec:

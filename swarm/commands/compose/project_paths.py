@@ -25,15 +25,11 @@ from swarm.model.specs import ContainerSpec, Mount, ServiceSpec
 from swarm.model.stacks import VolumeBackup
 from swarm.model.states import MountType
 from swarm.model.volumes.project_paths import PATH_LABEL
+from swarm.model.volumes.project_paths import PLAIN_NAME_LENGTH_MAX as PLAIN_NAME_LENGTH_MAX
+from swarm.model.volumes.project_paths import name_path as name_path
 from swarm.wire.messages.volumes import SetVolumeReplication
 
 PATHS_KEY = "x-paths"
-PLAIN_NAME_LENGTH_MAX = 47
-"""The maximum length of a name without its digest. A config's name has at most 64 characters, including any suffix."""
-_DIGEST_LENGTH = 8
-_PLAIN_COMPONENT_PATTERN = re.compile(r"[a-z0-9]+(?:[._-][a-z0-9]+)*")
-_RESERVED_SUFFIX_PATTERN = re.compile(rf"(-[0-9a-f]{{{_DIGEST_LENGTH}}}|\.part[0-9]+)\Z")
-"""The endings of names with a digest, and of the further parts of shipped files."""
 
 
 class PathKind(StrEnum):
@@ -90,25 +86,6 @@ def find_subpath(parent_key: str, key: str) -> str | None:
         return ""
     rest = key.removeprefix(f"{parent_key}/")
     return None if rest == key or rest.split("/")[0] == ".." else rest
-
-
-def name_path(stack: str, key: str, *, with_digest: bool = False) -> str:
-    """Return the name of a project path's volume or files: `shop_data` for `./data`, and `shop_db__data` for `./db/data`.
-
-    A key that cannot be read back from such a name also gets its digest, so different keys have different names. The
-    name is how a later deploy finds the data, so this function must never change.
-    """
-    components = key.removeprefix("./").split("/")
-    words = [".".join(re.findall(r"[a-z0-9]+(?:[_-][a-z0-9]+)*", component.lower())) for component in components]
-    name = f"{stack}_{'__'.join(filter(None, words)) or 'path'}"
-    is_plain = all(map(_PLAIN_COMPONENT_PATTERN.fullmatch, components)) and not _RESERVED_SUFFIX_PATTERN.search(name)
-    if is_plain and len(name) <= PLAIN_NAME_LENGTH_MAX and not with_digest:
-        return name
-    from hashlib import sha256  # loads OpenSSL, which most commands do not need
-
-    digest = sha256(f"{stack}\0{key}".encode(errors="replace")).hexdigest()[:_DIGEST_LENGTH]
-    # The stack's name stays whole, because a deployer owns only the names that begin with it.
-    return f"{name[: max(PLAIN_NAME_LENGTH_MAX, len(stack) + 2)]}-{digest}"
 
 
 # --- the file ------------------------------------------------------------------------------------------------------

@@ -12,7 +12,6 @@ into a volume:
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from ipaddress import ip_network
 from posixpath import normpath
@@ -21,7 +20,7 @@ from attrs import define, evolve, field
 
 from swarm.classes import frozen
 from swarm.commands.compose.path_report import PathReport
-from swarm.commands.compose.project_paths import PathKind, get_mounts, name_path
+from swarm.commands.compose.project_paths import PathKind, get_mounts
 from swarm.commands.compose.stack import Stack
 from swarm.commands.services.image_digests import get_container
 from swarm.commands.takeover.drift import list_containers
@@ -29,13 +28,13 @@ from swarm.model.addresses.subnets import BRIDGE_NAME_PREFIX
 from swarm.model.compose_projects import ComposeProject, HostPath, HostPathKind, ProjectContainer, ProjectMount
 from swarm.model.directory_content import DirectoryContent
 from swarm.model.imported_settings import (
-    IMPORTED_VOLUME_LABEL,
     add_imported_volumes,
+    build_imported_mount,
     constrain_to_node,
     describe_node_dependency,
     is_anonymous,
+    name_imported_volume,
 )
-from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Node
 from swarm.model.placement.constraints import compile_constraints
 from swarm.model.reports.views import VolumeView
@@ -171,10 +170,8 @@ def _name_anonymous_volumes(
         if content is DirectoryContent.EMPTY:
             continue
         if is_single:
-            key = "./" + re.sub("/+", "_", f"{container.service}{old.target}")
-            name = names.setdefault(old.volume, name_path(project.name, key, with_digest=True))
-            labels = {STACK_LABEL: project.name, IMPORTED_VOLUME_LABEL: "true"}
-            mounts.append(Mount(old.target, name, read_only=not old.is_writable, labels=labels))
+            name = names.setdefault(old.volume, name_imported_volume(project.name, container.service, old.target))
+            mounts.append(build_imported_mount(project.name, name, old.target, is_read_only=not old.is_writable))
         else:
             plan.changes.append(f"{where} holds {content.description}, but replicas start with empty volumes")
     return add_imported_volumes(spec, mounts)

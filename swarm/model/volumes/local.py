@@ -7,7 +7,7 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.backups.recovery import VolumeRecovery
-from swarm.model.features import Feature, class_since, since
+from swarm.model.features import Feature, class_since, since, ungated
 from swarm.model.ids import NEVER, Instant, NodeId, Version
 from swarm.model.states import VolumeMovePhase
 from swarm.model.union_tags import union_tag
@@ -148,6 +148,17 @@ class VolumeLineage:
     """The lineages that the volume has had before, newest first."""
 
 
+@frozen(weakref_slot=False)
+class ImportedMount:
+    """A place at which `swarm import compose` has replaced a service's anonymous volume with a named one."""
+
+    stack: Shown[str]
+    service: Shown[str]
+    target: Shown[str]
+    """The normalized mount point."""
+    is_read_only: Shown[bool] = False
+
+
 @union_tag("Volume")
 @class_since(Feature.VOLUME_AFFINITY)
 @frozen(weakref_slot=False)
@@ -196,6 +207,10 @@ class Volume:
     """None until the data is first replaced by unrelated data, or the volume is removed."""
     project_path: Shown[str] = field(default="", metadata=since(Feature.PROJECT_PATHS))
     """The path of a Compose project, such as `./data`, that the volume stands for. It outlives the stack."""
+    imported_mounts: Shown[tuple[ImportedMount, ...]] = field(
+        default=(), metadata=ungated("the nodes' data mounts then tell where the volume was mounted")
+    )
+    """The mounts that no Compose file declares, and that a service gets back if it is created again. Oldest first."""
 
     @property
     def id(self) -> str:

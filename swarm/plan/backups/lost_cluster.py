@@ -171,6 +171,8 @@ def _mark_lost(view: StoreView, volume: Volume, recovery: VolumeRecovery, now: I
         backup=volume.backup,
         recovery=recovery,
         lineage=volume.lineage,
+        project_path=volume.project_path,
+        imported_mounts=volume.imported_mounts,
     )
     # The volume of a slot that had not started yet is first listed here, so this is its only chance to inherit a policy.
     return inherit_backup_policy(view, lost, now)

@@ -169,6 +169,7 @@ def _mark_volume_unlisted(view: StoreView, volume: Volume) -> Volume:
         directories=volume.directories,
         is_unlisted=True,
         removed_id=ids[0] if ids else UNKNOWN_VOLUME_ID,
+        imported_mounts=volume.imported_mounts,
     )
     return remember_lineage(view, volume, removed)
 

@@ -16,6 +16,7 @@ from swarm.model.ids import Instant
 from swarm.model.labels import SHIPPED_LABEL, STACK_LABEL
 from swarm.model.objects import ClusterFile, Network, Service, make_name_key
 from swarm.model.reports.views import FileView, VolumeView
+from swarm.model.specs import Mount
 from swarm.model.specs.services import is_job
 from swarm.model.stacks import StackDeclaration, StackFile
 from swarm.model.states import ACTIVE_UPDATE_STATES, FileKind
@@ -30,6 +31,7 @@ from swarm.plan.slices import Slices
 from swarm.plan.stacks.handovers import Handover, find_overdue_handovers
 from swarm.plan.stacks.jobs import needs_retry
 from swarm.plan.stacks.specs import get_file_key
+from swarm.plan.volumes.imported import find_former_mounts
 
 
 @frozen
@@ -53,6 +55,8 @@ class Inventory:
     """The HTTP and HTTPS ports of the ingress proxies, which no service may use while the cluster has routes."""
     overdue_handovers: tuple[Handover, ...] = ()
     """The pairs of services that run a server on the same data directory, where only one is still in the Compose file."""
+    imported_mounts: Mapping[str, tuple[Mount, ...]] = field(factory=dict)
+    """For each declared service that does not exist, the mounts that an import gave to a former one of its name."""
     given_up_databases: frozenset[str] = frozenset()
     """The names of the services whose tasks fail for lack of a database that the release's author now gives up."""
 
@@ -96,6 +100,7 @@ def read_inventory(
     for spec in declaration.services if undeclared else ():
         overdue += [it for it in find_overdue_handovers(view, spec) if it.old_writer in undeclared]
         yield
+    missing = [spec for spec in declaration.services if view.get_service_by_name(spec.name) is None]
     return Inventory(
         tuple({service.id: service for service in (*members, *named)}.values()),
         tuple(filter(None, map(view.networks.get_by_name, network_names))),
@@ -107,6 +112,7 @@ def read_inventory(
         frozenset(unfinished),
         get_proxy_ports(get_ingress_settings(view)),
         tuple(overdue),
+        find_former_mounts(view, declaration.name, missing),
     )
 
 

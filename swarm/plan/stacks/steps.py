@@ -12,6 +12,7 @@ from typing import TypeAlias
 from attrs import evolve
 
 from swarm.model.cluster_files import list_used_files
+from swarm.model.imported_settings import add_imported_volumes, keep_imported_settings, list_imported_volumes
 from swarm.model.objects import Service, make_name_key, make_network_key
 from swarm.model.published_ports import list_ingress_ports
 from swarm.model.rules.dependencies import sort_by_start_order
@@ -46,8 +47,10 @@ def resolve_declaration(
 
     def resolve(spec: ServiceSpec) -> ServiceSpec:
         service = stored.get(spec.name)
-        if service is None or type(service.spec.mode) is not type(spec.mode):
-            return spec
+        if service is None:
+            return add_imported_volumes(spec, inventory.imported_mounts.get(spec.name, ()))
+        if type(service.spec.mode) is not type(spec.mode):
+            return keep_imported_settings(spec, service.spec)
         merged = merge_with_stored_spec(service.spec, spec, inventory.stale.get(spec.name, ()))
         return evolve(restore(merged, service), mode=spec.mode, schedule=spec.schedule)
 
@@ -248,7 +251,8 @@ def _choose_actions(
 ) -> list[tuple[StepVerb, str]]:
     """Return the verb and description of each step that one service needs."""
     if service is None:
-        return [(StepVerb.CREATE, "")]
+        imported = ", ".join(f"volume {it.source} at {it.target}" for it in list_imported_volumes(spec))
+        return [(StepVerb.CREATE, imported and f"with the imported {imported}")]
     if type(service.spec.mode) is not type(spec.mode):
         return [(StepVerb.REMOVE, "its mode changes" if is_restoring else "it becomes a job"), (StepVerb.CREATE, "")]
     if text := _describe_change(service, spec, () if is_restoring else inventory.stale.get(spec.name, ())):

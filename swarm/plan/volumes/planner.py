@@ -24,6 +24,7 @@ from swarm.model.volumes.project_paths import find_volume_path
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
 from swarm.plan.volumes.directories import build_volume_transaction
+from swarm.plan.volumes.imported import record_imported_mounts
 from swarm.plan.volumes.placement import (
     LocalVolume,
     drop_extra_primaries,
@@ -112,6 +113,7 @@ def _plan_volume(
         return ()
     volume = inherit_backup_policy(view, drop_extra_primaries(view, volume), now)
     volume = _record_project_path(view, volume)
+    volume = record_imported_mounts(view, volume)
     return (*build_volume_transaction(stored, volume), *stop_misplaced_tasks(view, volume))
 
 
