@@ -60,6 +60,11 @@ class Program:
         """The database that the program serves, if it is a well-known server."""
         return _identify_server(self.commands[-1])
 
+    @property
+    def is_image_default(self) -> bool:
+        """Whether the main program is the image's own, and its name is unknown."""
+        return self.commands[-1][0] == IMAGE_PROGRAM
+
 
 def parse_program(spec: ContainerSpec, image_command: Sequence[str] = ()) -> Program:
     """Return the program of a container, as far as its spec shows it."""
@@ -97,7 +102,7 @@ def is_same_server(one: Program, other: Program) -> bool:
     if one.server and other.server:
         return one.server is other.server
     if one.server or other.server:
-        return is_same_image and IMAGE_PROGRAM in (one.commands[-1][0], other.commands[-1][0])
+        return is_same_image and (one.is_image_default or other.is_image_default)
     ones, others = ([*map(_identify_command, program.commands)] for program in (one, other))
     shared = {ones[-1], others[-1]}.intersection(ones, others)
     return any(is_same_image or not _GENERIC_NAME_PATTERN.fullmatch(command[0]) for command in shared)

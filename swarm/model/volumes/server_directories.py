@@ -103,7 +103,9 @@ def describe_server(
     setting, directory = _find_directory(content, settings, program, env, runtime.dir or image_directory)
     if not setting:
         directory = _find_image_default(runtime, content, has_own_command) or directory
-    return DatabaseServer(content, expand_for_slot(directory, spec, slot, ExpansionBudget()), setting)
+    if slot or ".Task." not in directory:  # a global service's slot is its node
+        directory = expand_for_slot(directory, spec, slot, ExpansionBudget())
+    return DatabaseServer(content, directory, setting)
 
 
 def _find_image_default(runtime: ContainerSpec, content: DirectoryContent, has_own_command: bool) -> str:

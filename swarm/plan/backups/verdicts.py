@@ -34,6 +34,8 @@ from swarm.model.volumes.mounts import expand_volume_names, find_candidate_slots
 from swarm.model.volumes.programs import guess_program
 from swarm.plan.formatting import format_list
 from swarm.plan.volumes.colocation import find_candidate_services
+from swarm.plan.volumes.database_roles import DatabaseRole, find_database_role
+from swarm.plan.volumes.exclusive import list_service_paths
 
 Copies = Mapping[str, VolumeSurvey]
 """The survey of each copy, by the name of the original volume."""
@@ -51,6 +53,8 @@ class Consumer:
     slot: Slot
     sources: Mapping[str, str]
     """The mount source of each of those volumes, by its name."""
+    is_server: bool = False
+    """Whether the slot serves a database in one of the live volumes."""
 
     @property
     def container(self) -> ContainerSpec:
@@ -74,7 +78,9 @@ def list_consumers(view: StoreView, volumes: Sequence[str]) -> list[Consumer]:
             mounted = expand_volume_names(service.spec, service.id, slot)
             options.append(Consumer(service, slot, {name: mounted[name] for name in volumes if name in mounted}))
         best = max(options, key=lambda option: len(option.sources))
-        consumers += [best] if best.sources else []
+        paths = [it for it in list_service_paths(view, service.spec, best.slot) if it.path.source in volumes]
+        is_server = any(find_database_role(view, service.spec, it) is DatabaseRole.SERVER for it in paths)
+        consumers += [evolve(best, is_server=is_server)] if best.sources else []
     return sorted(consumers, key=lambda consumer: consumer.service.spec.name)
 
 
@@ -86,7 +92,7 @@ def choose_consumer(consumers: Sequence[Consumer], copies: Copies) -> Consumer |
         databases = {database.content for name in written for database in copies[name].databases}
         health = consumer.container.health
         return (
-            guess_program(consumer.container).server in databases,
+            consumer.is_server or guess_program(consumer.container).server in databases,  # the volume may be lost
             bool(databases),
             bool(written),
             not any(it.service == other.service.spec.name for it in spec.after for other in consumers),

@@ -8,19 +8,21 @@ constrained to another node starts empty.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from posixpath import normpath
 
 from swarm.model.labels import STACK_LABEL
 from swarm.model.placement.constraints import satisfies_constraints
 from swarm.model.reports.losses import DataLoss, LossKind
-from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.model.specs import ServiceSpec
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.text.command_lines import IMAGE_PROGRAM
 from swarm.model.volumes.data_paths import FIRST_SLOT, count_concurrent_tasks
 from swarm.model.volumes.inventory import DataMount
-from swarm.model.volumes.programs import is_same_server, parse_program
+from swarm.model.volumes.programs import is_same_server
 from swarm.plan.losses.locations import Location, LocationKind, list_records, locate_record, map_locations
+from swarm.plan.volumes.database_roles import DatabaseRole, find_database_role, parse_service_program
 from swarm.plan.volumes.departed import locate_departed_data
+from swarm.plan.volumes.exclusive import list_slot_paths
 
 
 def find_excluded_databases(
@@ -41,8 +43,7 @@ def find_excluded_databases(
             stacks = {
                 other.labels.get(STACK_LABEL)
                 for other in (*specs, *(service.spec for service in others))
-                if writers == {other.name} or _may_be_server(other, spec)
-                if any(_keeps_using(view, other, record) for record in records)
+                if any(_keeps_using(view, other, it) and _is_primary(view, other, it, spec, writers) for it in records)
             }
             if spec.labels.get(STACK_LABEL) not in stacks:
                 yield _describe_loss(view, spec.name, max(records, key=lambda it: it.recency), is_served=bool(stacks))
@@ -77,14 +78,16 @@ def _keeps_using(view: StoreView, spec: ServiceSpec, record: DataMount) -> bool:
     return is_mounted and count_concurrent_tasks(spec) > 0 and _can_reach(view, spec, record)
 
 
-def _may_be_server(spec: ServiceSpec, peer: ServiceSpec) -> bool:
-    """Return True if the service runs its image's default command, a known database server, or `peer`'s program."""
-    runtime, peer_runtime = spec.task.runtime, peer.task.runtime
-    if type(runtime) is not ContainerSpec or type(peer_runtime) is not ContainerSpec:
-        return False
-    program = parse_program(runtime)
-    is_default = program.commands[-1][0] == IMAGE_PROGRAM
-    return is_default or program.server is not None or is_same_server(program, parse_program(peer_runtime))
+def _is_primary(view: StoreView, spec: ServiceSpec, record: DataMount, standby: ServiceSpec, writers: set[str]) -> bool:
+    """Return True if the service serves the record's database. `writers` are the services that have written to it."""
+    paths = list_slot_paths(view, spec, FIRST_SLOT, record.node_id)
+    roles = {find_database_role(view, spec, it) for it in paths if normpath(it.path.mount.target) == record.target}
+    if roles & {DatabaseRole.SERVER, DatabaseRole.BYSTANDER}:
+        return DatabaseRole.SERVER in roles
+    # Nothing is observed, as for a primary that is deployed together with its standby.
+    program = parse_service_program(spec)
+    is_likely = program.server is not None or program.is_image_default or writers == {spec.name}
+    return is_likely or is_same_server(program, parse_service_program(standby))
 
 
 def _describe_loss(view: StoreView, name: str, record: DataMount, *, is_served: bool) -> DataLoss:

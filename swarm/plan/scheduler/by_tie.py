@@ -20,7 +20,8 @@ from swarm.plan.scheduler.capacity import NodeCapacity
 from swarm.plan.scheduler.filters import Filter, find_capacity_failure, find_static_failure
 from swarm.plan.scheduler.requirements import PlacementDemand, build_placement_demand
 from swarm.plan.scheduler.sidecars import has_node_affinity
-from swarm.plan.volumes.exclusive import is_bystander, list_slot_paths
+from swarm.plan.volumes.database_roles import DatabaseRole, find_database_role
+from swarm.plan.volumes.exclusive import list_slot_paths
 from swarm.plan.volumes.placement import VolumeAffinity, compute_volume_affinity
 from swarm.plan.volumes.ties import (
     NodeTie,
@@ -137,7 +138,8 @@ def _has_named_database(view: StoreView, task: Task) -> bool:
     if service is None or task.one_off is not None or not isinstance(service.spec.mode, Replicated):
         return False
     paths = list_slot_paths(view, service.spec, task.slot, task.node_id)
-    if not any(data.is_exclusive and data.records and not is_bystander(view, service.spec, data) for data in paths):
+    roles = {find_database_role(view, service.spec, data) for data in paths if data.is_exclusive and data.records}
+    if roles <= {DatabaseRole.BYSTANDER}:
         return False
     affinity = compute_volume_affinity(view, service, service.spec, task.slot, {})
     return affinity is not None and affinity.nodes == {task.node_id} and not affinity.allows_drained

@@ -18,7 +18,8 @@ from swarm.plan.scheduler.by_tie import fits_only_instead_of
 from swarm.plan.services.context import NodeCondition, ServiceContext
 from swarm.plan.services.keys import get_slot_id, make_slot_key
 from swarm.plan.services.slots import must_wait_for_stop
-from swarm.plan.volumes.exclusive import ReportedPath, is_bystander, list_slot_paths
+from swarm.plan.volumes.database_roles import DatabaseRole, find_database_role
+from swarm.plan.volumes.exclusive import ReportedPath, list_slot_paths
 
 ROOM_RECHECK_S = 2.0
 """Seconds between checks of whether an update's task has to wait for room."""
@@ -119,6 +120,7 @@ def has_exclusive_data(ctx: ServiceContext, task: Task) -> bool:
 def _list_contested_paths(ctx: ServiceContext, task: Task) -> list[ReportedPath]:
     """Return the exclusive directories that both the task and a task of the current spec write to."""
     paths = list_slot_paths(ctx.view, ctx.spec, task.slot, task.node_id)
-    exclusive = [data for data in paths if data.is_exclusive and not is_bystander(ctx.view, ctx.spec, data)]
+    exclusive = [it for it in paths if it.is_exclusive]
+    exclusive = [it for it in exclusive if find_database_role(ctx.view, ctx.spec, it) is not DatabaseRole.BYSTANDER]
     old_paths = list_written_paths(ctx.spec_of(task), task.slot) if exclusive else []
     return [data for data in exclusive if not data.path.source or any(map(data.path.overlaps, old_paths))]

@@ -7,7 +7,6 @@ that the gate would block, and to refuse mistakes early.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from pathlib import PurePosixPath
 
 from attrs import evolve
 
@@ -21,7 +20,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.data_paths import FIRST_SLOT, DataPath, count_concurrent_tasks, list_written_paths
 from swarm.model.volumes.inventory import DataMount
-from swarm.model.volumes.programs import guess_program
+from swarm.model.volumes.server_directories import describe_server
 from swarm.model.volumes.writers import get_default_writers, is_exclusive
 
 
@@ -84,33 +83,6 @@ def list_service_paths(view: StoreView, spec: ServiceSpec, slot: Slot = FIRST_SL
         _match_records(path, _list_reachable_records(view, spec, slot, path.source) if path.source else own)
         for path in (*list_written_paths(spec, slot), *_list_image_paths(spec, current))
     ]
-
-
-def is_bystander(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> bool:
-    """Return True if another service is known to serve the directory's database, as when an application mounts a project
-    directory that contains it. The start gate lets such a program run several times.
-    """
-    databases = [record for record in data.records if record.is_in_use and record.is_database]
-    if not databases or data.path.writers is Writers.ONE or guess_server(spec):
-        return False
-    return all(_has_other_server(view, spec, record) for record in databases)
-
-
-def _has_other_server(view: StoreView, spec: ServiceSpec, record: DataMount) -> bool:
-    directory = PurePosixPath(record.source, record.subpath)
-    return any(
-        service.spec.name != spec.name and guess_server(service.spec) is record.content
-        for other in view.data_mounts.list_for_node(record.node_id)
-        if other.is_in_use and other.content is record.content and not other.is_read_only
-        if PurePosixPath(other.source, other.subpath).is_relative_to(directory)
-        if (service := view.service(other.service_id)) is not None
-    )
-
-
-def guess_server(spec: ServiceSpec) -> DirectoryContent | None:
-    """Guess the service's database type, such as PostgreSQL, from its image and command. Return None if unknown."""
-    runtime = spec.task.runtime
-    return guess_program(runtime).server if type(runtime) is ContainerSpec else None
 
 
 def find_directory_users(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> Iterator[ServiceId]:
@@ -181,3 +153,14 @@ def _match_records(path: DataPath, records: Iterable[DataMount]) -> ReportedPath
         return record.source == path.source and normalize_path(f"/{record.subpath}")[1:] == path.subpath
 
     return ReportedPath(path, tuple(filter(is_match, records)))
+
+
+# --- released names, which swarm itself does not call --------------------------------------------------------------
+def is_bystander(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> bool:
+    from swarm.plan.volumes.database_roles import DatabaseRole, find_database_role  # imports this module
+
+    return find_database_role(view, spec, data) is DatabaseRole.BYSTANDER
+
+
+def guess_server(spec: ServiceSpec) -> DirectoryContent | None:
+    return server.content if (server := describe_server(spec)) else None

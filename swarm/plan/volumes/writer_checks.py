@@ -6,29 +6,20 @@ Only what a change adds is refused, so a service that already runs this way can 
 from __future__ import annotations
 
 from collections.abc import Container, Iterator
+from enum import Enum, auto
 
 from attrs import evolve
 
 from swarm.model.canonical_form import can_keep_tasks
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
-from swarm.model.ids import Slot
-from swarm.model.objects import Service
+from swarm.model.ids import ServiceId, Slot
 from swarm.model.one_off import OneOffSpec, apply_overrides
 from swarm.model.published_ports import list_host_ports
-from swarm.model.specs import (
-    ANYWHERE_VOLUME_OPTION,
-    ContainerSpec,
-    Global,
-    GlobalJob,
-    Replicated,
-    ReplicatedJob,
-    ServiceSpec,
-)
+from swarm.model.specs import ANYWHERE_VOLUME_OPTION, Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.states import MountType, UpdateOrder, Writers
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.text.command_lines import IMAGE_PROGRAM
 from swarm.model.volumes.data_paths import (
     FIRST_SLOT,
     DataPath,
@@ -37,16 +28,18 @@ from swarm.model.volumes.data_paths import (
     list_written_paths,
 )
 from swarm.model.volumes.mounts import find_owned_volumes
-from swarm.model.volumes.programs import is_same_server, parse_program
 from swarm.plan.holds import check_node_holds
 from swarm.plan.volumes.colocation import find_candidate_services
-from swarm.plan.volumes.exclusive import (
-    ReportedPath,
-    find_directory_users,
-    guess_server,
-    is_bystander,
-    list_service_paths,
+from swarm.plan.volumes.database_roles import (
+    DatabaseRole,
+    DirectoryUser,
+    are_databases_apart,
+    are_rival_servers,
+    find_database_role,
+    list_foreign_records,
+    parse_service_program,
 )
+from swarm.plan.volumes.exclusive import ReportedPath, find_directory_users, list_service_paths
 from swarm.plan.volumes.placement import has_task_ever_run
 from swarm.plan.volumes.scaling import check_protected_volumes, count_allowed_nodes
 from swarm.plan.volumes.spreading import describe_spread_request, is_split
@@ -94,6 +87,17 @@ def _had_path(old_spec: ServiceSpec | None, path: DataPath) -> bool:
 
 
 # --- replicas ------------------------------------------------------------------------------------------------------
+class _Layout(Enum):
+    """The ways in which the replicas of a server are distributed over instances of its directory."""
+
+    SEPARATE = auto()
+    """Each has its own directory, as the spec asks."""
+    FORKED = auto()
+    """Each has its own directory already, although nobody has asked for that."""
+    SINGLE = auto()
+    """There is one database. A second replica would share it, or get an empty directory that nobody has asked for."""
+
+
 def describe_replica_limit(view: StoreView, spec: ServiceSpec) -> str:
     """Return why a service must not get more replicas than one, or an empty string."""
     limits = (data for data in list_service_paths(view, spec) if _allows_one_replica(view, spec, data))
@@ -127,9 +131,8 @@ def _warn_about_fork(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> 
     if (
         data.is_exclusive
         and count_concurrent_tasks(spec) > 1
-        and _is_forked(view, spec, data)
-        and not is_bystander(view, spec, data)
-        and not _asks_for_separate_data(spec, data.path)
+        and _find_layout(view, spec, data) is _Layout.FORKED
+        and find_database_role(view, spec, data) is not DatabaseRole.BYSTANDER
     ):
         yield (
             f"the replicas of {spec.name} each have separate data, and {data.describe_exclusivity()}; "
@@ -145,57 +148,39 @@ def _count_tasks(view: StoreView, spec: ServiceSpec) -> tuple[int, int]:
 
 
 def _allows_one_replica(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> bool:
-    """Return True if a second task would share exclusive data, or get an empty directory that nobody has asked for."""
-    path = data.path
-    if path.mount.type is MountType.BIND and not data.is_on_network and guess_server(spec) is not data.content:
-        # Another program's database at this path on one node says nothing about the other nodes.
-        records = [
-            it
-            for it in data.records
-            if it.service_name == spec.name
-            or (owner := view.service(it.service_id)) is None
-            or _run_same_server(spec, owner.spec, path)
-        ]
-        data = evolve(data, records=tuple(records))
-    if (
-        not data.is_exclusive
-        or path.is_per_slot
-        or (not path.source and (isinstance(spec.mode, _JOB_MODES) or not data.records))
-    ):
+    if not data.is_exclusive or _find_layout(view, spec, data) is not _Layout.SINGLE:
         return False
-    if _is_companion(view, spec, data) or any(".Task." in inner for inner in _list_inner_paths(spec, path)):
-        return False
+    role = find_database_role(view, spec, data)
+    is_host_path = data.path.mount.type is MountType.BIND and not data.is_on_network
+    if is_host_path and data.path.writers is Writers.AUTO and role in (DatabaseRole.UNKNOWN, DatabaseRole.COMPANION):
+        # No gate sees a replica that starts empty on another node. But another program's database cannot be forked so.
+        return not {it for it in data.records if it.is_database}.issubset(list_foreign_records(view, spec, data))
+    return role.may_serve
+
+
+def _find_layout(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> _Layout:
+    path, user = data.path, DirectoryUser(spec, data)
+    # Each task has a directory of its own wherever it runs.
+    is_scratch = not path.source and (isinstance(spec.mode, _JOB_MODES) or not data.records)
+    if path.is_per_slot or is_scratch or are_databases_apart(view, user, evolve(user, slot=Slot(2))):
+        return _Layout.SEPARATE
+    # All nodes see the same directory.
     if data.is_on_network and ".Node." not in path.source:
-        return True
+        return _Layout.SINGLE
+    # Each node has its own instance of the directory.
+    is_asked = ANYWHERE_VOLUME_OPTION in path.mount.options or ".Node." in path.source or describe_spread_request(spec)
     if _is_forked(view, spec, data):
-        return False
+        return _Layout.SEPARATE if is_asked else _Layout.FORKED
     if isinstance(spec.mode, Global | GlobalJob):  # one task per node is explicit, unless the mode is what changes
-        return {bool(it.slot) for it in data.records if it.service_name == spec.name} == {True}
-    if not _asks_for_separate_data(spec, path):
-        return True
-    is_apart = not path.source or spec.task.placement.max_replicas == 1 or list_host_ports(spec)
-    return not is_apart and count_allowed_nodes(view, spec) < count_concurrent_tasks(spec)
+        was_replicated = {bool(it.slot) for it in data.records if it.service_name == spec.name} == {True}
+        return _Layout.SINGLE if was_replicated else _Layout.SEPARATE
+    return _Layout.SEPARATE if is_asked and _can_stay_apart(view, spec, path) else _Layout.SINGLE
 
 
-def _is_companion(view: StoreView, spec: ServiceSpec, data: ReportedPath, twin_name: str = "") -> bool:
-    """Return True if the service names a program that is no known server, and the database has another writer, apart
-    from the service `twin_name`. Several copies of such a tool may run beside the server.
-    """
-    runtime = spec.task.runtime
-    if type(runtime) is not ContainerSpec or data.path.writers is Writers.ONE:
-        return False
-    if is_bystander(view, spec, data):
-        return True
-    program = parse_program(runtime)
-    has_other_writer = any(
-        it.is_in_use and not it.is_read_only and it.service_name not in (spec.name, twin_name) for it in data.records
-    )
-    return has_other_writer and program.server is None and program.commands[-1][0] != IMAGE_PROGRAM
-
-
-def _asks_for_separate_data(spec: ServiceSpec, path: DataPath) -> bool:
-    is_per_node = ANYWHERE_VOLUME_OPTION in path.mount.options or ".Node." in path.source
-    return is_per_node or path.is_per_slot or bool(describe_spread_request(spec))
+def _can_stay_apart(view: StoreView, spec: ServiceSpec, path: DataPath) -> bool:
+    """Return True if no two replicas need to meet on one node's instance of the directory."""
+    is_apart = not path.source or spec.task.placement.max_replicas == 1 or bool(list_host_ports(spec))
+    return is_apart or count_allowed_nodes(view, spec) >= count_concurrent_tasks(spec)
 
 
 def _is_forked(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> bool:
@@ -223,11 +208,11 @@ def _check_other_services(
 ) -> Iterator[str]:
     had_path = _had_path(old_spec, data.path)
     was_writing = had_path and old_spec is not None and count_concurrent_tasks(old_spec) > 0
-    for other, reason in _find_exclusive_writers(view, spec, data) if count_concurrent_tasks(spec) else ():
-        name = other.spec.name
-        if name == spec.name or (was_writing and old_spec and _run_same_server(old_spec, other.spec, data.path)):
+    for other in _list_other_writers(view, spec, data):
+        name, reason = other.spec.name, other.data.describe_exclusivity()
+        if was_writing and old_spec and are_rival_servers(view, DirectoryUser(old_spec, data), other):
             continue
-        if _is_second_server(view, spec, other.spec, data):
+        if _is_second_server(view, DirectoryUser(spec, data), other):
             text = f"service {spec.name} would start a second server beside {name}: {reason}"
             hint = (
                 f"if {spec.name} replaces {name}, deploy with --prune or first run `swarm svc rm {name}`; otherwise "
@@ -247,57 +232,51 @@ def describe_rename_conflict(view: StoreView, spec: ServiceSpec, orphans: Contai
     A start script hides the server from the node. But a service that appears in the place of another, with the same
     image and the same data at the same mount point, is that service under a new name.
     """
-    if view.get_service_by_name(spec.name) or isinstance(spec.mode, _JOB_MODES) or not count_concurrent_tasks(spec):
+    if view.get_service_by_name(spec.name) or isinstance(spec.mode, _JOB_MODES):
         return ""
     for data in list_service_paths(view, spec):
-        for other, reason in _find_exclusive_writers(view, spec, data):
-            old = other.spec
-            if old.name in orphans and _is_renamed(spec, old, data.path) and not _is_companion(view, old, data):
+        new = DirectoryUser(spec, data)
+        for old in _list_other_writers(view, spec, data):
+            name, path = old.spec.name, old.data.path
+            if (
+                name in orphans
+                and not isinstance(old.spec.mode, _JOB_MODES)
+                and parse_service_program(spec).image_name == parse_service_program(old.spec).image_name
+                and (path, path.mount.target) == (data.path, data.path.mount.target)
+                and find_database_role(view, old.spec, old.data).may_serve
+                and not are_databases_apart(view, new, old)
+                and not are_rival_servers(view, new, old)  # `check_writers` refuses those
+            ):
                 return (
-                    f"service {spec.name} would start a second server beside {old.name}: {reason}; give it its own "
-                    f"data or a read-only mount, or, if it replaces {old.name}, deploy with --prune to remove that"
+                    f"service {spec.name} would start a second server beside {name}: {old.data.describe_exclusivity()}; "
+                    f"give it its own data or a read-only mount, or, if it replaces {name}, deploy with --prune to "
+                    "remove that"
                 )
     return ""
 
 
 def find_competing_servers(view: StoreView, spec: ServiceSpec) -> Iterator[tuple[str, DataPath]]:
     """Yield each other service that runs the same server on a data directory of `spec`, as its name and that directory."""
-    for data in list_service_paths(view, spec) if count_concurrent_tasks(spec) else ():
-        for other, _ in _find_exclusive_writers(view, spec, data):
-            if other.spec.name != spec.name and _is_second_server(view, spec, other.spec, data):
+    for data in list_service_paths(view, spec):
+        for other in _list_other_writers(view, spec, data):
+            if _is_second_server(view, DirectoryUser(spec, data), other):
                 yield other.spec.name, data.path
 
 
-def _is_second_server(view: StoreView, spec: ServiceSpec, other: ServiceSpec, data: ReportedPath) -> bool:
+def _is_second_server(view: StoreView, own: DirectoryUser, other: DirectoryUser) -> bool:
     # A job may be meant to run while the server is stopped. The start gate keeps the two apart.
-    if any(isinstance(it.mode, _JOB_MODES) for it in (spec, other)) or _is_companion(view, spec, data, other.name):
-        return False
-    return _run_same_server(spec, other, data.path)
-
-
-def _is_renamed(spec: ServiceSpec, old: ServiceSpec, path: DataPath) -> bool:
-    one, another = spec.task.runtime, old.task.runtime
-    if type(one) is not ContainerSpec or type(another) is not ContainerSpec or isinstance(old.mode, _JOB_MODES):
-        return False
-    return (
-        parse_program(one).image_name == parse_program(another).image_name
-        and any(it == path and it.mount.target == path.mount.target for it in list_written_paths(old))
-        and _list_inner_paths(spec, path) == _list_inner_paths(old, path)
-        and not _run_same_server(spec, old, path)  # `check_writers` refuses those
-    )
+    return not any(isinstance(it.spec.mode, _JOB_MODES) for it in (own, other)) and are_rival_servers(view, own, other)
 
 
 def check_one_off_writer(view: StoreView, spec: ServiceSpec, overrides: OneOffSpec, slot: Slot) -> None:
     """Raise PRECONDITION if a one-off task of this service would start a running server again."""
-    one_off = apply_overrides(spec, overrides)
     for data in list_service_paths(view, spec, slot):
-        for other, reason in (
-            () if _is_companion(view, one_off, data) else _find_exclusive_writers(view, spec, data, slot)
-        ):
-            tasks = (it for it in view.tasks_of_service(other.id) if it.slot == slot or not data.path.is_per_slot)
-            if _run_same_server(one_off, other.spec, data.path) and any(it.is_live and it.is_on_node for it in tasks):
+        one_off = DirectoryUser(apply_overrides(spec, overrides), data, slot)
+        for id, other in _find_exclusive_writers(view, spec, data, slot):
+            tasks = (it for it in view.tasks_of_service(id) if it.slot == slot or not data.path.is_per_slot)
+            if any(it.is_live and it.is_on_node for it in tasks) and are_rival_servers(view, one_off, other):
                 name = other.spec.name
-                text = f"this command would start a second server beside {name}: {reason}"
+                text = f"this command would start a second server beside {name}: {other.data.describe_exclusivity()}"
                 hint = (
                     f"name another program, as in `swarm run {spec.name} -- sh`, use `swarm exec {name}`, or first stop "
                     f"the server with `swarm svc scale {name}=0`"
@@ -305,10 +284,15 @@ def check_one_off_writer(view: StoreView, spec: ServiceSpec, overrides: OneOffSp
                 raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
 
 
+def _list_other_writers(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> list[DirectoryUser]:
+    writers = _find_exclusive_writers(view, spec, data) if count_concurrent_tasks(spec) else ()
+    return [other for _, other in writers if other.spec.name != spec.name]
+
+
 def _find_exclusive_writers(
     view: StoreView, spec: ServiceSpec, data: ReportedPath, slot: Slot = FIRST_SLOT
-) -> Iterator[tuple[Service, str]]:
-    """Yield each service that writes to the directory, with the reason why the two may not both run a server there."""
+) -> Iterator[tuple[ServiceId, DirectoryUser]]:
+    """Yield each service that writes to the directory, if the two may not both run a server there."""
     path = data.path
     if path.is_private:
         return
@@ -319,36 +303,16 @@ def _find_exclusive_writers(
     for service in filter(None, map(view.service, sorted(ids))):
         others = list_written_paths(service.spec, slot) if count_concurrent_tasks(service.spec) else []
         if other := next(filter(path.overlaps, others), None):
-            combined = data.share_with(other)
+            combined = evolve(data, path=other).share_with(path)
             if combined.is_exclusive:
-                yield service, combined.describe_exclusivity()
-
-
-def _run_same_server(spec: ServiceSpec, other: ServiceSpec, path: DataPath) -> bool:
-    """Return True if two services run the same server, and their settings name the same place for its data."""
-    one, another = spec.task.runtime, other.task.runtime
-    if type(one) is not ContainerSpec or type(another) is not ContainerSpec:
-        return False
-    is_same_place = _list_inner_paths(spec, path) == _list_inner_paths(other, path)
-    return is_same_place and is_same_server(parse_program(one), parse_program(another))
-
-
-def _list_inner_paths(spec: ServiceSpec, path: DataPath) -> set[str]:
-    """Return the paths below a mount that the spec's settings name, as `PGDATA=/data/a` does.
-
-    Servers with different subdirectories may share a volume. Only the node can tell, so the leader leaves them to it.
-    """
-    runtime, prefix = spec.task.runtime, path.mount.target.rstrip("/") + "/"
-    if type(runtime) is not ContainerSpec or path.writers is Writers.ONE:
-        return set()
-    return {word.partition(prefix)[2] for word in (*runtime.env, *runtime.command, *runtime.args)} - {""}
+                yield service.id, DirectoryUser(service.spec, combined, slot)
 
 
 # --- update order --------------------------------------------------------------------------------------------------
 def _warn_about_order(
     view: StoreView, spec: ServiceSpec, old_spec: ServiceSpec | None, data: ReportedPath
 ) -> Iterator[str]:
-    if not _asks_to_start_first(spec) or is_bystander(view, spec, data):
+    if not _asks_to_start_first(spec) or find_database_role(view, spec, data) is DatabaseRole.BYSTANDER:
         return
     is_new = old_spec is None or not _asks_to_start_first(old_spec) or not _had_path(old_spec, data.path)
     if data.is_exclusive and (is_new or (old_spec and not can_keep_tasks(old_spec, spec))):

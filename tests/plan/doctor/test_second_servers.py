@@ -9,7 +9,7 @@ from attrs import evolve
 
 from swarm.model.changes import Create
 from swarm.model.labels import SHARED_DATA_LABEL
-from swarm.model.specs import ContainerSpec, Mount, Placement, Replicated, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, Global, Mount, Placement, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import MountType
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import DataMount, DataMountKind
@@ -51,3 +51,16 @@ def test_findings(containers: list[ContainerSpec], nodes: str, content: str, cou
     findings = list_findings(world, "volume")
     assert len(findings) == count
     assert all("s0.1 and s1.1" in finding.text and not finding.is_suggestion for finding in findings)
+
+
+@pytest.mark.parametrize(("directory", "count"), [("{{.Node.ID}}", 0), ("{{.Task.Slot}}", 0), ("{{.Service.Name}}", 1)])
+def test_global_service_on_a_network_share(directory: str, count: int) -> None:
+    world = World("a b")
+    world.create(ServiceSpec("db", TaskSpec(evolve(SERVER, env=(f"PGDATA=/d/{directory}",))), Global()))
+    world.run()
+    for task in world.running("db"):
+        record = DataMount(
+            task.node_id, DataMountKind.BIND, "/srv/db", "db", task.slot, "/d", DirectoryContent.POSTGRESQL
+        )
+        world.commit(Create(evolve(record, service_id=task.service_id, is_in_use=True, is_shared=True)))
+    assert len(list_findings(world, "volume")) == count

@@ -3,8 +3,10 @@
 import pytest
 from attrs import evolve
 
+from swarm.model.changes import Create
 from swarm.model.specs import Replicated
 from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.inventory import DataMount, DataMountKind, ServedDatabase
 from swarm.plan.losses.mounts import list_mount_losses
 from tests.plan.losses.test_mounts import BIND, declare, plan, ship
 from tests.plan.stacks.world import StackWorld
@@ -83,3 +85,16 @@ def test_only_user_of_a_database_is_its_primary_whatever_its_command(world):
     (old,), new = declare_on("a").services, declare_on("b", key="standby")
     primary = evolve(old, task=evolve(old.task, runtime=evolve(old.task.runtime, args=("/primary.sh",))))
     assert plan(world, evolve(new, services=(primary, *new.services))) == ()
+
+
+@pytest.mark.parametrize(("is_observed", "count"), [(True, 1), (False, 0)])
+def test_sidecar_of_an_observed_server_is_no_primary(is_observed, count):
+    world, (db,), (sidecar,) = StackWorld(), declare_on("a").services, declare_on("a", key="side", image="a:1").services
+    renamed = declare_on("b", key="pg")
+    world.ship(evolve(renamed, services=(db, sidecar)))
+    for name in (db.name, sidecar.name):
+        (task,), content = world.running(name), DirectoryContent.POSTGRESQL
+        record = DataMount("a", DataMountKind.BIND, BIND.source, name, 1, BIND.target, content, "shop", task.service_id)
+        seen = (ServedDatabase(content, "", task.service_id, task.revision),) if is_observed and name == db.name else ()
+        world.commit(Create(evolve(record, is_in_use=True, databases=seen)))
+    assert len(plan(world, evolve(renamed, services=(sidecar, *renamed.services)))) == count

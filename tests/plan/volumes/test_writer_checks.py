@@ -29,7 +29,7 @@ from swarm.model.stacks import VolumeCopies
 from swarm.model.states import MountType, TaskState, UpdateOrder, Writers
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.data_paths import list_written_paths
-from swarm.model.volumes.inventory import DataMount, DataMountKind
+from swarm.model.volumes.inventory import DataMount, DataMountKind, ServedDatabase
 from swarm.plan.autoscale import ScaleDecision, ScaleHistory
 from swarm.plan.conditions.task_volumes import assess_second_servers
 from swarm.plan.requests.one_off import check_one_off_command
@@ -45,6 +45,12 @@ NAMED, BIND, ANONYMOUS = Mount("/d", "data"), Mount("/d", "/srv/db", MountType.B
 STORAGE = pytest.mark.parametrize("mount", [NAMED, BIND, ANONYMOUS, None], ids=["named", "bind", "anonymous", "image"])
 START_FIRST = UpdateConfig(order=UpdateOrder.START_FIRST)
 APART = Placement(max_replicas=1)
+NODES = {"observe_databases": True}
+
+
+@pytest.fixture(autouse=True, params=["observed", "release 0.3"])
+def nodes_of_either_release(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(NODES, "observe_databases", request.param == "observed")
 
 
 def server(
@@ -64,6 +70,8 @@ def report_content(world: World, content: DirectoryContent = DirectoryContent.PO
         if not list_written_paths(world.service("db").spec):
             world.report(task.id, task.status.state, image_volumes=("/d",))
         record = DataMount(task.node_id, kind, source or task.id, "db", task.slot, "/d", content)
+        if content.is_database and NODES["observe_databases"]:
+            record = evolve(record, databases=(ServedDatabase(content, "", task.service_id, task.revision),))
         world.commit(Create(evolve(record, service_id=task.service_id, is_in_use=True)))
 
 
@@ -130,10 +138,27 @@ def test_declared_single_writer_needs_no_report() -> None:
         server(Mount("/d", "data-{{.Task.Slot}}")),
         server(evolve(NAMED, options=(ANYWHERE_VOLUME_OPTION,))),
         server(env=("PGDATA=/d/{{.Task.Slot}}",)),
+        server(env=("PGDATA=/d/{{.Task.ID}}",)),
+        server(env=("SLOT={{.Task.Slot}}",), args=("sh", "-c", "postgres -D /d/$SLOT")),
     ],
 )
 def test_replicas_with_their_own_directories_can_be_added(spec: ServiceSpec) -> None:
     request(run(spec), evolve(spec, mode=Replicated(3)))
+
+
+def test_global_server_may_have_a_directory_for_each_task_on_a_network_share() -> None:
+    spec = server(env=("PGDATA=/d/{{.Task.Slot}}",))
+    world = run(spec)
+    (record,) = world.store.data_mounts.all()
+    world.commit(Update(evolve(record, is_shared=True)))
+    world.remove("db")
+    request(world, evolve(spec, mode=Global()))
+
+
+def test_placeholder_in_an_unrelated_setting_gives_no_replica_its_own_database() -> None:
+    spec = server(env=("LOG=/d/{{.Task.Slot}}.log",))
+    with pytest.raises(SwarmError, match="at once"):
+        request(run(spec), evolve(spec, mode=Replicated(2)))
 
 
 def test_existing_replicas_can_be_updated_but_not_restored() -> None:
@@ -220,7 +245,9 @@ def test_server_with_its_own_database_on_another_node_does_not_compete() -> None
     world = run(server(BIND))
     (record,) = world.store.data_mounts.all()
     other = min({"a", "b"} - {record.node_id})
-    world.commit(Create(evolve(record, node_id=other, service_name="pg", service_id="gone", is_in_use=False)))
+    world.commit(
+        Create(evolve(record, node_id=other, service_name="pg", service_id="gone", is_in_use=False, databases=()))
+    )
     assert request(world, server(BIND, name="pg")) == ""
     here = Placement(constraints=(f"node.id == {record.node_id}",))
     for spec in (server(BIND, 2, "pg", APART), evolve(server(BIND, 1, "pg", here), mode=Global())):
@@ -234,6 +261,15 @@ def test_global_service_does_not_claim_a_node_that_it_has_left() -> None:
     world.declare(evolve(server(BIND, placement=Placement(constraints=("node.hostname != a",))), mode=Global()))
     world.commit(Update(evolve(record, is_in_use=False)))
     assert request(world, server(BIND, name="pg")) == ""
+
+
+def test_sidecar_does_not_let_a_start_script_fork_its_host_path() -> None:
+    world = run(server(BIND, args=("/start.sh",)))
+    (record,) = world.store.data_mounts.all()
+    world.create(server(BIND, name="dump", args=("pg_dump",)))
+    world.commit(Create(evolve(record, service_name="dump", service_id=world.service("dump").id, databases=())))
+    with pytest.raises(SwarmError, match="at once"):
+        request(world, server(BIND, 2, args=("/start.sh",)))
 
 
 def test_well_known_server_gets_no_second_replica_on_a_database_that_a_tool_has_mounted() -> None:
@@ -346,7 +382,7 @@ def test_application_that_mounts_another_services_database_is_no_server(source: 
     world.run()
     (task,) = world.running("web")
     (record,) = world.store.data_mounts.all()
-    world.commit(Create(evolve(record, source=source, service_name="web", service_id=task.service_id)))
+    world.commit(Create(evolve(record, source=source, service_name="web", service_id=task.service_id, databases=())))
     request(world, evolve(web, mode=Replicated(2)))
     check_one_off_command(world.store, "web", OneOffSpec())
     with pytest.raises(SwarmError, match="at once"):
