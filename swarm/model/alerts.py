@@ -64,8 +64,8 @@ class Alert:
     resolution: Shown[str] = ""
     """A description of how the problem ended."""
     occurrence: Shown[int] = 0
-    """The number of the release that failed, or of the reason why backups are at risk, and otherwise 0. A problem with
-    another number replaces the alert, so that each is reported.
+    """The number of the release that failed or of the reason why backups are at risk, the time at which data was left
+    behind, and otherwise 0. A problem with another number replaces the alert, so that each is reported.
     """
     version: Shown[Version] = Version(0)
     subject: Shown[str] = field(default="", metadata=since(Feature.CONDITIONS))

@@ -200,6 +200,8 @@ class Feature(IntEnum):
     """The alert `tasks-unhealthy`, which an older leader would never resolve."""
     LEASE_TERMS = 14
     """Leases that last longer than 15 seconds. An older leader would replace such a task while it still runs."""
+    LEFT_DATA = 14
+    """The alert `data-left-behind`, which an older leader would never resolve."""
     SERVED_DATABASES = 14
     """The rule that a slot keeps its database. An older manager would drop the user's choice to give one up."""
 

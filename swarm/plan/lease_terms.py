@@ -25,9 +25,10 @@ from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.plan.nodes.grace_period import get_replace_after_s
 from swarm.plan.nodes.leases import compute_lease_duration_s
 from swarm.plan.volumes.directories import is_unmanaged_volume
+from swarm.plan.volumes.file_holds import FILE_HOLD_S, can_hold
 from swarm.plan.volumes.reboots import is_rebooting
 from swarm.plan.volumes.replication import merge_replication_rules
-from swarm.plan.volumes.ties import find_required_tie
+from swarm.plan.volumes.ties import find_required_tie, list_task_ties
 from swarm.plan.volumes.usage import find_used_group
 
 VOLUME_FAILOVER_DELAY_S = 60.0
@@ -99,6 +100,9 @@ def choose_lease_duration_s(view: StoreView, task: Task, own_spec: ServiceSpec) 
     delay_s = get_replace_after_s(spec, view.cluster)
     if delay_s is None:
         delay_s = VOLUME_FAILOVER_DELAY_S if volumes or find_csi_mounts(spec) else 0.0
+    # A named volume fails over on its own schedule, and takes the task along.
+    if not volumes and any(can_hold(view, tie, task) for tie in list_task_ties(view, task)):
+        delay_s = max(delay_s, FILE_HOLD_S)
     return compute_lease_duration_s(delay_s)
 
 

@@ -20,6 +20,7 @@ import trio
 
 from swarm.executors.base import Exit
 from swarm.model.error_causes import ErrorCause, has_cause
+from swarm.model.ids import NodeId
 from swarm.runtime.errors import SwarmError
 from swarm.testing.sim_node import SimNode
 from swarm.testing.world import World
@@ -156,7 +157,11 @@ async def remove_lost_node(world: World, node_id: str) -> None:
             await world.ask(pick_manager(world), RemoveNode(node_id, force=True))
         except SwarmError as error:
             world.checkers.probe(f"removal {error.code.value}")
-            if has_cause(error, ErrorCause.NO_LEASE) and not world.get_running_task_ids().get(node_id):
+            leases = (task.lease for task in world.checkers.store.tasks_of_node(NodeId(node_id)) if task.is_on_node)
+            is_wait_long = any(lease and lease.duration_s > HOST_REPLACEMENT_TIMEOUT_S for lease in leases)
+            if (has_cause(error, ErrorCause.NO_LEASE) or is_wait_long) and not world.get_running_task_ids().get(
+                node_id
+            ):
                 with suppress(SwarmError):  # Follow the hint in the error message.
                     await world.ask(pick_manager(world), FenceNode(node_id))
             await trio.sleep(1.0)

@@ -56,6 +56,7 @@ def make_context(stored):
     """Return a context whose first update meets a conflict, and so is built twice."""
     return SimpleNamespace(
         ask=lambda request: stored,
+        ask_or_raise=lambda request, timeout_s: (),
         update_with_retry=lambda build: build() and build() and stored,
         show=lambda *args: None,
         quiet=False,

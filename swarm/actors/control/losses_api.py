@@ -18,6 +18,7 @@ from swarm.plan.requests.backup_targets import update_target
 from swarm.plan.requests.lookup import find_node, find_service
 from swarm.plan.requests.volume_directories import preview_promotion
 from swarm.plan.requests.volumes import find_volume
+from swarm.plan.volumes.left_behind import list_node_update_losses
 from swarm.runtime.actor import handles
 from swarm.runtime.turn import Turn
 from swarm.wire.messages import losses as api
@@ -50,6 +51,12 @@ class LossesApi(OperatorApiActor):
     @handles(api.PreviewNodeRemoval)
     def preview_node_removal(self, request: api.PreviewNodeRemoval, turn: Turn[_Losses]) -> None:
         self._serve_read(turn, False, lambda view: list_node_losses(view, find_node(view, request.who).id))
+
+    @handles(api.PreviewNodeUpdate)
+    def preview_node_update(self, request: api.PreviewNodeUpdate, turn: Turn[_Losses]) -> None:
+        self._serve_read(
+            turn, False, lambda view: list_node_update_losses(view, find_node(view, request.who), request.spec)
+        )
 
     @handles(api.PreviewPromotion)
     def preview_group(self, request: api.PreviewPromotion, turn: Turn[api.PromotionPreview]) -> None:

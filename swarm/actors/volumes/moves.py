@@ -122,7 +122,9 @@ class VolumeMoveCoordinator(WorkPublisherActor[api.VolumeRequests]):
     def handle_data_mounts_report(self, request: ReportDataMounts, turn: Turn[bool]) -> None:
         """Store the data directories that a node's tasks have mounted."""
         node_id = self._get_calling_node(turn)
-        self._commit_report_and_reply(turn, lambda view: apply_mount_report(view, node_id, request.mounts))
+        self._commit_report_and_reply(
+            turn, lambda view: apply_mount_report(view, node_id, request.mounts, self._clock.now())
+        )
 
     @handles(ListOrphanedMounts)
     def list_orphans(self, request: ListOrphanedMounts, turn: Turn[tuple[str, ...]]) -> None:

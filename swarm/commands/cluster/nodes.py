@@ -45,7 +45,7 @@ from swarm.wire.messages.control import (
     RotateTunnelKeys,
     UpdateNode,
 )
-from swarm.wire.messages.losses import PreviewNodeRemoval
+from swarm.wire.messages.losses import PreviewNodeRemoval, PreviewNodeUpdate
 from swarm.wire.messages.node import GetNodeStatus
 
 if TYPE_CHECKING:
@@ -147,10 +147,15 @@ def set_availability(
     availability: Availability,
     wait: WaitOptions,
     stop_pinned_tasks: bool = False,
+    *,
+    is_confirmed: bool = False,
 ) -> None:
     """Activate, pause or drain nodes. When draining, wait until the nodes' tasks have moved to nodes that are not in
     `names`.
     """
+    if availability is Availability.DRAIN:
+        effects = [it for id in _resolve_node_ids(context, names) for it in _fetch_left_files(context, id, _drain)]
+        confirm(effects, "Drain anyway?", is_confirmed=is_confirmed)
     if availability is Availability.DRAIN and len(names) > 1:
         # Pause all the nodes first, or tasks would move from one draining node to the next.
         for id in _resolve_node_ids(context, names):
@@ -164,6 +169,16 @@ def set_availability(
         wait = wait.start_timer()
         for view in drained:
             wait_for_drain(context, view.node, wait)
+
+
+def _fetch_left_files(context: Context, name: str, change_spec: Callable[[NodeSpec], NodeSpec]) -> list[str]:
+    """Describe the files that services would leave on a node after this change to its spec."""
+    node = context.ask(GetNode(_resolve_self_alias(context, name))).node
+    return fetch_effects(context, PreviewNodeUpdate(node.id, change_spec(node.spec)))
+
+
+def _drain(spec: NodeSpec) -> NodeSpec:
+    return evolve(spec, availability=Availability.DRAIN)
 
 
 def _pause_if_active(spec: NodeSpec) -> NodeSpec:
@@ -219,6 +234,8 @@ def update(
     availability: str | None,
     role: str | None,
     refuse: str | None = None,
+    *,
+    is_confirmed: bool = False,
 ) -> None:
     """Update a node's labels, availability, role, or the list of host privileges that its tasks may not use."""
     with report_usage_errors():
@@ -249,6 +266,7 @@ def update(
             refuses=spec.refuses if refuses is None else refuses,
         )
 
+    confirm(_fetch_left_files(context, name, change_spec), "Update anyway?", is_confirmed=is_confirmed)
     node = update_node_spec(context, name, change_spec)
     output.warn(warnings)
     context.show(node, [node.node.id], lambda: output.print_lines([_get_display_name(node.node)]))
@@ -310,6 +328,7 @@ def fence(context: Context, name: str, is_confirmed: bool, now: float) -> None:
     host = _get_display_name(node)
     if not is_confirmed and node.status.state is NodeState.DOWN:
         effects = [f"volume data on this node: {text}" for text in describe_node_volumes(context, node.id, now)]
+        effects += _fetch_left_files(context, node.id, _drain)
         effects.append(f"Unless {host} is powered off, its tasks will run concurrently with their replacements.")
         confirm(effects, "Is the machine off?", in_script=ScriptPolicy.REFUSE)
     node = context.ask(FenceNode(node.id))

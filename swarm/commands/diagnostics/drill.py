@@ -18,6 +18,7 @@ from swarm.model.states import NodeState, PortProtocol, PublishMode, Role
 from swarm.model.store.node_names import build_node_names
 from swarm.plan.drills import DrillReport
 from swarm.plan.nodes.manager_addresses import map_manager_addresses
+from swarm.plan.volumes.file_holds import FILE_HOLD_S
 from swarm.ports.network.port_monitor import MonitoredPort, monitor_ports
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.addresses import split_address
@@ -53,7 +54,9 @@ def run_drill(
     name = names[target.id]
     request = RunWhatIf(lost=(target.id,))
     foreseen = context.ask(request, timeout_s=what_if.PREDICTION_TIMEOUT_S)
-    last = max((task.after_s for task in foreseen.tasks if task.to), default=0.0)
+    # By default, the node returns before a replica gives up its files.
+    moving = [task for task in foreseen.tasks if task.to and not (task.left_behind and task.after_s >= FILE_HOLD_S)]
+    last = max((task.after_s for task in moving), default=0.0)
     seconds = (
         max(DEFAULT_FREEZE_S_MIN, math.ceil(last + TASK_START_MARGIN_S))
         if duration is None

@@ -91,13 +91,19 @@ def node_ps(
 
 
 def _set_availability(
-    context: Context, names: list[str], state: str, wait: WaitOptions | None = None, stop_pinned_tasks: bool = False
+    context: Context,
+    names: list[str],
+    state: str,
+    wait: WaitOptions | None = None,
+    stop_pinned_tasks: bool = False,
+    *,
+    yes: bool = False,
 ) -> None:
     from swarm.commands.cluster import nodes
     from swarm.model.states import Availability
 
     wait = wait or build_wait_options(True, None, context.quiet)
-    nodes.set_availability(context, names, Availability[state], wait, stop_pinned_tasks)
+    nodes.set_availability(context, names, Availability[state], wait, stop_pinned_tasks, is_confirmed=yes)
 
 
 @app.command("drain")
@@ -115,6 +121,7 @@ def node_drain(
             "--stop-pinned", help="Also stop jobs that are running, and tasks that cannot run on any other node"
         ),
     ] = False,
+    yes: Yes = False,
 ) -> None:
     """Move all tasks off nodes and stop scheduling new ones there."""
     if plan:
@@ -122,7 +129,7 @@ def node_drain(
 
         drain(socket=context.socket, format=context.format, quiet=context.quiet, names=names)
         return
-    _set_availability(context, names, "DRAIN", wait, stop_pinned)
+    _set_availability(context, names, "DRAIN", wait, stop_pinned, yes=yes)
 
 
 @app.command("reboot")
@@ -203,6 +210,7 @@ def node_update(
         ),
     ] = None,
     refuse: Refuse = None,
+    yes: Yes = False,
 ) -> None:
     """Update a node's labels, availability, role or refused host privileges.
 
@@ -213,7 +221,7 @@ def node_update(
     """
     from swarm.commands.cluster import nodes
 
-    nodes.update(context, name, label_add or (), label_rm or (), availability, role, refuse)
+    nodes.update(context, name, label_add or (), label_rm or (), availability, role, refuse, is_confirmed=yes)
 
 
 @app.command("promote")

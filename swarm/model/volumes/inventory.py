@@ -104,6 +104,10 @@ class DataMount:
     """The databases in the directory that this slot has served. Other slots may mount them without serving them."""
     has_sqlite_file: bool = field(default=False, metadata=ungated("the directory then counts as ordinary files"))
     """Whether the last scan found a SQLite file. That does not change `content`, as SQLite allows several writers."""
+    is_untouched: bool = field(default=False, metadata=ungated("the image's files then count as the slot's"))
+    """Whether the last scan found only the files that the image has put into this anonymous volume."""
+    left_at: Instant = field(default=NEVER, metadata=ungated("no alert then names the directory"))
+    """The time at which the slot switched to another directory, by the leader's clock. See `plan/volumes/switches.py`."""
 
     @property
     def id(self) -> str:
@@ -127,7 +131,13 @@ class DataMount:
         return self.content is not DirectoryContent.EMPTY
 
     @property
+    def has_own_data(self) -> bool:
+        """Whether the directory may have files that a task on another node would not get from its image."""
+        return self.has_data and not self.is_untouched
+
+    @property
     def is_database(self) -> bool:
+        """Whether a scan has found a database that allows only one server."""
         return self.content.is_database
 
     @property
@@ -136,13 +146,32 @@ class DataMount:
         return self.has_sqlite_file or any(database.is_sqlite for database in self.databases)
 
     @property
+    def is_served(self) -> bool:
+        """Whether the slot has used a database in the directory, and has not given it up."""
+        return self.has_data and any(not database.is_given_up for database in self.databases)
+
+    @property
+    def has_any_database(self) -> bool:
+        """Whether the directory holds a database of any kind. The SQLite files of a cache do not count."""
+        return self.is_database or (
+            self.has_own_data and not self.is_disposable and (self.holds_sqlite or self.is_served)
+        )
+
+    @property
+    def description(self) -> str:
+        """A noun phrase for the content, such as `a SQLite database` or `files`."""
+        if self.is_database or not self.has_any_database:
+            return self.content.description
+        return self.databases[0].description if self.databases else "a SQLite database"
+
+    @property
     def is_essential(self) -> bool:
         """Whether the directory holds a database, or data that its owner would expect to be in a named volume."""
-        return self.is_database or (self.has_data and bool(self.parent_volume))
+        return self.has_any_database or (self.has_data and bool(self.parent_volume))
 
     @property
     def is_cache(self) -> bool:
-        """Whether the directory was declared disposable, and is known to hold no database."""
+        """Whether the directory was declared disposable, and is known to hold no database other than SQLite."""
         return self.is_disposable and self.content is DirectoryContent.FILES
 
     @property

@@ -106,7 +106,7 @@ def choose_consumer(consumers: Sequence[Consumer], copies: Copies) -> Consumer |
 def inspect_copies(view: StoreView, copies: Copies, consumer: Consumer | None) -> VerificationResult | None:
     """Return the failure that the restored files show without a start, or None."""
     for mount in _list_uncovered_mounts(view, copies, consumer):
-        if mount.is_essential:
+        if mount.is_database or mount.parent_volume:
             return _fail(f"the backup lacks {mount.content.description} that {_describe_place(mount)}", _MOUNT_REMEDY)
     if all(copy.content is DirectoryContent.EMPTY for copy in copies.values()):
         has_data = any(_find_live_content(view, name) is not DirectoryContent.EMPTY for name in copies)

@@ -60,8 +60,11 @@ def list_affected_objects(event: Event) -> Iterator[ObjectKey]:
             # Replication rounds change none of these.
             if event.alters(Volume, lambda it: (it.backup, it.is_unlisted, is_used(it), it.lineage)):
                 yield SubjectType.BACKUP, _GROUP_SCOPE + name
-        case DataMount(service_id=service_id) if event.alters(DataMount, lambda it: (it.content, it.is_in_use)):
-            yield SubjectType.BACKUP, _SERVICE_SCOPE + service_id
+        case DataMount(service_id=service_id):
+            if event.alters(DataMount, lambda it: (it.content, it.is_in_use, it.is_served)):
+                yield SubjectType.BACKUP, _SERVICE_SCOPE + service_id
+            if any(isinstance(it, DataMount) and it.left_at for it in (event.before, event.after)):
+                yield SubjectType.SERVICE, service_id
         case BackupRepository(id=id) | Backup(repository=id) | BackupOperation(repository=id):
             yield SubjectType.BACKUP, SCOPE_PREFIX + id
         # Setting a policy writes its target unchanged.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Service, Task
 from swarm.model.reports.conditions import Check, Level
@@ -14,16 +15,18 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import CsiVolume, make_volume_owner
 from swarm.model.volumes.mounts import expand_volume_names, find_csi_mounts
 from swarm.plan.conditions.phrases import truncate_node_text
-from swarm.plan.conditions.rules import Problem, condition
+from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, condition
 from swarm.plan.conditions.subjects import SERVICE
 from swarm.plan.conditions.volumes import find_plugin_problem
 from swarm.plan.scheduler.by_volume import group_by_affinity
 from swarm.plan.scheduler.filters import Filter
 from swarm.plan.volumes.csi.node_affinity import find_preassigned_obstacle
 from swarm.plan.volumes.explain import find_volume_loss
+from swarm.plan.volumes.left_behind import describe_left_data
 from swarm.plan.volumes.placement import list_slot_volumes
 from swarm.plan.volumes.readiness import find_volume_problem
 from swarm.plan.volumes.second_servers import describe_second_server
+from swarm.plan.volumes.switches import list_left_data
 from swarm.plan.volumes.uncovered import list_misplaced_data_warnings
 from swarm.plan.volumes.writer_checks import describe_forked_data
 
@@ -33,6 +36,10 @@ as a notice.
 
 A task may have to wait while a disk is being created or detached from another node, for example.
 """
+LEFT_DATA_GRACE_S = 60.0
+"""Seconds for which a service must lack its data. A release that fails on its new volume returns in less time."""
+LEFT_DATA_LISTED_MAX = 3
+"""The number of directories that one condition names."""
 
 
 @condition("volume-wait", SERVICE, Check.VOLUME)
@@ -67,6 +74,27 @@ def assess_misplaced_data(view: StoreView, service: Service, now: Instant) -> It
         mounts = view.data_mounts.list_for_service(service.spec.name)
         level = Level.WARNING if any(it.is_anonymous and it.is_essential for it in mounts) else Level.SUGGESTION
         yield Problem(level, "data misplaced", text, "swarm volume ls --anonymous")
+
+
+@condition("data-left-behind", SERVICE, Check.VOLUME, alert=Feature.LEFT_DATA)
+def assess_left_data(view: StoreView, service: Service, now: Instant) -> Evaluation:
+    """Report data that a service has left on another node, or in another volume or path, in the last three days."""
+    records = list_left_data(view, service, now)
+    if not records:
+        return Healthy("the data is in use again, was given up, or was left more than three days ago")
+    text, newest = (
+        "; also, ".join(describe_left_data(view, service, it) for it in records[:LEFT_DATA_LISTED_MAX]),
+        records[0],
+    )
+    return Problem(
+        Level.WARNING,
+        "data left behind",
+        text,
+        nodes=[record.node_id for record in records],
+        grace_s=LEFT_DATA_GRACE_S,
+        occurrence=int(newest.left_at),
+        since=newest.left_at,
+    )
 
 
 def is_waiting_for_volume(view: StoreView, task: Task) -> bool:

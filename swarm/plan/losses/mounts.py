@@ -40,6 +40,7 @@ from swarm.plan.losses.locations import (
     map_locations,
     resolve_path,
 )
+from swarm.plan.volumes.left_behind import find_excluded_files
 from swarm.plan.volumes.placement import has_task_ever_run
 from swarm.plan.volumes.usage import has_data
 
@@ -96,6 +97,7 @@ def list_mount_losses(
     if created := [it for it in specs if STACK_LABEL in it.labels and view.get_service_by_name(it.name) is None]:
         losses += _find_forgotten_databases(view, specs, created, orphans())
     losses += find_excluded_databases(view, specs, [service.spec.name for service in obsolete])
+    losses += find_excluded_files(view, specs)
     return limit_losses(losses)
 
 

@@ -9,7 +9,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from enum import Enum, auto
 
-from swarm.model.ids import ServiceId
+from attrs import evolve
+
+from swarm.model.ids import Instant, ServiceId
 from swarm.model.objects import Node, Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import Replicated, ServiceSpec
@@ -22,6 +24,7 @@ from swarm.plan.scheduler.requirements import PlacementDemand, build_placement_d
 from swarm.plan.scheduler.sidecars import has_node_affinity
 from swarm.plan.volumes.database_roles import DatabaseRole, find_database_role
 from swarm.plan.volumes.exclusive import list_slot_paths
+from swarm.plan.volumes.file_holds import FILE_HOLD_S, compute_hold_end
 from swarm.plan.volumes.placement import VolumeAffinity, compute_volume_affinity
 from swarm.plan.volumes.ties import (
     NodeTie,
@@ -47,7 +50,12 @@ class NodeFit(Enum):
 
 
 def compute_tie_affinity(
-    view: StoreView, spec: ServiceSpec, task: Task, ties: Iterable[NodeTie], volumes: VolumeAffinity | None
+    view: StoreView,
+    spec: ServiceSpec,
+    task: Task,
+    ties: Iterable[NodeTie],
+    volumes: VolumeAffinity | None,
+    now: Instant,
 ) -> tuple[VolumeAffinity, NodeFit] | None:
     """Restrict a pending task to the node with its data. Return that affinity and whether the task fits on the node.
 
@@ -65,14 +73,17 @@ def compute_tie_affinity(
             continue  # there is nothing to choose
         fit = _check_fit(view, spec, task.service_id, node, others)
         is_allowed = volumes is None or node.id in volumes.nodes
+        affinity = VolumeAffinity(
+            frozenset({node.id}),
+            f"{describe_tied_data(tie)} is on {format_node_name(view, node.id)}",
+            "would start the task without its data",
+            remedy="" if fit is NodeFit.BESIDE and is_allowed else format_release_advice(view, tie, spec.name),
+            is_tie=True,
+        )
+        if is_allowed and (held_until := compute_hold_end(view, spec, task, tie, node)) and now < held_until:
+            remedy = f"the task waits {FILE_HOLD_S / 60:g} minutes for it, and then starts elsewhere; {affinity.remedy}"
+            return evolve(affinity, remedy=remedy, expires_at=held_until), fit
         if tie.strength is TieStrength.REQUIRED or (is_allowed and _should_stay(task, tie, fit, others)):
-            affinity = VolumeAffinity(
-                frozenset({node.id}),
-                f"{describe_tied_data(tie)} is on {format_node_name(view, node.id)}",
-                "would start the task without its data",
-                remedy="" if fit is NodeFit.BESIDE and is_allowed else format_release_advice(view, tie, spec.name),
-                is_tie=True,
-            )
             return affinity, fit
     return None
 
@@ -89,6 +100,8 @@ def _should_stay(task: Task, tie: NodeTie, fit: NodeFit, others: Collection[Task
         return False  # the node may lack the image or a bind source
     if fit is NodeFit.RECONNECTING:
         return task.origin not in (TaskOrigin.LOSS, TaskOrigin.DRAIN)
+    if fit is NodeFit.INSTEAD and is_firm and task.origin is TaskOrigin.LOSS:
+        return True  # the node has returned, and has yet to report whether the old task still runs
     if fit is NodeFit.INSTEAD:  # only an update stops a live task to make room
         makes_room = task.origin is TaskOrigin.UPDATE and tie.is_own
         return makes_room or not any(other.is_live and other.is_on_node for other in on_node)

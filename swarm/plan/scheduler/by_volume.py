@@ -7,7 +7,7 @@ from typing import TypeAlias
 
 from attrs import evolve
 
-from swarm.model.ids import NodeId, TaskId
+from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.model.objects import Service, Task
 from swarm.model.specs import ServiceSpec
 from swarm.model.states import TaskOrigin, TaskState, UpdateOrder, UpdateState
@@ -43,11 +43,13 @@ def group_by_affinity(
     tasks: Iterable[Task],
     claims: VolumeClaims,
     assignments: Mapping[TaskId, NodeId] | None = None,
+    now: Instant | None = None,
 ) -> Iterator[tuple[list[Task], VolumeAffinity | None]]:
     """Split `tasks` into groups whose tasks may run on the same nodes, and yield each group with its node affinity.
 
     Each affinity is computed lazily, so that it takes into account the volume claims recorded while placing the
-    previous group. `assignments` holds the scheduler's decisions that are not stored yet.
+    previous group. `assignments` holds the scheduler's decisions that are not stored yet. Without `now`, the result is
+    as of the scheduler's last decision about each task.
     """
     if text := describe_replica_wait(view, service):
         yield list(tasks), VolumeAffinity(frozenset(), text)
@@ -74,9 +76,10 @@ def group_by_affinity(
             compute_csi_affinity(view, spec, part[0], claims),
         )
         awaited = find_awaited_node(view, spec, part[0], ties[part[0].id])
+        at = part[0].status.applied_at if now is None else now
         if awaited is not None and (affinity is None or awaited.id in affinity.nodes):
             affinity = _build_reboot_affinity(view, awaited.id)
-        elif tied := compute_tie_affinity(view, spec, part[0], ties[part[0].id], affinity):
+        elif tied := compute_tie_affinity(view, spec, part[0], ties[part[0].id], affinity, at):
             affinity = intersect_affinities(affinity, tied[0])
             if tied[1] not in (NodeFit.BESIDE, NodeFit.INSTEAD):
                 yield part, affinity  # the task waits for the node, which is the reason to show

@@ -98,7 +98,10 @@ def _place_with_affinity(scheduler_run: SchedulerRun, key: str, group: PendingGr
     waiting = _filter_pending_tasks(scheduler_run, group, [id for id in ids if id in group.tasks])
     for id in {*ids} - {task.id for task in waiting}:
         del scan.left[id]
-    for tasks, affinity in group_by_affinity(view, service, spec, waiting, scheduler_run.claims, memory.in_flight):
+    claims, now = scheduler_run.claims, scheduler_run.now
+    for tasks, affinity in group_by_affinity(view, service, spec, waiting, claims, memory.in_flight, now):
+        if affinity is not None and affinity.expires_at is not None:
+            scan.expires_at = min(affinity.expires_at, scan.expires_at or affinity.expires_at)
         pour = prepare_placer(scheduler_run, memory.get_demand(spec, view), affinity, node_counts)
         if pour is None:
             return False
@@ -165,6 +168,8 @@ def _finish_affinity_scan(
         scheduler_run.wake[key] = Instant(scheduler_run.now + PENDING_REASON_UPDATE_INTERVAL_S)
     elif not scan.may_explain:
         scheduler_run.wake[key] = Instant(group.explained_at + PENDING_REASON_UPDATE_INTERVAL_S)
+    elif scan.expires_at is not None:
+        scheduler_run.wake[key] = scan.expires_at
 
 
 def _get_candidate_pool(

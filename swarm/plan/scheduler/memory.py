@@ -58,6 +58,8 @@ class AffinityScan:
     """
     may_explain: bool
     """Whether the tasks' pending reasons may be updated. False if they were last updated too recently."""
+    expires_at: Instant | None = None
+    """The earliest time at which the affinity of an examined task ends by itself."""
 
 
 class PendingGroup:
@@ -456,5 +458,6 @@ def _affects_placement(before: Node, after: Node) -> bool:
     return (
         before.status.state is not after.status.state
         or before.number != after.number
+        or before.fenced_at != after.fenced_at
         or has_scheduling_change(before, after)
     )

@@ -48,7 +48,7 @@ def list_replaced_records(view: StoreView, reported: DataMount) -> list[DataMoun
     """Return the records of departed hosts that a reported record replaces."""
     # A global service has a record on every node, and never waits for one.
     records = view.data_mounts.list_for_slot(reported.service_name, reported.slot) if reported.slot else []
-    if reported.is_database and not reported.is_read_only:  # the service may have been renamed
+    if reported.has_any_database and not reported.is_read_only:  # the service may have been renamed
         same_source = view.data_mounts.list_for_source(reported.source)
         records += [record for record in same_source if view.get_service_by_name(record.service_name) is None]
     return [record for record in records if record.departed_host and _replaces_record(reported, record)]

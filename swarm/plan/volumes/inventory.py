@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from attrs import astuple, evolve
 
@@ -10,14 +10,15 @@ from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Updat
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.events import Event
 from swarm.model.features import Feature
-from swarm.model.ids import IdGenerator, Instant, NodeId, Version
+from swarm.model.ids import NEVER, IdGenerator, Instant, NodeId, Slot, Version
 from swarm.model.objects import Node
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.inventory import DataMount
 from swarm.plan.base import Plan
 from swarm.plan.volumes.departed import is_reported_by_other_node, list_replaced_records
 from swarm.plan.volumes.ledger import MOUNTS_PER_NODE_MAX
-from swarm.plan.volumes.ties import TieFinder, TieStrength
+from swarm.plan.volumes.switches import plan_marks
+from swarm.plan.volumes.ties import TieFinder, TieStrength, has_slot_database, rank_recency
 
 RECORD_TEXT_BYTES_MAX = 4096
 """The total size of a record's names and paths. A larger record is not stored."""
@@ -27,39 +28,81 @@ TIMESTAMP_MAX = 1e11
 """A bound for reported times that can still be formatted as a date."""
 
 
-def apply_mount_report(view: StoreView, node_id: NodeId, mounts: Sequence[DataMount]) -> tuple[Transaction, bool]:
-    """Return the changes for a node's complete report, and whether they are all of them. Raises `SwarmError`."""
+def apply_mount_report(
+    view: StoreView, node_id: NodeId, mounts: Sequence[DataMount], now: Instant = NEVER
+) -> tuple[Transaction, bool]:
+    """Return the changes for a node's complete report, and whether they are all of them. Raises `SwarmError`.
+
+    `now` becomes the `left_at` of the directories that the report shows a slot to have left.
+    """
     if len(mounts) > MOUNTS_PER_NODE_MAX:
         raise SwarmError(ErrorCode.INVALID, f"a node can report at most {MOUNTS_PER_NODE_MAX} data mounts")
     if view.node(node_id) is None or not view.versions.supports(Feature.DATA_SAFETY):
         raise SwarmError(ErrorCode.PRECONDITION, "the node was removed, or a manager runs an earlier release")
     reported = {mount.id: mount for mount in mounts if mount.node_id == node_id and _is_within_limits(mount)}
     stored = {mount.id: mount for mount in view.data_mounts.list_for_node(node_id)}
-    changes: list[Change] = [Delete(Kind.DATA_MOUNT, id) for id in stored if id not in reported]
+    changed: dict[str, DataMount] = {}
     for id, mount in reported.items():
-        if id not in stored:
-            changes.append(Create(evolve(mount, version=Version(0))))
-        elif (updated := evolve(mount, version=stored[id].version)) != stored[id]:
-            changes.append(Update(updated))
+        old = stored.get(id)
+        updated = evolve(mount, version=old.version if old else Version(0), left_at=old.left_at if old else NEVER)
+        if updated != old:
+            changed[id] = updated
+    # A mark follows from a difference, so it must be committed no later than the records that cause it.
+    marked = {record.id: record for record in _mark_switches(view, node_id, changed, reported.keys(), now)}
+    changes: list[Change] = [
+        Create(record) if view.data_mounts.find(id) is None else Update(record)
+        for id, record in {**marked, **changed, **marked}.items()
+    ]
+    changes += [Delete(Kind.DATA_MOUNT, id) for id in stored if id not in reported]
     # These come last, so that a slot is never without a record.
     replaced = {old.id for mount in reported.values() for old in list_replaced_records(view, mount)}
     changes += [Delete(Kind.DATA_MOUNT, id) for id in sorted(replaced)]
     return tuple(changes[:CHANGES_PER_REPORT_MAX]), len(changes) <= CHANGES_PER_REPORT_MAX
 
 
+def _mark_switches(
+    view: StoreView, node_id: NodeId, changed: Mapping[str, DataMount], reported_ids: Collection[str], now: Instant
+) -> Iterator[DataMount]:
+    """Yield the records, of any node, whose `left_at` changes with a node's report."""
+    slots: dict[tuple[str, Slot], dict[str, DataMount]] = {}
+    for id, record in changed.items():
+        slots.setdefault((record.service_name, record.slot), {})[id] = record
+    table = view.data_mounts
+    for (name, slot), updates in slots.items():
+        before = table.list_for_slot(name, slot) if slot else table.list_for_slot_on_node(name, slot, node_id)
+        after = {it.id: it for it in before if it.node_id != node_id or it.id in reported_ids} | updates
+        yield from (evolve(record, left_at=at) for record, at in plan_marks(view, before, after.values(), now))
+
+
 def keep_required_records(view: StoreView, node: Node, now: Instant) -> Transaction:
     """Return the changes that make slots wait for their data after this node's removal. See `departed.py`."""
     changes: list[Change] = []
     for record in view.data_mounts.list_for_node(node.id):
-        service = view.get_service_by_name(record.service_name)
-        if service is None or not record.is_essential or not record.slot or is_reported_by_other_node(view, record):
-            continue
-        ties = TieFinder(view, service.spec, service.id).list_own_ties(record.slot)
-        if any(tie.record == record and tie.strength is TieStrength.REQUIRED for tie in ties):
+        if (
+            record.is_essential
+            and record.slot
+            and not is_reported_by_other_node(view, record)
+            and _is_required(view, record)
+        ):
             # The node's clock may be ahead, and the time is compared with the leader's when the host rejoins.
             stopped = evolve(record, is_in_use=False, last_used_at=min(record.last_used_at, now))
             changes.append(Update(evolve(stopped, departed_host=node.description.hostname or node.id)))
     return tuple(changes)
+
+
+def _is_required(view: StoreView, record: DataMount) -> bool:
+    """Return whether the record's slot runs only on its node, or would do so if its service were created again."""
+    if (service := view.get_service_by_name(record.service_name)) is not None:
+        ties = TieFinder(view, service.spec, service.id).list_own_ties(record.slot)
+        return any(tie.record == record and tie.strength is TieStrength.REQUIRED for tie in ties)
+    volume = view.volumes.get_by_name(record.source)
+    if record.is_shared or record.is_read_only or record.is_disposable or (volume is not None and volume.homes):
+        return False
+    rivals = [
+        it for it in view.data_mounts.list_for_slot(record.service_name, record.slot) if it.target == record.target
+    ]
+    is_newest = record == max(rivals, key=lambda it: rank_recency(view, it))
+    return is_newest and has_slot_database(view, record, runs_alone=True)
 
 
 def list_orphaned_mounts(view: StoreView, node_id: NodeId) -> tuple[str, ...]:

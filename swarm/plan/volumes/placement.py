@@ -63,6 +63,8 @@ class VolumeAffinity:
     """Whether untracked state causes the restriction. See `ties.py`."""
     locations: tuple[tuple[str, NodeId], ...] = ()
     """Each volume of `names`, paired with each node of the cluster that has its data."""
+    expires_at: Instant | None = None
+    """The time at which the restriction ends even if the store does not change. See `file_holds.py`."""
 
 
 @frozen

@@ -21,12 +21,15 @@ REPLACEMENTS_MAX = 8
 
 
 def record_replacement(view: StoreView, before: Volume, after: Volume, replacement: DataReplacement) -> Volume:
-    """Return `after` with a record of the primary that it has replaced, whose token is filled in here."""
+    """Return `after` with a record of the primary that it has replaced, whose token is filled in here. A restore or an
+    import is also recorded if it creates the volume.
+    """
     old = next((primary for primary in before.homes if primary not in after.homes), None)
-    if old is None or not view.versions.supports(Feature.DATA_SAFETY):
+    if (old is None and not replacement.is_restore) or not view.versions.supports(Feature.DATA_SAFETY):
         return after
-    token = "" if old.generation is None else old.generation.token
-    replacement = evolve(replacement, token=token, lineage=get_lineage(before) if old is before.homes[0] else "")
+    if old is not None:
+        token = "" if old.generation is None else old.generation.token
+        replacement = evolve(replacement, token=token, lineage=get_lineage(before) if old is before.homes[0] else "")
     return evolve(after, replacements=(replacement, *before.replacements)[:REPLACEMENTS_MAX])
 
 

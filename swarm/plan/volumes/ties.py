@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
 from itertools import chain
+from pathlib import PurePosixPath
 from posixpath import normpath
 
 from swarm.classes import frozen
@@ -26,6 +27,7 @@ from swarm.model.specs import ContainerSpec, Mount, Replicated, ReplicatedJob, S
 from swarm.model.states import MountType, NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.data_paths import count_concurrent_tasks
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.model.volumes.mounts import expand_slot_source, expand_volume_names, find_bind_sources
 from swarm.plan.volumes.departed import is_reported_by_other_node, locate_departed_data
@@ -40,8 +42,8 @@ class TieStrength(IntEnum):
     PREFERRED = 1
     """The slot stays if the node can run its task."""
     WHILE_AVAILABLE = 2
-    """The only replica of a service has files there. It also waits for resources and ports, but leaves a node that is
-    unavailable or unsuitable.
+    """The only replica of a service has files there. It also waits for resources and ports, and for a while if the node
+    is lost (`file_holds.py`), but leaves a node that the user has excluded.
     """
     REQUIRED = 3
     """The node has a database, or data inside a named volume's mount. The slot runs nowhere else."""
@@ -79,6 +81,7 @@ class TieFinder:
         self._ports = list_loopback_ports(spec)
         self._is_job = isinstance(mode, ReplicatedJob)
         self._is_single = isinstance(mode, Replicated) and mode.replicas <= 1
+        self._runs_alone = count_concurrent_tasks(spec) <= 1
         self.is_applicable = type(runtime) is ContainerSpec and isinstance(mode, Replicated | ReplicatedJob)
         """Whether a slot of the spec can have ties. The tasks of a global service never change nodes."""
 
@@ -141,10 +144,12 @@ class TieFinder:
         # A volume that is in use may have been written since it was reported as empty.
         if record.is_shared or (record.is_anonymous and not record.has_data and not record.is_in_use):
             return None
-        strength = TieStrength.WHILE_AVAILABLE if self._is_single and record.has_data else TieStrength.PREFERRED
+        strength = TieStrength.WHILE_AVAILABLE if self._is_single and record.has_own_data else TieStrength.PREFERRED
         # Data inside a cache or a network share is not part of anything that the cluster promises to keep together.
-        if record.is_database or (
-            record.is_essential and record.parent_volume in expand_volume_names(self._spec, self._service_id, slot)
+        if has_slot_database(self._view, record, runs_alone=self._runs_alone) or (
+            record.has_data
+            and record.parent_volume
+            and record.parent_volume in expand_volume_names(self._spec, self._service_id, slot)
         ):
             strength = TieStrength.REQUIRED
         return NodeTie(record.node_id, state, strength, record)
@@ -155,17 +160,7 @@ class TieFinder:
         return node is not None and not task.is_up and task.created_at < record.last_used_at < node.created_at
 
     def _rank_recency(self, record: DataMount) -> tuple[bool, Instant]:
-        """Return a sort key that is highest for the most recently used directory.
-
-        A down node cannot report that its task has stopped, so the time at which it went down is used instead. That
-        does not apply if the host has rejoined under a new node ID and reported the volume again.
-        """
-        node = self._view.node(record.node_id)
-        if node is not None and node.status.state is not NodeState.DOWN:
-            return record.recency
-        if node is None or not record.is_in_use or is_reported_by_other_node(self._view, record):
-            return False, record.last_used_at
-        return False, max(record.last_used_at, node.status.since)
+        return rank_recency(self._view, record)
 
     def _list_untracked_sources(self, slot: Slot) -> Iterator[tuple[Mount, LocalState, str]]:
         """Yield the writable bind mounts and the named volumes without a primary node, each with its expanded source."""
@@ -237,7 +232,10 @@ class TieFinder:
                 and (node_id := self._locate_peer_data(record))
             }
             if record := max(peers, key=lambda record: (record.has_data, self._rank_recency(record)), default=None):
-                is_required = may_require and record.is_database and self._binds.get(source, True)
+                is_needed = record.is_database or (
+                    self._runs_alone and has_slot_database(self._view, record, runs_alone=True)
+                )
+                is_required = may_require and is_needed and self._binds.get(source, True)
                 strength = TieStrength.REQUIRED if is_required else TieStrength.PREFERRED
                 yield NodeTie(peers[record], state, strength, record, is_own=False)
 
@@ -288,6 +286,42 @@ class TieFinder:
             return False
 
 
+def rank_recency(view: StoreView, record: DataMount) -> tuple[bool, Instant]:
+    """Return a sort key that is highest for the most recently used directory.
+
+    A down node cannot report that its task has stopped, so the time at which it went down is used instead. That
+    does not apply if the host has rejoined under a new node ID and reported the volume again.
+    """
+    node = view.node(record.node_id)
+    if node is not None and node.status.state is not NodeState.DOWN:
+        return record.recency
+    if node is None or not record.is_in_use or is_reported_by_other_node(view, record):
+        return False, record.last_used_at
+    return False, max(record.last_used_at, node.status.since)
+
+
+def has_slot_database(view: StoreView, record: DataMount, *, runs_alone: bool) -> bool:
+    """Return whether the directory has a database that the record's slot must stay with.
+
+    A node can miss the use of a SQLite file that is open only during a request, so finding one may have to suffice. It
+    does where the file is probably the slot's: not in a host path that replicas share, or inside another service's mount.
+    """
+    if record.is_database or not record.has_any_database:
+        return record.is_database
+    if record.is_served or record.is_anonymous:
+        return True
+    return (
+        runs_alone
+        and not record.is_read_only
+        and not any(
+            other.service_name != record.service_name
+            and other.has_any_database
+            and PurePosixPath(record.source, record.subpath) in PurePosixPath(other.source, other.subpath).parents
+            for other in view.data_mounts.list_for_node(record.node_id)
+        )
+    )
+
+
 def _lists_image_volumes(task: Task) -> bool:
     """Return whether the task's `image_volumes` are complete. A status that the leader wrote for a lost task lacks them."""
     status = task.status
@@ -331,7 +365,7 @@ def describe_tied_data(tie: NodeTie) -> str:
     """Name the data of a tie, as in `the database in the bind mount /srv/db`."""
     record = tie.record
     inside = f" (inside volume {record.parent_volume})" if record is not None and record.parent_volume else ""
-    return f"the {'database in the ' if record is not None and record.is_database else ''}{tie.state}{inside}"
+    return f"the {'database in the ' if record is not None and record.has_any_database else ''}{tie.state}{inside}"
 
 
 def describe_departed_tie(view: StoreView, tie: NodeTie, service_name: str) -> str:

@@ -7,6 +7,7 @@
     a database in a bind mount or an untracked volume  refused          made
 
 "Nested" means mounted inside the named volume's mount. A backup that lacks only a nested `node_modules` is still useful.
+SQLite counts as a database for moves and failovers. For backups it counts as other data, but is reported as a gap.
 """
 
 from __future__ import annotations
@@ -62,8 +63,13 @@ def find_backup_gap(view: StoreView, volumes: Collection[Volume]) -> str:
     A database in a bind mount does not count, because users back it up by dumping it into a volume.
     """
     records = [record for volume in volumes for _, record in list_uncovered_data(view, volume)]
-    databases = (record.target for record in records if record.is_anonymous and record.is_database)
+    databases = (record.target for record in records if record.is_anonymous and _is_known_database(record))
     return next(databases, "") or next((target for target, _ in _list_backup_obstacles(view, volumes)), "")
+
+
+def _is_known_database(record: DataMount) -> bool:
+    """Return False if there is only a SQLite file that the slot was not seen to use. It may belong to a library."""
+    return record.is_database or record.is_served
 
 
 def _list_backup_obstacles(view: StoreView, volumes: Collection[Volume]) -> Iterator[tuple[str, str]]:
@@ -96,7 +102,7 @@ def list_misplaced_data_warnings(view: StoreView, service: Service) -> list[str]
     warnings = {target: text for _, target, text in _describe_nested_image_volumes(view, service)}
     for tie, record in _list_required(view, service, sorted(_list_essential_slots(view, service))):
         names = expand_volume_names(service.spec, service.id, record.slot)
-        if names and record.is_anonymous and (record.is_database or record.kind is DataMountKind.IMAGE):
+        if names and record.is_anonymous and (_is_known_database(record) or record.kind is DataMountKind.IMAGE):
             warnings[record.target] = _describe(view, names, tie, record)
     return list(warnings.values())
 

@@ -35,8 +35,9 @@ from swarm.plan.planners import PLANNERS
 from swarm.plan.slices import Slices
 from swarm.plan.start_order.planner import StartOrderPlanner
 from swarm.plan.store_copy import build_store_copy
+from swarm.plan.volumes.file_holds import can_hold
 from swarm.plan.volumes.local_state import list_untracked_state
-from swarm.plan.volumes.ties import find_required_tie
+from swarm.plan.volumes.ties import find_required_tie, list_task_ties
 from swarm.plan.what_if.dry_run import DryRun
 from swarm.plan.what_if.results import (
     PredictedFailover,
@@ -243,8 +244,9 @@ def _is_task_outcome_final(store: Store, task: Task) -> bool:
     now = store.task(task.id)
     if now is not None and now.is_live:
         return False
+    is_held = any(can_hold(store, tie, task) for tie in list_task_ties(store, task))
     return all(
-        other.status.state is TaskState.RUNNING or (not other.node_id and other.status.error)
+        other.status.state is TaskState.RUNNING or (not other.node_id and other.status.error and not is_held)
         for other in _find_replacements(store, task)
     )
 

@@ -13,6 +13,7 @@ from swarm.model.ids import RevisionNumber
 from swarm.model.reports.losses import DataLoss as DataLoss
 from swarm.model.reports.losses import PromotionPreview as PromotionPreview
 from swarm.model.restrictions import Nested, OwnVolume, Restriction, Unrestricted
+from swarm.model.specs import NodeSpec
 from swarm.model.users import UserRole
 from swarm.runtime.message import Request
 from swarm.wire.audit_rules import AuditScope, audited
@@ -48,6 +49,16 @@ class PreviewNodeRemoval(Request[tuple[DataLoss, ...]]):
     """List the data that `RemoveNode` would abandon, apart from the volumes that `ListVolumes` shows only on that node."""
 
     who: str
+
+
+@wire_message("losses.node_update", to="control", at=At.LEADER, roles=OPERATORS)
+@audited(AuditScope.DENIALS)
+@frozen
+class PreviewNodeUpdate(Request[tuple[DataLoss, ...]]):
+    """List the files that services would leave on a node if `UpdateNode` gave it this spec."""
+
+    who: str
+    spec: NodeSpec
 
 
 @wire_message("losses.volume_retention", to="control", at=At.LEADER, roles=OPERATORS)

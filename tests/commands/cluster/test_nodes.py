@@ -170,6 +170,24 @@ def test_nodes_drained_together_do_not_receive_each_others_tasks(monkeypatch: py
         return NodeView(known[name])
 
     monkeypatch.setattr(nodes, "update_node_spec", change)
+    monkeypatch.setattr(nodes, "fetch_effects", lambda context, request: [])
     nodes.set_availability(Daemon("unused", nodes=known), ["b", "c", "d"], Availability.DRAIN, WaitOptions(detach=True))
     assert takes_tasks_at_a_drain == [set(), set()]
     assert {node.spec.availability for node in known.values()} == {Availability.DRAIN}
+
+
+def test_drain_names_the_files_that_it_leaves_before_it_changes_the_node(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    printed: list[str] = []
+
+    def change(context: Context, name: str, changed: Callable[[NodeSpec], NodeSpec]) -> NodeView:
+        printed.append(capsys.readouterr().err)
+        return NodeView(MANAGER)
+
+    monkeypatch.setattr(nodes, "update_node_spec", change)
+    monkeypatch.setattr(nodes, "fetch_effects", lambda context, request: [f"{request.spec.availability.name} leaves"])
+    daemon = Daemon("unused", nodes={"b": evolve(MANAGER, id=NodeId("b"))})
+    nodes.set_availability(daemon, ["b"], Availability.DRAIN, WaitOptions(detach=True))
+    nodes.update(daemon, "b", [], [], "drain", None)
+    assert printed == ["warning: DRAIN leaves\n"] * 2

@@ -8,13 +8,14 @@ from typing import Any
 from attrs import evolve
 
 from swarm.model.addresses.published_ports import MESH_PLUGIN
-from swarm.model.changes import Advance, Create, Update
+from swarm.model.changes import Advance, Create, Delete, Kind, Update
 from swarm.model.health import FailedProbe, ProbeStage
-from swarm.model.ids import Instant, NodeId
+from swarm.model.ids import Instant, NodeId, Slot
 from swarm.model.objects import Task
 from swarm.model.specs import CronSchedule, DiskSpace, ReplicatedJob, RestartPolicy, UpdateConfig
 from swarm.model.stacks import Release, ReleaseResult, Stack
 from swarm.model.states import NodeState, RestartCondition, TaskState
+from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.model.volumes.replicas import ReplicationPolicy, VolumeReplica
 from swarm.plan.nodes.task_step import mark_health
 from swarm.plan.volumes.planner import VolumesPlanner
@@ -77,6 +78,15 @@ class IncidentWorld(HealthWorld):
     def change_volume(self, **fields: Any) -> None:
         self.commit(Update(evolve(self.store.volumes.get_by_name("data"), **fields)))
 
+    def leave_files(self) -> None:
+        self.delete_files()
+        record = DataMount(NodeId("w2"), DataMountKind.BIND, "/srv/old", "db", Slot(1), "/old", left_at=self.now)
+        self.commit(Create(evolve(record, service_id=self.service("db").id)))
+
+    def delete_files(self) -> None:
+        for record in self.store.data_mounts.list_for_source("/srv/old"):
+            self.commit(Delete(Kind.DATA_MOUNT, record.id))
+
     def copy_volume(self, age_s: float) -> None:
         copy = VolumeReplica(node_id=NodeId("w2"), hostname="w2", moment="m", at=Instant(self.now - age_s))
         copies = self.store.volumes.get_by_name("data").copies
@@ -115,5 +125,7 @@ INCIDENTS: dict[str, Callable[[IncidentWorld], object]] = {
     "the reboot is finished": lambda it: it.label_node("w2"),
     "db is unhealthy": lambda it: it.report_health(FailedProbe("exit code 1", ProbeStage.OVERDUE, 600)),
     "db recovers": lambda it: it.report_health(None),
+    "db leaves its files": lambda it: it.leave_files(),
+    "the files are deleted": lambda it: it.delete_files(),
     "the leader changes": lambda it: it.new_leader(),
 }

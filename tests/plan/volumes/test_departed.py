@@ -13,7 +13,7 @@ from swarm.model.volumes.inventory import DataMountKind
 from swarm.plan.requests.nodes import remove_node
 from swarm.plan.restore import restore_cluster_state
 from swarm.plan.volumes.inventory import DataMountsPlanner, apply_mount_report
-from tests.plan.volumes.tie_world import BIND, DATABASE, FILES, MOUNTS, TieWorld, make_spec, pin
+from tests.plan.volumes.tie_world import BIND, DATABASE, FILES, MOUNTS, SQLITE, TieWorld, make_spec, pin
 
 
 def settle(world):
@@ -38,8 +38,9 @@ def restore(world):
 
 @pytest.mark.parametrize("kind", MOUNTS)
 @pytest.mark.parametrize("action", [remove, restore])
-def test_database_waits_until_its_host_has_rejoined(kind, action):
-    world = TieWorld(kind, is_in_use=True)
+@pytest.mark.parametrize("content", [DATABASE, SQLITE])
+def test_database_waits_until_its_host_has_rejoined(kind, action, content):
+    world = TieWorld(kind, content, is_in_use=True)
     (record,) = world.store.data_mounts.all()
     action(world)
     world.add_node("new")
@@ -103,6 +104,19 @@ def test_renamed_service_waits_for_the_host_too():
     assert world.where("pg") == ["new"]
     report(world, evolve(record, node_id="new", service_name="pg", is_in_use=True))
     assert [it.node_id for it in world.store.data_mounts.all()] == ["new"]
+
+
+@pytest.mark.parametrize("kind", MOUNTS)
+@pytest.mark.parametrize(("content", "nodes"), [(DATABASE, []), (SQLITE, []), (FILES, ["w2"])])
+def test_service_that_is_created_again_waits_for_a_host_that_left_in_between(kind, content, nodes):
+    world = TieWorld(kind, content)
+    spec = world.service("db").spec
+    world.remove("db")
+    remove(world)
+    world.create(spec)
+    world.pass_time(60)
+    assert world.where() == nodes
+    assert nodes or "w1, which has left the cluster" in world.error()
 
 
 def test_service_that_is_pinned_elsewhere_does_not_wait():

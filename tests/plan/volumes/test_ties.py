@@ -12,16 +12,18 @@ from swarm.model.objects import Task
 from swarm.model.one_off import OneOff
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Isolation, Mount, Placement, Port, UpdateConfig
 from swarm.model.states import Availability, NodeState, TaskState, UpdateOrder, UpdateState
-from swarm.model.volumes.inventory import DataMount, DataMountKind
+from swarm.model.volumes.inventory import DataMount, DataMountKind, ServedDatabase
 from swarm.plan.progress.drain import compute_drain_progress
 from swarm.plan.rebalance import find_rebalance_moves, start_task_move
 from swarm.plan.scheduler.enforce import find_unfit_tasks
 from swarm.plan.slices import run_to_completion
 from swarm.plan.what_if.predict import WhatIfScenario, predict_scenario
 from tests.plan.members import RAFT_MEMBER
-from tests.plan.volumes.tie_world import BIND, DATABASE, EMPTY, FILES, MOUNTS, TARGET, TieWorld, make_spec, pin
+from tests.plan.volumes.tie_world import BIND, DATABASE, EMPTY, FILES, MOUNTS, SQLITE, TARGET, TieWorld, make_spec, pin
 
 every_kind = pytest.mark.parametrize("kind", MOUNTS)
+every_database = pytest.mark.parametrize("content", [DATABASE, SQLITE])
+SERVED_SQLITE = (ServedDatabase(FILES, "app.db"),)
 ON_W2 = Placement(constraints=("node.hostname==w2",))
 
 
@@ -86,9 +88,10 @@ def test_loopback_port_stays_although_the_old_task_holds_it(order):
 
 @every_kind
 @pytest.mark.parametrize("change", [{"availability": Availability.DRAIN}, {"state": NodeState.DOWN}])
-def test_files_hold_back_neither_a_drain_nor_a_failover(kind, change):
+def test_files_prevent_neither_a_drain_nor_a_failover(kind, change):
     world = TieWorld(kind, FILES)
     world.change_node(**change)
+    world.pass_time(180 if "state" in change else 0)
     assert [task.node_id for task in world.live("db")] == ["w2"]
     world.change_node(availability=Availability.ACTIVE, state=NodeState.READY)
     world.update()
@@ -96,16 +99,38 @@ def test_files_hold_back_neither_a_drain_nor_a_failover(kind, change):
 
 
 @every_kind
-def test_database_waits_for_its_lost_node(kind):
-    world = TieWorld(kind)
+@every_database
+def test_database_waits_for_its_lost_node(kind, content):
+    world = TieWorld(kind, content)
     world.change_node(state=NodeState.DOWN)
+    world.pass_time(3600)
     assert list(world.wrote["db"]) == ["w1"]
-    assert "which is down; to give that data up" in world.error()
+    assert "the database in" in world.error() and "which is down; to give that data up" in world.error()
 
 
+@pytest.mark.parametrize(("databases", "node"), [((), "w2"), (SERVED_SQLITE, "")])
+def test_one_of_several_replicas_stays_only_with_a_sqlite_file_that_it_uses(databases, node):
+    world = TieWorld(content=SQLITE, spec=make_spec(BIND, replicas=2), databases=databases)
+    world.set_node("w1", state=NodeState.DOWN)
+    world.pass_time(1)
+    assert {task.slot: task.node_id for task in world.live("db")} == {1: node, 2: "w2"}
+
+
+@pytest.mark.parametrize(
+    ("source", "databases", "node"),
+    [("/srv/db/app", (), "w2"), ("/srv/db/app", SERVED_SQLITE, "w1"), ("/srv/db", (), "w1"), ("/srv/db2", (), "w1")],
+)
+def test_sqlite_file_in_the_directory_of_another_service_holds_only_its_users(source, databases, node):
+    world = TieWorld(content=SQLITE, databases=databases)
+    world.commit(Create(DataMount("w1", DataMountKind.BIND, source, "app", 1, "/data", FILES, has_sqlite_file=True)))
+    world.change_node(availability=Availability.DRAIN)
+    assert world.where() == [node]
+
+
+@every_database
 @pytest.mark.parametrize("at_most_one", [False, True])
-def test_drain_leaves_a_database_running_until_it_is_given_up(at_most_one):
-    world = TieWorld(DataMountKind.IMAGE, spec=make_spec(at_most_one=at_most_one))
+def test_drain_leaves_a_database_running_until_it_is_given_up(at_most_one, content):
+    world = TieWorld(DataMountKind.IMAGE, content, spec=make_spec(at_most_one=at_most_one))
     world.remove("load")
     world.change_node(availability=Availability.DRAIN)
     assert world.where() == ["w1"]
@@ -126,8 +151,9 @@ def test_update_stops_a_database_only_when_its_successor_can_be_placed(at_most_o
     assert [(task.node_id, task.revision) for task in world.running("db")] == [("w1", 2)]
 
 
-def test_changed_constraint_leaves_a_database_running_under_a_new_leader():
-    world = TieWorld()
+@every_database
+def test_changed_constraint_leaves_a_database_running_under_a_new_leader(content):
+    world = TieWorld(content=content)
     (old,) = world.running("db")
     world.update(placement=ON_W2)
     world.new_leader()
@@ -147,8 +173,9 @@ def test_at_most_one_holds_when_the_tie_ends_during_a_held_update():
     assert world.where() == ["w2"]
 
 
-def test_renamed_service_waits_for_the_database_in_its_bind_source():
-    world = TieWorld()
+@every_database
+def test_renamed_service_waits_for_the_database_in_its_bind_source(content):
+    world = TieWorld(content=content)
     world.change_node(availability=Availability.PAUSE)
     redeploy(world, "postgres")
     assert world.where("postgres") == []
@@ -199,7 +226,7 @@ def test_replicas_with_one_bind_source_stay_spread():
     assert {task.slot: task.node_id for task in world.running("web")} == before
 
 
-@pytest.mark.parametrize(("content", "count"), [(DATABASE, 0), (FILES, 1)])
+@pytest.mark.parametrize(("content", "count"), [(DATABASE, 0), (SQLITE, 0), (FILES, 1)])
 def test_named_rebalance_moves_files_but_no_database(content, count):
     world = TieWorld(content=content)
     moves = run_to_completion(find_rebalance_moves(world.store, [world.service("db")], 5, is_named=True))
@@ -209,7 +236,7 @@ def test_named_rebalance_moves_files_but_no_database(content, count):
 
 
 @pytest.mark.parametrize("event", ["lost", "drained"])
-@pytest.mark.parametrize(("content", "target"), [(DATABASE, ""), (FILES, "w2")])
+@pytest.mark.parametrize(("content", "target"), [(DATABASE, ""), (SQLITE, ""), (FILES, "w2")])
 def test_what_if_predicts_whether_the_slot_moves(event, content, target):
     world = TieWorld(content=content)
     world.add_node("m1")
@@ -223,6 +250,9 @@ def test_what_if_predicts_whether_the_slot_moves(event, content, target):
     )
     (task,) = [task for task in result.tasks if "db.1" in repr(task)]
     assert task.to == target and ("the database in" in task.text) == (not target)
+    assert [outage.seconds for outage in result.outages if outage.service == "db" and target] == (
+        [pytest.approx(310, abs=10)] if target and event == "lost" else []
+    )
 
 
 def test_scale_down_keeps_the_slot_with_the_database():
@@ -258,9 +288,10 @@ ACTIONS = {
 }
 
 
+@every_database
 @given(st.sampled_from(list(MOUNTS)), st.booleans(), st.lists(st.sampled_from(list(ACTIONS)), max_size=6))
-def test_database_never_runs_elsewhere_and_always_comes_back(kind, at_most_one, actions):
-    world = TieWorld(kind, spec=make_spec(*MOUNTS[kind], at_most_one=at_most_one))
+def test_database_never_runs_elsewhere_and_always_comes_back(content, kind, at_most_one, actions):
+    world = TieWorld(kind, content, spec=make_spec(*MOUNTS[kind], at_most_one=at_most_one))
     for name in actions:
         ACTIONS[name](world)
     world.update(placement=Placement())

@@ -18,7 +18,7 @@ from swarm.plan.progress.progress import compute_service_progress
 from swarm.plan.requests.volume_archives import choose_archive_node
 from swarm.plan.slices import run_to_completion
 from swarm.plan.volumes.replication import find_replication_error
-from tests.plan.volumes.tie_world import DATABASE, EMPTY, FILES, MOUNTS, TARGET, TieWorld, make_spec
+from tests.plan.volumes.tie_world import DATABASE, EMPTY, FILES, MOUNTS, SQLITE, TARGET, TieWorld, make_spec
 
 IMAGE, ANONYMOUS, BIND = DataMountKind.IMAGE, DataMountKind.ANONYMOUS, DataMountKind.BIND
 AROUND, BESIDE = "/data", "/uploads"
@@ -54,6 +54,9 @@ def is_refused(function, *arguments):
         ((ANONYMOUS, FILES, AROUND, FILES), "stays"),
         ((BIND, DATABASE, BESIDE, EMPTY), "stays"),
         ((IMAGE, FILES, BESIDE, EMPTY), ""),
+        ((IMAGE, SQLITE, BESIDE, FILES), "stays warns"),
+        ((ANONYMOUS, SQLITE, AROUND, FILES), "stays"),
+        ((BIND, SQLITE, BESIDE, EMPTY), "stays"),
     ],
 )
 def test_operations_agree_on_what_a_volume_lacks(layout, outcomes):

@@ -16,6 +16,7 @@ TARGET = "/data/db"
 BIND = Mount(TARGET, "/srv/db", MountType.BIND)
 MOUNTS = {DataMountKind.BIND: (BIND,), DataMountKind.ANONYMOUS: (Mount(TARGET),), DataMountKind.IMAGE: ()}
 DATABASE, FILES, EMPTY = DirectoryContent.POSTGRESQL, DirectoryContent.FILES, DirectoryContent.EMPTY
+SQLITE = "sqlite"
 
 
 def make_spec(*mounts, name="db", replicas=1, **fields):
@@ -29,7 +30,7 @@ def pin(spec, node):
 class TieWorld(MarkerWorld):
     """A world in which `db` has state on the busy node w1, so that the scheduler would otherwise choose w2.
 
-    The node reports `content`, unless that is None.
+    The node reports `content`, unless that is None. `SQLITE` stands for files among which a scan has found a database.
     """
 
     def __init__(self, kind=DataMountKind.BIND, content=DATABASE, spec=None, **record):
@@ -38,6 +39,8 @@ class TieWorld(MarkerWorld):
         self.create(pin(make_spec(name="load", replicas=4), "w1"))
         self.create(spec or make_spec(*MOUNTS[kind]))
         self.run()
+        if content is SQLITE:
+            content, record = FILES, {"has_sqlite_file": True, **record}
         if content is not None:
             source = BIND.source if kind is DataMountKind.BIND else "f00d"
             self.commit(Create(DataMount("w1", kind, source, "db", 1, TARGET, content, **record)))
