@@ -34,8 +34,7 @@ from swarm.model.volumes.mounts import expand_volume_names, find_candidate_slots
 from swarm.model.volumes.programs import guess_program
 from swarm.plan.formatting import format_list
 from swarm.plan.volumes.colocation import find_candidate_services
-from swarm.plan.volumes.database_roles import DatabaseRole, find_database_role
-from swarm.plan.volumes.exclusive import list_service_paths
+from swarm.plan.volumes.exclusive import DatabaseRole, find_database_role, list_service_paths
 
 Copies = Mapping[str, VolumeSurvey]
 """The survey of each copy, by the name of the original volume."""

@@ -20,9 +20,8 @@ from swarm.model.volumes.data_paths import FIRST_SLOT, count_concurrent_tasks
 from swarm.model.volumes.inventory import DataMount
 from swarm.model.volumes.programs import is_same_server
 from swarm.plan.losses.locations import Location, LocationKind, list_records, locate_record, map_locations
-from swarm.plan.volumes.database_roles import DatabaseRole, find_database_role, parse_service_program
 from swarm.plan.volumes.departed import locate_departed_data
-from swarm.plan.volumes.exclusive import list_slot_paths
+from swarm.plan.volumes.exclusive import DatabaseRole, find_database_role, list_slot_paths, parse_service_program
 
 
 def find_excluded_databases(

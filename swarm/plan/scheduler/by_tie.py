@@ -22,8 +22,7 @@ from swarm.plan.scheduler.capacity import NodeCapacity
 from swarm.plan.scheduler.filters import Filter, find_capacity_failure, find_static_failure
 from swarm.plan.scheduler.requirements import PlacementDemand, build_placement_demand
 from swarm.plan.scheduler.sidecars import has_node_affinity
-from swarm.plan.volumes.database_roles import DatabaseRole, find_database_role
-from swarm.plan.volumes.exclusive import list_slot_paths
+from swarm.plan.volumes.exclusive import DatabaseRole, find_database_role, list_slot_paths
 from swarm.plan.volumes.file_holds import FILE_HOLD_S, compute_hold_end
 from swarm.plan.volumes.placement import VolumeAffinity, compute_volume_affinity
 from swarm.plan.volumes.ties import (

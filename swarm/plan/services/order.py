@@ -18,8 +18,7 @@ from swarm.plan.scheduler.by_tie import fits_only_instead_of
 from swarm.plan.services.context import NodeCondition, ServiceContext
 from swarm.plan.services.keys import get_slot_id, make_slot_key
 from swarm.plan.services.slots import must_wait_for_stop
-from swarm.plan.volumes.database_roles import DatabaseRole, find_database_role
-from swarm.plan.volumes.exclusive import ReportedPath, list_slot_paths
+from swarm.plan.volumes.exclusive import DatabaseRole, ReportedPath, find_database_role, list_slot_paths
 
 ROOM_RECHECK_S = 2.0
 """Seconds between checks of whether an update's task has to wait for room."""

@@ -16,14 +16,14 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.data_paths import DataPath
 from swarm.model.volumes.inventory import DataMount
 from swarm.model.volumes.writers import MANY_WRITERS_HINT, describe_exclusive_source, resolve_writers
-from swarm.plan.volumes.database_roles import (
+from swarm.plan.volumes.exclusive import (
     DatabaseRole,
     DirectoryUser,
+    ReportedPath,
     are_rival_servers,
     find_database_role,
     parse_service_program,
 )
-from swarm.plan.volumes.exclusive import ReportedPath
 
 
 def describe_second_server(view: StoreView, task: Task) -> str:

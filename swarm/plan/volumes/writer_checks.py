@@ -30,16 +30,18 @@ from swarm.model.volumes.data_paths import (
 from swarm.model.volumes.mounts import find_owned_volumes
 from swarm.plan.holds import check_node_holds
 from swarm.plan.volumes.colocation import find_candidate_services
-from swarm.plan.volumes.database_roles import (
+from swarm.plan.volumes.exclusive import (
     DatabaseRole,
     DirectoryUser,
+    ReportedPath,
     are_databases_apart,
     are_rival_servers,
     find_database_role,
+    find_directory_users,
     list_foreign_records,
+    list_service_paths,
     parse_service_program,
 )
-from swarm.plan.volumes.exclusive import ReportedPath, find_directory_users, list_service_paths
 from swarm.plan.volumes.placement import has_task_ever_run
 from swarm.plan.volumes.scaling import check_protected_volumes, count_allowed_nodes
 from swarm.plan.volumes.spreading import describe_spread_request, is_split

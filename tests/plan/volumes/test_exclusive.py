@@ -14,8 +14,7 @@ from swarm.model.volumes.inventory import DataMount, DataMountKind, ServedDataba
 from swarm.plan.backups.verdicts import list_consumers
 from swarm.plan.conditions.task_volumes import assess_second_servers
 from swarm.plan.requests.one_off import check_one_off_command
-from swarm.plan.volumes.database_roles import DatabaseRole, find_database_role
-from swarm.plan.volumes.exclusive import list_service_paths
+from swarm.plan.volumes.exclusive import DatabaseRole, find_database_role, list_service_paths
 from tests.plan.volumes.test_writer_checks import request, server
 from tests.plan.volumes.world import World
 
