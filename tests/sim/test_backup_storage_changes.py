@@ -24,6 +24,7 @@ from swarm.wire.messages.backups import (
     UpdateBackupTarget,
 )
 from swarm.wire.messages.volume_restores import RestoreVolume
+from tests.sim.command_line import CommandLine
 from tests.sim.test_backup_operations import URL, request_backup, start_cluster, wait_for_end
 
 DATA = build_volume_repository_path(["data"])
@@ -175,12 +176,37 @@ def test_backup_after_damage_can_be_restored_and_the_damaged_ones_wait_for_the_o
         healths = assess_all_backups(world.checkers.store, read_clock(world))
         assert "swarm backup-target check offsite" in {it.remedy for health in healths for it in health.problems}
 
+        assert count_calls(world, "repair") == 1
         await ask(world, StartTargetOperations("offsite", OperationKind.FORGET, selects_damaged=True))
         await settle(world)
         assert list_problems(world) == set() and set(stored.snapshots) == set(later)
-        assert count_calls(world, "repair") == 1
+        assert count_calls(world, "repair") == 2
 
     assert run_world("damage", story).violations == []
+
+
+@pytest.mark.parametrize("is_other_lost", [False, True])
+def test_forgetting_the_damaged_backups_keeps_one_whose_data_is_readable(is_other_lost: bool) -> None:
+    async def story(world: World) -> None:
+        await start_cluster(world)
+        await ask(world, SetBackupPolicy("data", schedule="0 0 1 1 *", keep=Retention()))
+        first, second, stored = await back_up(world), await back_up(world), get_stored(world)
+        for snapshot in (first, second):
+            stored.snapshots[snapshot].directories["data"]["deleted-since"] = snapshot.encode()
+            stored.lost_blobs.add(snapshot.encode())
+        assert "2 backups cannot be restored" in (await check(world)).error
+        stored.unindexed_blobs -= {first.encode()} if is_other_lost else {first.encode(), second.encode()}
+
+        shell, results = CommandLine(world), []
+        await shell.host(lambda: results.append(shell.run(["backup-target", "forget", "offsite", "--damaged", "-y"])))
+        await settle(world)
+
+        assert first in stored.snapshots and (second in stored.snapshots) != is_other_lost
+        assert {it.snapshot for it in list_catalog(world) if not it.is_damaged} == set(stored.snapshots)
+        ((code, text),) = results
+        assert code == 0 and "can be restored again" in text and list_problems(world) == set()
+
+    assert run_world("intact", story).violations == []
 
 
 def test_next_backup_heals_those_made_before_and_after_the_loss() -> None:

@@ -30,7 +30,7 @@ from swarm.plan.backups.catalog import (
     apply_sync_result,
     clamp_size,
 )
-from swarm.plan.backups.damage import list_damaged_backups
+from swarm.plan.backups.damage import keep_intact_backups, list_damaged_backups
 from swarm.plan.backups.images import parse_images_tag
 from swarm.plan.backups.operations import fail_operation, finish_operation
 from swarm.plan.backups.passwords import finish_password_change, is_password_change_due
@@ -99,7 +99,7 @@ class _OperationRun:
                 return lambda view, current, now: apply_sync_result(view, current, result, now)
             case OperationKind.FORGET:
                 if await self._look_for_changes():
-                    await self.restic.forget(self.access, self.operation.expired_snapshots)
+                    await self._forget()
             case OperationKind.PRUNE:
                 if await self._look_for_changes():
                     await self._prune()
@@ -145,6 +145,17 @@ class _OperationRun:
 
         await self.commit(decide)
         return is_running
+
+    async def _forget(self) -> None:
+        intact: set[str] = set()
+        if self.operation.damaged_snapshots:
+            await self.restic.repair(self.access)
+            listed = {snapshot.id for snapshot in await self.restic.list_snapshots(self.access)}
+            damaged = await self.restic.list_damaged_snapshots(self.access)
+            intact = listed.intersection(self.operation.damaged_snapshots).difference(damaged)
+        if intact:
+            await self.commit(lambda view, operation: keep_intact_backups(view, operation, intact))
+        await self.restic.forget(self.access, [it for it in self.operation.expired_snapshots if it not in intact])
 
     async def _prune(self) -> None:
         try:

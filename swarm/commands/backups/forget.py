@@ -55,7 +55,11 @@ def forget(
         context.show(operations, ids, lambda: output.note(f"the deletion is queued; {hint}"))
         return
     finished = wait_for_operations(context, operations, lambda it: f"deletion in {it.repository}", wait, hint)
-    context.show(finished, ids, lambda: output.print_lines(f"deleted {_describe_backups(it)}" for it in finished))
+    deleted = [snapshot for it in finished for snapshot in it.expired_snapshots]
+    if kept := [snapshot for snapshot in ids if snapshot not in deleted]:
+        output.note(f"kept {pluralize(len(kept), 'backup')} that can be restored again: {', '.join(kept)}")
+    lines = [f"deleted {_describe_backups(it)}" for it in finished if it.expired_snapshots]
+    context.show(finished, deleted, lambda: output.print_lines(lines))
 
 
 def _describe_backups(operation: BackupOperation) -> str:

@@ -11,7 +11,7 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.backups.verification import Verification
-from swarm.model.features import Feature, class_since, since
+from swarm.model.features import Feature, class_since, since, ungated
 from swarm.model.ids import NEVER, NO_NODE, Instant, NodeId, Version
 from swarm.model.union_tags import union_tag
 from swarm.model.visibility import Masked, Redacted, Shown
@@ -106,6 +106,10 @@ class BackupOperation:
     """For a backup of volumes that has started, the `Backup.lineages` of its snapshot."""
     verification: Shown[Verification | None] = field(default=None, metadata=since(Feature.VERIFICATION))
     """Set for a restore into temporary copies, which stays DOWNLOADED while a task runs on them."""
+    damaged_snapshots: Shown[tuple[str, ...]] = field(default=(), metadata=ungated("an older leader trusts the marks"))
+    """Those of `expired_snapshots` that were marked as damaged when a user named them. Each is removed only if a repair
+    leaves it damaged, and is otherwise dropped from `expired_snapshots`.
+    """
 
     @property
     def is_finished(self) -> bool:

@@ -8,6 +8,8 @@ cannot be restored, until the index is rebuilt. So:
 3. The next backup is due at once, and reads every file. That heals the older backups whose data the volume still has.
 4. Another check follows. It fails as long as a damaged backup remains: only an operator removes those, because restic can
    still extract their other files.
+5. A mark may be outdated, or come from a repair that set readable data aside. So that removal repeats the repair first, and
+   keeps each backup that is then intact.
 
 Only an error of the kind DAMAGED starts this. A target that is unreachable or locked never causes a repair.
 """
@@ -37,6 +39,14 @@ def mark_damaged_backups(view: StoreView, repository: str, damaged: Collection[s
         for backup in view.backups.list_backups(repository)
         if backup.is_damaged != (backup.snapshot in damaged)
     )
+
+
+def keep_intact_backups(view: StoreView, operation: BackupOperation, intact: Collection[str]) -> Transaction:
+    """Return the changes that take these snapshots out of a FORGET, and clear their marks."""
+    expired = tuple([snapshot for snapshot in operation.expired_snapshots if snapshot not in intact])
+    damaged = {it.snapshot for it in list_damaged_backups(view, operation.repository) if it.snapshot not in intact}
+    marks = mark_damaged_backups(view, operation.repository, damaged)
+    return (Update(evolve(operation, expired_snapshots=expired)), *marks)
 
 
 def record_damage(

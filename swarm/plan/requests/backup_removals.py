@@ -66,6 +66,7 @@ def forget_backups(
                 requested_by=author,
                 created_at=now,
                 expired_snapshots=snapshots,
+                damaged_snapshots=tuple([it.snapshot for it in backups if it.is_damaged and it.snapshot in snapshots]),
             )
             operations.append(operation)
     dismissals = [Update(evolve(it, vanished=None)) for it in selected if request.selects_vanished and it.vanished]

@@ -4,8 +4,8 @@ restic stores data in packs, and trusts its index to say which packs hold what. 
 and lost index files. A pack that was corrupted in place stays in the index, and only reading all data finds it:
 
 - restic 0.17 and newer copy the readable parts of such a pack, and delete it.
-- Older versions have no command for this, so the whole pack is left out of the index. Its file stays on the target, because
-  restic refuses to prune while a snapshot needs data that the index does not list.
+- Older versions have no command for this, so the pack is left out of the index, and `restic_salvage.py` copies its
+  readable parts. Its file stays on the target until the next prune.
 """
 
 from __future__ import annotations
@@ -13,33 +13,39 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Sequence
+from functools import partial
 
 from swarm.model.backups.targets import RepositoryAccess
 from swarm.ports.backups.restic import ResticError, ResticErrorKind
 from swarm.ports.backups.restic_errors import parse_damaged_pack
 from swarm.ports.backups.restic_process import ResticCommand
 from swarm.ports.backups.restic_runner import ResticRunner
+from swarm.ports.backups.restic_salvage import SALVAGED_PACKS_MAX as SALVAGED_PACKS_MAX
+from swarm.ports.backups.restic_salvage import record_packs, salvage_recorded_packs
 
 SALVAGE_VERSION_MIN = (0, 17)
-SALVAGED_PACKS_MAX = 16
-"""The number of packs that one restic process salvages. It saves a copy of each, about 16 MiB, on the local disk."""
 _PACK_BYTES_MAX = 2**32
 
 
 async def repair_repository(runner: ResticRunner, access: RepositoryAccess) -> None:
     """Make the index list exactly the data that can be read."""
-    can_salvage = await runner.read_version() >= SALVAGE_VERSION_MIN
-    if can_salvage:
-        # A truncated pack has lost its table of contents, so it can be salvaged only with the old index.
-        await _salvage_packs(runner, access, await _find_damaged_packs(runner, access))
-    rebuild = ["repair", "index"] if can_salvage else ["rebuild-index"]
+    has_repair_command = await runner.read_version() >= SALVAGE_VERSION_MIN
+    save_packs = _salvage_packs if has_repair_command else record_packs
+    # A truncated pack has lost its table of contents, so it can be salvaged only with the old index.
+    await save_packs(runner, access, await _find_damaged_packs(runner, access, reads_data=False))
+    rebuild = ["repair", "index"] if has_repair_command else ["rebuild-index"]
     await runner.run_exclusively(access, ResticCommand(rebuild, cache_option="--no-cache"))
-    if packs := await _find_damaged_packs(runner, access, "--read-data"):
-        await (_salvage_packs if can_salvage else _remove_packs_from_index)(runner, access, packs)
+    corrupted = await _find_damaged_packs(runner, access, reads_data=True)
+    await save_packs(runner, access, corrupted)
+    if not has_repair_command:
+        if corrupted:
+            await _remove_packs_from_index(runner, access, corrupted)
+        await salvage_recorded_packs(runner, access, partial(find_damaged_snapshots, runner, access))
 
 
-async def _find_damaged_packs(runner: ResticRunner, access: RepositoryAccess, *options: str) -> list[str]:
+async def _find_damaged_packs(runner: ResticRunner, access: RepositoryAccess, *, reads_data: bool) -> list[str]:
     packs: set[str] = set()
+    options = ["--read-data"] if reads_data else []
 
     def collect(line: str) -> None:
         if pack := parse_damaged_pack(line):
@@ -48,7 +54,8 @@ async def _find_damaged_packs(runner: ResticRunner, access: RepositoryAccess, *o
     try:
         await runner.run_exclusively(access, ResticCommand(["check", *options], on_error_line=collect))
     except ResticError as error:
-        if error.kind is not ResticErrorKind.DAMAGED or error.is_aborted:
+        # restic lists the truncated packs first, and may then be stopped while it retries a tree in one of them.
+        if error.kind is not ResticErrorKind.DAMAGED or (error.is_aborted and reads_data):
             raise
     return sorted(packs)
 

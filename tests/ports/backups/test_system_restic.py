@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -185,8 +188,70 @@ async def test_check_finds_damage_and_backup_after_repair_heals_it(bench: Bench,
     second = await bench.restic.back_up(bench.access, {"db": bench.source}, AT, {}, ignore_progress, reread=True)
 
     await bench.restic.check(bench.access, 100)
-    if kind != "lost" and place == "data" and bench.program == "restic-0.18":
+    if kind != "lost" and place == "data":
         assert second.added_bytes < 150_000, "the intact file was not salvaged"
+
+
+async def damage_shared_pack(bench: Bench, blob_type: str, kind: str) -> tuple[str, str]:
+    """Make two backups that share a pack, and damage a part of it that only the first needs. Return their IDs."""
+    repository = bench.root / "target" / "cluster"
+    for name in ("a", "b"):
+        (bench.source / name).mkdir()
+        (bench.source / name / "rows").write_bytes(os.urandom(100_000))
+    first = (await bench.back_up()).snapshot
+    packs = json.loads(bench.run_directly("cat", "index", *os.listdir(repository / "index")))["packs"]
+    (pack,) = (it for it in packs if it["blobs"][0]["type"] == blob_type)
+    last = max(pack["blobs"], key=lambda blob: blob["offset"])
+    data_ids = bench.run_directly("cat", "blob", last["id"]) if blob_type == "tree" else last["id"]
+    is_of_b = hashlib.sha256((bench.source / "b/rows").read_bytes()).hexdigest() in data_ids
+    (bench.source / ("b/rows" if is_of_b else "a/rows")).write_bytes(b"changed")
+    second = (await bench.back_up()).snapshot
+
+    path = repository / "data" / pack["id"][:2] / pack["id"]
+    content = path.read_bytes()
+    offset = len(content) - 30 if kind.endswith("header") else last["offset"] + 20
+    path.unlink()
+    path.write_bytes(content[:offset] + (b"" if kind.startswith("truncated") else bytes(8) + content[offset + 8 :]))
+    shutil.rmtree(bench.root / "cache")
+    return first, second
+
+
+async def assert_only_unreadable_backups_are_lost(bench: Bench, intact: Sequence[str], damaged: Sequence[str]) -> None:
+    assert await bench.restic.list_damaged_snapshots(bench.access) == list(damaged)
+    assert {it.id for it in await bench.restic.list_snapshots(bench.access)} == {*intact, *damaged}
+    await bench.restic.forget(bench.access, damaged)
+    await bench.restic.prune(bench.access)
+    await bench.restic.check(bench.access, 100)
+    for snapshot in intact:
+        await bench.restic.restore(bench.access, snapshot, bench.root / snapshot, ignore_progress)
+    await trio.run_process(["diff", "-r", bench.source, bench.root / intact[-1] / "db"])
+    assert bench.list_locks() == [] and not list(bench.root.glob("cache/scratch-*"))
+
+
+@pytest.mark.parametrize("blob_type", ["data", "tree"])
+@pytest.mark.parametrize("kind", ["corrupted blob", "truncated blob", "corrupted header", "truncated header"])
+async def test_repair_keeps_backup_that_needs_only_intact_parts_of_a_damaged_pack(
+    bench: Bench, blob_type: str, kind: str
+) -> None:
+    first, second = await damage_shared_pack(bench, blob_type, kind)
+
+    await bench.restic.repair(bench.access)
+
+    intact, damaged = ([first, second], []) if kind.endswith("header") else ([second], [first])
+    await assert_only_unreadable_backups_are_lost(bench, intact, damaged)
+
+
+@pytest.mark.parametrize(("kind", "command"), [("truncated blob", "copy"), ("corrupted blob", "forget")])
+async def test_another_node_finishes_an_interrupted_salvage(bench: Bench, kind: str, command: str) -> None:
+    first, second = await damage_shared_pack(bench, "data", kind)
+    (bench.root / "hook").write_text(f'case "$*" in *" {command} "*) kill -KILL $$ ;; esac')
+    with suppress(ResticError):  # restic 0.17 and newer need neither command
+        await bench.restic.repair(bench.access)
+    (bench.root / "hook").unlink()
+
+    await SystemRestic(bench.root / "other cache", bench.program).repair(bench.access)
+
+    await assert_only_unreadable_backups_are_lost(bench, [second], [first])
 
 
 def damage_file(path: Path, kind: str) -> None:
