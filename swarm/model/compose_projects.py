@@ -102,7 +102,7 @@ class ImportPhase(StrEnum):
     DEPLOYING = "deploying"
     """The stack may be running, so its volumes may have newer data than the project's directories."""
     UNDOING = "undoing"
-    """The stack is being removed."""
+    """The stack is being removed, and what it has written is being copied back."""
     DONE = "done"
 
 
@@ -119,6 +119,19 @@ class SavedContainer:
 
 
 @frozen
+class RecordedCopy:
+    """A directory that the import has copied into a volume."""
+
+    id: str
+    source: str
+    volume: str
+    fingerprint: str = ""
+    """The fingerprint of the volume's data before the deploy, which shows whether the stack has changed it."""
+    source_fingerprint: str = ""
+    """The fingerprint of the directory at that time."""
+
+
+@frozen
 class ImportRecord:
     """A node's record of an import."""
 
@@ -128,6 +141,13 @@ class ImportRecord:
     containers: tuple[SavedContainer, ...] = ()
     volumes: tuple[str, ...] = ()
     """The volumes that the import adds to the cluster, and that an undo makes the cluster forget."""
+    copies: tuple[RecordedCopy, ...] | None = None
+    """None if an earlier release wrote or relayed the record, so that nothing can be copied back."""
+
+    @property
+    def may_have_deployed(self) -> bool:
+        """Whether the import is unfinished, and its stack may have run."""
+        return self.phase in (ImportPhase.DEPLOYING, ImportPhase.UNDOING)
 
     @property
     def is_unfinished(self) -> bool:
@@ -155,6 +175,8 @@ class ComposeProject:
     hostname: str = ""
     obstacle: str = ""
     """The reason why the node cannot run the stack. The leader fills in this field, the node's ID and its name."""
+    can_copy_back: bool = False
+    """False if the node or the leader runs an earlier release, whose undo copies nothing back."""
 
     @property
     def mounted_volumes(self) -> set[str]:
@@ -191,6 +213,12 @@ class ImportAction(StrEnum):
     BEGIN_UNDO = "begin-undo"
     RESTART = "restart"
     """Give the containers their recorded state back, and delete the record."""
+    CHECK_COPY_BACK = "check-copy-back"
+    """Fail if a `COPY_BACK` would, as far as that is known while the stack runs. This changes nothing."""
+    COPY_BACK = "copy-back"
+    """Give the source of the volume `target` the volume's data, if that has changed. The result is the path of the source's
+    former content, or empty if there was nothing to copy.
+    """
 
 
 PHASES_BEFORE_ACTION: Mapping[ImportAction, tuple[ImportPhase, ...]] = {
@@ -199,6 +227,8 @@ PHASES_BEFORE_ACTION: Mapping[ImportAction, tuple[ImportPhase, ...]] = {
     ImportAction.FINISH: (ImportPhase.DEPLOYING, ImportPhase.DONE),
     ImportAction.BEGIN_UNDO: (ImportPhase.DEPLOYING, ImportPhase.UNDOING),
     ImportAction.RESTART: (ImportPhase.STOPPING, ImportPhase.STOPPED, ImportPhase.UNDOING),
+    ImportAction.CHECK_COPY_BACK: (ImportPhase.DEPLOYING,),
+    ImportAction.COPY_BACK: (ImportPhase.UNDOING,),
 }
 """The phases in which each step is allowed, for the attempt that the record names. The other steps need no record."""
 

@@ -1,7 +1,7 @@
 """Simulates a Docker Compose project on one host, behind the real `ComposeProjects`.
 
 The project has a database in `./db` and a web server with the named volume `media`. Each start of the database changes its
-data. The scenario fails if a task and a container of the project ever run together, or if a task starts on an old copy.
+data. The scenario fails if a task and a container of the project ever run together, or if either starts on old data.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ services:
 volumes: {media: }
 """
 DIRECTORY = "/srv/shop"
+ANONYMOUS = "/volumes/anonymous"
 ORIGINAL = {"db": (True, "always", 0), "web": (True, "on-failure", 3), "seed": (False, "no", 0)}
 RETIRED = dict.fromkeys(ORIGINAL, (False, "no", 0))
 MOUNTS = {
@@ -58,6 +59,15 @@ class ComposeHost:
         self.starts = dict.fromkeys(ORIGINAL, 1)
         self.copies = []
         """Each copied directory, with the number of times that the database had started."""
+        self.writes = frozenset()
+        """The stack's writes that the project's directory has."""
+        self.former_content = {}
+        """The path of what each copy back has replaced, by the volume's fingerprint."""
+        self.is_copying_back = False
+        self.copy_back_error = ""
+        self.may_lose_writes = False
+        self.checks_copies = True
+        """Whether the stack's database must start on the import's own copy, which a move replaces."""
         self.placeholders = []
         self.file = FILE
         self.copy_error = ""
@@ -81,6 +91,11 @@ class ComposeHost:
     def disk(self):
         return self.volumes.find_disk(self.world.nodes[self.hosts[0]].machine.node_id)
 
+    @property
+    def has_newest_data(self):
+        tree = self.disk.find_mounted("shop_db")
+        return tree is None or tree.writes <= self.writes
+
     def list_tasks(self):
         return [work.name for node in self.world.nodes.values() for work in node.machine.tasks.list_running()]
 
@@ -103,7 +118,7 @@ class ComposeHost:
     def _check_task_start(self, machine, task):
         if any(is_running or policy != "no" for is_running, policy, _ in self.containers.values()):
             self.world.checkers.fail(f"{task.workload.name} started although the project is {self.containers}")
-        if task.workload.spec.name == "shop_db":
+        if task.workload.spec.name == "shop_db" and self.checks_copies:
             versions = [version for tree, version in self.copies if tree is self.disk.find_mounted("shop_db")]
             if machine.name != self.hosts[0] or versions != [self.starts["db"]]:
                 self.world.checkers.fail(f"the database started on {machine.name} without the project's newest data")
@@ -165,6 +180,8 @@ class ComposeHost:
             self.world.checkers.fail(f"{name} started beside {tasks}")
         if name == "web" and not self.containers["db"][0]:
             self.world.checkers.fail("the web server was started before the database")
+        if name == "db" and (self.is_copying_back or not (self.may_lose_writes or self.has_newest_data)):
+            self.world.checkers.fail("the project's database started without the stack's writes")
         self.starts[name] += not self.containers[name][0]
         self.containers[name] = True, *self.containers[name][1:]
 
@@ -174,7 +191,7 @@ class ComposeHost:
             return HostPath(HostPathKind.FILE, files=(HostFile(b".", 0o100644, self.file.encode()),))
         if path == f"{DIRECTORY}/db":
             return HostPath(HostPathKind.DIRECTORY, 1 << 20, DirectoryContent.POSTGRESQL)
-        return HostPath(HostPathKind.MISSING)
+        return HostPath(HostPathKind.DIRECTORY if path == ANONYMOUS else HostPathKind.MISSING)
 
     async def stage_copy(self, step, on_progress):
         id, volume, disk = IMPORT_STAGING_PREFIX + step.copy_id, step.target, self.disk
@@ -187,9 +204,38 @@ class ComposeHost:
         disk.create_directory(volume, name := f"{PARTIAL_STAGING_PREFIX}{id}/{volume}")
         self.copies.append((disk.find_directory(volume, name), self.starts["db"]))
         staging.commit_staging(disk, id, {volume: volume})
-        # The copy does not have what the stack of a failed attempt has written.
+        # The copy does not carry the numbers of a failed attempt's writes. `start` checks that the directory has them.
         permit = DataLossPermit(DataLossCause.PROMOTE, lambda writes: not writes, inf)
         self.volumes.rules.get_history(volume).permits.append(permit)
+
+    async def compute_fingerprint(self, volume):
+        return str(self.disk.find_mounted(volume).changed_ns)
+
+    async def compute_source_fingerprint(self, source):
+        return str(self.starts["db"])
+
+    async def check_copy_back(self, copies):
+        if any(copy.source_fingerprint != str(self.starts["db"]) for copy in copies):
+            raise VolumeError("both have changed")
+        if copies and self.copy_back_error:
+            raise VolumeError(self.copy_back_error)
+
+    async def copy_back(self, copy, fingerprint, on_progress):
+        if self.list_tasks() or self.containers["db"][0]:
+            self.world.checkers.fail("the volume was copied back while it or the directory was in use")
+        self.is_copying_back = True
+        await trio.sleep(COPY_S)
+        self.writes |= self.disk.find_mounted(copy.volume).writes
+        self.former_content[fingerprint], self.is_copying_back = f"{copy.source}.before-undo", False
+
+    async def find_former_content(self, copy, fingerprint):
+        return self.former_content.get(fingerprint, "")
+
+    async def is_copy_back_unfinished(self, copy):
+        return self.is_copying_back
+
+    async def finish_copy_back(self, copy):
+        self.is_copying_back = False
 
 
 def _build_labels(service):

@@ -10,6 +10,7 @@ from unittest.mock import patch
 
 import pytest
 import trio
+from attrs import evolve
 
 from swarm.actors.context import NodeContext
 from swarm.actors.node import lifecycle
@@ -21,13 +22,14 @@ from swarm.plan.images.access import may_assign_image_name
 from swarm.plan.images.uploads import find_image_by_name
 from swarm.testing.sim.images import SimImageMover
 from swarm.testing.world import run_world
+from swarm.transfer.compose.projects import ComposeProjects
 from swarm.transfer.messages import Failure, FailureKind
 from swarm.wire.messages.compose_imports import RunImportStep
 from swarm.wire.messages.control import RemoveService
 from swarm.wire.messages.stacks import DeployStack
 from swarm.wire.messages.volumes import RemoveVolumes, UpdateVolume
 from tests.sim.command_line import CommandLine
-from tests.sim.compose_host import DIGESTS, FILE, ORIGINAL, RETIRED, ComposeHost
+from tests.sim.compose_host import ANONYMOUS, DIGESTS, FILE, ORIGINAL, RETIRED, ComposeHost
 
 IMPORT = "import compose shop --yes --timeout 40s"
 
@@ -65,6 +67,10 @@ class Operator:
     def kill_import(self, moment):
         with self.after(moment, partial(raise_error, Killed)), suppress(Killed):
             self.shell.run(IMPORT.split())
+
+    def leave_stack_running(self):
+        self.kill_import(DeployStack)
+        self.shell.call(trio.sleep, 20)
 
     def crash(self, name):
         name = name or self.world.leader.name
@@ -123,7 +129,9 @@ def test_failure_restores_the_project_and_the_next_attempt_copies_again(operate,
         with patch.multiple(operator.host, **failure):
             text = operator.run(IMPORT, 1)
         assert "under Docker Compose again" in text
-        assert ("in the Docker volumes shop_db\n" in text) == ("is_web_broken" in failure)
+        assert (
+            ("kept in /srv/shop/db.before-undo" in text) == bool(operator.host.writes) == ("is_web_broken" in failure)
+        )
         operator.assert_untouched()
         operator.run(IMPORT)
         operator.assert_imported()
@@ -132,7 +140,7 @@ def test_failure_restores_the_project_and_the_next_attempt_copies_again(operate,
 
 
 FORWARD = [ImportAction.STOP, ImportAction.COPY, UpdateVolume, ImportAction.BEGIN_DEPLOY, DeployStack]
-BACKWARD = [ImportAction.BEGIN_UNDO, RemoveService, RemoveVolumes, ImportAction.RESTART]
+BACKWARD = [ImportAction.BEGIN_UNDO, RemoveService, ImportAction.COPY_BACK, RemoveVolumes, ImportAction.RESTART]
 
 
 @pytest.mark.parametrize("moment", [*FORWARD, ImportAction.FINISH])
@@ -165,13 +173,114 @@ def test_undo_says_so_if_the_containers_are_gone(operate):
     operate(act)
 
 
-def test_undo_does_not_start_the_project_on_a_volume_that_has_moved(operate):
+@pytest.mark.parametrize("volume", ["shop_media", "shop_db"])
+def test_undo_does_not_start_the_project_on_a_volume_that_has_moved(operate, volume):
     def act(operator):
-        operator.kill_import(DeployStack)
-        operator.shell.call(trio.sleep, 20)
-        operator.run("volume move shop_media m1")
-        assert "swarm volume move shop_media w1" in operator.run(f"{IMPORT} --undo", 1)
-        assert operator.host.containers == RETIRED and len(operator.host.list_tasks()) == 2
+        operator.leave_stack_running()
+        with patch.object(operator.host, "checks_copies", False):
+            operator.run(f"volume move {volume} m1")
+            assert f"swarm volume move {volume} w1" in operator.run(f"{IMPORT} --undo", 1)
+            assert operator.host.containers == RETIRED and len(operator.host.list_tasks()) == 2
+            operator.run(f"volume move {volume} w1")
+        operator.run(f"{IMPORT} --undo")
+        operator.assert_untouched()
+
+    operate(act)
+
+
+def test_undo_copies_nothing_back_if_the_stack_never_ran(operate):
+    def act(operator):
+        operator.kill_import(ImportAction.BEGIN_DEPLOY)
+        operator.host.copy_back_error = "no room"
+        operator.run(f"{IMPORT} --undo")
+        assert not operator.host.former_content
+
+    operate(act)
+
+
+def test_undo_that_cannot_copy_back_leaves_the_stack_until_the_obstacle_is_gone(operate):
+    def act(operator):
+        with patch.multiple(operator.host, is_web_broken=True, copy_back_error="no room"):
+            for line in (IMPORT, f"{IMPORT} --undo --plan"):
+                text = operator.run(line, 1)
+                assert "no room" in text and "--undo --no-copy-back" in text
+                assert operator.host.containers == RETIRED and "shop_db" in operator.run("svc ls")
+        assert "before-undo" in operator.run(f"{IMPORT} --undo")
+        operator.assert_untouched()
+
+    operate(act)
+
+
+def test_undo_does_not_replace_the_data_of_a_project_that_has_run_again(operate):
+    def act(operator):
+        operator.leave_stack_running()
+        operator.run("stack rm shop")
+        operator.host.may_lose_writes = True
+        operator.shell.call(operator.host.start, "db")
+        assert "docker stop shop-db-1" in operator.run(f"{IMPORT} --undo", 1)
+        operator.shell.call(operator.host.stop, "db")
+        assert "both have changed" in operator.run(f"{IMPORT} --undo", 1)
+        assert "in the Docker volumes shop_db" in operator.run(f"{IMPORT} --undo --no-copy-back")
+        operator.assert_untouched()
+        assert not operator.host.former_content
+
+    operate(act)
+
+
+def test_undo_of_an_older_node_needs_the_choice_to_do_without_the_writes(operate):
+    async def find_project(self, name):
+        project = await original(self, name)
+        return evolve(project, can_copy_back=False, record=project.record and evolve(project.record, copies=None))
+
+    def act(operator):
+        assert "--no-copy-back" in operator.run(f"{IMPORT} --plan")
+        operator.host.is_web_broken = True
+        assert "older version" in operator.run(IMPORT, 1)
+        assert operator.host.containers == RETIRED
+        operator.host.may_lose_writes = True
+        operator.run(f"{IMPORT} --undo --no-copy-back")
+        assert "under Docker Compose again" in operator.run(f"{IMPORT} --no-copy-back", 1)
+        operator.assert_untouched()
+
+    original = ComposeProjects._find_project
+    with patch.object(ComposeProjects, "_find_project", find_project):
+        operate(act)
+
+
+def test_second_import_has_the_writes_of_a_stack_that_was_removed_by_hand(operate):
+    def act(operator):
+        operator.leave_stack_running()
+        operator.run("stack rm shop")
+        operator.run(IMPORT)
+        operator.assert_imported()
+        assert operator.host.writes and len(operator.host.copies) == 2
+
+    operate(act)
+
+
+@pytest.mark.parametrize(("victim", "managers"), [("w1", 1), ("", 3)], ids=["node", "leader"])
+def test_copy_back_survives_a_daemon_crash(operate, victim, managers):
+    def act(operator):
+        operator.leave_stack_running()
+        with operator.after(ImportAction.COPY_BACK, partial(operator.crash, victim)):
+            operator.run(f"{IMPORT} --undo")
+        operator.assert_untouched()
+
+    operate(act, managers)
+
+
+def test_imported_anonymous_volume_comes_back_after_the_stack_is_removed(operate):
+    def act(operator):
+        operator.host.file = file = FILE.replace(', volumes: ["media:/media"]', "")
+        operator.host.web_mounts = [{"Type": "volume", "Name": "a" * 64, "Source": ANONYMOUS, "Destination": "/media"}]
+        operator.run(IMPORT)
+        before = operator.run("volume ls")
+        operator.run("stack rm shop")
+        text = operator.run("stack deploy shop -f - --resolve-image never --strict", stdin=file)
+        assert "with the imported volume shop_web_media-" in text and "without the data" not in text
+        assert [it.split()[:3] for it in operator.run("volume ls").splitlines()] == [
+            it.split()[:3] for it in before.splitlines()
+        ]
 
     operate(act)
 

@@ -1,7 +1,7 @@
 """Carries out `swarm import compose`, and continues or undoes an import that was interrupted.
 
     plan, share images -> stop -> copy and adopt -> deploy -> finish
-                            \\--------\\----------------\\-> remove the stack -> start the project again
+                            \\--------\\----------------\\-> remove the stack -> copy back -> start the project again
 
 Everything that can be checked is checked before the stop. The node's record (`ImportRecord`) changes before each
 transition, and decides what a later command does:
@@ -9,6 +9,7 @@ transition, and decides what a later command does:
     the record says       the next command
     stopping, stopped     starts over, with new copies
     deploying             waits for the stack, and never copies: the volumes may have newer data by now
+    deploying, no stack   undoes the import, which copies the newer data back, and then starts over
     undoing               completes the undo, and then starts over
 """
 
@@ -16,9 +17,11 @@ from __future__ import annotations
 
 import signal
 import threading
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from functools import partial
+
+from attrs import evolve
 
 from swarm.commands.common import output
 from swarm.commands.common.confirmation import ScriptPolicy, confirm
@@ -55,9 +58,15 @@ def import_project(context: Context, name: str, options: ImportOptions, wait: Wa
     elif record is not None and phase is ImportPhase.UNDOING:
         output.note(f"note: an earlier import of {name} was being undone; that is completed first")
         if not options.plan:
-            _undo(node, record)
+            with outlive_terminal():
+                _undo(node, record, options)
             import_project(context, name, options, wait)
-    elif not _has_stack(context, name):
+    elif not (has_stack := _has_stack(context, name)) and phase is ImportPhase.DEPLOYING:
+        output.note(f"note: the stack of an earlier import of {name} is gone; that import is undone first")
+        _undo_on_request(node, options)
+        if not options.plan:
+            import_project(context, name, options, wait)
+    elif not has_stack:
         _import(node, options, wait)
     elif record is not None and phase is ImportPhase.DEPLOYING:
         _resume_deploy(node, record, options, wait)
@@ -100,7 +109,7 @@ def _import(node: ProjectNode, options: ImportOptions, wait: WaitOptions) -> Non
     known = {view.volume.name for view in context.ask(ListVolumes())}
     step = partial(ImportStep, project.name, attempt=SystemEntropy().new())
     stop = step(ImportAction.STOP, volumes=tuple([name for name in plan.volumes if name not in known]))
-    with outlive_terminal(), _undo_on_failure(node, stop.attempt):
+    with outlive_terminal(), _undo_on_failure(node, stop.attempt, options):
         node.run_step(stop, f"the stop of {project.name}")
         for copy in plan.copies:
             copying = step(ImportAction.COPY, source=copy.source, target=copy.volume)
@@ -163,7 +172,7 @@ def _resume_deploy(node: ProjectNode, record: ImportRecord, options: ImportOptio
     if names := node.project.list_restarted_containers():
         exit_with_error(
             f"an earlier import has deployed the stack {name}, but {', '.join(names)} has run again since",
-            hint=f"run `{command} --undo` to remove the stack and keep the project, and then import it again",
+            hint=f"run `{command} --undo --no-copy-back` to remove the stack and keep the project, and then import it again",
         )
     output.note(f"note: an earlier import has deployed the stack {name}; it is finished once the stack is running")
     if options.plan:
@@ -207,7 +216,7 @@ def _finish(node: ProjectNode, attempt: str, plan: DataPlan | None) -> None:
 
 # --- undoing -------------------------------------------------------------------------------------------------------
 @contextmanager
-def _undo_on_failure(node: ProjectNode, attempt: str) -> Iterator[None]:
+def _undo_on_failure(node: ProjectNode, attempt: str, options: ImportOptions) -> Iterator[None]:
     """Start the project again if the block fails. Ctrl-C does so too, unless the stack is already starting."""
     try:
         yield
@@ -223,7 +232,7 @@ def _undo_on_failure(node: ProjectNode, attempt: str) -> Iterator[None]:
             if is_interrupted and record.phase is ImportPhase.DEPLOYING:
                 raise SystemExit(int(ExitCode.NOT_CONVERGED)) from None
             output.note(f"{node.project.name}: undoing the import")
-            _undo(node, record)
+            _undo(node, record, options)
         if isinstance(error, SystemExit):
             raise SystemExit(int(ExitCode.INTERRUPTED if is_interrupted else ExitCode.FAILED)) from None
         raise
@@ -251,39 +260,30 @@ def _undo_on_request(node: ProjectNode, options: ImportOptions) -> None:
             f"the import of {name} has finished, so its volumes have newer data than the project's directories",
             hint="to return to Compose with that data, see docs/deploying.md#go-back",
         )
-    _require_volumes_on_node(node, record)
+    _check_undo(node, record, options)
     effects = [f"The containers of {name} on {node.project.hostname} start again."]
-    if record.phase in (ImportPhase.DEPLOYING, ImportPhase.UNDOING):
-        effects.append(
-            f"The stack {name} is removed. What it has written to copied directories stays in their volumes."
-        )
+    if record.may_have_deployed:
+        fate = "replaces their content, which is kept" if options.copies_back else "stays in their volumes"
+        effects.append(f"The stack {name} is removed. What it has written to copied directories {fate}.")
     confirm(
         effects, "Undo the import?", is_confirmed=options.plan or options.is_confirmed, in_script=ScriptPolicy.REFUSE
     )
     if not options.plan:
         with outlive_terminal(), _explain_unfinished_import(node):
-            _undo(node, record)
+            _undo(node, record, options)
 
 
-def _require_volumes_on_node(node: ProjectNode, record: ImportRecord) -> None:
-    """Exit with an error if an adopted volume has moved, because the project would start on what the move left behind."""
-    project, adopted = node.project, node.project.mounted_volumes.intersection(record.volumes)
-    for view in node.context.ask(ListVolumes()):
-        name, nodes = view.volume.name, view.volume.nodes
-        if name in adopted and nodes and project.node_id not in nodes:
-            exit_with_error(
-                f"volume {name} has moved to {', '.join(view.homes)}, so {project.hostname} lacks its newest data",
-                hint=f"run `swarm volume move {name} {project.hostname}` first",
-            )
-
-
-def _undo(node: ProjectNode, record: ImportRecord) -> None:
-    """Remove the stack, wait until its tasks have ended, and only then start the project again."""
+def _undo(node: ProjectNode, record: ImportRecord, options: ImportOptions) -> None:
+    """Remove the stack, wait until its tasks have ended, copy its writes back, and only then start the project again."""
     context, name = node.context, node.project.name
     step = partial(ImportStep, name, attempt=record.attempt)
-    if record.phase in (ImportPhase.DEPLOYING, ImportPhase.UNDOING):
+    if record.may_have_deployed:
+        _check_undo(node, record, options)
         node.run_step(step(ImportAction.BEGIN_UNDO), f"node {node.project.hostname}")
         remove_stacks(context, {name: fetch_inventory(context).filter_by_stack(name)}, WaitOptions(quiet=context.quiet))
+        _check_undo(node, evolve(record, phase=ImportPhase.UNDOING), options)  # a volume may have moved meanwhile
+        if options.copies_back:
+            _copy_back(node, record)
     elif _has_stack(context, name):
         hint = f"run `swarm stack rm {name}` first, which keeps its volumes"
         exit_with_error(f"the stack {name} was deployed by another command, and may use the project's data", hint=hint)
@@ -291,15 +291,74 @@ def _undo(node: ProjectNode, record: ImportRecord) -> None:
     if added := tuple([volume for volume in unused if volume in record.volumes]):
         context.ask(RemoveVolumes(added))  # this deletes no files
     node.run_step(step(ImportAction.RESTART), f"the restart of {name}")
-    _report_undo(node, record)
+    _report_undo(node, record, options)
 
 
-def _report_undo(node: ProjectNode, record: ImportRecord) -> None:
+def _check_undo(node: ProjectNode, record: ImportRecord, options: ImportOptions) -> None:
+    """Exit with an error if the project could not start on its newest data."""
+    project = node.project
+    _require_volumes_on_node(node, project.mounted_volumes.intersection(record.volumes))
+    if not options.copies_back or not (volumes := _list_deployed_copies(project, record)):
+        return
+    with _explain_failed_copy_back(node):
+        if record.copies is None:
+            exit_with_error(
+                f"the stack may have written to {', '.join(volumes)}, which cannot be copied back, because "
+                f"{project.hostname} or the leader has run an older version of swarm during the import",
+                hint="to copy the data yourself, see docs/deploying.md#go-back",
+            )
+        _require_volumes_on_node(node, volumes)
+        if record.phase is ImportPhase.DEPLOYING:
+            step = ImportStep(project.name, ImportAction.CHECK_COPY_BACK, record.attempt)
+            node.run_step(step, f"node {project.hostname}")
+
+
+def _list_deployed_copies(project: ComposeProject, record: ImportRecord) -> list[str]:
+    """Return the names of the volumes that are copies of the project's directories, if the stack may have used them."""
+    if not record.may_have_deployed:
+        return []
+    if record.copies is None:
+        return [volume for volume in record.volumes if volume not in project.mounted_volumes]
+    return [copy.volume for copy in record.copies]
+
+
+def _require_volumes_on_node(node: ProjectNode, names: Collection[str]) -> None:
+    """Exit with an error if one of the volumes has moved, because the project would get what the move left behind."""
+    project = node.project
+    for view in node.context.ask(ListVolumes()):
+        name, nodes = view.volume.name, view.volume.nodes
+        if name in names and nodes and project.node_id not in nodes:
+            exit_with_error(
+                f"volume {name} has moved to {', '.join(view.homes)}, so {project.hostname} lacks its newest data",
+                hint=f"run `swarm volume move {name} {project.hostname}` first",
+            )
+
+
+def _copy_back(node: ProjectNode, record: ImportRecord) -> None:
+    # Outer directories go first, because their volumes have outdated copies of the inner ones.
+    for copy in sorted(record.copies or (), key=lambda copy: copy.source):
+        step = ImportStep(node.project.name, ImportAction.COPY_BACK, record.attempt, target=copy.volume)
+        with _explain_failed_copy_back(node):
+            former = node.run_step(step, f"the copy to {copy.source}", partial("{}: {}".format, copy.source))
+        if former:
+            output.note(f"note: {copy.source} now has the stack's data; what it held before is kept in {former}")
+
+
+@contextmanager
+def _explain_failed_copy_back(node: ProjectNode) -> Iterator[None]:
+    try:
+        yield
+    except SystemExit:
+        command = f"{_format_command(node)} --undo --no-copy-back"
+        output.note(f"hint: `{command}` starts the project on its directories as they are, without the stack's writes")
+        raise
+
+
+def _report_undo(node: ProjectNode, record: ImportRecord, options: ImportOptions) -> None:
     name, hostname, now = node.project.name, node.project.hostname, node.refresh_project()
-    copies = [volume for volume in record.volumes if volume not in node.project.mounted_volumes]
-    if copies and record.phase in (ImportPhase.DEPLOYING, ImportPhase.UNDOING):
-        text = "the project's directories lack whatever the stack has written since the copy"
-        output.warn([f"{text}; that is kept on {hostname}, in the Docker volumes {', '.join(copies)}"])
+    if not options.copies_back and (copies := _list_deployed_copies(node.project, record)):
+        text = "the project's directories may lack what the stack has written since the copy"
+        output.warn([f"{text}; that is kept in the Docker volumes {', '.join(copies)}"])
     if len(now.containers if now else ()) < len(record.containers):
         text = f"containers of {name} were removed during the import"
         output.warn([f"{text}; run `docker compose up --detach` on {hostname} to start them"])

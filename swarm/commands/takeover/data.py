@@ -242,6 +242,16 @@ def find_unmet_constraints(plan: DataPlan, node: Node) -> Iterator[str]:
             )
 
 
+def describe_undo_obstacles(plan: DataPlan, project: ComposeProject) -> Iterator[str]:
+    """Yield a remark if an undo may be unable to copy the stack's writes back, and would then leave the project stopped."""
+    size_bytes = sum(copy.size_bytes for copy in plan.copies)
+    outcome = "if the stack fails, the project stays stopped unless you pass --no-copy-back"
+    if plan.copies and not project.can_copy_back:
+        yield f"{project.hostname} or the leader runs an older version of swarm, which copies no writes back; {outcome}"
+    elif project.free_bytes is not None and size_bytes <= project.free_bytes < 2 * size_bytes:
+        yield f"{project.hostname} may lack another {format_size(size_bytes)} to copy the stack's writes back; {outcome}"
+
+
 def _check_volume_names(plan: DataPlan, project: ComposeProject, known: Sequence[VolumeView]) -> None:
     """Record a problem for each volume that the cluster already uses for other data."""
     copied, ours = {copy.volume for copy in plan.copies}, project.record.volumes if project.record else ()

@@ -21,7 +21,13 @@ from swarm.commands.compose.stack import Stack, read_stack
 from swarm.commands.stacks import releases, sources
 from swarm.commands.stacks.paths import ResolvedStack, resolve_paths
 from swarm.commands.takeover import drift
-from swarm.commands.takeover.data import DataPlan, find_unmet_constraints, list_paths_to_survey, plan_data
+from swarm.commands.takeover.data import (
+    DataPlan,
+    describe_undo_obstacles,
+    find_unmet_constraints,
+    list_paths_to_survey,
+    plan_data,
+)
 from swarm.commands.takeover.images import find_running_images
 from swarm.commands.takeover.mirrors import Mirror, fetch_mirror
 from swarm.commands.takeover.node import ProjectNode
@@ -48,6 +54,8 @@ class ImportOptions:
     plan: bool = False
     undo: bool = False
     is_confirmed: bool = False
+    copies_back: bool = True
+    """Whether an undo gives the project's directories what the stack has written to their copies."""
 
 
 @frozen
@@ -74,6 +82,7 @@ def plan_import(node: ProjectNode, options: ImportOptions) -> DataPlan:
         plan.problems += find_unmet_constraints(plan, view.node) if view.node.id == project.node_id else ()
     plan.changes[:0] = drift.find_changes(stack, project)
     plan.remarks[:0] = remarks
+    plan.remarks += describe_undo_obstacles(plan, project) if options.copies_back else ()
     # The rest of the report assumes that new volumes start empty.
     plan.report = PathReport(shipped=resolved.report.shipped, warnings=resolved.report.warnings)
     return plan

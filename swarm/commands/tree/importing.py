@@ -77,6 +77,9 @@ def compose(
     undo: Annotated[
         bool, typer.Option("--undo", help="Abandon an interrupted import, and start the project again")
     ] = False,
+    no_copy_back: Annotated[
+        bool, typer.Option("--no-copy-back", help="In an undo, do not copy the stack's writes back to the directories")
+    ] = False,
     timeout: Annotated[
         str | None,
         typer.Option("--timeout", help="Undo the import if the stack is not running after this time, such as 10m"),
@@ -86,13 +89,15 @@ def compose(
     """Replace a running Docker Compose project with a stack that has its data and its images.
 
     The project is stopped, its volumes are adopted, and its writable ./directories are copied into volumes on its node.
-    No container or file is deleted. If the stack does not start, the project is started again. Run the command again to
-    continue after an interruption.
+    No container or file is deleted. If the stack does not start, its writes are copied back, and the project is started
+    again. Run the command again to continue after an interruption.
     """
     from swarm.commands.common.context import parse_name_argument
     from swarm.commands.takeover.command import import_project
     from swarm.commands.takeover.planning import ImportOptions
 
     files, env_files = tuple(file or ()), tuple(env_file or ())
-    options = ImportOptions(parse_name_argument("--node", node), files, env_files, accept_changes, plan, undo, yes)
+    options = ImportOptions(
+        parse_name_argument("--node", node), files, env_files, accept_changes, plan, undo, yes, not no_copy_back
+    )
     import_project(context, name, options, build_wait_options(False, timeout, context.quiet))

@@ -162,8 +162,7 @@ class HostCsiPlugins:
             raise CsiCallError("INTERNAL", f"{error.filename}: {error.strerror}") from None
 
     def list_mount_points(self) -> Collection[str]:
-        lines = disk.read_bytes("/proc/self/mountinfo").splitlines()
-        return frozenset([os.fsdecode(_unescape_mount_path(line.split(b" ")[4])) for line in lines])
+        return read_mount_points()
 
     async def is_mount_broken(self, paths: CsiMountPaths) -> bool:
         return await threads.run_sync(is_broken_mount, paths.data, abandon_on_cancel=True)
@@ -179,6 +178,12 @@ class HostCsiPlugins:
                 await threads.run_sync(remove_mount_point, f"{paths.subpaths}/{name}", abandon_on_cancel=True)
         except OSError as error:
             raise CsiCallError("INTERNAL", f"{error.filename}: {error.strerror}") from None
+
+
+def read_mount_points() -> frozenset[str]:
+    """Return the mount points that this process sees."""
+    lines = disk.read_bytes("/proc/self/mountinfo").splitlines()
+    return frozenset([os.fsdecode(_unescape_mount_path(line.split(b" ")[4])) for line in lines])
 
 
 def _unescape_mount_path(path: bytes) -> bytes:

@@ -97,16 +97,21 @@ def copy_directory(source: str, target: Path, on_progress: Callable[[int], None]
         raise VolumeError(f"{source} is not a directory")
     if target.resolve().is_relative_to(root):
         raise VolumeError(f"cannot copy {source}, because it contains the engine's volumes")
-    target.mkdir(0o700)
-    sender, reserve = TreeSender(root), DiskReserve(target)
     try:
-        with closing(TreeReceiver(target)) as receiver, closing(sender.generate_chunks(0, is_at_rest=True)) as chunks:
-            receiver.start_pass()
-            for chunk in chunks:
-                receiver.write(chunk)
-                reserve.check()
-                on_progress(sender.sent)
+        copy_tree(root, target, on_progress)
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise VolumeError(f"a copy of {source} does not fit on the disk of the engine's volumes") from None
         raise
+
+
+def copy_tree(root: Path, target: Path, on_progress: Callable[[int], None]) -> None:
+    """Copy like `copy_directory`, without checking the paths. Raises `OSError` with ENOSPC at the disk's reserve."""
+    target.mkdir(0o700)
+    sender, reserve = TreeSender(root), DiskReserve(target)
+    with closing(TreeReceiver(target)) as receiver, closing(sender.generate_chunks(0, is_at_rest=True)) as chunks:
+        receiver.start_pass()
+        for chunk in chunks:
+            receiver.write(chunk)
+            reserve.check()
+            on_progress(sender.sent)

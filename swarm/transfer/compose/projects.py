@@ -27,6 +27,7 @@ from swarm.model.compose_projects import (
     ImportRecord,
     ImportStep,
     ProjectContainer,
+    RecordedCopy,
     SavedContainer,
     StepStatus,
 )
@@ -78,6 +79,34 @@ class ProjectFiles(Protocol):
         """Copy a directory next to a volume's data, ready for a promotion, unless this step has done so."""
         ...
 
+    async def compute_fingerprint(self, volume: str) -> str:
+        """Return a digest that changes with a volume's data. Raises `VolumeError` unless this node has the primary."""
+        ...
+
+    async def compute_source_fingerprint(self, source: str) -> str:
+        """Return a digest that changes with a directory's content."""
+        ...
+
+    async def check_copy_back(self, copies: Sequence[RecordedCopy]) -> None:
+        """Raise `VolumeError` if a directory has changes of its own, or cannot take its volume's data."""
+        ...
+
+    async def copy_back(self, copy: RecordedCopy, fingerprint: str, on_progress: OnProgress) -> None:
+        """Set a directory's content aside, and replace it with the volume's data, which has this fingerprint."""
+        ...
+
+    async def find_former_content(self, copy: RecordedCopy, fingerprint: str) -> str:
+        """Return the path of the content that the data with this fingerprint has replaced, or an empty string."""
+        ...
+
+    async def is_copy_back_unfinished(self, copy: RecordedCopy) -> bool:
+        """Return whether a `copy_back` was interrupted."""
+        ...
+
+    async def finish_copy_back(self, copy: RecordedCopy) -> None:
+        """Leave a directory with all of its former content, or with all of the new content."""
+        ...
+
 
 class ComposeProjects:
     """The handler of the `ComposeRequest`s. `directory` holds the records."""
@@ -112,7 +141,7 @@ class ComposeProjects:
         with suppress(OSError):
             free_bytes = read_free_bytes(Path(await self._engine.get_root_directory(), "volumes"))
         volumes = tuple(sorted(it for it in names if not descriptions.is_anonymous_name(it)))
-        return evolve(project, volumes=volumes, free_bytes=free_bytes)
+        return evolve(project, volumes=volumes, free_bytes=free_bytes, can_copy_back=True)
 
     async def _inspect_project(self, name: str) -> ComposeProject:
         project, containers, others = ComposeProject(name, (), record=self._read_record(name)), [], []
@@ -148,12 +177,18 @@ class ComposeProjects:
             await self._restart_project(project, record, on_progress)
         elif step.action is ImportAction.BEGIN_UNDO:
             self._write_record(project.name, evolve(record, phase=ImportPhase.UNDOING))
+        elif step.action is ImportAction.CHECK_COPY_BACK:
+            changed = [it for it in record.copies or () if await self._has_changed(it)]
+            await self._check_copy_back(project, changed)
+        elif step.action is ImportAction.COPY_BACK:
+            return await self._copy_back(project, record, step.target, on_progress)
         elif names := project.list_restarted_containers():
             raise VolumeError(f"{', '.join(names)} ran again during the import, so a copy of its data may be outdated")
         elif step.action is ImportAction.COPY:
+            self._write_record(project.name, _add_copy(record, RecordedCopy(step.copy_id, step.source, step.target)))
             await self._files.stage_copy(step, on_progress)
         elif step.action is ImportAction.BEGIN_DEPLOY:
-            self._write_record(project.name, evolve(record, phase=ImportPhase.DEPLOYING))
+            await self._begin_deploy(project, record)
         else:
             self._write_record(project.name, evolve(record, phase=ImportPhase.DONE))
             return " ".join(await self._guard_against_compose(project))
@@ -170,7 +205,7 @@ class ComposeProjects:
             for it in project.containers
         ]
         volumes = tuple(sorted({*step.volumes, *(earlier.volumes if earlier else ())}))
-        record = ImportRecord(step.attempt, ImportPhase.STOPPING, tuple(containers), volumes)
+        record = ImportRecord(step.attempt, ImportPhase.STOPPING, tuple(containers), volumes, copies=())
         self._write_record(project.name, record)
         await self._stop_containers(project.containers, on_progress)
         starts = {it.id: it.started_at for it in (await self._inspect_project(project.name)).containers}
@@ -197,8 +232,17 @@ class ComposeProjects:
             if errors:
                 raise errors[0]
 
+    async def _begin_deploy(self, project: ComposeProject, record: ImportRecord) -> None:
+        # A repeated step keeps the fingerprints, because the stack may have written since.
+        for copy in [it for it in record.copies or () if not it.fingerprint]:
+            fingerprint = await self._files.compute_fingerprint(copy.volume)
+            source_fingerprint = await self._files.compute_source_fingerprint(copy.source)
+            record = _add_copy(record, evolve(copy, fingerprint=fingerprint, source_fingerprint=source_fingerprint))
+        self._write_record(project.name, evolve(record, phase=ImportPhase.DEPLOYING))
+
     async def _restart_project(self, project: ComposeProject, record: ImportRecord, on_progress: OnProgress) -> None:
         await self._require_no_tasks(project.name)
+        await self._finish_interrupted_copies(project, record)
         saved = {it.id: it for it in record.containers}
         containers = [container for container in project.containers if container.id in saved]
         wanted = [container for container in containers if saved[container.id].was_running]
@@ -261,6 +305,38 @@ class ComposeProjects:
                 guards.append(name)
         return guards
 
+    # --- copying back ----------------------------------------------------------------------------------------------
+    async def _copy_back(
+        self, project: ComposeProject, record: ImportRecord, volume: str, on_progress: OnProgress
+    ) -> str:
+        copy = next((it for it in record.copies or () if it.volume == volume), None)
+        if copy is None:
+            raise VolumeError(f"the import has copied no directory into volume {volume}")
+        await self._require_no_tasks(project.name)
+        await self._finish_interrupted_copies(project, record)
+        fingerprint = await self._files.compute_fingerprint(volume)
+        if fingerprint == copy.fingerprint:
+            return ""
+        # After an interrupted undo, the project may already have written to the data that it got back.
+        if not await self._files.find_former_content(copy, fingerprint):
+            await self._check_copy_back(project, [copy])
+            await self._files.copy_back(copy, fingerprint, on_progress)
+        return await self._files.find_former_content(copy, fingerprint)
+
+    async def _has_changed(self, copy: RecordedCopy) -> bool:
+        return await self._files.compute_fingerprint(copy.volume) != copy.fingerprint
+
+    async def _check_copy_back(self, project: ComposeProject, copies: Sequence[RecordedCopy]) -> None:
+        for copy in copies:
+            _require_no_writers(project, copy, f"volume {copy.volume} has changed")
+        await self._files.check_copy_back(copies)
+
+    async def _finish_interrupted_copies(self, project: ComposeProject, record: ImportRecord) -> None:
+        for copy in record.copies or ():
+            if await self._files.is_copy_back_unfinished(copy):
+                _require_no_writers(project, copy, "an interrupted copy has left the data incomplete")
+                await self._files.finish_copy_back(copy)
+
     # --- records ---------------------------------------------------------------------------------------------------
     def _locate_record(self, project: str) -> str:
         return str(self._directory / f"{quote(project, safe='')}.json")
@@ -281,6 +357,22 @@ class ComposeProjects:
 
 def _save_container(container: ProjectContainer) -> SavedContainer:
     return SavedContainer(container.id, container.is_running, container.restart_policy, container.restart_attempts_max)
+
+
+def _add_copy(record: ImportRecord, copy: RecordedCopy) -> ImportRecord:
+    """Return the record with this entry for the copy's volume. An earlier release's record stays without entries."""
+    if record.copies is None:
+        return record
+    return evolve(record, copies=(*(it for it in record.copies if it.volume != copy.volume), copy))
+
+
+def _require_no_writers(project: ComposeProject, copy: RecordedCopy, problem: str) -> None:
+    """Raise `VolumeError` if a running container that is not a task can write to a copied directory."""
+    running = [(it.name, it.mounts) for it in project.containers if it.is_running]
+    running += [(it.name, it.mounts) for it in project.others if not it.is_task]
+    for name, mounts in running:
+        if any(it.is_writable and f"{it.path}/".startswith(f"{copy.source}/") for it in mounts):
+            raise VolumeError(f"{problem}, and container {name} uses {copy.source}; stop it with `docker stop {name}`")
 
 
 def _is_running(listed: descriptions.Description) -> bool:

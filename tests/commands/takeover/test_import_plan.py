@@ -16,7 +16,7 @@ from swarm.commands.compose.project_paths import PathKind, find_subpath, get_mou
 from swarm.commands.compose.source.files import ComposeFile
 from swarm.commands.compose.stack import read_stack
 from swarm.commands.takeover import drift
-from swarm.commands.takeover.data import plan_data
+from swarm.commands.takeover.data import describe_undo_obstacles, plan_data
 from swarm.commands.takeover.images import find_running_images
 from swarm.commands.takeover.mirrors import Mirror, write_mirror
 from swarm.commands.takeover.path_kinds import choose_kinds, describe_shipped_paths, locate_paths
@@ -253,6 +253,12 @@ def make_view(node, services=()):
 def test_problem(mount, facts, expected):
     (problem,) = plan(WITH_VOLUME, mount, **facts).problems
     assert expected in problem
+
+
+@pytest.mark.parametrize(("free_bytes", "count"), [(None, 0), (8192, 0), (8191, 1)])
+def test_plan_says_so_if_an_undo_may_lack_room(free_bytes, count):
+    project = make_project(BIND, free_bytes=free_bytes, can_copy_back=True)
+    assert len(list(describe_undo_obstacles(plan(WITH_VOLUME, BIND), project))) == count
 
 
 def test_neighbors_that_do_not_write_to_the_data_are_no_problem():
