@@ -28,6 +28,7 @@ from swarm.model.logs import Stream as Stream
 from swarm.model.objects import PortStatus, TaskAddress
 from swarm.model.one_off import ONE_OFF_NAME_SUFFIX, OneOffSpec
 from swarm.model.specs import FileReference, GenericResource, NodeDescription, ServiceSpec
+from swarm.model.volumes.served import DataCheck
 
 if TYPE_CHECKING:  # the CLI uses these types and must not import trio for them
     from swarm.ports.clock import Clock
@@ -85,6 +86,8 @@ class Workload:
     """See `Task.start_period_s`."""
     is_update: bool = field(default=False, kw_only=True)
     """Whether an update or a rollback created the task."""
+    data_check: DataCheck | None = field(default=None, kw_only=True)
+    """See `Task.data_check`."""
 
     @property
     def name(self) -> str:

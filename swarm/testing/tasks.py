@@ -43,6 +43,8 @@ class TaskScript:
     """The ports on which the task listens, or None for all."""
     responds: bool = field(default=True, kw_only=True)
     """Whether the task answers the requests that it accepts."""
+    database_directory: str = field(default="", kw_only=True)
+    """The directory in which the image makes a server keep its database, whatever the spec says."""
 
 
 @define

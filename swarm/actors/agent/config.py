@@ -73,4 +73,5 @@ class AgentConfig:
             verification=None if task.one_off is None else task.one_off.verification,
             start_period_s=task.start_period_s,
             is_update=task.origin is TaskOrigin.UPDATE,
+            data_check=task.data_check,
         )

@@ -34,6 +34,7 @@ from swarm.executors.base import (
     TemporaryError,
     Workload,
 )
+from swarm.executors.database_guard import DatabaseGuard
 from swarm.executors.docker.api_socket import build_symlink_archive, substitute_api_socket
 from swarm.executors.docker.archives import open_archive, resolve_visible_path, stat_container_path
 from swarm.executors.docker.cluster_networks.config import find_reachable_address, list_container_addresses
@@ -48,6 +49,7 @@ from swarm.executors.docker.container_attach import attach_container
 from swarm.executors.docker.creation import ControllerDependencies, TaskContainer
 from swarm.executors.docker.exit_causes import REMOVED_DETAIL, explain_exit, explain_removal
 from swarm.executors.docker.extra_probes import PassedProbe, get_start_interval_s, has_open_port, run_extra_probe
+from swarm.executors.docker.guarded_start import StartedContainer
 from swarm.executors.docker.hidden_mounts import parse_container_mounts
 from swarm.executors.docker.inspection import (
     CREATED_STATE,
@@ -93,6 +95,7 @@ from swarm.model.one_off import EXEC_FAILURE_EXIT_CODES
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import NetworkMode
 from swarm.model.volumes.network_shares import assign_share_names
+from swarm.plan.nodes.served_databases import list_held_databases
 from swarm.ports.clock import SystemClock
 from swarm.runtime.errors import flatten_errors
 
@@ -105,6 +108,8 @@ probes emit no events, and a container that was paused stays unhealthy until a p
 """
 KILL_WAIT_TIMEOUT_S = 30.0
 """Seconds to wait for the engine to report the exit of a killed container."""
+LAST_OBSERVATION_TIMEOUT_S = 1.0
+"""Seconds for which a stop may wait for a last look at the container's databases."""
 
 
 @frozen
@@ -190,6 +195,7 @@ class DockerController:
                 await self._own.set_file_permissions()  # the files are recreated after a reboot
                 container_to_start = container_info["Id"]
         if container_to_start:
+            await self._services.inventory.check_disks(self._workload)
             await prepare_shipped_mounts(self._engine, self._workload)
             await self._services.networks.prepare_for_container(self._workload.networks, self._spec.dns_options)
             await self._services.stack_bridges.ensure(get_stack_network_name(self._workload))
@@ -211,7 +217,7 @@ class DockerController:
     @_redact_errors
     async def is_running(self) -> bool:
         """Return whether the container is running now. See `SupportsRestart`."""
-        container_info = (await self._observe_container_cached()).found
+        container_info = await self._inspect_cached()
         return container_info is not None and is_running(container_info)
 
     @_redact_errors
@@ -242,18 +248,31 @@ class DockerController:
                     await self._engine.call(lambda api: api.start(container_id))
 
     async def _wait_until_started(self) -> Running:
-        seen = await self._observe_container()
-        if seen.found is not None and has_health_check(seen.found):
-            if self._address_listener is not None and is_running(seen.found):
-                addresses = list_container_addresses(seen.found, self._workload.networks)
-                await self._address_listener(addresses, get_custom_hostname(seen.found))
-            self._passed_probe, self._listening_since = None, math.inf
-            probe = await race(self._wait_until_healthy, partial(self._probe_until_passed, seen.found))
-            if probe is not None:
-                raise HealthCheckFailed(describe_failed_start(probe, self._workload.spec), await self.shutdown(), probe)
-            self.health_monitor.record_start()
-            seen = await self._observe_container()
-        return self._build_running_status(seen.found)
+        if (found := (await self._observe_container()).found) is None:
+            raise self._make_container_removed_error()
+        observer, is_checked = self._services.inventory.databases, has_health_check(found)
+        task = None if self._workload.data_check is None else observer.describe(found, self._workload)
+        is_guarded = task is not None and bool(list_held_databases(task))
+        if (is_checked or is_guarded) and self._address_listener is not None and is_running(found):
+            addresses = list_container_addresses(found, self._workload.networks)
+            await self._address_listener(addresses, get_custom_hostname(found))
+        wait_for_health_check = partial(self._wait_for_health_check, found)
+        if task is None or not is_guarded:
+            return await wait_for_health_check()
+        container = StartedContainer(
+            self._workload.task_id, observer, self._inspect_cached, self._read_explained_exit, self.terminate
+        )
+        return await DatabaseGuard(task, container, has_health_check=is_checked).hold(wait_for_health_check)
+
+    async def _wait_for_health_check(self, found: dict[str, Any]) -> Running:
+        if not has_health_check(found):
+            return self._build_running_status(found)
+        self._passed_probe, self._listening_since = None, math.inf
+        probe = await race(self._wait_until_healthy, partial(self._probe_until_passed, found))
+        if probe is not None:
+            raise HealthCheckFailed(describe_failed_start(probe, self._workload.spec), await self.shutdown(), probe)
+        self.health_monitor.record_start()
+        return self._build_running_status((await self._observe_container()).found)
 
     async def _start_container(self, container: str) -> None:
         if self._socket_symlinks:
@@ -284,7 +303,9 @@ class DockerController:
         Raises `TaskExited` if the container had to be stopped. This happens when it stays unhealthy, or when the
         container whose network it shares exits.
         """
-        container_info = (await self._observe_container_cached()).found
+        container_info = await self._inspect_cached()
+        if container_info is not None and is_running(container_info):
+            self._services.inventory.databases.watch(container_info, self._workload)
         if self._sidecar_target is None or not self._sidecar_target.is_task or container_info is None:
             return await self._wait_for_explained_exit()
         outcome = await race(self._wait_for_explained_exit, partial(self._sidecar_target.wait_for_exit, container_info))
@@ -297,9 +318,12 @@ class DockerController:
 
     async def _wait_for_explained_exit(self) -> Exit:
         await self.health_monitor.watch(self._wait_until_unhealthy, self._probe_again, self.shutdown)
+        return self.health_monitor.check_exit(await self._read_explained_exit())
+
+    async def _read_explained_exit(self) -> Exit:
         exit = await self._wait_for_exit()
         assert self._last_observation is not None, "the exit must have been observed"
-        return self.health_monitor.check_exit(await self._explain_exit(exit, self._last_observation.found))
+        return await self._explain_exit(exit, self._last_observation.found)
 
     async def _explain_exit(self, exit: Exit, container_info: dict[str, Any] | None) -> Exit:
         """Return the exit status with its cause, which shows whether the container was stopped from outside."""
@@ -329,7 +353,9 @@ class DockerController:
     @_redact_errors
     async def shutdown(self) -> Exit:
         """Send the stop signal, wait for the grace period, then kill the container."""
-        container_info = (await self._observe_container_cached()).found
+        with trio.move_on_after(LAST_OBSERVATION_TIMEOUT_S):  # the successor is checked against the result
+            await self._services.inventory.databases.record(self._workload.task_id)
+        container_info = await self._inspect_cached()
         if (
             container_info is None
             or not is_running(container_info)
@@ -359,7 +385,7 @@ class DockerController:
     async def remove(self) -> None:
         """Kill and remove the container. Volumes that hold data are kept."""
         self._services.warnings.pop(self._workload.task_id, None)
-        container_info = (await self._observe_container_cached()).found
+        container_info = await self._inspect_cached()
         self._services.history.forget(self._workload.task_id)
         if container_info is not None:
             await self._services.inventory.remove_container(container_info, self._workload)
@@ -439,6 +465,9 @@ class DockerController:
 
     def _make_container_removed_error(self) -> ExecutorError:
         return ExecutorError(f"container {self._name} was removed outside of swarm")
+
+    async def _inspect_cached(self) -> dict[str, Any] | None:
+        return (await self._observe_container_cached()).found
 
     async def _observe_container_cached(self) -> ContainerObservation:
         """Return the cached observation of the container. If the container has changed since it was cached, inspect the
@@ -555,7 +584,7 @@ class DockerController:
 
     async def _wait_until_unhealthy(self) -> str:
         """Wait until the container is unhealthy, and describe the failed probe. Return an empty string if it exits first."""
-        found = (await self._observe_container_cached()).found
+        found = await self._inspect_cached()
         if found is not None and self._passed_probe is None and is_running(found) and is_unhealthy(found):
             await self._try_extra_probe(found)  # the previous daemon may have seen an extra probe pass
         while (found := (seen := await self._observe_container_cached()).found) is not None:
@@ -582,7 +611,7 @@ class DockerController:
         return get_health_state(found).get("Status") == "healthy" or await self._try_extra_probe(found)
 
     async def _has_database(self) -> bool:
-        if not self._is_database and (found := (await self._observe_container_cached()).found) is not None:
+        if not self._is_database and (found := await self._inspect_cached()) is not None:
             with treat_refusals_as_temporary():
                 self._is_database = await self._directories.has_database(found)
         return self._is_database

@@ -107,13 +107,23 @@ def has_open_port(found: dict[str, Any]) -> bool:
     return any(listener.address != ENGINE_DNS_ADDRESS for listener in _list_listeners(found))
 
 
+def find_open_port(found: dict[str, Any]) -> bool | None:
+    """Return whether an inspected container listens on a TCP port, or None if it shares another's network namespace."""
+    return None if _shares_network(found) else has_open_port(found)
+
+
+def _shares_network(found: dict[str, Any]) -> bool:
+    mode = found["HostConfig"].get("NetworkMode") or ""
+    return mode == "host" or mode.startswith("container:")
+
+
 def _list_listeners(found: dict[str, Any]) -> list[Listener]:
     """Return an inspected container's TCP listeners. The list is empty if they cannot be seen, as when the container
     shares the network namespace of the host or of another container.
     """
-    pid, mode = found["State"]["Pid"], found["HostConfig"].get("NetworkMode") or ""
+    pid = found["State"]["Pid"]
     # The PID may belong to another host or namespace.
-    if mode == "host" or mode.startswith("container:") or found["Id"] not in read_cgroup_paths(pid):
+    if _shares_network(found) or found["Id"] not in read_cgroup_paths(pid):
         return []
     return read_listeners(pid)
 

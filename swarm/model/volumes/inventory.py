@@ -22,6 +22,10 @@ RETENTION_DAYS = 30
 """The days for which a removed service's anonymous volume with ordinary files is kept. A vacation is shorter."""
 SHORT_NAME_LENGTH = 12
 """The number of characters of an anonymous volume's name that commands show, and that suffice to refer to it."""
+DATABASES_PER_MOUNT_MAX = 8
+DATABASE_PATH_LENGTH_MAX = 512
+OTHER_MOUNTS_MAX = 32
+"""The limits of `DataMount.databases`, which keep a record small."""
 
 
 class DataMountKind(StrEnum):
@@ -48,8 +52,8 @@ class ServedDatabase:
     """The revision of the last task that used the database, or that gave it up."""
     version: str = ""
     """The major version of a PostgreSQL database, as in its file `PG_VERSION`."""
-    other_sources: tuple[str, ...] = ()
-    """The sources of the other directories that the task could write to."""
+    other_mounts: tuple[int, ...] = ()
+    """A checksum of each of the task's other mounts. It tells a mount that a later spec adds from one that was there."""
     is_given_up: bool = False
     """Whether the user has chosen to run the slot without this database."""
 

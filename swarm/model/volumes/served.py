@@ -71,7 +71,7 @@ def list_current_databases(records: Iterable[DataMount], service_id: ServiceId) 
     def rank(served: SlotDatabase) -> tuple[bool, float, int, bool]:
         is_own = served.database.service_id == service_id
         removed_at = 0.0 if is_own else served.record.last_used_at
-        return is_own, removed_at, served.database.revision, served.database.is_given_up
+        return is_own, removed_at, served.database.revision, not served.database.is_given_up
 
     served = list_served_databases(records)
     newest = {it.kind: rank(it) for it in sorted(served, key=rank)}

@@ -87,7 +87,9 @@ def describe_startup_step(task: Task, spec: ServiceSpec) -> str:
             joined = "joining the network and " if spec.task.networks else ""
             return f"{joined}pulling the image if it is not on the node"
         case TaskState.STARTING if task.status.writer_conflict is None:
-            return "waiting for the health check to run, if there is one"
+            has_database = task.data_check is not None and bool(task.data_check.records)
+            first = "the task to open its database, and for " if has_database else ""
+            return f"waiting for {first}the health check to run, if there is one"
     return ""
 
 

@@ -21,6 +21,7 @@ from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.nodes.leases import get_strictest_spec
 from swarm.plan.services.completion import has_been_stable
 from swarm.plan.services.context import ServiceContext, make_task_reason
+from swarm.plan.services.data_checks import build_data_check
 from swarm.plan.services.handover import find_incumbent
 from swarm.plan.services.keys import list_slot_tasks
 from swarm.plan.services.order import has_exclusive_data, list_network_writers, may_update_start_first, needs_standby
@@ -104,6 +105,7 @@ def make_task_creation_change(
         prefetch=None if number == service.revision else _find_prefetch_request(ctx, slot),
         follows_stable_task=can_complete_early(spec) and has_been_stable(ctx, slot),
         start_period_s=choose_start_period_s(ctx, slot, number),
+        data_check=build_data_check(ctx, slot, number, spec),
     )
     return Create(task)
 

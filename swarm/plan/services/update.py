@@ -18,7 +18,7 @@ from enum import Enum
 from attrs import define, evolve, field
 
 from swarm.model.changes import Change, Transaction, Update
-from swarm.model.ids import Instant
+from swarm.model.ids import Instant, RevisionNumber
 from swarm.model.objects import NEVER, Revision, RollbackDetails, Task, UpdateStatus
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.readiness import compute_trial_s
@@ -44,6 +44,7 @@ from swarm.plan.ingress.rollback import keep_contested_hosts
 from swarm.plan.scheduler.by_tie import must_outlast_placement
 from swarm.plan.services.completion import is_successful_step
 from swarm.plan.services.context import ServiceContext, make_task_reason, shorten_id
+from swarm.plan.services.data_checks import find_serving_revision
 from swarm.plan.services.keys import SlotId
 from swarm.plan.services.order import (
     format_order_note,
@@ -234,6 +235,12 @@ def plan_update(
         after = evolve(after, total=dirty)
     if is_image_missing:
         after = evolve(after, is_image_missing=True)
+    # The slot has no server, and its data is unchanged, so the old version returns whatever the update's settings.
+    if under_way and (left := next((it for it in ended_tasks if _has_left_database(ctx, it)), None)):
+        text = f"task {shorten_id(left.id)} {describe_termination(left)}"
+        after = evolve(after, failed=after.failed + 1, waits_for="", dependency_failure="")
+        target = find_serving_revision(ctx, left)
+        return UpdateStep(changes=_apply_failure_action(ctx, after, text, FailureAction.ROLLBACK, target))
     failures = _find_failed_update_tasks(ctx, ended_tasks, config) if under_way else []
     after = evolve(after, failed=after.failed + len(failures)) if failures else after
     # An unreachable task does not end, so it could not be counted just once. It fails the update whatever the ratio.
@@ -311,6 +318,10 @@ def _find_update_task(ctx: ServiceContext, slot: Slot) -> Task | None:
     return None
 
 
+def _has_left_database(ctx: ServiceContext, task: Task) -> bool:
+    return task.status.has_left_database and ctx.is_clean(task)
+
+
 def _find_failed_update_tasks(ctx: ServiceContext, ended_tasks: list[Task], config: UpdateConfig) -> list[Task]:
     """Return the tasks in `ended_tasks` that were created by the update and terminated within `monitor_s` of being ready.
 
@@ -364,12 +375,16 @@ def _make_completed_status(ctx: ServiceContext, status: UpdateStatus) -> UpdateS
 
 
 def _apply_failure_action(
-    ctx: ServiceContext, status: UpdateStatus, failure_text: str, action: FailureAction
+    ctx: ServiceContext,
+    status: UpdateStatus,
+    failure_text: str,
+    action: FailureAction,
+    to: RevisionNumber | None = None,
 ) -> Transaction:
-    """Pause or roll back an update that has failed. A failing rollback is always paused."""
+    """Pause a failed update, or roll it back, by default to the previous revision. A failing rollback is always paused."""
     back = status.state is UpdateState.ROLLBACK_STARTED
     if action is FailureAction.ROLLBACK and not back:
-        previous = ctx.service.previous
+        previous = to or ctx.service.previous
         target = ctx.view.revision(ctx.service.id, previous) if previous is not None else None
         missing = [] if target is None else find_missing_references(ctx.view, target.spec)
         if target is None or missing:

@@ -13,7 +13,7 @@ from swarm.model.features import Feature
 from swarm.model.ids import NEVER, IdGenerator, Instant, NodeId, Slot, Version
 from swarm.model.objects import Node
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.inventory import DataMount
+from swarm.model.volumes.inventory import DATABASE_PATH_LENGTH_MAX, DATABASES_PER_MOUNT_MAX, OTHER_MOUNTS_MAX, DataMount
 from swarm.plan.base import Plan
 from swarm.plan.volumes.departed import is_reported_by_other_node, list_replaced_records
 from swarm.plan.volumes.ledger import MOUNTS_PER_NODE_MAX
@@ -117,7 +117,13 @@ def list_orphaned_mounts(view: StoreView, node_id: NodeId) -> tuple[str, ...]:
 def _is_within_limits(mount: DataMount) -> bool:
     text = "".join([value for value in astuple(mount, recurse=False) if isinstance(value, str)])
     has_valid_times = all(0 <= at < TIMESTAMP_MAX for at in (mount.last_used_at, mount.released_at))
-    return has_valid_times and not mount.departed_host and len(text.encode()) <= RECORD_TEXT_BYTES_MAX
+    has_valid_databases = len(mount.databases) <= DATABASES_PER_MOUNT_MAX and all(
+        len(it.path + it.version + it.service_id) <= 2 * DATABASE_PATH_LENGTH_MAX
+        and len(it.other_mounts) <= OTHER_MOUNTS_MAX
+        for it in mount.databases
+    )
+    has_valid_text = len(text.encode()) <= RECORD_TEXT_BYTES_MAX
+    return has_valid_times and has_valid_databases and has_valid_text and not mount.departed_host
 
 
 class DataMountsPlanner:

@@ -20,6 +20,7 @@ from swarm.classes import frozen
 from swarm.model.ids import NEVER, Instant, ServiceId, Slot, TaskId
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import RETENTION_DAYS, DataMount
+from swarm.plan.nodes.served_databases import DatabaseUse, TaskData, update_databases
 
 MOUNTS_PER_NODE_MAX = 2000
 """The number of records that a node reports. Only those of anonymous or mounted directories are kept beyond it."""
@@ -65,7 +66,15 @@ class DataLedger:
         is_latest = task_id not in entry.running_tasks if is_running else not running and at > old.last_used_at
         mount = old
         if is_latest:
-            mount = evolve(seen.mount, content=old.content, is_shared=old.is_shared, device=old.device, last_used_at=at)
+            mount = evolve(
+                seen.mount,
+                content=old.content,
+                is_shared=old.is_shared,
+                device=old.device,
+                databases=old.databases,
+                has_sqlite_file=old.has_sqlite_file,
+                last_used_at=at,
+            )
         self.entries[mount.id] = entry = evolve(
             entry,
             mount=evolve(mount, is_in_use=bool(running), released_at=NEVER),
@@ -89,15 +98,51 @@ class DataLedger:
             self.entries[id] = evolve(entry, mount=mount, tasks=tasks, running_tasks=running)
 
     def record_scan(
-        self, id: str, content: DirectoryContent, *, is_shared: bool = False, device: str = "", disk: str = ""
+        self,
+        id: str,
+        content: DirectoryContent,
+        *,
+        is_shared: bool = False,
+        device: str = "",
+        disk: str = "",
+        has_sqlite_file: bool = False,
     ) -> None:
         """Record what is in a directory. A failed scan does not erase the knowledge that there is data."""
         if (entry := self.entries.get(id)) is None:
             return
         if content is DirectoryContent.UNKNOWN and entry.mount.has_data:
             content, is_shared = entry.mount.content, is_shared or entry.mount.is_shared
-        mount = evolve(entry.mount, content=content, is_shared=is_shared, device=device)
-        self.entries[id] = evolve(entry, mount=mount, disk=(disk or entry.disk) if content.is_database else "")
+            has_sqlite_file = entry.mount.has_sqlite_file
+        # A scan may not go deep enough to find a served database. Only one that it has found before can have vanished.
+        has_vanished = content is DirectoryContent.EMPTY or (entry.mount.is_database and not content.is_database)
+        databases = () if has_vanished else entry.mount.databases
+        mount = evolve(
+            entry.mount,
+            content=content,
+            is_shared=is_shared,
+            device=device,
+            databases=databases,
+            has_sqlite_file=has_sqlite_file,
+        )
+        is_valuable = mount.is_database or mount.holds_sqlite
+        self.entries[id] = evolve(entry, mount=mount, disk=(disk or entry.disk) if is_valuable else "")
+
+    def record_databases(self, service_name: str, slot: Slot, task: TaskData, use: DatabaseUse) -> None:
+        """Record the databases that a task uses. It must have passed its check."""
+        for record in self.list_slot_records(service_name, slot):
+            if (databases := update_databases(task, record, use)) != record.databases:
+                self.entries[record.id] = evolve(self.entries[record.id], mount=evolve(record, databases=databases))
+
+    def list_slot_records(self, service_name: str, slot: Slot) -> list[DataMount]:
+        """Return the records of a slot, including those of removed services of that name."""
+        mounts, name = (entry.mount for entry in self.entries.values()), service_name.casefold()
+        return [mount for mount in mounts if mount.slot == slot and mount.service_name.casefold() == name]
+
+    def list_records(self, ids: Iterable[str]) -> list[DataMount]:
+        return [self.entries[id].mount for id in ids if id in self.entries]
+
+    def list_running_tasks(self) -> set[TaskId]:
+        return {task for entry in self.entries.values() for task in entry.running_tasks}
 
     def list_slot_volumes(self, service_id: ServiceId, name: str, stack: str, slot: Slot) -> list[LedgerEntry]:
         """Return the anonymous volumes that a slot's next task gets: for each mount point, the one used last."""

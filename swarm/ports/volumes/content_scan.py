@@ -104,13 +104,14 @@ class ContentScanner:
 
     async def scan(self, root: str, subpath: str = "") -> DirectoryContent:
         """Return the content of `subpath` within `root`, or UNKNOWN if it cannot be read in time."""
-        return await self._run(root, lambda: self._scan(root, subpath), DirectoryContent.UNKNOWN)
+        return await self.run(root, lambda: self._scan(root, subpath), DirectoryContent.UNKNOWN)
 
     async def resolve(self, path: str) -> str:
         """Return a path on the host without symbolic links, as far as they can be read in time."""
-        return await self._run(path, lambda: os.path.realpath(path), path)
+        return await self.run(path, lambda: os.path.realpath(path), path)
 
-    async def _run(self, root: str, read: Callable[[], T], default: T) -> T:
+    async def run(self, root: str, read: Callable[[], T], default: T) -> T:
+        """Return the result of a function that reads below `root`, or `default` if it does not return in time."""
         limiter = self._limiters.setdefault(root, trio.CapacityLimiter(1))
         with trio.move_on_after(SCAN_TIMEOUT_S):
             return await threads.run_sync(read, abandon_on_cancel=True, limiter=limiter)

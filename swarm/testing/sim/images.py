@@ -18,16 +18,18 @@ import trio
 from attrs import asdict, define, evolve, field
 
 from swarm.ca.credentials import Credentials
-from swarm.executors.base import Executor, ExecutorError, Running, Workload
+from swarm.executors.base import Executor, ExecutorError, Exit, Running, Workload
 from swarm.executors.capabilities import ClusterImages
+from swarm.executors.database_guard import DatabaseGuard
 from swarm.model.image import add_default_tag
 from swarm.model.specs import ContainerSpec, NodeDescription, SharedName
 from swarm.plan.images.needs import extract_digest, find_image_consumers
+from swarm.plan.nodes.served_databases import list_held_databases
 from swarm.ports.entropy import SeededEntropy
-from swarm.testing.executor import SimulatedController, SimulatedTask
+from swarm.testing.executor import SimulatedController, SimulatedTask, has_health_check
 from swarm.testing.sim.containers import CONTAINER_RUNTIME_KIND as CONTAINER_RUNTIME_KIND
 from swarm.testing.sim.containers import SimulatedContainerController, SimulatedContainers
-from swarm.testing.sim.inventory import SimInventory
+from swarm.testing.sim.inventory import SimGuardedContainer, SimInventory
 from swarm.testing.sim.machine import SimMachine, simulated_executors
 from swarm.transfer import messages as transfer
 from swarm.transfer.messages import Failure, FailureKind, ImageSummary, TransferRequest
@@ -275,7 +277,21 @@ class ImageSharingController(SimulatedContainerController):
         if task is None or task.started_at is None:
             for hook in self._executor.hooks.before_start:
                 await hook(self._executor.machine, self._workload)
-        return await super().start()
+        data = self._executor.inventory.describe(self._workload) if self._workload.data_check else None
+        if data is None or not list_held_databases(data):
+            return await super().start()
+        container = SimGuardedContainer(self._machine, self._workload.task_id)
+        return await DatabaseGuard(data, container, has_health_check=has_health_check(self._workload)).hold(
+            super().start
+        )
+
+    async def wait(self) -> Exit:
+        self._executor.inventory.watch(self._workload)
+        return await super().wait()
+
+    async def shutdown(self) -> Exit:
+        self._executor.inventory.record_databases(self._workload.task_id)
+        return await super().shutdown()
 
     def _start_task(self, task: SimulatedTask) -> None:
         super()._start_task(task)

@@ -16,13 +16,18 @@ from swarm.model.specs import ContainerSpec
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.mounts import is_writable_data_mount
 from swarm.model.volumes.programs import guess_program
+from swarm.model.volumes.served import list_served_databases
+from swarm.model.volumes.server_directories import describe_server
 from swarm.model.volumes.writers import resolve_writers
 from swarm.plan.nodes.one_writer import Writer, WrittenDirectory, list_paths_to_scan
+from swarm.plan.nodes.served_databases import DatabaseUse, TaskData, UsedDatabase
 from swarm.testing.executor import SimulatedMachine
 from swarm.testing.tasks import SimulatedTask
 
 DATABASE_CREATION_S = 0.5
 """Seconds from a server's start until its marker files exist."""
+UNMOUNTED_DIRECTORY = "/database"
+"""The directory of a server that has neither a mount nor a known default."""
 
 
 def describe_writer(task: SimulatedTask) -> Writer | None:
@@ -64,3 +69,23 @@ def read_content(machine: SimulatedMachine, source: str) -> DirectoryContent:
         return machine.read_volume(source.partition("/")[0])
     database, created_at = machine.databases.get(source, (DirectoryContent.FILES, inf))
     return database if created_at <= trio.current_time() else DirectoryContent.FILES
+
+
+def read_database_use(machine: SimulatedMachine, task: SimulatedTask, data: TaskData) -> DatabaseUse:
+    """Return what a running container uses. A server uses the directory that its spec states, or else its mounts."""
+    assert task.started_at is not None, "the container must have started"
+    age_s, server = trio.current_time() - task.started_at, describe_server(task.workload.spec, task.workload.slot)
+    mounts = [mount for mount in data.mounts if mount.record_id and not mount.is_read_only]
+    filled = [mount.target for mount in mounts if read_content(machine, mount.source).is_database]
+    paths = []
+    if server is not None and (task.script.database_directory or server.setting or not mounts):
+        directory = task.script.database_directory or server.directory or UNMOUNTED_DIRECTORY
+        paths = [directory] if directory in filled or age_s >= DATABASE_CREATION_S else []
+    elif server is not None:
+        paths = filled
+    expected = filter(None, map(data.locate, list_served_databases(data.records)))
+    return DatabaseUse(
+        tuple([UsedDatabase(server.content, path) for path in paths if server]),
+        frozenset(path for path in expected if data.list_mounts_above(path)[0].target not in filled),
+        age_s,
+    )

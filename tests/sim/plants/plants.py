@@ -46,6 +46,7 @@ from tests.sim.plants import (
     releases,
     roots,
     scaling,
+    served_databases,
     sidecars,
     state,
     tasks,
@@ -81,6 +82,7 @@ PLANTS: dict[str, Callable[[], list[Patch]]] = {
         *volume_plants.PLANTS, *copies.PLANTS, *backups.PLANTS, *sidecars.PLANTS, *drivers.PLANTS,
         *workloads.ORDER_PLANTS, *workloads.SCHEDULE_PLANTS, *exec_processes.PLANTS, *writers.PLANTS,
         *releases.PLANTS, *careless_backups.PLANTS, *interruptions.PLANTS, *holds.PLANTS, *harm.PLANTS,
+        *served_databases.PLANTS,
     )
 }  # fmt: skip
 
@@ -126,6 +128,9 @@ STORIES = {
     **dict.fromkeys((it.__name__.replace("_", "-") for it in sidecars.PLANTS), sidecars.behind_a_vpn),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in drivers.PLANTS), drivers.one_disk),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in writers.PLANTS), writers.start_two_servers),
+    **dict.fromkeys(
+        (it.__name__.replace("_", "-") for it in served_databases.PLANTS), served_databases.release_image_that_moves_data
+    ),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in releases.PLANTS), ReleasesStory()),
     "new-version-skips-its-trial": ReleasesStory(releases=16),  # ships every kind of version
     **{bug.__name__.replace("_", "-"): BackupsStory(steps=steps) for bug, steps in careless_backups.PLANTS.items()},

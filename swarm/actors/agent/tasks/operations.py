@@ -37,6 +37,7 @@ from swarm.executors.base import (
     TemporaryError,
     Workload,
 )
+from swarm.executors.database_guard import LeftDatabase
 from swarm.executors.guarded import force_stop_task
 from swarm.executors.health import (
     AddressListener,
@@ -363,6 +364,8 @@ def compute_next_status(old_status: TaskStatus, step: TaskStep, outcome: Operati
             return mark_interrupted(old_status, exit.code, exit.detail, now)
         case StartFailed(exit=exit, report=report):
             return mark_failed(evolve(old_status, start_report=report), str(outcome), now, exit.code)
+        case LeftDatabase(exit=exit):
+            return evolve(mark_failed(old_status, str(outcome), now, exit.code), has_left_database=True)
         case HealthCheckFailed(exit=exit, probe=probe):
             return evolve(mark_failed(old_status, str(outcome), now, exit.code), failed_probe=probe)
         case TaskExited(exit=exit):

@@ -22,15 +22,19 @@ from swarm.plan.volumes.ledger import LedgerEntry
 
 def list_used_directories(container: Mapping[str, Any], workload: Workload | None) -> list[LedgerEntry]:
     """Return the directories in which a container may have data. Without a workload, only anonymous volumes are known."""
-    mounts = container.get("Mounts") or ()
-    if not mounts:
+    if not container.get("Mounts"):
         return []
-    volumes = {normpath(mount["Destination"]): mount["Name"] for mount in mounts if mount["Type"] == "volume"}
+    volumes = map_volumes(container)
     entries = _describe_leftover(container) if workload is None else describe_data_mounts(workload, volumes)
     if container["State"]["Status"] != CREATED_STATE:
         return entries
     inherited = parse_inherited_volumes(container["Config"]["Labels"])
     return [entry for entry in entries if entry.volume in inherited]
+
+
+def map_volumes(container: Mapping[str, Any]) -> dict[str, str]:
+    """Return the engine's names of a container's volumes, by normalized mount point."""
+    return {normpath(it["Destination"]): it["Name"] for it in container.get("Mounts") or () if it["Type"] == "volume"}
 
 
 def parse_use_time(container: dict[str, Any]) -> Instant:

@@ -14,12 +14,13 @@ from typing import Any
 import trio
 from attrs import evolve
 
-from swarm.executors.base import ExecutorError, Workload
-from swarm.executors.data_mounts import has_scratch_volumes
+from swarm.executors.base import ExecutorError, TemporaryError, Workload
+from swarm.executors.data_mounts import describe_data_mounts, has_scratch_volumes
 from swarm.executors.docker.config import LABEL_NODE_ID, LABEL_TASK_ID, LABEL_TASK_NAME
 from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.inspection import CREATED_STATE, EXITED_STATES, NOT_RUNNING_STATES, is_running
 from swarm.executors.docker.inventory.containers import list_used_directories, parse_use_time
+from swarm.executors.docker.inventory.databases import DatabaseObserver
 from swarm.executors.docker.inventory.files import LedgerFiles
 from swarm.executors.docker.inventory.scanner import DirectoryScanner, VolumeInfo
 from swarm.executors.docker.listings import fetch_task_containers
@@ -59,6 +60,7 @@ class DockerInventory:
         self._files_lock = trio.Lock()
         self._ledger = DataLedger()
         self._ledger.entries = {entry.mount.id: entry for entry in self._files.load()}
+        self.databases = DatabaseObserver(self._ledger, self.clock)
         self._should_adopt = bool(cluster_id)
         self._scan_deadlines: dict[str, float] = {}
         """The time of each record's next scan, on Trio's clock. A record without an entry is due."""
@@ -80,6 +82,16 @@ class DockerInventory:
             if volume is not None and not (is_recreated and await self._is_untouched(entry, volume)):
                 found[entry.mount.target] = entry.volume
         return found
+
+    async def check_disks(self, workload: Workload) -> None:
+        """Raise `TemporaryError` if a bind mount's database is on a disk that is not mounted, so that it would look empty."""
+        for seen in describe_data_mounts(workload, {}):
+            entry = self._ledger.entries.get(evolve(seen.mount, node_id=self._node_id).id)
+            if entry is not None and await self._scanner.is_on_unmounted_disk(entry.mount, entry.disk):
+                raise TemporaryError(
+                    f"the database in {entry.mount.source} is on a disk that is not mounted at {entry.disk}; mount it, "
+                    "or, if the disk is gone for good, remove that mount point"
+                )
 
     async def fingerprint_new_volumes(self, container: Mapping[str, Any], workload: Workload) -> None:
         """Remember the image's files in the volumes of a container that has never started."""
@@ -147,6 +159,7 @@ class DockerInventory:
                 self._scan_deadlines[id] = trio.current_time() + self._compute_rescan_delay_s(entry.mount)
                 await self._scan(entry, volumes.get(entry.volume))
         self._scan_deadlines = {id: at for id, at in self._scan_deadlines.items() if id in self._ledger.entries}
+        await self.databases.refresh()
         report = self._ledger.build_report()
         await self._save(volumes)
         return report
@@ -191,7 +204,13 @@ class DockerInventory:
 
     async def _scan(self, entry: LedgerEntry, volume: VolumeInfo | None) -> None:
         if not entry.volume and (scan := await self._scanner.scan_bind(entry.mount, entry.disk)):
-            self._ledger.record_scan(entry.mount.id, scan.content, is_shared=scan.is_shared, disk=scan.disk)
+            self._ledger.record_scan(
+                entry.mount.id,
+                scan.content,
+                is_shared=scan.is_shared,
+                disk=scan.disk,
+                has_sqlite_file=scan.has_sqlite_file,
+            )
         # The listing may predate the volume.
         elif entry.volume and (volume := volume or await self._engine.find("volume", entry.volume)):
             await self._scan_volume(entry, volume)
@@ -202,8 +221,12 @@ class DockerInventory:
         """Record a volume's content, and delete the volume if the ledger allows it."""
         id, scan = entry.mount.id, await self._scanner.scan_volume(entry.mount, volume)
         is_untouched = is_released and not entry.tasks and await self._is_untouched(entry, volume)
+        # A SQLite file that the image has put there, and that nobody has changed, is no data of the slot's.
+        has_sqlite_file = scan.has_sqlite_file and not await self._is_untouched(entry, volume)
         is_current = self._ledger.entries.get(id) == entry  # otherwise a task may have written since the scan
-        self._ledger.record_scan(id, scan.content, is_shared=scan.is_shared, device=scan.device)
+        self._ledger.record_scan(
+            id, scan.content, is_shared=scan.is_shared, device=scan.device, has_sqlite_file=has_sqlite_file
+        )
         content = DirectoryContent.EMPTY if is_untouched else scan.content
         if is_current and self._ledger.may_delete(id, content):
             deleted = self._ledger.list_for_volume(entry.volume)

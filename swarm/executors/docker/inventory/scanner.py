@@ -16,6 +16,7 @@ from swarm.model.volumes.inventory import DataMount
 from swarm.ports import threads
 from swarm.ports.volumes import directory_probe
 from swarm.ports.volumes.content_scan import SCAN_TIMEOUT_S, ContentScanner
+from swarm.ports.volumes.sqlite_scan import holds_sqlite_file
 from swarm.ports.volumes.storage import DATA
 
 T = TypeVar("T")
@@ -34,6 +35,7 @@ class DirectoryScan:
     is_shared: bool = False
     device: str = ""
     disk: str = ""
+    has_sqlite_file: bool = False
 
 
 class DirectoryScanner:
@@ -53,7 +55,7 @@ class DirectoryScanner:
     async def scan_bind(self, mount: DataMount, disk: str) -> DirectoryScan | None:
         """Scan a bind mount's source. Return None if it is gone. Its content is unknown while `disk` is unmounted."""
         scan = await self._scan_host_path(mount.source, "")
-        if scan.content.is_database:
+        if scan.content.is_database or scan.has_sqlite_file:
             return evolve(scan, disk=await self._probe(directory_probe.find_mount_point, mount.source) or "")
         if disk and not mount.is_in_use and await self._probe(directory_probe.is_unmounted, disk) is not False:
             return DirectoryScan()
@@ -63,10 +65,17 @@ class DirectoryScanner:
             return None
         return scan
 
+    async def is_on_unmounted_disk(self, mount: DataMount, disk: str) -> bool:
+        """Return True if a bind mount has lost its database, and nothing is mounted where its disk was."""
+        if not disk or not await self._probe(directory_probe.is_unmounted, disk):
+            return False
+        scan = await self._scan_host_path(mount.source, "")
+        return not (scan.content.is_database or scan.has_sqlite_file)
+
     async def scan_volume(self, mount: DataMount, volume: VolumeInfo) -> DirectoryScan:
         subpath = "" if mount.is_anonymous else mount.subpath
         if directory := self.get_plain_directory(volume):
-            return DirectoryScan(await self._contents.scan(directory, subpath))
+            return await self._scan_directory(directory, subpath)
         options, is_plugin = volume.get("Options") or {}, volume.get("Driver") != "local"
         if not is_plugin and {"bind", "rbind"} & set(options.get("o", "").split(",")):
             device = normpath(options.get("device", ""))
@@ -75,8 +84,8 @@ class DirectoryScanner:
         if not (self._is_local and mount.is_in_use and volume.get("Mountpoint")):
             return scan
         # The engine mounts such a volume only while a container runs, so an empty mount point proves nothing.
-        content = await self._contents.scan(volume["Mountpoint"], subpath)
-        return scan if content is DirectoryContent.EMPTY else evolve(scan, content=content)
+        found = await self._scan_directory(volume["Mountpoint"], subpath)
+        return scan if found.content is DirectoryContent.EMPTY else evolve(found, is_shared=scan.is_shared)
 
     async def compute_fingerprint(self, volume: VolumeInfo | None) -> str:
         """Return a hash that changes with a volume's files, or an empty string if they cannot be read."""
@@ -91,9 +100,18 @@ class DirectoryScanner:
         return True
 
     async def _scan_host_path(self, path: str, subpath: str) -> DirectoryScan:
-        if not self._is_local or (content := await self._contents.scan(path, subpath)) is DirectoryContent.UNKNOWN:
+        if (
+            not self._is_local
+            or (scan := await self._scan_directory(path, subpath)).content is DirectoryContent.UNKNOWN
+        ):
             return DirectoryScan()
-        return DirectoryScan(content, bool(await self._probe(directory_probe.is_on_network_fs, path)))
+        return evolve(scan, is_shared=bool(await self._probe(directory_probe.is_on_network_fs, path)))
+
+    async def _scan_directory(self, root: str, subpath: str) -> DirectoryScan:
+        if (content := await self._contents.scan(root, subpath)) is not DirectoryContent.FILES:
+            return DirectoryScan(content)
+        found = await self._contents.run(root, lambda: holds_sqlite_file(root, subpath), None)
+        return DirectoryScan() if found is None else DirectoryScan(content, has_sqlite_file=found)
 
     async def _probe(self, probe: Callable[[str], T], path: str) -> T | None:
         with trio.move_on_after(SCAN_TIMEOUT_S), suppress(OSError):

@@ -1,0 +1,68 @@
+"""Gives a new task what its node needs to hold it to its slot's database, and finds the way back if it fails. Pure.
+
+See `model/volumes/served.py`.
+"""
+
+from __future__ import annotations
+
+from posixpath import normpath
+
+from swarm.model.canonical_form import can_keep_tasks
+from swarm.model.features import Feature
+from swarm.model.ids import RevisionNumber
+from swarm.model.ids import Slot as SlotNumber
+from swarm.model.objects import Task
+from swarm.model.specs import ContainerSpec, ServiceSpec
+from swarm.model.volumes.inventory import DataMount
+from swarm.model.volumes.mounts import expand_slot_source, is_writable_data_mount
+from swarm.model.volumes.served import DataCheck, DataChoice
+from swarm.plan.services.context import ServiceContext
+from swarm.plan.services.keys import get_slot_id, list_slot_tasks
+from swarm.plan.services.slots import Slot
+
+RECORDS_MAX = 16
+"""The number of records in a task, the most recently used first."""
+
+
+def build_data_check(ctx: ServiceContext, slot: Slot, revision: RevisionNumber, spec: ServiceSpec) -> DataCheck | None:
+    """Return `Task.data_check` for the slot's next task, which has this revision and spec."""
+    view, runtime, number = ctx.view, spec.task.runtime, SlotNumber(slot.number)
+    if ctx.is_job or type(runtime) is not ContainerSpec:
+        return None
+    own = view.data_mounts.list_for_slot(spec.name, number) if number else []
+    # The node may know of a database that it has not reported yet.
+    if not (runtime.mounts or own or any(task.status.image_volumes for task in slot.tasks)):
+        return None
+    if not view.versions.supports(Feature.SERVED_DATABASES):
+        return None
+    records = [it for it in (*own, *_list_orphaned_records(ctx, spec, number)) if it.databases]
+    records.sort(key=lambda record: (record.recency, record.id), reverse=True)
+    stored = view.revision(ctx.service.id, revision)
+    return DataCheck(DataChoice.KEEP if stored is None else stored.data_choice, tuple(records[:RECORDS_MAX]))
+
+
+def _list_orphaned_records(ctx: ServiceContext, spec: ServiceSpec, slot: SlotNumber) -> list[DataMount]:
+    """Return the records that removed services have left on the slot's sources. The service may be one of them, renamed."""
+    assert isinstance(spec.task.runtime, ContainerSpec)
+    mounts = filter(is_writable_data_mount, spec.task.runtime.mounts)
+    sources = {expand_slot_source(mount.source, spec, ctx.service.id, slot) for mount in mounts}
+    return [
+        record
+        for source in sorted(filter(None, sources))
+        for record in ctx.view.data_mounts.list_for_source(normpath(source))
+        if record.databases and record.slot == slot and ctx.view.get_service_by_name(record.service_name) is None
+    ]
+
+
+def find_serving_revision(ctx: ServiceContext, failed: Task) -> RevisionNumber | None:
+    """Return the revision to roll back to after a task has left its slot's database.
+
+    That is normally the previous one, but it may never have run, if a second deploy has overtaken the first.
+    """
+    view, previous = ctx.view, ctx.service.previous
+    tasks = list_slot_tasks(view, ctx.service.id, get_slot_id(failed))
+    last = max((it for it in tasks if it.status.was_ready), key=lambda it: it.created_at, default=None)
+    stored = None if previous is None else view.revision(ctx.service.id, previous)
+    if last is None or ctx.is_clean(last) or (stored and can_keep_tasks(ctx.spec_of(last), stored.spec)):
+        return previous
+    return last.revision
