@@ -198,11 +198,11 @@ def judge_start(
         if any(_is_chosen(task, served, other) for other in others):
             continue
         if others:
-            return Verdict(Outcome.FAILS, _describe_failure(served, f"it began to use another one at {others[0].path}"))
+            return Verdict(Outcome.FAILS, _describe_failure(served, f"began to use {others[0].path} instead of"))
         if not must_open(task, served) or identify_database(served) in used_by_others:
             verdict = verdict if is_settled or verdict.reason else Verdict(Outcome.WAITS)
         elif is_healthy is not False and use.age_s >= OPEN_TIMEOUT_S:
-            return Verdict(Outcome.FAILS, _describe_failure(served, f"it did not open it within {OPEN_TIMEOUT_S:g} s"))
+            return Verdict(Outcome.FAILS, _describe_failure(served, f"ran for {OPEN_TIMEOUT_S:g} s without opening"))
         else:
             verdict = Verdict(Outcome.WAITS, describe_database(served))
     return verdict
@@ -244,13 +244,13 @@ def _is_chosen(task: TaskData, served: SlotDatabase, other: UsedDatabase) -> boo
 def describe_database(served: SlotDatabase) -> str:
     record = served.record
     place = "an anonymous volume" if record.is_anonymous else record.source
-    return f"{served.database.description} at {served.container_path}, in {place}"
+    return f"{served.database.description} at {served.container_path} in {place}"
 
 
 def _describe_failure(served: SlotDatabase, what: str) -> str:
     return (
-        f"the task was stopped, because its data is {describe_database(served)}, and {what}; the data is unchanged: "
-        "keep the image and the settings that use it, or, to start without that data, repeat the command with --yes"
+        f"stopped because it {what} its data, {describe_database(served)}; keep the old image and settings, "
+        "or, to start without that data, repeat the command with --yes"
     )
 
 

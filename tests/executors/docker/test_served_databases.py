@@ -104,7 +104,7 @@ async def test_task_with_another_database_is_stopped_every_time(service: Service
     assert (database.content, f"/data/{database.path}".rstrip("/")) == (content, old)
     assert (database.version, record.has_sqlite_file) == ("17" * (run is run_postgresql), run is run_sqlite)
     for health in (None, HealthCheck(("CMD", "false"), interval_s=1, retries=60)):
-        with pytest.raises(LeftDatabase, match=f"at {old}, .* another one at {new};"):
+        with pytest.raises(LeftDatabase, match=f"use {new} instead of .* at {old} in"):
             await service.run(run(new), health=health)
     assert (await service.run(run(old))).databases == (evolve(database, revision=service.revision),)
 
@@ -112,7 +112,7 @@ async def test_task_with_another_database_is_stopped_every_time(service: Service
 async def test_task_that_leaves_the_database_unopened_fails(service: Service, monkeypatch) -> None:
     await service.run(run_postgresql("/data"))
     monkeypatch.setattr(served_databases, "OPEN_TIMEOUT_S", 1)
-    with pytest.raises(LeftDatabase, match="did not open it"):
+    with pytest.raises(LeftDatabase, match="without opening"):
         await service.run(f"exec 3</data/PG_VERSION; {IDLE}", dir="/data")
     monkeypatch.undo()
     with pytest.raises(LeftDatabase, match="exited with code 3"):
