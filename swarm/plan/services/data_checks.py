@@ -35,7 +35,7 @@ def build_data_check(ctx: ServiceContext, slot: Slot, revision: RevisionNumber, 
         return None
     if not view.versions.supports(Feature.SERVED_DATABASES):
         return None
-    records = [it for it in (*own, *_list_orphaned_records(ctx, spec, number)) if it.databases]
+    records = [it for it in (*own, *_list_orphaned_records(ctx, spec, number)) if it.databases or it.departed_host]
     records.sort(key=lambda record: (record.recency, record.id), reverse=True)
     stored = view.revision(ctx.service.id, revision)
     return DataCheck(DataChoice.KEEP if stored is None else stored.data_choice, tuple(records[:RECORDS_MAX]))
@@ -50,7 +50,7 @@ def _list_orphaned_records(ctx: ServiceContext, spec: ServiceSpec, slot: SlotNum
         record
         for source in sorted(filter(None, sources))
         for record in ctx.view.data_mounts.list_for_source(normpath(source))
-        if record.databases and record.slot == slot and ctx.view.get_service_by_name(record.service_name) is None
+        if record.slot == slot and ctx.view.get_service_by_name(record.service_name) is None
     ]
 
 

@@ -4,7 +4,8 @@ A restore, `swarm leave` and `swarm node rm` without `--force` keep the record, 
 rejoins as a new node, without its ledger:
 
 - It reports its anonymous volumes again, from the notes beside them. That report replaces the kept record.
-- Nothing marks any other directory, so the host is recognized by its name. The slot's next use replaces the record.
+- Nothing marks any other directory, so the slot goes to the host of that name. That may be a new machine, so it starts
+  the task only if it has the database (`find_expected_database`). The slot's next use replaces the record.
 """
 
 from __future__ import annotations
@@ -13,7 +14,9 @@ from swarm.model.ids import NodeId
 from swarm.model.placement.constraints import ConstraintError, compile_constraints
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.inventory import DataMount
+from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.inventory import DataMount, DataMountKind
+from swarm.model.volumes.served import DataCheck, DataChoice
 
 
 def locate_departed_data(view: StoreView, record: DataMount, spec: ServiceSpec) -> NodeId | None:
@@ -35,6 +38,37 @@ def locate_departed_data(view: StoreView, record: DataMount, spec: ServiceSpec) 
         if namesake.created_at >= record.last_used_at:  # otherwise, two hosts had the same name
             return namesake.id
     return record.node_id
+
+
+def find_expected_database(
+    check: DataCheck | None, mount: DataMount, hostname: str, *, is_update: bool
+) -> DataMount | None:
+    """Return the record of the database that a departed host with this name had in a task's host path, or None.
+
+    A revision keeps its `DataChoice` for good, so only the update that makes the choice gives the database up.
+    """
+    if check is None or mount.is_read_only or (is_update and check.choice is DataChoice.ANY):
+        return None
+    paths = (it for it in check.records if it.source == mount.source and (it.kind is DataMountKind.BIND or it.device))
+    return next((it for it in paths if it.departed_host and it.departed_host == hostname and it.has_any_database), None)
+
+
+def lacks_database(record: DataMount, content: DirectoryContent, *, has_sqlite_file: bool) -> bool:
+    """Return whether a scan of a host path shows that the record's database is not there."""
+    if content is DirectoryContent.UNKNOWN:
+        return False  # the daemon may not see what its engine sees
+    if record.is_database:
+        return content is not record.content
+    # A scan cannot find a database that lies too deep.
+    return not has_sqlite_file if record.has_sqlite_file else content is DirectoryContent.EMPTY
+
+
+def describe_missing_database(record: DataMount, service_name: str) -> str:
+    return (
+        f"the former node {record.departed_host} had {record.description} in {record.device or record.source}, but this "
+        f"host of the same name does not; mount its disk or restore the directory, or, to start without that data, run "
+        f"`swarm svc update {service_name} --force --yes`"
+    )
 
 
 def is_reported_by_other_node(view: StoreView, record: DataMount) -> bool:

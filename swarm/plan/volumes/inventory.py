@@ -76,7 +76,7 @@ def _mark_switches(
 
 def keep_required_records(view: StoreView, node: Node, now: Instant) -> Transaction:
     """Return the changes that make slots wait for their data after this node's removal. See `departed.py`."""
-    changes: list[Change] = []
+    kept: list[DataMount] = []
     for record in view.data_mounts.list_for_node(node.id):
         if (
             record.is_essential
@@ -86,8 +86,20 @@ def keep_required_records(view: StoreView, node: Node, now: Instant) -> Transact
         ):
             # The node's clock may be ahead, and the time is compared with the leader's when the host rejoins.
             stopped = evolve(record, is_in_use=False, last_used_at=min(record.last_used_at, now))
-            changes.append(Update(evolve(stopped, departed_host=node.description.hostname or node.id)))
-    return tuple(changes)
+            kept.append(evolve(stopped, departed_host=node.description.hostname or node.id))
+    return (*map(Update, kept), *_update_data_checks(view, kept))
+
+
+def _update_data_checks(view: StoreView, kept: Sequence[DataMount]) -> Iterator[Update]:
+    """Give the kept records to the tasks that already wait for them. Later tasks get them when they are created."""
+    for task in view.pending_tasks() if kept else ():
+        spec, check = view.spec_of(task), task.data_check
+        if spec is None or check is None or task.node_id:
+            continue
+        known = {record.id: record for record in check.records}
+        own = {it.id: it for it in kept if it.id in known or (it.service_name, it.slot) == (spec.name, task.slot)}
+        if own:
+            yield Update(evolve(task, data_check=evolve(check, records=tuple((known | own).values()))))
 
 
 def _is_required(view: StoreView, record: DataMount) -> bool:

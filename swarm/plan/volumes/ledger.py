@@ -73,6 +73,7 @@ class DataLedger:
                 device=old.device,
                 databases=old.databases,
                 has_sqlite_file=old.has_sqlite_file,
+                is_untouched=old.is_untouched,
                 last_used_at=at,
             )
         self.entries[mount.id] = entry = evolve(
@@ -106,6 +107,7 @@ class DataLedger:
         device: str = "",
         disk: str = "",
         has_sqlite_file: bool = False,
+        is_untouched: bool = False,
     ) -> None:
         """Record what is in a directory. A failed scan does not erase the knowledge that there is data."""
         if (entry := self.entries.get(id)) is None:
@@ -123,6 +125,7 @@ class DataLedger:
             device=device,
             databases=databases,
             has_sqlite_file=has_sqlite_file,
+            is_untouched=is_untouched,
         )
         is_valuable = mount.is_database or mount.holds_sqlite
         self.entries[id] = evolve(entry, mount=mount, disk=(disk or entry.disk) if is_valuable else "")

@@ -14,15 +14,17 @@ import trio
 from attrs import evolve
 from docker.errors import NotFound
 
-from swarm.executors.base import ExecutorError, Workload
+from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.docker import DockerExecutor
 from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.inventory.files import LEDGER_FILE
-from swarm.model.ids import ClusterId, NodeId
+from swarm.model.ids import ClusterId, NodeId, Slot
 from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, Mount, ReplicatedJob
 from swarm.model.states import MountType
-from swarm.model.volumes.inventory import RETENTION_DAYS
+from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.inventory import RETENTION_DAYS, DataMount, DataMountKind
+from swarm.model.volumes.served import DataCheck
 from swarm.ports.clock import wall_seconds
 from tests.executors.docker.test_volumes import run, volumes
 from tests.executors.docker.world import DockerHarness, inspect, running_executor, sh
@@ -192,3 +194,29 @@ async def test_record_of_a_bind_mount_ends_with_its_directory(host: Host, tmp_pa
     assert (record.source, record.content, record.is_in_use) == (str(source), "postgresql", False)
     source.rename(tmp_path / "renamed")
     assert await host.restart().inventory.refresh() == ()
+
+
+@pytest.mark.parametrize(("script", "is_untouched"), [("true", True), ("echo >/bin/x", False)])
+async def test_record_tells_the_files_of_the_image_from_those_of_a_task(
+    host: Host, script: str, is_untouched: bool
+) -> None:
+    async with running_executor(host.restart()) as executor:
+        await run(executor, task := host.make_task(script, Mount("/bin")))
+        (record,) = await executor.inventory.refresh()
+        host.created.add(record.source)
+        await executor.controller(task).remove()
+    assert (record.content, record.is_untouched) == (DirectoryContent.FILES, is_untouched)
+
+
+async def test_new_host_with_the_name_of_a_departed_one_waits_for_its_database(host: Host, tmp_path: Path) -> None:
+    task = host.make_task("true", Mount("/data", str(source := tmp_path / "db"), MountType.BIND))
+    record = DataMount(
+        NodeId("old"), DataMountKind.BIND, str(source), "db", Slot(1), "/data", DirectoryContent.POSTGRESQL
+    )
+    task = evolve(task, data_check=DataCheck(records=(evolve(record, departed_host=task.hostname),)))
+    for directory in (source, source / "global"):
+        with pytest.raises(TemporaryError, match="had a PostgreSQL database"):
+            await host.restart().inventory.check_disks(task)
+        directory.mkdir()
+    (source / "PG_VERSION").touch()
+    assert await host.run(task) == 0

@@ -10,10 +10,12 @@ from swarm.model.objects import Node
 from swarm.model.specs import NodeSpec, Placement
 from swarm.model.states import NodeState, Role
 from swarm.model.volumes.inventory import DataMountKind
+from swarm.model.volumes.served import DataChoice
 from swarm.plan.requests.nodes import remove_node
 from swarm.plan.restore import restore_cluster_state
+from swarm.plan.volumes.departed import find_expected_database, lacks_database
 from swarm.plan.volumes.inventory import DataMountsPlanner, apply_mount_report
-from tests.plan.volumes.tie_world import BIND, DATABASE, FILES, MOUNTS, SQLITE, TieWorld, make_spec, pin
+from tests.plan.volumes.tie_world import BIND, DATABASE, EMPTY, FILES, MOUNTS, SQLITE, TieWorld, make_spec, pin
 
 
 def settle(world):
@@ -92,6 +94,24 @@ def rename(world, spec):
     world.commit(Delete(Kind.SERVICE, world.service("db").id))
     world.create(spec)
     world.pass_time(60)
+
+
+@pytest.mark.parametrize("name", ["db", "pg"])
+@pytest.mark.parametrize("content", [DATABASE, SQLITE])
+def test_host_of_the_same_name_must_show_the_database(content, name):
+    world = TieWorld(content=content)
+    (mount,) = world.store.data_mounts.all()
+    remove(world)
+    if name != "db":
+        rename(world, make_spec(BIND, name=name))
+    rejoin(world)
+    (task,) = world.live(name)
+    record = find_expected_database(task.data_check, mount, "w1", is_update=False)
+    assert lacks_database(record, EMPTY, has_sqlite_file=False) and lacks_database(record, FILES, has_sqlite_file=False)
+    assert not lacks_database(record, mount.content, has_sqlite_file=mount.has_sqlite_file)
+    assert find_expected_database(task.data_check, mount, "w2", is_update=False) is None
+    confirmed = evolve(task.data_check, choice=DataChoice.ANY)
+    assert [find_expected_database(confirmed, mount, "w1", is_update=it) for it in (False, True)] == [record, None]
 
 
 def test_renamed_service_waits_for_the_host_too():

@@ -22,7 +22,7 @@ from swarm.executors.docker.inspection import CREATED_STATE, EXITED_STATES, NOT_
 from swarm.executors.docker.inventory.containers import list_used_directories, parse_use_time
 from swarm.executors.docker.inventory.databases import DatabaseObserver
 from swarm.executors.docker.inventory.files import LedgerFiles
-from swarm.executors.docker.inventory.scanner import DirectoryScanner, VolumeInfo
+from swarm.executors.docker.inventory.scanner import DirectoryScan, DirectoryScanner, VolumeInfo
 from swarm.executors.docker.listings import fetch_task_containers
 from swarm.executors.docker.removal import (
     remove_container,
@@ -35,6 +35,7 @@ from swarm.model.ids import NEVER, NodeId, TaskId
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import DataMount
 from swarm.plan.networks.stacks import find_stack
+from swarm.plan.volumes.departed import describe_missing_database, find_expected_database, lacks_database
 from swarm.plan.volumes.ledger import DataLedger, LedgerEntry
 from swarm.ports import threads
 from swarm.ports.clock import Clock, SystemClock
@@ -66,6 +67,8 @@ class DockerInventory:
         """The time of each record's next scan, on Trio's clock. A record without an entry is due."""
         self._fingerprints: dict[str, str] = {}
         """The fingerprints of the new volumes whose containers have not started yet."""
+        self._touched: set[str] = set()
+        """The IDs of the records whose fingerprints have changed. That is final, so their files are not listed again."""
 
     async def find_slot_volumes(
         self, workload: Workload, service_containers: Collection[Mapping[str, Any]]
@@ -84,14 +87,26 @@ class DockerInventory:
         return found
 
     async def check_disks(self, workload: Workload) -> None:
-        """Raise `TemporaryError` if a bind mount's database is on a disk that is not mounted, so that it would look empty."""
+        """Raise `TemporaryError` if a bind mount's database is on a disk that is not mounted, or on an earlier host
+        with this one's name, so that it would look empty.
+        """
         for seen in describe_data_mounts(workload, {}):
+            await self._check_rejoined_host(workload, seen.mount)
             entry = self._ledger.entries.get(evolve(seen.mount, node_id=self._node_id).id)
             if entry is not None and await self._scanner.is_on_unmounted_disk(entry.mount, entry.disk):
                 raise TemporaryError(
                     f"the database in {entry.mount.source} is on a disk that is not mounted at {entry.disk}; mount it, "
                     "or, if the disk is gone for good, remove that mount point"
                 )
+
+    async def _check_rejoined_host(self, workload: Workload, mount: DataMount) -> None:
+        record = find_expected_database(workload.data_check, mount, workload.hostname, is_update=workload.is_update)
+        if record is None:
+            return
+        scan = await self._scanner.scan_bind(evolve(record, source=record.device or record.source), "")
+        scan = scan or DirectoryScan(DirectoryContent.EMPTY)
+        if lacks_database(record, scan.content, has_sqlite_file=scan.has_sqlite_file):
+            raise TemporaryError(describe_missing_database(record, workload.spec.name))
 
     async def fingerprint_new_volumes(self, container: Mapping[str, Any], workload: Workload) -> None:
         """Remember the image's files in the volumes of a container that has never started."""
@@ -159,6 +174,7 @@ class DockerInventory:
                 self._scan_deadlines[id] = trio.current_time() + self._compute_rescan_delay_s(entry.mount)
                 await self._scan(entry, volumes.get(entry.volume))
         self._scan_deadlines = {id: at for id, at in self._scan_deadlines.items() if id in self._ledger.entries}
+        self._touched.intersection_update(self._ledger.entries)
         await self.databases.refresh()
         report = self._ledger.build_report()
         await self._save(volumes)
@@ -220,14 +236,19 @@ class DockerInventory:
     async def _scan_volume(self, entry: LedgerEntry, volume: VolumeInfo, *, is_released: bool = False) -> None:
         """Record a volume's content, and delete the volume if the ledger allows it."""
         id, scan = entry.mount.id, await self._scanner.scan_volume(entry.mount, volume)
-        is_untouched = is_released and not entry.tasks and await self._is_untouched(entry, volume)
+        is_untouched = await self._is_untouched(entry, volume)
         # A SQLite file that the image has put there, and that nobody has changed, is no data of the slot's.
-        has_sqlite_file = scan.has_sqlite_file and not await self._is_untouched(entry, volume)
+        has_sqlite_file = scan.has_sqlite_file and not is_untouched
         is_current = self._ledger.entries.get(id) == entry  # otherwise a task may have written since the scan
         self._ledger.record_scan(
-            id, scan.content, is_shared=scan.is_shared, device=scan.device, has_sqlite_file=has_sqlite_file
+            id,
+            scan.content,
+            is_shared=scan.is_shared,
+            device=scan.device,
+            has_sqlite_file=has_sqlite_file,
+            is_untouched=is_untouched,
         )
-        content = DirectoryContent.EMPTY if is_untouched else scan.content
+        content = DirectoryContent.EMPTY if is_untouched and is_released and not entry.tasks else scan.content
         if is_current and self._ledger.may_delete(id, content):
             deleted = self._ledger.list_for_volume(entry.volume)
             if await remove_unused_volume(self._engine, entry.volume):
@@ -237,8 +258,12 @@ class DockerInventory:
 
     async def _is_untouched(self, entry: LedgerEntry, volume: VolumeInfo) -> bool:
         """Return True if a volume has only the files that its image put there. Keeping it would hide a newer image's."""
-        initial = entry.initial_fingerprint
-        return bool(initial) and initial == await self._scanner.compute_fingerprint(volume)
+        if not entry.initial_fingerprint or entry.mount.id in self._touched:
+            return False
+        fingerprint = await self._scanner.compute_fingerprint(volume)
+        if fingerprint not in ("", entry.initial_fingerprint):
+            self._touched.add(entry.mount.id)
+        return fingerprint == entry.initial_fingerprint
 
     async def _observe_history(self, workload: Workload, service_containers: Collection[Mapping[str, Any]]) -> None:
         """Record the slot's exited containers that the ledger lacks, such as those from before an upgrade."""
