@@ -53,6 +53,7 @@ class Kind(StrEnum):
     """Pages of the audit log. Only `AppendAudit` changes them, and it emits no event."""
     DATA_MOUNT = "data-mount"
     """The data directories that slots have mounted, as their nodes report them."""
+    STACK_PATHS = "stack-paths"
 
 
 @frozen(weakref_slot=False)

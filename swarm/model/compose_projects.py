@@ -6,7 +6,6 @@ so that a later command can continue or undo an import that was interrupted.
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Collection, Mapping
 from enum import StrEnum
 
@@ -14,7 +13,9 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.directory_content import DirectoryContent
+from swarm.model.features import Feature, since
 from swarm.model.ids import NodeId
+from swarm.model.volumes.markers import IMPORT_STAGING_PREFIX
 
 
 # --- the project ---------------------------------------------------------------------------------------------------
@@ -219,6 +220,10 @@ class ImportAction(StrEnum):
     """Give the source of the volume `target` the volume's data, if that has changed. The result is the path of the source's
     former content, or empty if there was nothing to copy.
     """
+    CHECK_PATH = "check-path"
+    """Check that `COPY_PATH` can work. The result is the reason why it never will, or empty."""
+    COPY_PATH = "copy-path"
+    """Like `COPY`, for a stack's bind mount. There is no project, and `project` only tells such steps apart."""
 
 
 PHASES_BEFORE_ACTION: Mapping[ImportAction, tuple[ImportPhase, ...]] = {
@@ -238,7 +243,9 @@ class ImportStep:
     """One step of an import."""
 
     project: str
-    action: ImportAction
+    action: ImportAction = field(
+        metadata=since(Feature.PATH_RECORDS, when=lambda it: it in (ImportAction.CHECK_PATH, ImportAction.COPY_PATH))
+    )
     attempt: str = ""
     source: str = ""
     target: str = ""
@@ -248,7 +255,13 @@ class ImportStep:
     @property
     def copy_id(self) -> str:
         """The ID of a copy. It differs for each attempt, so that an attempt never uses an earlier one's data."""
-        return hashlib.sha256(f"{self.attempt} {self.target}".encode()).hexdigest()[:32]
+        from hashlib import sha256  # loads OpenSSL, which most commands do not need
+
+        return sha256(f"{self.attempt} {self.target}".encode()).hexdigest()[:32]
+
+    @property
+    def staging_id(self) -> str:
+        return IMPORT_STAGING_PREFIX + self.copy_id
 
 
 @frozen

@@ -204,6 +204,8 @@ class Feature(IntEnum):
     """The alert `data-left-behind`, which an older leader would never resolve."""
     SERVED_DATABASES = 14
     """The rule that a slot keeps its database. An older manager would drop the user's choice to give one up."""
+    PATH_RECORDS = 14
+    """The records of a stack's project paths, and the copy with which a bind mount becomes a volume."""
 
 
 VERSION = int(max(Feature))

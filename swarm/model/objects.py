@@ -54,7 +54,7 @@ from swarm.model.prefetch import PrefetchRequest, PrefetchResult
 from swarm.model.readiness import Readiness
 from swarm.model.specs import GenericResource, Labels, NodeDescription, NodeSpec, ServiceSpec
 from swarm.model.specs.networks import EVEN_SPLIT_PREFIX_MIN
-from swarm.model.stacks import Release, Stack, StackPart
+from swarm.model.stacks import Release, Stack, StackPart, StackPaths
 from swarm.model.states import (
     COMPLETE,
     PENDING,
@@ -651,4 +651,5 @@ StoreObject: TypeAlias = (
     | Backup
     | BackupOperation
     | DataMount
+    | StackPaths
 )

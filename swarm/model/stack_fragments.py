@@ -7,7 +7,7 @@ from itertools import chain
 
 from swarm.model.codec.plain import dumps
 from swarm.model.specs import Labels
-from swarm.model.stacks import BACKUP_STEP_KIND, StackDeclaration
+from swarm.model.stacks import BACKUP_STEP_KIND, COPY_STEP_KIND, StackDeclaration
 
 
 def split_declaration(declaration: StackDeclaration) -> Iterator[StackDeclaration]:
@@ -19,8 +19,9 @@ def split_declaration(declaration: StackDeclaration) -> Iterator[StackDeclaratio
     yield from (StackDeclaration(name, copies=(rule,)) for rule in declaration.copies)
     yield from (StackDeclaration(name, volumes=(volume,)) for volume in declaration.volumes)
     yield from (StackDeclaration(name, backups=(rule,)) for rule in declaration.backups)
-    if declaration.needs or declaration.left_out:
-        yield StackDeclaration(name, needs=declaration.needs, left_out=declaration.left_out)
+    yield from (StackDeclaration(name, path_copies=(copy,)) for copy in declaration.path_copies)
+    if declaration.needs or declaration.left_out or declaration.paths is not None:
+        yield StackDeclaration(name, needs=declaration.needs, left_out=declaration.left_out, paths=declaration.paths)
 
 
 def join_fragments(name: str, fragments: Sequence[StackDeclaration]) -> StackDeclaration:
@@ -35,6 +36,8 @@ def join_fragments(name: str, fragments: Sequence[StackDeclaration]) -> StackDec
         tuple(chain.from_iterable(fragment.copies for fragment in fragments)),
         tuple(chain.from_iterable(fragment.volumes for fragment in fragments)),
         tuple(chain.from_iterable(fragment.backups for fragment in fragments)),
+        next((fragment.paths for fragment in fragments if fragment.paths is not None), None),
+        tuple(chain.from_iterable(fragment.path_copies for fragment in fragments)),
     )
 
 
@@ -70,3 +73,4 @@ def list_declared_objects(declaration: StackDeclaration) -> Iterator[tuple[str, 
     yield from (("volume", rule.name, None) for rule in declaration.copies)
     yield from (("volume", volume.name, None) for volume in declaration.volumes)
     yield from ((BACKUP_STEP_KIND, rule.name, None) for rule in declaration.backups)
+    yield from ((COPY_STEP_KIND, copy.volume, None) for copy in declaration.path_copies)

@@ -22,11 +22,14 @@ from swarm.model.specs.networks import NetworkSpec
 from swarm.model.states import FileKind
 from swarm.model.union_tags import union_tag
 from swarm.model.visibility import Redacted, Shown, Visibility, Withheld
+from swarm.model.volumes.project_paths import PathCopy, PathRecord
 from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.model.volumes.served import DataChoice
 
 BACKUP_STEP_KIND = "backup-policy"
 """The value of `ReleaseStep.kind` for a step that changes a volume's backup policy."""
+COPY_STEP_KIND = "copy"
+"""The value of `ReleaseStep.kind` for a step that copies a host directory into a volume."""
 ALL_SERVICES = "*"
 """The entry of `Release.any_data_for` that stands for every service."""
 
@@ -102,6 +105,9 @@ class StackDeclaration:
     volumes: tuple[CsiVolumeSpec, ...] = ()
     """The stack's CSI volumes."""
     backups: tuple[VolumeBackup, ...] = field(default=(), metadata=since(Feature.BACKUPS))
+    paths: tuple[PathRecord, ...] | None = field(default=None, metadata=ungated("the choices are then not recorded"))
+    """The meanings of the project paths, followed by those that they replace. None if the client keeps no records."""
+    path_copies: tuple[PathCopy, ...] = field(default=(), metadata=since(Feature.PATH_RECORDS))
 
 
 @class_since(Feature.RELEASES)
@@ -189,7 +195,7 @@ class StepStage(IntEnum):
     """The position of a step in a release. A stage starts when all steps of the earlier stages have finished."""
 
     RESOURCES = 0
-    """Networks, volumes, and new versions of secrets and configs. Running tasks are not affected."""
+    """Networks, volumes, and new versions of secrets and configs. Only a copy, which comes last, stops tasks."""
     JOBS = 1
     """The jobs that other services wait for, and the services that those jobs depend on."""
     SERVICES = 2
@@ -202,7 +208,7 @@ class ReleaseStep:
 
     verb: Shown[StepVerb]
     kind: Shown[str]
-    """The kind of object: `service`, `network`, `secret`, `config`, `volume` or `backup-policy`."""
+    """The kind of object: `service`, `network`, `secret`, `config`, `volume`, `copy` or `backup-policy`."""
     name: Shown[str]
     text: Redacted[str] = ""
     """A human-readable description of the change."""
@@ -333,6 +339,26 @@ class Stack:
     """The rules that a rollback must respect if it routes a host again, oldest first. Revisions cannot tell, because
     they are deleted with their service.
     """
+
+    @property
+    def id(self) -> str:
+        return self.name
+
+
+@class_since(Feature.PATH_RECORDS)
+@union_tag("StackPaths")
+@frozen(weakref_slot=False)
+class StackPaths:
+    """What the project paths of a stack mean. It outlives the stack, and unlike `Stack`, does not claim its name."""
+
+    name: str
+    records: tuple[PathRecord, ...] = ()
+    """The meanings that services have used, latest first. See `plan/stacks/path_records.py`."""
+    proposed: tuple[PathRecord, ...] = ()
+    """The meanings that the running release declares."""
+    copies: tuple[PathCopy, ...] = ()
+    """The unfinished copies of the running release. See `plan/stacks/path_copies.py`."""
+    version: Version = Version(0)
 
     @property
     def id(self) -> str:

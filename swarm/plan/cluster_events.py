@@ -46,6 +46,7 @@ EVENT_KINDS = frozenset(Kind) - {
     Kind.AUDIT,
     Kind.STACK,
     Kind.STACK_PART,
+    Kind.STACK_PATHS,
     Kind.ACME_ACCOUNT,
     Kind.ACME_BUCKET,
     Kind.BACKUP_REPOSITORY,

@@ -26,7 +26,7 @@ from swarm.model.failures import TaskFailure
 from swarm.model.features import Feature
 from swarm.model.ids import Instant, Version
 from swarm.model.objects import NEVER, Cluster, ClusterFile, Network, Node, Revision, Service, Task, Volume
-from swarm.model.stacks import Release, Stack, StackPart
+from swarm.model.stacks import Release, Stack, StackPart, StackPaths
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import compute_transaction_version
@@ -224,6 +224,8 @@ def _get_change_time(change: Event, removals: dict[str, Delete]) -> Instant:
         case BackupOperation(created_at=created_at, started_at=started_at, finished_at=finished_at):
             return max(created_at, started_at, finished_at)
         case AcmeAccount() | AcmeRateBucket() | BackupTarget() | BackupRepository() | Backup() | DataMount():
+            return NEVER
+        case StackPaths():
             return NEVER
         case Node(status=status, changed_at=at, created_at=created_at):
             return max(status.since, at, created_at)

@@ -20,11 +20,14 @@ from typing import TypeVar
 import trio
 from attrs import define, field
 
+from swarm.model.compose_projects import ImportAction, StepStatus
 from swarm.model.events import Event
 from swarm.model.ids import NodeId
 from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.project_paths import is_within, list_binds
 from swarm.ports.entropy import Entropy
-from swarm.ports.volumes.storage import DATA, VolumeStorage
+from swarm.ports.volumes import staging
+from swarm.ports.volumes.storage import DATA, PARTIAL_STAGING_PREFIX, VolumeStorage
 from swarm.ports.volumes.tree_copy import TreeCopyError
 from swarm.testing.checks.volumes import VolumeRules, list_mounted_volumes
 from swarm.testing.sim.images import EngineHooks
@@ -32,15 +35,19 @@ from swarm.testing.sim.machine import SimMachine
 from swarm.testing.sim.net import DaemonIncarnation
 from swarm.testing.sim.volume_directories import VolumeDirectories
 from swarm.testing.sim.volume_disk import ContainerMount, ProcedureInterrupted, SimDirectory, VolumeDisk
-from swarm.testing.sim.writers import DATABASE_CREATION_S, describe_writer
+from swarm.testing.sim.writers import DATABASE_CREATION_S, describe_writer, read_content
 from swarm.testing.sim_node import SimNode
 from swarm.testing.tasks import SimulatedTask
 from swarm.testing.volume_transfer import SimTransfer
 from swarm.testing.world import World
+from swarm.transfer import messages as transfer
+from swarm.transfer.messages import Failure, FailureKind
 
 T = TypeVar("T")
 
 WRITE_INTERVAL_S = 1.0
+HOST_COPY_S = 5
+"""Seconds that the copy of a host directory takes."""
 PROCEDURE_DELAY_RANGE_S = (0.0, 0.05)
 """The range, in seconds, of two simulated delays: one before a volume procedure runs, and one before its result reaches
 the caller.
@@ -92,6 +99,9 @@ class SimVolumes:
         hooks.on_start.append(self._start_container)
         self.transfer = SimTransfer(world, entropy, self.rules, self._disks, self.execute)
         hooks.orders.update(self.transfer.make_handlers())
+        hooks.orders[transfer.ChangeProject] = self._copy_host_path
+        self.copy_error = ""
+        """The error with which each copy of a host directory ends, if any."""
         world.checkers.on_event.insert(0, self._record_disk_node_ids)  # before the rules see the event
         world.start_soon(self._run_volume_write_loop)
 
@@ -188,6 +198,31 @@ class SimVolumes:
         with self.rules.allow_destruction(disk):
             disk.erase_volume(volume)
         return True
+
+    # --- host directories ------------------------------------------------------------------------------------------
+    async def _copy_host_path(self, machine: SimMachine, request: transfer.ChangeProject) -> StepStatus | Failure:
+        """Check or stage the copy of a bind mount. Of its content, only the kind of database is simulated."""
+        step, disk = request.step, self._disks[machine.name]
+        if step.action is ImportAction.CHECK_PATH:
+            return StepStatus(True)
+        if step.action is not ImportAction.COPY_PATH:
+            return Failure(FailureKind.ENGINE_REFUSED, "the engine has no Compose projects")
+        if staging.is_staged(disk, step.staging_id, [step.target]):
+            return StepStatus(True)
+        staging.prepare_staging(disk, step.staging_id, [step.target])
+        for _ in range(HOST_COPY_S):
+            for work in machine.tasks.list_running():
+                if any(not it.read_only and is_within(it.source, step.source) for it in list_binds(work.spec)):
+                    return Failure(FailureKind.ENGINE_REFUSED, f"container {work.name} writes to it")
+            await trio.sleep(1)
+        if self.copy_error:
+            return Failure(FailureKind.ENGINE_REFUSED, self.copy_error)
+        disk.create_directory(step.target, name := f"{PARTIAL_STAGING_PREFIX}{step.staging_id}/{step.target}")
+        content, tree = read_content(machine.tasks, step.source), disk.find_directory(step.target, name)
+        assert tree is not None, "it was just created"
+        tree.database = content if content.is_database else None
+        staging.commit_staging(disk, step.staging_id, {step.target: step.target})
+        return StepStatus(True)
 
     # --- procedures ------------------------------------------------------------------------------------------------
     async def execute(self, disk: VolumeDisk, life: DaemonIncarnation, procedure: Callable[[VolumeDisk], T]) -> T:

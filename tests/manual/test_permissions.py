@@ -46,7 +46,7 @@ COMMANDS = {
     "stack logs": "FollowLogs",
     "stack history": "ListReleases",
     "stack export": "ListServices ListVolumes",
-    "stack deploy": "DeployStack UploadStackFragment WatchRelease WatchRoutes LocatePaths",
+    "stack deploy": "DeployStack UploadStackFragment WatchRelease WatchRoutes LocatePaths ListPathRecords CheckPathCopy",
     "stack rollback": "RollbackStack",
     "stack rm": "RemoveStack",
     "svc ls": "ListServices",

@@ -70,13 +70,18 @@ def check(view: StoreView, event: Event, author: str) -> None:
     before, after = event.before, event.after
     assert before is None or isinstance(before, Task)
     if isinstance(after, Task):
-        _check_task(before, after, author)
+        _check_task(before, after, author, _writes_to_copied_path(view, after))
     elif author and before is not None:
         assert author == "reap", f"{author} deleted {before}"
         _check_deletion(view, before)
 
 
-def _check_task(before: Task | None, after: Task, author: str) -> None:
+def _writes_to_copied_path(view: StoreView, task: Task) -> bool:
+    copies = [copy for paths in view.stacks.list_paths() for copy in paths.copies]
+    return any((spec := view.spec_of(task)) is not None and copy.is_written_by(spec) for copy in copies)
+
+
+def _check_task(before: Task | None, after: Task, author: str, writes_to_copied_path: bool) -> None:
     state = after.status.state
     assert state is not TaskState.REMOVE
     assert after.node_id or not TaskState.ASSIGNED <= state <= TaskState.RUNNING, "it is on its way nowhere"
@@ -103,7 +108,8 @@ def _check_task(before: Task | None, after: Task, author: str) -> None:
     elif author == "verifications":
         assert after.is_verification and after.status == before.status, "a verification only removes its own tasks"
     elif author == "releases":
-        assert (after.desired, after.status) == (before.desired, before.status), "a release only requests prefetches"
+        assert after.status == before.status, "a release reported"
+        assert after.desired is before.desired or writes_to_copied_path, "a release stops a task only to copy its data"
     elif author in ORCHESTRATORS and state is TaskState.REJECTED and before.status.state is TaskState.NEW:
         assert not after.is_live, "only the record of a failed prefetch is rejected by its orchestrator"
     elif author in (*ORCHESTRATORS, "moves", "volumes", "volume-restores", "drivers", "one-off"):  # these stop tasks

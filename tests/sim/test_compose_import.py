@@ -115,6 +115,8 @@ def test_plan_changes_nothing_and_a_later_deploy_keeps_the_import(operate):
         operator.assert_untouched()
         assert "nothing keeps Compose from starting shop-web-1 beside" in operator.run(IMPORT)
         operator.assert_imported()
+        (record,) = operator.world.checkers.store.stacks.get_paths("shop").records
+        assert (record.key, record.source) == ("./db", "shop_db")
         assert "nothing to change" in operator.run("stack deploy shop -f - --resolve-image never", stdin=FILE)
         assert "has finished" in operator.run(f"{IMPORT} --undo", 1)
         operator.host.containers["web"] = True, "no", 0

@@ -56,7 +56,7 @@ READS: Final = frozenset("""
     networks.get networks.list node.status people.list people.whoami rebalancer.plan root.get root.progress scaling.usage
     people.token.exchange routes.list routes.progress traffic.get traffic.logs
     token.list volumes.get volumes.list volumes.list_directories agent.check_leave audit.read
-    stacks.history stacks.locate_paths stacks.progress stacks.upload
+    stacks.check_copy stacks.history stacks.locate_paths stacks.paths stacks.progress stacks.upload
     volumes.list_anonymous losses.promotion
     losses.cluster_retention losses.node_removal losses.service_removal losses.service_rollback losses.volume_retention
 """.split())  # noqa: SIM905  # fmt: skip

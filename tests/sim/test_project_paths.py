@@ -119,8 +119,12 @@ def test_volume_outlives_the_stack_and_leaving_it_is_a_loss(tmp_path: Path) -> N
         for node in it.world.nodes.values():
             node.machine.tasks.missing_paths = set()
         assert "./postgres is the existing volume photos_postgres" in it.deploy()
-        warning = "service photos_db would start without the data at /data"
-        assert warning in it.deploy(FILE + "x-paths: {./postgres: files}", "--plan")
+        as_files, warning = (
+            FILE + "x-paths: {./postgres: files}",
+            "service photos_db would start without the data at /data",
+        )
+        assert "./postgres has its data in volume photos_postgres" in it.deploy(as_files, code=1)
+        assert warning in it.deploy(as_files, "--plan --yes")
 
     operate(tmp_path, story)
 

@@ -204,6 +204,7 @@ def list_reads(world: World) -> Iterator[Any]:
     yield from (volumes.InspectVolume("bank_disk"), volumes.ListVolumeDirectories("bank_data"))
     yield from (secrets.ListFiles(SECRET), secrets.ListFiles(CONFIG), secrets.InspectFile(SECRET, "shop_key"))
     yield from (stacks.ListReleases("bank"), stacks.WatchRelease("bank", 1), LocatePaths(("/srv",)))
+    yield from (stacks.ListPathRecords("bank"), stacks.CheckPathCopy("bank", "/srv", "bank_data"))
     yield from (secrets.ReadConfig("shop_conf"), ConnectDocker("session"))
 
 

@@ -16,7 +16,6 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.requests import compose_imports
 from swarm.plan.requests.lookup import find_node
-from swarm.ports.volumes.storage import IMPORT_STAGING_PREFIX
 from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
@@ -74,7 +73,7 @@ class ComposeImportsApi(OperatorApiActor):
     async def _run_import_step(self, request: api.RunImportStep, author: NodeId) -> StepStatus:
         view, node_id, step = await self._read_latest_view(), request.node_id, request.step
         compose_imports.require_searchable_node(view, node_id)
-        on_node, staging_id = api.RunStepOnNode(step, request.is_follow_up), IMPORT_STAGING_PREFIX + step.copy_id
+        on_node, staging_id = api.RunStepOnNode(step, request.is_follow_up), step.staging_id
         if step.action is not ImportAction.COPY:
             return await self._ask_project_node(node_id, on_node)
         if compose_imports.is_copy_committed(view, step.target, staging_id):

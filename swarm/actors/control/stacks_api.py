@@ -16,6 +16,7 @@ from attrs import define, evolve, field
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.api import find_user
 from swarm.actors.control.host_checks import fetch_path_facts, fetch_source_facts, store_path_facts
+from swarm.actors.control.path_copies import check_path_copy
 from swarm.actors.control.requests import COMMIT_TIMEOUT_S, WRITE_ATTEMPTS_MAX, OperatorApiActor
 from swarm.actors.control.slices import run_in_slices
 from swarm.actors.control.stack_blockers import add_blockers
@@ -36,10 +37,11 @@ from swarm.model.store.node_names import format_author_name
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
 from swarm.model.users import UserRole
+from swarm.model.volumes.project_paths import CopyCheck, PathRecord, list_current_records
 from swarm.plan.nodes import host_paths
 from swarm.plan.requests.transactions import check_manager_versions, find_commit_error
 from swarm.plan.slices import Slices
-from swarm.plan.stacks import history, validation
+from swarm.plan.stacks import history, path_records, validation
 from swarm.plan.stacks.declarations import STACK_BYTES_MAX, STACK_OBJECTS_MAX
 from swarm.plan.stacks.monitor import ReleaseMonitor, ReleaseStatus
 from swarm.plan.stacks.progress import build_release_progress
@@ -146,6 +148,10 @@ class StacksApi(OperatorApiActor):
             if (view.stacks.get(name), view.stacks.get_latest_release(name)) != seen:
                 continue
             if proposal.release is None:
+                if isinstance(request, api.DeployStack) and not proposal.result.problems:
+                    user = find_user(view, draft.author)
+                    if records := path_records.propose_records(view, request.declaration, user, starts_release=False):
+                        await self._commit_unaudited((records,))
                 return proposal.result
             if entry := validation.catch_up_history(view, name, draft.kind, now, ids):
                 await self._commit_unaudited(entry)
@@ -200,6 +206,25 @@ class StacksApi(OperatorApiActor):
             return PathLocations(True, host_paths.locate_paths(self._local_view(), paths, facts))
 
         self.answer_in_job(turn, locate)
+
+    @handles(api.ListPathRecords)
+    def list_path_records(self, request: api.ListPathRecords, turn: Turn[tuple[PathRecord, ...]]) -> None:
+        def build_reply(view: StoreView) -> tuple[PathRecord, ...]:
+            return tuple(list_current_records(path_records.read_paths(view, request.name).records))
+
+        self._serve_read(turn, False, build_reply)
+
+    @handles(api.CheckPathCopy)
+    def check_copy(self, request: api.CheckPathCopy, turn: Turn[CopyCheck]) -> None:
+        author = self._get_author(turn)
+        if not request.source.startswith("/"):
+            raise SwarmError(ErrorCode.INVALID, "specify an absolute path")
+
+        async def check() -> CopyCheck:
+            view = await self._read_latest_view()
+            return await check_path_copy(self._manager, view, find_user(view, author), request)
+
+        self.answer_in_job(turn, check)
 
     # --- large declarations ----------------------------------------------------------------------------------------
     @handles(api.UploadStackFragment)

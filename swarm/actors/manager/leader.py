@@ -23,6 +23,7 @@ from swarm.actors.context import ManagerContext
 from swarm.actors.control.host_path_tracker import HostPathTracker
 from swarm.actors.control.logs.broker import LogBroker
 from swarm.actors.control.logs.failures import FailureRecorder
+from swarm.actors.control.path_copies import PathCopier
 from swarm.actors.dispatcher.dispatcher import Dispatcher
 from swarm.actors.dispatcher.secret_drivers import dial_secret_driver
 from swarm.actors.doctor.doctor import Doctor
@@ -116,6 +117,7 @@ LEADER_ACTORS: tuple[LeaderActorDefinition, ...] = (
     LeaderActorDefinition("driver-volumes", lambda manager, term: CsiController(manager), on_wire=True),
     LeaderActorDefinition(BACKUP_JOBS_ACTOR_NAME, lambda manager, term: BackupCoordinator(manager), on_wire=True),
     LeaderActorDefinition("host-paths", HostPathTracker),
+    LeaderActorDefinition("path-copies", PathCopier),
     LeaderActorDefinition("roles", RoleManager),
     LeaderActorDefinition("scaling", Scaler, on_wire=True),
     LeaderActorDefinition("rebalancer", Rebalancer, on_wire=True),

@@ -17,7 +17,6 @@ from swarm.actors.images.node_images import NodeImages
 from swarm.actors.volumes.node_directories import NodeDirectories
 from swarm.model.access.privileges import Privilege
 from swarm.model.compose_projects import HostPath, ImportAction, ImportStep, StepStatus
-from swarm.ports.volumes.storage import IMPORT_STAGING_PREFIX
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.transfer import messages as transfer
 from swarm.transfer.messages import Failure, FailureKind, TransferRequest
@@ -28,6 +27,7 @@ R = TypeVar("R")
 
 STEP_WAIT_S = 1.0
 """Seconds that a request waits for its step to finish, before it returns the progress."""
+_COPYING_ACTIONS = (ImportAction.COPY, ImportAction.COPY_PATH)
 
 
 @define(eq=False)
@@ -81,7 +81,7 @@ class NodeComposeImports:
         error: SwarmError | None = SwarmError(ErrorCode.PRECONDITION, "another command has taken over the import")
         try:
             if previous is not None:
-                if previous.step.action in (ImportAction.COPY, ImportAction.SHARE_IMAGE):
+                if previous.step.action in (*_COPYING_ACTIONS, ImportAction.SHARE_IMAGE):
                     previous.scope.cancel()
                 await previous.ended.wait()
             with running.scope:
@@ -96,9 +96,8 @@ class NodeComposeImports:
     async def _execute(self, step: ImportStep, on_progress: OnProgress) -> str:
         if step.action is ImportAction.SHARE_IMAGE:
             return (await self._images.offer(step.target, on_progress, step.source)).digest
-        is_copy, directories = step.action is ImportAction.COPY, self._directories
-        staging_id = IMPORT_STAGING_PREFIX + step.copy_id
-        with directories.stagings.hold(staging_id) if is_copy and directories else nullcontext():
+        is_copy, directories = step.action in _COPYING_ACTIONS, self._directories
+        with directories.stagings.hold(step.staging_id) if is_copy and directories else nullcontext():
             return (await self._ask(transfer.ChangeProject(step), on_progress)).text
 
     async def _ask(self, request: TransferRequest[R], on_progress: OnProgress = ignore_progress) -> R:

@@ -1,73 +1,65 @@
 """Decides what each project path of a stack becomes: a bind mount, shipped files, or a volume. Pure.
 
-The first rule that applies decides:
+**A path keeps the meaning that it got first, unless the file names another kind under `x-paths`.** `path_records.py` has
+that meaning.
 
-1. The file names the kind under `x-paths`.
-2. The path is deployed, and stays what it is. A volume also counts while no service mounts it.
-3. The path lies in another one that is a volume or a bind mount, and becomes a part of that.
-4. A bind mount works: the user may create one, and a node has the path or would create it.
-5. A volume with the path's name exists, because it was imported or restored.
-6. The local content decides: something to ship, nothing (a new volume), or data that must be imported first.
+    recorded     the file names no kind             volume                  bind or files
+    nothing      the first choice, below            a volume                as named
+    a volume     stays (1)                          stays                   needs --yes if the volume has data
+    bind         stays (2)                          the data is copied (3)  as named
+    files        stays                              a volume                as named
 
-The cluster keeps no separate record of these choices. They are read from the deployed specs and from the volumes, so they
-cannot disagree with what runs, and a rollback restores them.
+1. Local content is shipped instead if the volume can only be empty: the path is a file, or nothing writes to it.
+2. Its host path follows the checkout only if it cannot hold data: no service has ever written to it, or it is gone.
+3. If that is impossible, the deploy needs `--yes`.
+
+The first choice is the first of these that applies:
+
+- A part of the volume of an enclosing path.
+- A bind mount, if the user may create one and a node has the path or would create it. An imported or restored volume
+  takes the place of an empty directory, and if both have data, the file must choose.
+- A volume that has the path's name, or a new one if there is no local content.
+- Shipped files, or a refusal if the content cannot be shipped.
 """
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from posixpath import join, normpath
+from collections.abc import Callable, Collection, Iterator, Mapping
+from posixpath import join, relpath
 from typing import TypeAlias
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from swarm.classes import frozen
-from swarm.commands.compose.project_paths import (
-    PATHS_KEY,
-    PathKind,
-    ProjectPath,
-    find_subpath,
-    format_setting,
-    get_mounts,
-    name_path,
-)
+from swarm.commands.compose.path_records import ClusterFacts as ClusterFacts
+from swarm.commands.compose.path_records import find_records
+from swarm.commands.compose.project_paths import PATHS_KEY, ProjectPath, find_subpath, format_setting, name_path
+from swarm.commands.compose.project_paths import get_ending as get_ending
 from swarm.commands.compose.stack import Stack
 from swarm.model.reports.host_checks import PathLocation
-from swarm.model.specs import BIND_CREATE_SOURCE, Mount, ServiceSpec
-from swarm.model.states import MountType
-from swarm.model.volumes.mounts import is_writable_data_mount
-from swarm.model.volumes.project_paths import get_project_path
+from swarm.model.specs import BIND_CREATE_SOURCE
+from swarm.model.volumes.project_paths import (
+    CopyCheck,
+    PathCopy,
+    PathKind,
+    PathRecord,
+    Place,
+    is_within,
+    map_used_places,
+)
 from swarm.ports.storage.local_sources import LocalSource, SourceKind
 
 ExamineSource: TypeAlias = Callable[[ProjectPath, Collection[str]], LocalSource]
 """A function that reads a path on this machine, without the given subpaths."""
 LocatePath: TypeAlias = Callable[[str], PathLocation | None]
 """A function that returns the nodes that have an absolute path, or None if the user may not create bind mounts."""
+CheckCopy: TypeAlias = Callable[[str, str], CopyCheck]
+"""A function that finds out whether a release could copy a host path into a volume."""
 
 SUBPATH_ENGINE_MIN = 26
 """The first major version of Docker Engine that mounts a subpath of a volume."""
 _WITHOUT_CONTENT = (SourceKind.MISSING, SourceKind.EMPTY)
-
-
-@frozen
-class ClusterFacts:
-    """What the cluster has, as far as it affects the choices for one stack."""
-
-    services: tuple[ServiceSpec, ...] = ()
-    """The stack's deployed services."""
-    volumes: Mapping[str, str] = field(factory=dict)
-    """The names of all volumes, each with the project path that it was created for, if any."""
-    foreign_volumes: frozenset[str] = frozenset()
-    """The names of the volumes that other stacks declare."""
-    files: Mapping[str, bool] = field(factory=dict)
-    """The names of all secrets and configs, each with whether it holds shipped files."""
-    has_older_nodes: bool = False
-    """Whether a node is too old to say which paths it has, and to create a volume's subpaths."""
-    subpath_support: frozenset[bool] = frozenset()
-    """Whether the nodes' engines can mount a volume's subpath. It has both values if only some can."""
-    has_held_nodes: bool = False
-    """Whether a node counts as too old only because an upgrade has not been finalized."""
 
 
 @frozen
@@ -77,6 +69,9 @@ class VolumeChoice:
     volume: str
     root: str
     subpath: str = ""
+    origin: str = field(default="", eq=False)
+    """The bind mount's source whose data this place takes over with this deploy."""
+    copy: PathCopy | None = field(default=None, eq=False)
 
     def describe(self) -> str:
         return f"{self.subpath} in volume {self.volume}" if self.subpath else f"volume {self.volume}"
@@ -93,8 +88,6 @@ class BindChoice:
     host_path: str
     creates_source: bool = False
     """Whether to create the source although the file does not say so."""
-    unused: VolumeChoice | BindChoice | None = field(default=None, eq=False)
-    """A volume or host directory that may hold this path's earlier data. The plan warns that it is not mounted."""
 
 
 @frozen
@@ -107,32 +100,26 @@ class Refusal:
 Choice: TypeAlias = VolumeChoice | FilesChoice | BindChoice | Refusal
 
 
-def choose_paths(stack: Stack, facts: ClusterFacts, examine: ExamineSource, locate: LocatePath) -> dict[str, Choice]:
+def choose_paths(
+    stack: Stack,
+    facts: ClusterFacts,
+    examine: ExamineSource,
+    locate: LocatePath,
+    check_copy: CheckCopy = lambda source, volume: CopyCheck(obstacle="no node was asked"),
+    *,
+    is_confirmed: bool = False,
+) -> dict[str, Choice]:
     """Return the choice for each of the stack's project paths, by key. Enclosing paths come first."""
-    chooser = _Chooser(stack, facts, examine, locate, find_stored_volumes(stack, facts))
+    records, used = find_records(stack, facts), map_used_places(facts.services)
+    chooser = _Chooser(stack, facts, examine, locate, check_copy, is_confirmed, records, used)
     for path in sorted(stack.paths, key=lambda path: (path.key.count("/"), path.key)):
         chooser.choices[path.key] = chooser.choose(path)
     return chooser.choices
 
 
-# --- what is deployed ----------------------------------------------------------------------------------------------
 def find_stored_volumes(stack: Stack, facts: ClusterFacts) -> dict[str, str]:
-    """Return the names of the volumes that were created for the stack's paths, by key, including former paths.
-
-    A former path loses its volume while the stack uses that volume by name, or another stack uses it.
-    """
-    by_name = {mount.source for spec in facts.services for mount in get_mounts(spec) if not get_project_path(mount)}
-    taken = by_name.intersection(stack.declared_volumes) | facts.foreign_volumes
-    names = {
-        key: name
-        for with_digest in (False, True)
-        for name, key in facts.volumes.items()
-        if key and name not in taken and name == name_path(stack.name, key, with_digest=with_digest)
-    }
-    declared = {spec.name for spec in stack.services}
-    for spec in sorted(facts.services, key=lambda spec: spec.name in declared):
-        names |= {key: mount.source for mount in get_mounts(spec) if (key := get_project_path(mount))}
-    return names
+    """Return the names of the volumes that the stack's paths have to themselves, by key, including former paths."""
+    return {key: record.source for key, record in find_records(stack, facts).items() if record.root == key}
 
 
 def name_volume(stack: Stack, facts: ClusterFacts, key: str) -> str:
@@ -146,98 +133,71 @@ def name_volume(stack: Stack, facts: ClusterFacts, key: str) -> str:
     return with_digest if is_taken or with_digest in facts.volumes else plain
 
 
-def find_deployed_form(stack: Stack, facts: ClusterFacts, path: ProjectPath) -> Mount | str | None:
-    """Return the deployed mount of a path, or the name under which it is shipped.
-
-    A service that has left the file may still have an earlier form, so the services that use the path count first.
-    """
-    users = {use.service for use in path.uses}
-    names = [name_path(stack.name, path.key, with_digest=with_digest) for with_digest in (False, True)]
-    for specs in ([spec for spec in facts.services if spec.name in users], facts.services):
-        mounts = [mount for spec in specs for mount in get_mounts(spec)]
-        volumes = (it for it in mounts if (root := get_project_path(it)) and find_subpath(root, path.key) == it.subpath)
-        shipped = (use.name for it in specs for use in it.task.files if use.name in names and facts.files.get(use.name))
-        if form := next(volumes, None) or _find_deployed_bind(stack, path, specs) or next(shipped, None):
-            return form
-    return None
-
-
-def _find_deployed_bind(stack: Stack, path: ProjectPath, specs: Sequence[ServiceSpec]) -> Mount | None:
-    """Return the bind mount that stands for a path, even if it was deployed from another checkout.
-
-    Earlier releases did not record the checkout, so such a mount is recognized by the end of its source.
-    """
-    binds = [mount for spec in specs for mount in get_mounts(spec) if mount.type is MountType.BIND]
-    if same := next((mount for mount in binds if mount.source == path.path), None):
-        return same
-    in_file = {mount.source for spec in stack.services for mount in get_mounts(spec)}
-    ending = get_ending(path.key)
-    alike = [mount for mount in binds if mount.source not in in_file and mount.source.endswith(ending)]
-    targets = {normpath(use.target) for use in path.uses}
-    if at_target := next((mount for mount in alike if normpath(mount.target) in targets), None):
-        return at_target
-    # The same service may mount its data elsewhere now, unless the mount belongs to another path with such an ending.
-    users = {use.service for use in path.uses}
-    own = [mount for spec in specs if spec.name in users for mount in get_mounts(spec) if is_writable_data_mount(mount)]
-    others = tuple(it for other in stack.paths if other is not path if len(it := get_ending(other.key)) >= len(ending))
-    return next((mount for mount in alike if ending and mount in own and not mount.source.endswith(others)), None)
-
-
-def get_ending(key: str) -> str:
-    """Return the end of the absolute path that is the same in every checkout: `/db/data` for `../db/data`."""
-    return "".join(f"/{name}" for name in key.removeprefix("~").split("/") if name not in ("", ".", ".."))
-
-
-# --- the rules -----------------------------------------------------------------------------------------------------
 @define
 class _Chooser:
     stack: Stack
     facts: ClusterFacts
     examine: ExamineSource
     locate: LocatePath
-    stored_volumes: Mapping[str, str]
+    check_copy: CheckCopy
+    is_confirmed: bool
+    records: Mapping[str, PathRecord]
+    used: Collection[Place]
+    """The places that the deployed services use."""
     choices: dict[str, Choice] = field(factory=dict)
     _sources: dict[str, LocalSource] = field(factory=dict)
 
     def choose(self, path: ProjectPath) -> Choice:
-        """Return the choice for a path whose enclosing paths are in `choices`."""
-        deployed = find_deployed_form(self.stack, self.facts, path)
-        mount = deployed if isinstance(deployed, Mount) else None
+        """Return the choice for a path whose enclosing paths are in `choices`. Each case is a cell of the table above."""
+        record = self.records.get(path.key)
+        match record, path.kind:
+            case None, None:
+                return self._choose_first(path)
+            case PathRecord(kind=PathKind.VOLUME) as record, None:
+                return self._keep_volume(path, self._find_volume(path))
+            case PathRecord(kind=PathKind.VOLUME) as record, PathKind.BIND | PathKind.FILES:
+                return self._refuse_leaving(path, record) or self._choose_named(path)
+            case PathRecord(kind=PathKind.BIND) as record, None | PathKind.BIND:
+                return self._find_copied_part(path, record) or self._keep_bind(path, record)
+            case PathRecord(kind=PathKind.BIND) as record, PathKind.VOLUME:
+                return self._find_copied_part(path, record) or self._copy_into_volume(path, record)
+            case PathRecord(kind=PathKind.FILES), None:
+                return self._ship(path)
+        return self._choose_named(path)
+
+    def _choose_named(self, path: ProjectPath) -> Choice:
         if path.kind is PathKind.VOLUME:
-            return self._check_volume(path, self._find_volume(path, mount) or self._make_volume(path))
-        if path.kind is PathKind.FILES:
-            return self._ship(path)
-        if mount is not None and mount.type is MountType.BIND:
-            return self._keep_bind(path, mount)
-        if path.kind is PathKind.BIND:
-            return BindChoice(path.path)
-        if isinstance(deployed, str):
-            return self._ship(path)
-        if mount is not None or path.key in self.stored_volumes or isinstance(self._find_enclosing(path), VolumeChoice):
-            return self._keep_volume(path, mount)
-        return self._find_working_bind(path) or self._choose_by_content(path)
+            return self._check_volume(path, self._find_volume(path))
+        return BindChoice(path.path) if path.kind is PathKind.BIND else self._ship(path)
 
-    def _keep_volume(self, path: ProjectPath, mount: Mount | None) -> Choice:
-        volume, source = self._find_volume(path, mount) or self._make_volume(path), self._read(path)
-        # A mounted directory leaves no file in its own place, so this one was only missing when the volume was chosen.
-        # A subpath that is deployed may be a file itself.
-        if source.kind is SourceKind.FILE and not (mount is not None and mount.subpath):
+    def _choose_first(self, path: ProjectPath) -> Choice:
+        volume = self._find_volume(path)
+        if not isinstance(self._find_enclosing(path), VolumeChoice) and (bind := self._find_working_bind(path)):
+            return self._choose_between(path, bind, volume) if volume.volume in self.facts.filled_volumes else bind
+        if self._has_content(path) and not self._exists(volume.volume):
             return self._ship(path)
-        if source.kind not in _WITHOUT_CONTENT and mount is None and not self._exists(volume.volume):
-            return self._ship(path)  # the enclosing volume is new, and would not have this content
-        return self._check_volume(path, volume)
+        return self._keep_volume(path, volume)
 
-    def _choose_by_content(self, path: ProjectPath) -> Choice:
-        volume, source = self._make_volume(path), self._read(path)
-        if source.kind in _WITHOUT_CONTENT or (
-            volume.volume in self.facts.volumes and source.kind is not SourceKind.FILE
-        ):
-            return volume
-        return self._ship(path)
+    def _choose_between(self, path: ProjectPath, bind: BindChoice, volume: VolumeChoice) -> Choice:
+        """Choose between a directory on a node and the volume with data that has the path's name."""
+        kind, location = self._read(path).kind, self.locate(bind.host_path)
+        if kind is SourceKind.FILE:
+            return bind
+        # What a node has at a path that this machine lacks is unknown.
+        if kind is SourceKind.EMPTY or (kind is SourceKind.MISSING and not (location and location.nodes)):
+            return self._check_volume(path, volume)
+        return Refusal(
+            f"could mean volume {volume.volume} or the directory {bind.host_path}, and both may have data",
+            f"to use the volume, set {format_setting(path.key, PathKind.VOLUME)}; to use the directory, set "
+            + format_setting(path.key, PathKind.BIND),
+        )
 
     def _find_enclosing(self, path: ProjectPath) -> VolumeChoice | BindChoice | None:
         """Return the place of a path within the nearest enclosing path, if that is a volume or a bind mount."""
-        places = {**{key: VolumeChoice(name, key) for key, name in self.stored_volumes.items()}, **self.choices}
+        places = {
+            **{key: VolumeChoice(it.source, key) for key, it in self.records.items() if it.root == key},
+            **self.choices,
+        }
         key = max((key for key in places if find_subpath(key, path.key)), key=len, default="")
         subpath = find_subpath(key, path.key) or ""
         match places.get(key):
@@ -248,29 +208,53 @@ class _Chooser:
         return None
 
     # --- volumes ---------------------------------------------------------------------------------------------------
-    def _find_volume(self, path: ProjectPath, mount: Mount | None) -> VolumeChoice | None:
-        """Return the place that has the path's data, or that it must share with an enclosing path."""
-        enclosing, own = self._find_enclosing(path), self._make_volume(path)
-        if path.volume:
-            return VolumeChoice(path.volume, path.key)
-        if mount is not None and (root := get_project_path(mount)):
-            parent = self.choices.get(root)  # the file may have given it another volume
-            return VolumeChoice(
-                parent.volume if isinstance(parent, VolumeChoice) else mount.source, root, mount.subpath
-            )
-        if name := self.stored_volumes.get(path.key):
-            return VolumeChoice(name, path.key)
-        if own.volume in self.facts.volumes or not isinstance(enclosing, VolumeChoice):
-            return None
+    def _find_volume(self, path: ProjectPath) -> VolumeChoice:
+        """Return the place that has the path's data, or that it must share with an enclosing path, or else a new one."""
+        record, enclosing = self.records.get(path.key), self._find_enclosing(path)
+        if record is not None and record.kind is PathKind.VOLUME and not path.volume:
+            parent = self.choices.get(record.root)  # the file may have given it another volume
+            name = parent.volume if isinstance(parent, VolumeChoice) else record.source
+            return VolumeChoice(name, record.root, record.subpath)
+        own = self._make_volume(path)
+        if path.volume or own.volume in self.facts.volumes or not isinstance(enclosing, VolumeChoice):
+            return own
         # While there is no data, a volume of its own can be mounted into the enclosing one instead, on any node.
         avoids_subpaths = self.facts.has_older_nodes or False in self.facts.subpath_support
-        return None if avoids_subpaths and not self._exists(enclosing.volume) else enclosing
+        return own if avoids_subpaths and not self._exists(enclosing.volume) else enclosing
 
     def _make_volume(self, path: ProjectPath) -> VolumeChoice:
-        return VolumeChoice(name_volume(self.stack, self.facts, path.key), path.key)
+        return VolumeChoice(path.volume or name_volume(self.stack, self.facts, path.key), path.key)
 
     def _exists(self, name: str) -> bool:
-        return name in self.facts.volumes or name in self.stored_volumes.values()
+        """Return whether the cluster has a volume, or gets it with data from this deploy."""
+        is_copied = any(isinstance(it, VolumeChoice) and it.volume == name and it.copy for it in self.choices.values())
+        is_recorded = any(it.kind is PathKind.VOLUME and it.source == name for it in self.records.values())
+        return name in self.facts.volumes or is_recorded or is_copied
+
+    def _keep_volume(self, path: ProjectPath, volume: VolumeChoice) -> Choice:
+        return self._ship(path) if self._was_only_missing(path, volume) else self._check_volume(path, volume)
+
+    def _was_only_missing(self, path: ProjectPath, volume: VolumeChoice) -> bool:
+        """Return whether a path has content to ship, and its volume can only have stood in for that content."""
+        record = self.records.get(path.key)
+        # A mounted directory leaves no file in its own place. A recorded subpath may be a file itself.
+        if self._read(path).kind is SourceKind.FILE and not (record is not None and record.subpath):
+            return True
+        related = [
+            other
+            for other in self.stack.paths
+            if find_subpath(volume.root, other.key) is not None or find_subpath(other.key, volume.root)
+        ]
+        is_only_read = all(other.is_read_only and other.kind is not PathKind.VOLUME for other in related)
+        return is_only_read and volume.volume not in self.facts.filled_volumes and self._has_content(path)
+
+    def _refuse_leaving(self, path: ProjectPath, record: PathRecord) -> Refusal | None:
+        if self.is_confirmed or record.source not in self.facts.filled_volumes:
+            return None
+        return Refusal(
+            f"has its data in volume {record.source}, which `{path.kind}` would leave behind",
+            f"to keep the data, remove {path.key} from `{PATHS_KEY}`; to deploy without it, add --yes",
+        )
 
     def _check_volume(self, path: ProjectPath, choice: VolumeChoice) -> Choice:
         if self._read(path).kind is SourceKind.FILE and not choice.subpath:
@@ -290,61 +274,80 @@ class _Chooser:
             f"give that volume another `name`, or share it with `{PATHS_KEY}: {{{choice.root}: {{name: {choice.volume}}}}}`",
         )
 
-    # --- bind mounts -----------------------------------------------------------------------------------------------
-    def _keep_bind(self, path: ProjectPath, mount: Mount) -> BindChoice | Refusal:
-        """Keep a deployed bind mount. It follows another checkout only if that has content, and a node has it."""
-        is_created = BIND_CREATE_SOURCE in mount.options and isinstance(self._find_enclosing(path), BindChoice)
-        if path.kind is None and (volume := self._find_volume(path, None)) and self._exists(volume.volume):
-            if mount.source != path.path:
-                return self._refuse_ambiguous_bind(path, mount, volume)
-            return BindChoice(mount.source, is_created, unused=volume)
-        has_moved = (
-            mount.source != path.path
-            and (location := self.locate(path.path)) is not None
-            and self._may_be_on_node(location)
-            and self._read(path).kind not in _WITHOUT_CONTENT
-        )
-        if has_moved and self._would_swap_database(path, mount):
-            return BindChoice(mount.source, is_created, unused=BindChoice(path.path))
-        return BindChoice(path.path if has_moved else mount.source, is_created)
-
-    def _refuse_ambiguous_bind(self, path: ProjectPath, mount: Mount, volume: VolumeChoice) -> Refusal:
-        """Refuse to choose between a path's volume and a bind mount whose source has the same suffix as the path.
-
-        That source is either the same path in another checkout, or an absolute path that the file no longer has.
-        """
-        # The remedy does not offer `bind`, which may follow this checkout to a third place.
-        alternative = (
-            f"to use the volume, which may be empty or outdated, set {format_setting(path.key, PathKind.VOLUME)}"
-        )
-        if self._read(path).kind is SourceKind.FILE:
-            alternative = f"to ship the local file, set {format_setting(path.key, PathKind.FILES)}"
+    # --- from a bind mount to a volume -----------------------------------------------------------------------------
+    def _copy_into_volume(self, path: ProjectPath, record: PathRecord) -> Choice:
+        volume = self._check_volume(path, self._make_volume(path))
+        if not isinstance(volume, VolumeChoice):
+            return volume
+        has_data = volume.volume in self.facts.filled_volumes
+        check = self.check_copy(record.source, volume.volume)
+        if check.node_id and has_data and volume.volume != name_path(self.stack.name, path.key) and path.volume:
+            remedy = "to copy the directory, set a `name` that no volume has"
+            check = CopyCheck(obstacle="that volume has data of its own", remedy=remedy, is_permanent=True)
+        if check.node_id:
+            copy = PathCopy(volume.volume, record.source, check.node_id, check.hostname)
+            return evolve(volume, origin=record.source, copy=copy)
+        if not check.obstacle:
+            return volume  # no node has the directory
+        if check.is_permanent and self.is_confirmed:
+            return evolve(volume, origin=record.source if has_data else "")
+        remedies = [check.remedy or f"to keep the bind mount, remove {path.key} from `{PATHS_KEY}`"]
+        if check.is_permanent:
+            remedies.append(f"--yes {'uses the volume as it is' if has_data else 'starts empty'}, without the copy")
         return Refusal(
-            f"could mean {volume.describe()} or the deployed host path {mount.source}",
-            f"to keep the host path, write {mount.source} instead of {path.key} in every mount; {alternative}",
+            f"has its data in {record.source}, which cannot be copied into volume {volume.volume}: {check.obstacle}",
+            "; ".join(remedies),
         )
 
-    def _would_swap_database(self, path: ProjectPath, mount: Mount) -> bool:
-        """Return True if this checkout may have a database of its own, while the deployed one is still there."""
-        source = self._read(path)
-        if mount.read_only or not (source.kind is SourceKind.DATABASE or source.is_denied):
-            return False
-        return (location := self.locate(mount.source)) is None or bool(location.nodes or location.unknown_nodes)
+    def _find_copied_part(self, path: ProjectPath, record: PathRecord) -> Choice | None:
+        """Return the place of a bind mount whose data enters a volume as a part of an enclosing path."""
+        if path.kind is PathKind.BIND or path.volume or not isinstance(self._find_enclosing(path), VolumeChoice):
+            return None
+        part = find_copied_part(self.choices, record)
+        return part and self._check_volume(path, part)
+
+    # --- bind mounts -----------------------------------------------------------------------------------------------
+    def _keep_bind(self, path: ProjectPath, record: PathRecord) -> Choice:
+        location, enclosing = self.locate(record.source), self._find_enclosing(path)
+        is_gone = location is not None and not (location.nodes or location.unknown_nodes)
+        if record.place not in self.used and (is_gone or (location is None and not record.is_written)):
+            return self._choose_named(path) if path.kind else self._choose_first(path)  # nothing is left to keep
+        if record.place not in self.used and location is None:
+            return Refusal(
+                f"has its data in {record.source} on a node, which you may not mount",
+                "ask an admin to deploy this file once",
+            )
+        creates_source = record.creates_source and isinstance(enclosing, BindChoice)
+        stays_in_parent = isinstance(enclosing, BindChoice) and enclosing.host_path == record.source
+        may_move = is_gone or not (stays_in_parent or self._shows_written_files(path))
+        is_in_checkout = record.source != path.path and self._is_on_node(path.path) and self._has_content(path)
+        return BindChoice(path.path if may_move and is_in_checkout else record.source, creates_source)
+
+    def _shows_written_files(self, path: ProjectPath) -> bool:
+        """Return whether a service has written to a path, or to an inner one that a service sees only through it."""
+        for key, record in self.records.items():
+            if record.kind is PathKind.BIND and record.is_written and find_subpath(path.key, key) is not None:
+                users = {use.service for it in self.stack.paths if it.key == key for use in it.uses}
+                if key == path.key or not users.issuperset(use.service for use in path.uses):
+                    return True
+        return False
 
     def _find_working_bind(self, path: ProjectPath) -> BindChoice | None:
-        if (location := self.locate(path.path)) is None:
+        if self.locate(path.path) is None:
             return None
-        enclosing, works = self._find_enclosing(path), self._may_be_on_node(location)
-        if works or any(BIND_CREATE_SOURCE in use.options for use in path.uses):
+        enclosing = self._find_enclosing(path)
+        if self._is_on_node(path.path) or any(BIND_CREATE_SOURCE in use.options for use in path.uses):
             is_elsewhere = isinstance(enclosing, BindChoice) and enclosing.host_path != path.path
-            if not is_elsewhere or self._read(path).kind not in _WITHOUT_CONTENT:
+            if not is_elsewhere or self._has_content(path):
                 return BindChoice(path.path)
-        if isinstance(enclosing, BindChoice) and self._read(path).kind in _WITHOUT_CONTENT:
+        if isinstance(enclosing, BindChoice) and not self._has_content(path):
             return BindChoice(enclosing.host_path, creates_source=True)
         return None
 
-    def _may_be_on_node(self, location: PathLocation) -> bool:
-        return bool(location.nodes or (location.unknown_nodes and self.facts.has_older_nodes))
+    def _is_on_node(self, host_path: str) -> bool:
+        """Return whether a node has a path, or is too old to say."""
+        location = self.locate(host_path)
+        return location is not None and bool(location.nodes or (location.unknown_nodes and self.facts.has_older_nodes))
 
     # --- shipped files ---------------------------------------------------------------------------------------------
     def _ship(self, path: ProjectPath) -> FilesChoice | Refusal:
@@ -386,23 +389,34 @@ class _Chooser:
             self._sources[path.key] = self.examine(path, sorted(set(self._list_volumes_below(path))))
         return self._sources[path.key]
 
+    def _has_content(self, path: ProjectPath) -> bool:
+        return self._read(path).kind not in _WITHOUT_CONTENT
+
     def _list_volumes_below(self, parent: ProjectPath) -> Iterator[str]:
         """Yield the subpaths that are or will be volumes. What this machine has there is not the parent's content."""
         nested = {path.key: path for path in self.stack.paths if find_subpath(parent.key, path.key)}
-        for key in {*nested, *self.stored_volumes}:
+        for key in {*nested, *(key for key, record in self.records.items() if record.root == key)}:
             path, subpath = nested.get(key), find_subpath(parent.key, key)
             if subpath and (path is None or self._expects_volume(path)):
                 yield subpath
 
     def _expects_volume(self, path: ProjectPath) -> bool:
+        record, own = self.records.get(path.key), self._make_volume(path)
         if path.kind is not None:
             return path.kind is PathKind.VOLUME
-        deployed, kind = find_deployed_form(self.stack, self.facts, path), self._read(path).kind
-        if isinstance(deployed, str) or kind is SourceKind.FILE:
+        if record is not None and record.kind is PathKind.FILES:
             return False
-        return (
-            kind in _WITHOUT_CONTENT or path.key in self.stored_volumes or self._exists(self._make_volume(path).volume)
-        )
+        own = VolumeChoice(record.source, record.root) if record is not None and record.root else own
+        return not self._was_only_missing(path, own) and (not self._has_content(path) or self._exists(own.volume))
+
+
+def find_copied_part(choices: Mapping[str, Choice], record: PathRecord) -> VolumeChoice | None:
+    """Return where a bind mount's data ends up if this deploy turns a directory above it into a volume."""
+    volumes = [it for it in choices.values() if isinstance(it, VolumeChoice) and it.origin and not it.subpath]
+    above = [it for it in volumes if is_within(record.source, it.origin) and find_subpath(it.root, record.key)]
+    if (parent := max(above, key=lambda it: len(it.origin), default=None)) is None:
+        return None
+    return VolumeChoice(parent.volume, parent.root, relpath(record.source, parent.origin), record.source)
 
 
 # --- remedies ------------------------------------------------------------------------------------------------------
@@ -413,7 +427,7 @@ def describe_import(stack: Stack, facts: ClusterFacts, path: ProjectPath, source
     if not source.is_directory:
         return f"put the file in the image, or mount a directory instead; {_suggest_bind(path)}"
     as_volume, volume = format_setting(path.key, PathKind.VOLUME), name_volume(stack, facts, path.key)
-    is_shipped = path.kind is not None or find_deployed_form(stack, facts, path) is not None
+    is_shipped = path.kind is not None or path.key in find_records(stack, facts)
     return (
         f"stop whatever writes to it, copy it into a volume with `{format_import_command(path, source, volume)}`, and "
         + (f"set {as_volume}" if is_shipped else f"deploy again; to start empty instead, set {as_volume}")

@@ -7,13 +7,12 @@ from posixpath import join, normpath
 
 from attrs import evolve
 
-from swarm.commands.compose.path_choices import BindChoice, Choice, VolumeChoice
+from swarm.commands.compose.path_choices import BindChoice, Choice, FilesChoice, VolumeChoice, find_copied_part
 from swarm.commands.compose.project_paths import find_subpath, get_mounts, replace_mounts
 from swarm.commands.compose.shipping import Shipment
 from swarm.commands.compose.stack import Stack
-from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import BIND_CREATE_SOURCE, Mount, ServiceSpec
-from swarm.model.volumes.project_paths import PATH_LABEL
+from swarm.model.volumes.project_paths import PathKind, PathRecord
 
 
 def apply_choices(
@@ -57,11 +56,29 @@ def apply_choices(
     )
 
 
+def add_records(stack: Stack, choices: Mapping[str, Choice], earlier: Mapping[str, PathRecord]) -> Stack:
+    """Return the stack with the records of its choices, and with its copies. `earlier` is the result of `find_records`."""
+    chosen = [_build_record(key, choice) for key, choice in choices.items()]
+    # A path that only an inactive profile mounts must not keep a directory whose data has moved.
+    for key, record in earlier.items():
+        if key not in choices and record.kind is PathKind.BIND and (part := find_copied_part(choices, record)):
+            chosen.append(_build_record(key, part))
+    records = [*chosen, *(record for record in earlier.values() if record not in chosen)]
+    copies = [it.copy for it in choices.values() if isinstance(it, VolumeChoice) and it.copy is not None]
+    return evolve(stack, path_records=tuple(records), path_copies=tuple(copies))
+
+
+def _build_record(key: str, choice: Choice) -> PathRecord:
+    if isinstance(choice, VolumeChoice):
+        return PathRecord(key, PathKind.VOLUME, choice.volume, choice.root, choice.subpath, origin=choice.origin)
+    if isinstance(choice, BindChoice):
+        return PathRecord(key, PathKind.BIND, choice.host_path, creates_source=choice.creates_source)
+    assert isinstance(choice, FilesChoice), "a stack with a refusal is not deployed"
+    return PathRecord(key, PathKind.FILES, choice.name)
+
+
 def _build_volume_mount(stack: str, bind: Mount, target: str, choice: VolumeChoice) -> Mount:
-    labels = {STACK_LABEL: stack, PATH_LABEL: choice.root}
-    return Mount(
-        target, choice.volume, read_only=bind.read_only, labels=labels, subpath=choice.subpath, writers=bind.writers
-    )
+    return _build_record("", choice).build_mount(stack, evolve(bind, target=target))
 
 
 def _mount_nested_volumes(

@@ -16,22 +16,21 @@ from swarm.commands.compose.path_choices import (
     FilesChoice,
     LocatePath,
     VolumeChoice,
-    find_deployed_form,
-    find_stored_volumes,
     format_import_command,
     name_volume,
 )
+from swarm.commands.compose.path_records import find_records
 from swarm.commands.compose.project_paths import PathKind, ProjectPath, find_subpath, format_setting
 from swarm.commands.compose.shipping import Shipment
 from swarm.commands.compose.stack import Stack
 from swarm.model.holds import FINALIZE_COMMAND
 from swarm.model.reports.releases import DeployResult
-from swarm.model.specs import BIND_CREATE_SOURCE, Mount
+from swarm.model.specs import BIND_CREATE_SOURCE
 from swarm.model.stacks import ReleaseStep, StepStage, StepVerb
-from swarm.model.states import MountType
-from swarm.model.volumes.project_paths import get_project_path
+from swarm.model.volumes.project_paths import PathRecord, map_used_places
 from swarm.ports.storage.local_sources import LocalSource, SourceKind
 
+_WITHOUT_CONTENT = (SourceKind.MISSING, SourceKind.EMPTY)
 _FILE_NAME_PATTERN = re.compile(
     r".*(\.(conf|cnf|cfg|ini|ya?ml|json|toml|xml|env|sh|sql|py|php|js|txt|pem|crt|key|sock|sqlite3?)|Caddyfile)"
 )
@@ -78,22 +77,32 @@ def build_report(
     locate: LocatePath,
 ) -> PathReport:
     """Return the report on choices without refusals. `contents` has the paths that were examined, by key."""
-    existing = {*facts.volumes, *find_stored_volumes(stack, facts).values()}
+    records, used = find_records(stack, facts), map_used_places(facts.services)
+    existing = {*facts.volumes, *(it.source for it in records.values() if it.kind is PathKind.VOLUME)}
+    copied = {it.volume for it in choices.values() if isinstance(it, VolumeChoice) and it.copy is not None}
     volumes, shipped = dict[str, ReleaseStep](), dict[tuple[str, str], ReleaseStep]()
     notes, warnings, risks, unknown = list[str](), list[str](), list[str](), list[str]()
     for path in stack.paths:
-        deployed, source = find_deployed_form(stack, facts, path), contents.get(path.key)
-        mount = deployed if isinstance(deployed, Mount) else None
+        record, source = records.get(path.key), contents.get(path.key)
+        deployed = record if record is not None and record.place in used else None
         match choice := choices[path.key]:
+            case VolumeChoice() if choice.copy is not None:
+                notes.append(f"{choice.origin} on {choice.copy.hostname} is kept, but no longer updated")
+                if choice.volume in facts.filled_volumes:
+                    warnings.append(
+                        f"the copy of {choice.origin} replaces the earlier data of volume {choice.volume}, which is "
+                        f"kept as {choice.volume}.lost-DATE"
+                    )
             case VolumeChoice():
-                if choice.volume not in existing:
+                if choice.volume not in existing | copied:
                     text = f"for {choice.root}"
                     volumes[choice.volume] = ReleaseStep(
                         StepVerb.CREATE, "volume", choice.volume, text, StepStage.RESOURCES
                     )
-                    risks += _warn_about_local_data(path, choice, source)
+                    if record is None or record.kind is not PathKind.BIND:
+                        risks += _warn_about_local_data(path, choice, source)
                     unknown += _warn_about_unknown_nodes(path, choice, locate)
-                notes += _describe_volume(path, choice, mount, source, exists=choice.volume in existing)
+                notes += _describe_volume(path, choice, deployed, source, exists=choice.volume in existing)
                 warnings += _warn_about_missing_file(path, choice, source)
             case FilesChoice():
                 row = _build_files_row(path, shipments[path.key], is_new=choice.name not in facts.files)
@@ -102,14 +111,14 @@ def build_report(
                 if deployed is None:
                     notes += _describe_read_only_copy(stack, facts, path, choice.source)
             case BindChoice():
-                notes += _describe_bind(facts, path, choice, mount, locate)
-                warnings += _warn_about_unused_data(path, choice)
+                notes += _describe_bind(facts, path, choice, record, locate)
+                warnings += _warn_about_unused_data(stack, facts, path, choice, source, locate)
                 warnings += [f"{path.where}: options z and Z are ignored: {SELINUX_HINT}"] * path.has_selinux_option
         if not isinstance(choice, BindChoice) and (
             ignored := sorted({option for use in path.uses for option in use.options} - {BIND_CREATE_SOURCE})
         ):
             warnings.append(f"{path.where}: option {ignored[0]} is ignored, because {path.key} is not a bind mount")
-        if deployed is None:
+        if deployed is None or (isinstance(choice, VolumeChoice) and choice.origin):
             warnings += _warn_about_separate_content(stack, path, choices)
     if volumes:
         notes.append("the volume for a path starts empty, and belongs to the user of the first container that uses it")
@@ -134,14 +143,14 @@ def _describe_read_only_copy(
         command = format_import_command(path, source, name_volume(stack, facts, path.key))
         yield (
             f"{path.key} is read-only; if a service writes to it, set {format_setting(path.key, PathKind.VOLUME)}, "
-            f"and keep its content with `{command}`"
+            f"and keep its content with `{command}` while nothing writes to it"
         )
 
 
 def _describe_volume(
-    path: ProjectPath, choice: VolumeChoice, mount: Mount | None, source: LocalSource | None, *, exists: bool
+    path: ProjectPath, choice: VolumeChoice, deployed: PathRecord | None, source: LocalSource | None, *, exists: bool
 ) -> Iterator[str]:
-    if mount is None or not get_project_path(mount) or mount.source != choice.volume:
+    if deployed is None or deployed.kind is not PathKind.VOLUME or deployed.source != choice.volume:
         if choice.subpath:
             yield f"{path.key} is {choice.describe()}, which holds {choice.root}"
         elif exists:
@@ -149,16 +158,16 @@ def _describe_volume(
     if path.kind is None and source is not None and source.kind is SourceKind.DIRECTORY:
         yield (
             f"the files in {path.key} on this machine are not deployed, because it is stored in volume {choice.volume}; "
-            f"to ship them instead, set {format_setting(path.key, PathKind.FILES)}"
+            f"to ship them instead of its data, set {format_setting(path.key, PathKind.FILES)}"
         )
 
 
 def _warn_about_local_data(path: ProjectPath, choice: VolumeChoice, source: LocalSource | None) -> Iterator[str]:
     """Yield a warning if a new volume takes the place of a directory that has data."""
-    if source is not None and source.kind not in (SourceKind.MISSING, SourceKind.EMPTY) and not choice.subpath:
+    if source is not None and source.kind not in _WITHOUT_CONTENT and not choice.subpath:
         yield (
-            f"volume {choice.volume} starts empty, without the content of {path.key}; to keep that, first run "
-            f"`{format_import_command(path, source, choice.volume)}`"
+            f"volume {choice.volume} starts empty, without the content of {path.key}; to keep that, first stop "
+            f"whatever writes to it, and run `{format_import_command(path, source, choice.volume)}`"
         )
 
 
@@ -181,13 +190,13 @@ def _warn_about_missing_file(path: ProjectPath, choice: VolumeChoice, source: Lo
 
 
 def _describe_bind(
-    facts: ClusterFacts, path: ProjectPath, choice: BindChoice, mount: Mount | None, locate: LocatePath
+    facts: ClusterFacts, path: ProjectPath, choice: BindChoice, record: PathRecord | None, locate: LocatePath
 ) -> Iterator[str]:
-    is_deployed = mount is not None and mount.type is MountType.BIND
+    is_deployed = record is not None and record.kind is PathKind.BIND
     if is_deployed and choice.host_path != path.path:
         yield (
-            f"{path.key} stays a bind mount of {choice.host_path}, as deployed; to change that, write an absolute path, "
-            f"or set {format_setting(path.key, PathKind.FILES)} or `{PathKind.VOLUME}`"
+            f"{path.key} stays a bind mount of {choice.host_path}, as first deployed; to copy it into a volume, set "
+            f"{format_setting(path.key, PathKind.VOLUME)}"
         )
     elif not is_deployed and path.kind is None:
         location = locate(path.path)
@@ -204,17 +213,31 @@ def _describe_bind(
         )
 
 
-def _warn_about_unused_data(path: ProjectPath, choice: BindChoice) -> Iterator[str]:
-    """Yield a warning if a path stays a bind mount, although the file may mean data in another place."""
-    start = f"{path.key} stays a bind mount of {choice.host_path}, and does not use"
-    match choice.unused:
-        case VolumeChoice() as volume:
+def _warn_about_unused_data(
+    stack: Stack,
+    facts: ClusterFacts,
+    path: ProjectPath,
+    choice: BindChoice,
+    source: LocalSource | None,
+    locate: LocatePath,
+) -> Iterator[str]:
+    """Yield a warning if a path is a bind mount, although the file may mean data in another place."""
+    start, volume = (
+        f"{path.key} stays a bind mount of {choice.host_path}, and does not use",
+        name_volume(stack, facts, path.key),
+    )
+    if path.kind is None and volume in facts.filled_volumes:
+        yield (
+            f"{start} volume {volume}, which may be outdated; to copy the directory into the volume, set "
+            f"{format_setting(path.key, PathKind.VOLUME)}, or else `{PathKind.BIND}`"
+        )
+    if choice.host_path != path.path and source is not None and source.kind not in _WITHOUT_CONTENT:
+        location = locate(path.path)
+        if location is not None and location.nodes:
             yield (
-                f"{start} {volume.describe()}, which may be empty or outdated; "
-                f"to choose one, set {format_setting(path.key, PathKind.BIND)} or `{PathKind.VOLUME}`"
+                f"{start} the files in {path.path}, because services may have written to it; if it holds only code or "
+                f"configuration, set {format_setting(path.key, PathKind.FILES)}"
             )
-        case BindChoice() as other:
-            yield f"{start} the data in {other.host_path}; to choose one, write its absolute path in every mount"
 
 
 def _warn_about_separate_content(stack: Stack, path: ProjectPath, choices: Mapping[str, Choice]) -> Iterator[str]:

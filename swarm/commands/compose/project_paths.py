@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from enum import StrEnum
 from posixpath import normpath, relpath
 
 from attrs import evolve
@@ -26,19 +25,11 @@ from swarm.model.stacks import VolumeBackup
 from swarm.model.states import MountType
 from swarm.model.volumes.project_paths import PATH_LABEL
 from swarm.model.volumes.project_paths import PLAIN_NAME_LENGTH_MAX as PLAIN_NAME_LENGTH_MAX
+from swarm.model.volumes.project_paths import PathKind as PathKind
 from swarm.model.volumes.project_paths import name_path as name_path
 from swarm.wire.messages.volumes import SetVolumeReplication
 
 PATHS_KEY = "x-paths"
-
-
-class PathKind(StrEnum):
-    """What a project path becomes."""
-
-    VOLUME = "volume"
-    FILES = "files"
-    """A read-only copy of the file or directory, which belongs to the release."""
-    BIND = "bind"
 
 
 @frozen
@@ -72,12 +63,21 @@ class ProjectPath:
     """Like `copies`, at most one rule. Its volume name is a placeholder."""
     has_selinux_option: bool = False
 
+    @property
+    def is_read_only(self) -> bool:
+        return all(use.is_read_only for use in self.uses)
+
 
 # --- keys and names ------------------------------------------------------------------------------------------------
 def make_path_key(path: str, base: PathBase, directory: str, environment: Mapping[str, str]) -> str:
     """Return the key of an absolute path that was derived from `base`. `directory` is the project's."""
     start, prefix = (make_absolute("~", directory, environment), "~") if base is PathBase.HOME else (directory, ".")
     return normalize_key(f"{prefix}/{relpath(path, start)}")
+
+
+def get_ending(key: str) -> str:
+    """Return the end of the absolute path that is the same in every checkout: `/db/data` for `../db/data`."""
+    return "".join(f"/{name}" for name in key.removeprefix("~").split("/") if name not in ("", ".", ".."))
 
 
 def find_subpath(parent_key: str, key: str) -> str | None:

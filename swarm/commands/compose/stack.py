@@ -41,6 +41,7 @@ from swarm.model.specs import ANYWHERE_VOLUME_OPTION, EXTERNAL_VOLUME_OPTION, Cs
 from swarm.model.stacks import ExternalObject, StackDeclaration, VolumeBackup, VolumeCopies
 from swarm.model.stacks import StackFile as StackFile
 from swarm.model.states import FileKind, MountType
+from swarm.model.volumes.project_paths import PathCopy, PathRecord
 from swarm.wire.messages.volumes import SetVolumeReplication
 
 MTU_OPTION = "com.docker.network.driver.mtu"
@@ -77,6 +78,9 @@ class Stack:
     """The project paths, which `services` have as bind mounts until `commands/stacks/paths.py` resolves them."""
     declared_volumes: tuple[str, ...] = ()
     """The names of the top-level volumes, whether or not a service mounts them."""
+    path_records: tuple[PathRecord, ...] = ()
+    """What the project paths have been resolved to. See `StackDeclaration.paths`."""
+    path_copies: tuple[PathCopy, ...] = ()
 
     def to_declaration(self) -> StackDeclaration:
         """Return the part of the stack that is sent to the cluster."""
@@ -91,6 +95,8 @@ class Stack:
             copies,
             self.volumes,
             self.backups,
+            self.path_records,
+            self.path_copies,
         )
 
 

@@ -56,7 +56,7 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
     if stack.paths:
         from swarm.commands.stacks.paths import resolve_paths
 
-        resolved = resolve_paths(context, stack, sources[0].directory)
+        resolved = resolve_paths(context, stack, sources[0].directory, is_confirmed=options.is_confirmed)
         stack, report = resolved.stack, resolved.report
         _confirm_paths(name, report, is_confirmed=options.plan or options.is_confirmed)
     if options.build and should_build(context, plan=options.plan):
@@ -159,6 +159,9 @@ def _deploy_stepwise(
         exit_with_error(f"--on-failure rollback needs releases, but {cause.reason}", hint=hint)
     if declaration.backups and cause.is_outdated:
         exit_with_error(f"x-backup is not supported: {cause.reason}", hint=f"{cause.remedy}; nothing was changed")
+    if declaration.path_copies:
+        text = f"cannot copy {declaration.path_copies[0].source} into a volume: {cause.reason}"
+        exit_with_error(text, hint=f"{cause.remedy}; nothing was changed")
     archived = {use.name for spec in declaration.services for use in spec.task.files if use.part}
     if archived and cause.is_outdated:
         paths = ", ".join(dict.fromkeys(file.labels[PATH_LABEL] for file in declaration.files if file.name in archived))

@@ -13,7 +13,7 @@ from attrs import evolve, field
 
 from swarm.classes import frozen
 from swarm.commands.common import output
-from swarm.commands.common.context import Context, ExitCode
+from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, ExitCode, fail
 from swarm.commands.compose.path_choices import (
     SUBPATH_ENGINE_MIN,
     Choice,
@@ -27,7 +27,8 @@ from swarm.commands.compose.path_choices import (
     find_stored_volumes,
     get_ending,
 )
-from swarm.commands.compose.path_mounts import apply_choices
+from swarm.commands.compose.path_mounts import add_records, apply_choices
+from swarm.commands.compose.path_records import find_records
 from swarm.commands.compose.path_report import PathReport, build_report
 from swarm.commands.compose.project_paths import ProjectPath, get_mounts
 from swarm.commands.compose.shipping import (
@@ -39,15 +40,22 @@ from swarm.commands.compose.shipping import (
 )
 from swarm.commands.compose.stack import Stack
 from swarm.commands.stacks.host_paths import fetch_path_locations
+from swarm.model.error_causes import ErrorCause, has_cause
 from swarm.model.features import Feature
 from swarm.model.labels import SHIPPED_LABEL, STACK_LABEL
+from swarm.model.objects import Volume
 from swarm.model.reports.host_checks import PathLocation
 from swarm.model.states import FileKind
-from swarm.model.volumes.project_paths import PATH_LABEL
+from swarm.model.volumes.project_paths import PATH_LABEL, CopyCheck, PathKind, PathRecord
 from swarm.ports.storage.local_sources import LocalSource, examine_source
+from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import ListNodes, ListServices
 from swarm.wire.messages.secrets import ListFiles
+from swarm.wire.messages.stacks import CheckPathCopy, ListPathRecords
 from swarm.wire.messages.volumes import ListVolumes
+
+COPY_CHECK_TIMEOUT_S = 45.0
+"""Seconds for the leader to ask all nodes for a path, and then to have one of them measure it."""
 
 
 @frozen
@@ -61,15 +69,23 @@ class ResolvedStack:
 
 
 def resolve_paths(
-    context: Context, stack: Stack, directory: str, read_source: ExamineSource | None = None
+    context: Context,
+    stack: Stack,
+    directory: str,
+    read_source: ExamineSource | None = None,
+    *,
+    is_confirmed: bool = False,
 ) -> ResolvedStack:
     """Decide what the stack's project paths become. If any cannot be deployed, print all reasons and exit.
 
-    `directory` is the project's. `read_source` replaces the reading of paths on this machine.
+    `directory` is the project's. `read_source` replaces the reading of paths on this machine, for an import, which
+    brings its own data and so owes nothing to the records of a removed stack.
     """
     if not stack.paths:
         return ResolvedStack(stack)
     facts, contents = _fetch_facts(context, stack), dict[str, LocalSource]()
+    if read_source is None:
+        facts = evolve(facts, records=_fetch_records(context, stack.name))
 
     def examine(path: ProjectPath, left_out: Collection[str]) -> LocalSource:
         if path.key not in contents:
@@ -81,20 +97,50 @@ def resolve_paths(
         return {it.path: it for it in fetch_path_locations(context, paths).locations}
 
     def locate(path: str) -> PathLocation | None:
-        in_checkout = tuple([it.path for it in stack.paths])
-        return fetch_locations(in_checkout if path in in_checkout else (path,)).get(path)
+        return fetch_locations(host_paths if path in host_paths else (path,)).get(path)
 
-    choices, shipments = _pack(stack, facts, choose_paths(stack, facts, examine, locate))
+    records = find_records(stack, facts)
+    bound = [
+        records[it.key].source for it in stack.paths if it.key in records and records[it.key].kind is PathKind.BIND
+    ]
+    host_paths = tuple(dict.fromkeys([*(it.path for it in stack.paths), *bound]))
+    check_copy, is_confirmed = partial(_check_copy, context, stack.name), is_confirmed or read_source is not None
+    choices = choose_paths(stack, facts, examine, locate, check_copy, is_confirmed=is_confirmed)
+    choices, shipments = _pack(stack, facts, choices)
     _exit_if_refused(list(_list_problems(stack, choices, shipments)))
-    resolved = apply_choices(stack, choices, shipments, find_stored_volumes(stack, facts))
+    resolved = add_records(
+        apply_choices(stack, choices, shipments, find_stored_volumes(stack, facts)), choices, records
+    )
     return ResolvedStack(resolved, choices, build_report(stack, facts, choices, shipments, contents, locate))
 
 
 def _read_local_source(directory: str, path: ProjectPath, left_out: Collection[str]) -> LocalSource:
-    is_read_only = all(use.is_read_only for use in path.uses)
     start = path.path.removesuffix(get_ending(path.key)) or "/"
-    source = examine_source(path.path, directory, start=start, left_out=left_out, allows_databases=is_read_only)
+    source = examine_source(path.path, directory, start=start, left_out=left_out, allows_databases=path.is_read_only)
     return evolve(source, is_unshippable_file=bool(source.problem) and not os.path.isdir(path.path))
+
+
+def _fetch_records(context: Context, name: str) -> tuple[PathRecord, ...]:
+    try:
+        return context.ask_or_raise(ListPathRecords(name), DAEMON_REQUEST_TIMEOUT_S)
+    except SwarmError as error:
+        return () if has_cause(error, ErrorCause.UNKNOWN_MESSAGE) else fail(error)
+
+
+def _check_copy(context: Context, name: str, source: str, volume: str) -> CopyCheck:
+    try:
+        return context.ask_or_raise(CheckPathCopy(name, source, volume), COPY_CHECK_TIMEOUT_S)
+    except SwarmError as error:
+        if not has_cause(error, ErrorCause.UNKNOWN_MESSAGE):
+            fail(error)
+    obstacle = "a node runs an older version of swarm"
+    return CopyCheck(obstacle=obstacle, remedy="complete the upgrade first", is_permanent=True)
+
+
+def _may_have_data(volume: Volume) -> bool:
+    directories = [it for it in volume.directories if it.is_mounted_path]
+    is_unreported = not set(volume.nodes) <= {it.node_id for it in directories}
+    return is_unreported or any(not it.is_empty for it in directories if not volume.homes or it.node_id in volume.nodes)
 
 
 def _fetch_facts(context: Context, stack: Stack) -> ClusterFacts:
@@ -103,17 +149,19 @@ def _fetch_facts(context: Context, stack: Stack) -> ClusterFacts:
     files = [view for kind in FileKind for view in context.ask(ListFiles(kind))]
     descriptions = [view.node.description for view in context.ask(ListNodes())]
     engines = [description.engine_version.partition(".")[0] for description in descriptions]
+    volumes = [view.volume for view in context.ask(ListVolumes())]
     shipped = {
         view.name for view in files if SHIPPED_LABEL in view.labels and view.labels.get(STACK_LABEL) == stack.name
     }
     return ClusterFacts(
         tuple([spec for spec in specs if spec.labels.get(STACK_LABEL) == stack.name]),
-        {view.volume.name: view.volume.project_path for view in context.ask(ListVolumes())},
+        {volume.name: volume.project_path for volume in volumes},
         frozenset(mount.source for mount in mounts if mount.labels.get(STACK_LABEL, stack.name) != stack.name),
         {view.name: view.name in shipped for view in files},
         any(it.hostname and it.version < Feature.PROJECT_PATHS for it in descriptions),
         frozenset(int(major) >= SUBPATH_ENGINE_MIN for major in engines if major.isdecimal()),
         any(it.is_held and it.version < Feature.PROJECT_PATHS for it in descriptions),
+        filled_volumes=frozenset(volume.name for volume in filter(_may_have_data, volumes)),
     )
 
 

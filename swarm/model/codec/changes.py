@@ -36,7 +36,7 @@ from swarm.model.failures import TaskFailure
 from swarm.model.features import VERSION, Reader
 from swarm.model.gates import compute_version
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
-from swarm.model.stacks import Release, Stack, StackPart
+from swarm.model.stacks import Release, Stack, StackPart, StackPaths
 from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.inventory import DataMount
 
@@ -83,6 +83,7 @@ _OBJECT_CLASSES: tuple[type, ...] = (
     Backup,
     BackupOperation,
     DataMount,
+    StackPaths,
 )
 _CREATE, _UPDATE = 10, 20
 """The base type codes for `Create` and `Update` changes of the first ten object classes."""

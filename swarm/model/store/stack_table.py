@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
-from swarm.model.stacks import Release, Stack, StackPart
+from swarm.model.stacks import Release, Stack, StackPart, StackPaths
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -19,7 +19,7 @@ V = TypeVar("V")
 class StackTable:
     """The tables of all stacks and their histories. Stack names are case-sensitive, like the label."""
 
-    __slots__ = ("_folded", "_part_owners", "_parts", "_releases", "_services", "_stacks")
+    __slots__ = ("_folded", "_part_owners", "_parts", "_paths", "_releases", "_services", "_stacks")
 
     def __init__(self) -> None:
         self._stacks: dict[str, Stack] = {}
@@ -29,6 +29,7 @@ class StackTable:
         self._parts: dict[str, dict[str, StackPart]] = {}
         self._part_owners: dict[str, str] = {}
         """The name of each part's stack, by part ID."""
+        self._paths: dict[str, StackPaths] = {}
         self._services: dict[str, dict[str, Service]] = {}
         """The services that carry each stack's label, by service ID. The stack object need not exist."""
 
@@ -51,8 +52,8 @@ class StackTable:
         return self._stacks.values()
 
     def list_names(self) -> list[str]:
-        """Return the sorted names of all stacks, including those that so far exist only as a label or as staged parts."""
-        return sorted({*self._stacks, *self._services, *self._parts})
+        """Return the sorted names of all stacks, including those that so far exist only as a label, parts or paths."""
+        return sorted({*self._stacks, *self._services, *self._parts, *self._paths})
 
     def list_services(self, stack: str) -> list[Service]:
         """Return the services that carry the stack's label, sorted by name."""
@@ -103,10 +104,17 @@ class StackTable:
         for stack in sorted(self._parts):
             yield from self._parts[stack].values()
 
-    def dump(self) -> list[Stack | Release | StackPart]:
+    def get_paths(self, stack: str) -> StackPaths | None:
+        return self._paths.get(stack)
+
+    def list_paths(self) -> Collection[StackPaths]:
+        """Return a live view of the paths of all stacks, including removed ones, in order of creation."""
+        return self._paths.values()
+
+    def dump(self) -> list[Stack | Release | StackPart | StackPaths]:
         """Return all rows, in the same order on every member."""
         releases = [release for stack in sorted(self._releases) for release in self.list_releases(stack)]
-        return [*self.iter_parts(), *self._stacks.values(), *releases]
+        return [*self.iter_parts(), *self._stacks.values(), *releases, *self._paths.values()]
 
     # --- mutation (called only by the store) -----------------------------------------------------------------------
     def put_stack(self, before: Stack | None, after: Stack | None) -> None:
@@ -129,6 +137,12 @@ class StackTable:
         if after is not None:
             self._parts.setdefault(after.content.name, {})[after.id] = after
             self._part_owners[after.id] = after.content.name
+
+    def put_paths(self, before: StackPaths | None, after: StackPaths | None) -> None:
+        if after is not None:
+            self._paths[after.name] = after
+        elif before is not None:
+            del self._paths[before.name]
 
     def put_service(self, before: Service | None, after: Service | None) -> None:
         if before is not None and (stack := before.spec.labels.get(STACK_LABEL)):

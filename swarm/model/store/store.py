@@ -20,7 +20,7 @@ from swarm.model.events import Event
 from swarm.model.failures import TaskFailure
 from swarm.model.ids import Version
 from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, Service, StoreObject, Task, Volume
-from swarm.model.stacks import Release, Stack, StackPart
+from swarm.model.stacks import Release, Stack, StackPart, StackPaths
 from swarm.model.store.backup_table import BACKUP_KINDS, BackupObject
 from swarm.model.store.tables import StoreTables
 from swarm.model.store.task_changes import (
@@ -180,6 +180,8 @@ class Store(StoreTables):
             self.stacks.put_stack(cast("Stack | None", before), cast("Stack | None", after))
         elif kind is Kind.RELEASE:
             self.stacks.put_release(cast("Release | None", before), cast("Release | None", after))
+        elif kind is Kind.STACK_PATHS:
+            self.stacks.put_paths(cast("StackPaths | None", before), cast("StackPaths | None", after))
         elif kind is Kind.STACK_PART:
             self._put_stack_part(cast("StackPart | None", before), cast("StackPart | None", after))
         elif kind in BACKUP_KINDS.values():

@@ -27,7 +27,7 @@ from swarm.model.objects import Cluster, ClusterFile, Network, Node, Revision, S
 from swarm.model.one_off import build_one_off_spec
 from swarm.model.placement.resources import NodeUsage
 from swarm.model.specs import ServiceSpec
-from swarm.model.stacks import Release, Stack, StackPart
+from swarm.model.stacks import Release, Stack, StackPart, StackPaths
 from swarm.model.states import COMPLETE, PENDING, RUNNING
 from swarm.model.store.alert_table import AlertTable
 from swarm.model.store.audit_table import AuditTable
@@ -267,6 +267,8 @@ class StoreTables:
             return self.stacks.get(id)
         if kind is Kind.RELEASE:
             return self.stacks.find_release(id)
+        if kind is Kind.STACK_PATHS:
+            return self.stacks.get_paths(id)
         if kind is Kind.STACK_PART:
             return self.stacks.get_part(id)
         if kind is Kind.CERTIFICATE:
@@ -519,6 +521,8 @@ class StoreTables:
                     self.stacks.put_stack(None, stored)
                 case Release():
                     self.stacks.put_release(None, stored)
+                case StackPaths():
+                    self.stacks.put_paths(None, stored)
                 case StackPart():
                     self._put_stack_part(None, stored)
                 case Alert():

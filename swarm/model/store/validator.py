@@ -46,7 +46,7 @@ from swarm.model.objects import (
 )
 from swarm.model.placement.resources import HostPort
 from swarm.model.published_ports import list_ingress_ports
-from swarm.model.stacks import Release, Stack, StackPart
+from swarm.model.stacks import Release, Stack, StackPart, StackPaths
 from swarm.model.store.backup_table import BACKUP_KINDS
 from swarm.model.store.references import list_references
 from swarm.model.store.route_checks import find_proxy_port_conflicts, find_route_port_conflicts, find_unseen_revision
@@ -83,6 +83,7 @@ _KIND_BY_CLASS: dict[type, Kind] = {
     Stack: Kind.STACK,
     Release: Kind.RELEASE,
     StackPart: Kind.STACK_PART,
+    StackPaths: Kind.STACK_PATHS,
     Alert: Kind.ALERT,
     Webhook: Kind.WEBHOOK,
     HostCertificate: Kind.CERTIFICATE,

@@ -17,6 +17,8 @@ from swarm.classes import frozen
 from swarm.model.ids import NEVER, Instant, NodeId
 from swarm.model.visibility import Masked, Redacted, Shown
 
+IMPORT_STAGING_PREFIX = "import-"
+"""The prefix of an import's staging ID. A restore uses the ID of its operation."""
 GENERATION_HISTORY_MAX = 32
 """The maximum number of entries in each of a generation's two histories, `ancestors` and `includes`.
 

@@ -60,7 +60,7 @@ def list_destinations(operation: BackupOperation) -> list[str]:
 
 
 def map_retained_stagings(view: StoreView) -> dict[NodeId, tuple[str, ...]]:
-    """Return the sorted IDs of the staged data that a restore or a promotion still needs, by node."""
+    """Return the sorted IDs of the staged data that a restore, a path's copy or a promotion still needs, by node."""
     retained: defaultdict[NodeId, set[str]] = defaultdict(set)
     for operation in list_unfinished_restores(view):
         retained[operation.node_id].add(operation.id)
@@ -68,6 +68,8 @@ def map_retained_stagings(view: StoreView) -> dict[NodeId, tuple[str, ...]]:
         for primary in volume.homes:
             if staging_id := get_staging_id(primary):
                 retained[primary.node_id].add(staging_id)
+    for copy in (it for paths in view.stacks.list_paths() for it in paths.copies if it.attempt):
+        retained[copy.node_id].add(copy.staging_id)
     return {node_id: tuple(sorted(ids)) for node_id, ids in retained.items()}
 
 

@@ -59,6 +59,7 @@ from swarm.plan.services.volume_failover import (
     find_unprotected_volumes,
 )
 from swarm.plan.start_order.cycles import find_cycle_with_spec
+from swarm.plan.volumes.copied_paths import keep_copied_paths
 from swarm.plan.volumes.scaling import find_scale_up_warnings
 from swarm.plan.volumes.writer_checks import check_writers
 
@@ -413,7 +414,7 @@ def build_restored_spec(
     if target_revision is None:
         spec = build_rollback_spec(view, service, revision)
     else:
-        spec = restore_settings(revision.spec, service.spec)
+        spec = keep_copied_paths(view, restore_settings(revision.spec, service.spec))
     spec, kept_rules = keep_revocations(view, spec)
     spec, kept_hosts = keep_guarded_hosts(view, service, spec)
     return spec, [*kept_rules, *kept_hosts]

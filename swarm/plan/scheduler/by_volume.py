@@ -21,6 +21,7 @@ from swarm.plan.scheduler.node_set import NodeSet
 from swarm.plan.scheduler.one_off_exclusion import describe_replica_wait
 from swarm.plan.scheduler.requirements import PlacementDemand
 from swarm.plan.scheduler.sidecars import compute_network_owner_affinity, compute_sidecar_affinity, get_network_owner
+from swarm.plan.volumes.copied_paths import describe_copy_wait
 from swarm.plan.volumes.csi.node_affinity import compute_csi_affinity, make_claim_key
 from swarm.plan.volumes.placement import (
     VolumeAffinity,
@@ -51,7 +52,7 @@ def group_by_affinity(
     previous group. `assignments` holds the scheduler's decisions that are not stored yet. Without `now`, the result is
     as of the scheduler's last decision about each task.
     """
-    if text := describe_replica_wait(view, service):
+    if text := describe_replica_wait(view, service) or describe_copy_wait(view, service, spec):
         yield list(tasks), VolumeAffinity(frozenset(), text)
         return
     parts: dict[tuple[tuple[str, ...], frozenset[NodeId], str], list[Task]] = {}

@@ -23,6 +23,7 @@ from swarm.plan.scheduler.prefetched import place_on_prefetching_nodes
 from swarm.plan.scheduler.requirements import PlacementDemand
 from swarm.plan.scheduler.sidecars import get_network_owner, has_node_affinity
 from swarm.plan.scheduler.turn import SchedulerRun
+from swarm.plan.volumes.copied_paths import describe_copy_wait
 from swarm.plan.volumes.placement import VolumeAffinity
 from swarm.plan.volumes.ties import TieFinder
 
@@ -47,8 +48,8 @@ def place_group(scheduler_run: SchedulerRun, key: str, group: PendingGroup) -> b
         return True
     if has_node_affinity(view, revision.spec) or group.scan or _has_tied_task(scheduler_run, group, revision.spec):
         return _place_with_affinity(scheduler_run, key, group, revision.spec)
-    if describe_replica_wait(view, service):  # `group_by_affinity` then allows no node
-        return _place_with_affinity(scheduler_run, key, group, revision.spec)
+    if describe_replica_wait(view, service) or describe_copy_wait(view, service, revision.spec):
+        return _place_with_affinity(scheduler_run, key, group, revision.spec)  # which then allows no node
     if service.update_status is not None and place_on_prefetching_nodes(scheduler_run, group, revision.spec):
         return False
     demand = memory.get_demand(revision.spec, view)

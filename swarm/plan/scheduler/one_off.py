@@ -36,6 +36,7 @@ from swarm.plan.scheduler.pools import GroupNodeCounts
 from swarm.plan.scheduler.requirements import PlacementDemand
 from swarm.plan.scheduler.sidecars import compute_sidecar_affinity
 from swarm.plan.scheduler.turn import SchedulerRun
+from swarm.plan.volumes.copied_paths import describe_copy_wait
 from swarm.plan.volumes.csi.node_affinity import compute_csi_affinity
 from swarm.plan.volumes.placement import (
     VolumeAffinity,
@@ -109,6 +110,8 @@ def _compute_data_affinity(
     """Return the nodes that have the data of the task's slot: its local volumes, and the directories that it binds."""
     if isinstance(spec.mode, Global | GlobalJob) or task.is_verification:
         return None
+    if text := describe_copy_wait(view, service, spec):
+        return VolumeAffinity(frozenset(), text)
     # The one-off spec has one replica, so no node qualifies only because the service may add a volume instance there.
     affinity = compute_volume_affinity(view, evolve(service, spec=spec), spec, task.slot, claims)
     for mount in list_slot_volumes(spec, service.id, task.slot):

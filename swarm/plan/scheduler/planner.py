@@ -72,7 +72,7 @@ class Scheduler:
         if kind is Kind.SERVICE and after is None:
             memory.handle_service_removal(event.object.id)  # type: ignore[arg-type]  # the kind says that it is a service
         elif memory.blocked and (
-            kind in (Kind.VOLUME, Kind.DRIVER_VOLUME, Kind.DATA_MOUNT)
+            kind in (Kind.VOLUME, Kind.DRIVER_VOLUME, Kind.DATA_MOUNT, Kind.STACK_PATHS)
             or (kind is Kind.CLUSTER and event.alters(Cluster, lambda cluster: cluster.settings))
         ):
             return (RETRY_BLOCKED_GROUPS_KEY,)

@@ -36,6 +36,7 @@ from swarm.plan.services.job_triggers import does_update_start_run, has_differen
 from swarm.plan.services.operational_state import is_operational_change, restore_settings
 from swarm.plan.services.run_records import record_current_run
 from swarm.plan.services.volume_failover import find_newly_unprotected_volume
+from swarm.plan.volumes.copied_paths import keep_copied_paths
 
 
 def revise_service(
@@ -225,6 +226,7 @@ def build_rollback_spec(view: StoreView, service: Service, target: Revision) -> 
     begun = view.revision(service.id, RevisionNumber(target.number + 1))
     scaled = begun is not None and begun.spec.mode != service.spec.mode
     spec = restore_settings(evolve(target.spec, mode=service.spec.mode) if scaled else target.spec, service.spec)
+    spec = keep_copied_paths(view, spec)
     return spec if begun is None else keep_later_route_changes(spec, begun.spec, service.spec)
 
 

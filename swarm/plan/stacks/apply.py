@@ -23,6 +23,7 @@ from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, Labels, Service
 from swarm.model.specs.services import is_job
 from swarm.model.stacks import (
     BACKUP_STEP_KIND,
+    COPY_STEP_KIND,
     Release,
     ReleasePhase,
     ReleaseStep,
@@ -54,6 +55,7 @@ from swarm.plan.stacks.access_order import check_interim_rules
 from swarm.plan.stacks.access_rules import RuleLocks, iter_rule_followers
 from swarm.plan.stacks.inventory import has_same_content
 from swarm.plan.stacks.jobs import is_unscheduled_job, needs_retry, waive_run
+from swarm.plan.stacks.path_copies import start_copy
 from swarm.plan.stacks.routes import list_departing_routes, list_leaving_services, list_skippable_hosts
 from swarm.plan.stacks.specs import keep_operational_state
 from swarm.plan.volumes.scaling import check_volume_stays_whole
@@ -210,6 +212,8 @@ def _build_resource_changes(
     if step.kind == "network":
         network, warnings = build_network(view, next(it for it in declaration.networks if it.name == name), ctx.now)
         return (Create(network),), () if ctx.release.phase is ReleasePhase.ROLLBACK else warnings
+    if step.kind == COPY_STEP_KIND:
+        return start_copy(view, ctx.release, declaration, name, find_author(view, ctx.author), ctx.now), ()
     if step.kind == "volume" and step.verb is StepVerb.CREATE:
         return create_csi_volume(view, next(it for it in declaration.volumes if it.name == name), ctx.now, ctx.ids), ()
     if step.kind in ("volume", BACKUP_STEP_KIND) and not is_protected(view.volumes.get_by_name(name)):

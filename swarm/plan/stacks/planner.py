@@ -16,15 +16,16 @@ from itertools import product
 from attrs import define, evolve, field
 
 from swarm.model.audit import AuditRecord
-from swarm.model.changes import AppendAudit, Kind, Transaction, Update
+from swarm.model.changes import AppendAudit, Create, Kind, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.events import Event
 from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, ServiceId
 from swarm.model.labels import STACK_LABEL
-from swarm.model.objects import ClusterFile, Network, Node, Service, Task
+from swarm.model.objects import ClusterFile, Network, Node, Service, Task, Volume
 from swarm.model.specs.services import is_job
 from swarm.model.stacks import (
+    COPY_STEP_KIND,
     FailurePolicy,
     Release,
     ReleaseKind,
@@ -34,6 +35,7 @@ from swarm.model.stacks import (
     Stack,
     StackDeclaration,
     StackPart,
+    StackPaths,
     StepStage,
     StepVerb,
 )
@@ -52,6 +54,8 @@ from swarm.plan.stacks.handovers import find_old_writer
 from swarm.plan.stacks.inventory import read_inventory
 from swarm.plan.stacks.jobs import adapt_to_removed_job
 from swarm.plan.stacks.monitor import STALL_RECHECK_S, ReleaseMonitor, ReleaseStatus, StepFailure
+from swarm.plan.stacks.path_copies import advance_copies
+from swarm.plan.stacks.path_records import maintain_paths
 from swarm.plan.stacks.prepare import PREPARE_TIMEOUT_S, ImagePulls, find_executing_job
 from swarm.plan.stacks.rollback import (
     build_automatic_rollback,
@@ -132,7 +136,7 @@ class ReleasesPlanner:
                     sides = [side for side in (event.before, event.after) if isinstance(side, Service)]
                     names += [name for side in sides if (name := side.spec.labels.get(STACK_LABEL))]
                 return names
-            case Stack(name=name) | Release(stack=name):
+            case Stack(name=name) | Release(stack=name) | StackPaths(name=name):
                 return (name,)
             case StackPart() as part:
                 return (part.content.name,)
@@ -194,6 +198,8 @@ def _mark_service_changed(memory: ReleasesMemory, service_id: ServiceId) -> list
 
 
 def _plan_stack(view: StoreView, name: str, memory: ReleasesMemory, now: Instant, ids: IdGenerator) -> _Outcome:
+    if records := maintain_paths(view, name):
+        return _Outcome((records,))
     stack, release = view.stacks.get(name), view.stacks.get_running_release(name)
     key = None if release is None else (release.number, release.created_at, release.phase is ReleasePhase.ROLLBACK)
     if name in memory.attempts and memory.attempts[name].key != key:
@@ -250,6 +256,11 @@ def _advance_release(
     # A first deploy creates all of its services even if one fails at once, as the cluster keeps trying them.
     if status.failure is not None and not (status.ready and only_creates_services(release.steps)):
         return _Outcome(_fail(view, stack, ctx, status.failure))
+    if (paths := view.stacks.get_paths(stack.name)) is not None and paths.copies:
+        # All copies share one stop, and no other step may begin before they have ended.
+        status.ready = [index for index in status.ready if release.steps[index].kind == COPY_STEP_KIND]
+        if not status.ready:
+            return _advance_copies(view, stack, ctx, paths)
 
     is_rolling_back = release.phase is ReleasePhase.ROLLBACK
     refusal: StepFailure | None = None
@@ -272,6 +283,19 @@ def _advance_release(
     if failure := status.failure or refusal or status.tolerated:
         return _Outcome(_fail(view, stack, ctx, failure))
     return _Outcome(_finish(view, stack, ctx))
+
+
+def _advance_copies(view: StoreView, stack: Stack, ctx: StepContext, paths: StackPaths) -> _Outcome:
+    try:
+        changes = advance_copies(view, ctx.release, paths, ctx.now, ctx.ids)
+    except SwarmError as error:
+        return _Outcome(_fail(view, stack, ctx, StepFailure(error.text)))
+    if any(isinstance(change, Create | Update) and isinstance(change.object, Volume) for change in changes):
+        volumes = tuple([f"volume/{copy.volume}" for copy in paths.copies])
+        changes = (*changes, _build_audit(view, ctx, changes, "volume.import", volumes))
+    # The tasks of a removed service cause no event for the stack.
+    recheck_at = None if all(copy.attempt for copy in paths.copies) else Instant(ctx.now + STALL_RECHECK_S)
+    return _Outcome(((*changes, Update(stack)) if changes else (),), recheck_at)
 
 
 def _is_old_writer_stopping(view: StoreView, ctx: StepContext, attempt: _Attempt, index: int) -> bool:
@@ -344,10 +368,16 @@ def _apply_step(view: StoreView, stack: Stack, ctx: StepContext, index: int, *, 
     if not changes:
         return transaction
     verb = StepVerb.UPDATE if step.verb is StepVerb.PROPAGATE else step.verb
-    source = f"release {release.number} of {release.stack}"
-    request = AuditRecord(ctx.now, release.author, source, f"{step.kind}.{verb.value}", (f"{step.kind}/{step.name}",))
-    audit = AppendAudit(record_transaction(view, changes, request, ctx.now))
+    audit = _build_audit(view, ctx, changes, f"{step.kind}.{verb.value}", (f"{step.kind}/{step.name}",))
     return (*add_quota_guards(view, transaction, ctx.author), audit)
+
+
+def _build_audit(
+    view: StoreView, ctx: StepContext, changes: Transaction, action: str, objects: tuple[str, ...]
+) -> AppendAudit:
+    source = f"release {ctx.release.number} of {ctx.release.stack}"
+    request = AuditRecord(ctx.now, ctx.release.author, source, action, objects)
+    return AppendAudit(record_transaction(view, changes, request, ctx.now))
 
 
 def _record_rollback_warnings(release: Release, warnings: Iterable[str]) -> Transaction:
@@ -368,7 +398,7 @@ def _append_warnings(error: str, warnings: Iterable[str]) -> str:
 
 def _get_step_phase(view: StoreView, step: ReleaseStep) -> ReleasePhase:
     if step.stage is StepStage.RESOURCES:
-        return ReleasePhase.PREPARE
+        return ReleasePhase.ROLLOUT if step.kind == COPY_STEP_KIND else ReleasePhase.PREPARE
     # If a migration depends on a database that the release changes, the rollout begins with that database.
     service = view.get_service_by_name(step.name)
     is_harmless = step.stage is StepStage.JOBS and (service is None or is_job(service.spec))

@@ -14,6 +14,7 @@ from swarm.model.store.view import StoreView
 from swarm.plan.formatting import format_list
 from swarm.plan.stacks.jobs import find_executing_task, is_unscheduled_job
 from swarm.plan.stacks.monitor import ReleaseStatus
+from swarm.plan.stacks.path_copies import describe_copies
 from swarm.plan.stacks.prepare import find_executing_job, list_new_images
 from swarm.plan.stacks.rollback import load_started_services
 from swarm.plan.stacks.steps import only_creates_services
@@ -28,6 +29,8 @@ def build_release_progress(view: StoreView, release: Release, status: ReleaseSta
             text = f"waiting for the current run of {job} to finish"
         elif is_pulling and (images := list_new_images(view, load_started_services(view, release))):
             text = f"fetching {format_list(list(map(format_image_name, images)))}"
+    elif release.is_running:
+        text = describe_copies(view, release.stack)
     services = tuple([StepProgress(name, progress) for name, progress in status.progress.items()])
     summary = evolve(release, changes=(), rollback_steps=(), parts=())
     awaited = [job] if job else [step.name for step in services if release.is_running and not step.progress.converged]

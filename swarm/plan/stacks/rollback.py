@@ -35,6 +35,7 @@ from swarm.plan.stacks.history import is_restorable
 from swarm.plan.stacks.inventory import has_same_content
 from swarm.plan.stacks.jobs import find_awaited_names
 from swarm.plan.stacks.specs import get_file_key, strip_operational_state
+from swarm.plan.volumes.copied_paths import keep_copied_paths
 
 
 def make_missing_stack_error(name: str) -> SwarmError:
@@ -172,7 +173,7 @@ def _unpin_external_secrets(view: StoreView, stack: str, spec: ServiceSpec) -> S
 
 
 def _restore_spec(view: StoreView, stack: str, spec: ServiceSpec) -> ServiceSpec:
-    spec = _unpin_external_secrets(view, stack, spec)
+    spec = keep_copied_paths(view, _unpin_external_secrets(view, stack, spec))
     service = view.get_service_by_name(spec.name)
     if service is None:
         return spec

@@ -18,7 +18,7 @@ from swarm.model.published_ports import list_ingress_ports
 from swarm.model.rules.dependencies import sort_by_start_order
 from swarm.model.rules.spec_changes import describe_spec_changes
 from swarm.model.specs import ServiceSpec
-from swarm.model.stacks import ReleaseStep, StackDeclaration, StepStage, StepVerb
+from swarm.model.stacks import COPY_STEP_KIND, ReleaseStep, StackDeclaration, StepStage, StepVerb
 from swarm.model.states import PAUSED_UPDATE_STATES, PortProtocol
 from swarm.model.store.route_checks import list_occupied_tcp_ports
 from swarm.model.volumes.replicas import FailoverPolicy, ReplicationPolicy
@@ -85,8 +85,9 @@ def plan_steps(
         *(step for step in backups if step.stage is StepStage.RESOURCES),
         # `on_loss: copy` requires `x-at-most-one`, so it is turned off before services change, and on after they have.
         *_plan_replication_steps(declaration, inventory, StepStage.RESOURCES),
-        *(step for step in removals if step.stage is StepStage.SERVICES),
     ]
+    steps += _plan_copy_steps(declaration, stored.values(), len(steps))
+    steps += [step for step in removals if step.stage is StepStage.SERVICES]
     remaining = evolve(inventory, services=tuple(it for it in inventory.services if it.spec.name not in recreated))
     steps += _plan_service_steps(declaration, graph, remaining, len(steps), is_restoring)
     followers = set() if is_restoring else find_undeclared_followers(declared, stored) - handled
@@ -146,6 +147,17 @@ def _plan_resource_steps(
     for volume in declaration.volumes:
         if volume.name not in csi_volumes:
             yield ReleaseStep(StepVerb.CREATE, "volume", volume.name, stage=stage)
+
+
+def _plan_copy_steps(
+    declaration: StackDeclaration, specs: Collection[ServiceSpec], earlier_steps: int
+) -> Iterator[ReleaseStep]:
+    """Yield a step for each copy. They follow the steps that stop nothing. `specs` are those of the deployed services."""
+    for copy in declaration.path_copies:
+        writers = ", ".join(sorted(spec.name for spec in specs if copy.is_written_by(spec)))
+        text = f"of {copy.source} on {copy.hostname}" + (f"; stops {writers} meanwhile" if writers else "")
+        after = tuple(range(earlier_steps))
+        yield ReleaseStep(StepVerb.CREATE, COPY_STEP_KIND, copy.volume, text, StepStage.RESOURCES, after)
 
 
 def _plan_replication_steps(

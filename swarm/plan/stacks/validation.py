@@ -52,6 +52,8 @@ from swarm.plan.stacks.conflicts import (
 )
 from swarm.plan.stacks.declarations import find_declaration_problem
 from swarm.plan.stacks.inventory import Inventory, find_obsolete_services, read_inventory
+from swarm.plan.stacks.path_copies import undo_copies
+from swarm.plan.stacks.path_records import propose_records
 from swarm.plan.stacks.rollback import (
     build_restored_declaration,
     choose_rollback_target,
@@ -155,7 +157,7 @@ def propose_deploy(
     proposal = yield from _validate(scratch, draft, resolved, inventory, conflicts, checks, ids)
     if not any(loss.needs_confirmation for loss in proposal.result.losses):
         # No node has a record of a stack that an earlier release removed, so only the volumes' names hint at a rename.
-        warnings += find_empty_volume_warnings(declaration, inventory)
+        warnings += find_empty_volume_warnings(undo_copies(declaration), inventory)
     warnings += proposal.result.warnings
     notes = tuple(list_notes(declaration, inventory, prune))
     return evolve(proposal, result=evolve(proposal.result, warnings=tuple(warnings), notes=notes))
@@ -226,7 +228,7 @@ def _validate(
         _apply(scratch, [(Create(_build_new_stack(scratch, release)),)])
     ctx = StepContext(release, declaration, draft.created_at, ids, checks.check_templates)
     user = find_author(scratch, NodeId(draft.author))
-    losses = _list_release_losses(scratch, steps, declaration, inventory, user)
+    losses = _list_release_losses(scratch, steps, undo_copies(declaration), inventory, user)
     coverage = yield from read_backup_coverage(scratch, ctx.now)
     problems, warnings = yield from _rehearse_steps(scratch, ctx, conflicts, checks)
     if problems and user is not None and user.access is not UserRole.ADMIN:
@@ -344,6 +346,9 @@ def start_release(view: StoreView, proposal: Proposal, ids: IdGenerator) -> tupl
     if running is not None:
         changes += history.end_release(running, ReleaseResult.SUPERSEDED, now)
         stack = history.track_services(stack, running)
+    if release.kind is ReleaseKind.DEPLOY:
+        user = find_author(view, NodeId(release.author))
+        changes += propose_records(view, proposal.declaration, user, starts_release=True)
     parts = history.build_step_parts(proposal.declaration, release.changes, now, ids)
     changes.append(Create(evolve(release, parts=tuple([part.id for part in parts]))))
     changes.append((Update if stored else Create)(evolve(stack, release=release.number, applied=())))

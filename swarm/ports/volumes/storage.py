@@ -19,6 +19,7 @@ from swarm.classes import frozen
 from swarm.model.backups.verification import VolumeSurvey
 from swarm.model.disk_usage import DiskUsage
 from swarm.model.ids import NEVER, Instant
+from swarm.model.volumes.markers import IMPORT_STAGING_PREFIX as IMPORT_STAGING_PREFIX
 from swarm.plan.volumes.disk_room import DiskState
 from swarm.ports.volumes.tree_copy import TreeCopyError
 
@@ -42,8 +43,6 @@ STAGED_PREFIX = "_staged-"
 """The prefix of a directory with a volume's complete data from a restore or an import. It is followed by the staging ID."""
 COPY_NOTE = "_verification-copy"
 """The note in a volume that is the temporary copy of a verification. It holds the staging ID."""
-IMPORT_STAGING_PREFIX = "import-"
-"""The prefix of an import's staging ID. A restore uses the ID of its operation."""
 
 
 class VolumeError(TreeCopyError):

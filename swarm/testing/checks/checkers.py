@@ -32,7 +32,7 @@ from swarm.model.features import VERSION
 from swarm.model.ids import NEVER, TaskId, Version
 from swarm.model.objects import Cluster, Node, StoreObject, Task, Volume
 from swarm.model.specs import ClusterSettings, ReplicatedJob
-from swarm.model.stacks import Release, Stack, StackPart
+from swarm.model.stacks import Release, Stack, StackPart, StackPaths
 from swarm.model.states import Availability, NodeState, Role, TaskState, VolumeReportState
 from swarm.model.store.store import Store, get_kind
 from swarm.model.versions import compute_transaction_version
@@ -484,7 +484,7 @@ def _strip_reset_fields(stored_object: StoreObject | None) -> object:
         return stored_object.name, stored_object.created_by, stored_object.release
     if isinstance(stored_object, Release):
         return stored_object.id, stored_object.author, stored_object.changes
-    if isinstance(stored_object, StackPart | BackupOperation):
+    if isinstance(stored_object, StackPart | StackPaths | BackupOperation):
         return None
     if isinstance(stored_object, BackupTarget | BackupRepository):  # these are reconnected and synchronized
         return stored_object.id
@@ -534,6 +534,7 @@ _LOOKUP_FUNCTIONS_BY_KIND: Mapping[Kind, Callable[[Any, str], Any]] = {
     Kind.STACK: lambda view, id: view.stacks.get(id),
     Kind.RELEASE: lambda view, id: view.stacks.find_release(id),
     Kind.STACK_PART: lambda view, id: view.stacks.get_part(id),
+    Kind.STACK_PATHS: lambda view, id: view.stacks.get_paths(id),
     Kind.AUDIT: lambda view, id: next((page for page in view.audit.list_pages() if page.id == id), None),
 }
 """The lookup function for each object kind. The `StoreView` argument is typed as Any because each kind has its own ID type.

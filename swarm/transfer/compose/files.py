@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
@@ -14,9 +15,9 @@ from swarm.model.text.quantities import format_size
 from swarm.model.volumes.markers import DirectoryRole
 from swarm.ports import threads
 from swarm.ports.volumes import copy_back, host_paths, procedures, staging
+from swarm.ports.volumes.free_space import read_free_bytes
 from swarm.ports.volumes.storage import (
     DATA,
-    IMPORT_STAGING_PREFIX,
     PARTIAL_STAGING_PREFIX,
     VolumeAccess,
     VolumeError,
@@ -34,6 +35,11 @@ class DiskProjectFiles:
     async def inspect(self, path: str, wants_files: bool) -> HostPath:
         read = host_paths.read_small_tree if wants_files else host_paths.survey_path
         return await threads.run_sync(read, path, abandon_on_cancel=True)
+
+    async def read_room(self, directory: Path) -> int | None:
+        if not os.access(directory, os.R_OK | os.W_OK | os.X_OK):
+            raise PermissionError(directory)
+        return await threads.run_sync(read_free_bytes, directory, abandon_on_cancel=True)
 
     async def stage_copy(self, step: ImportStep, on_progress: OnProgress) -> None:
         await self._volumes.run(partial(_stage_copy, step=step, on_progress=on_progress))
@@ -79,7 +85,7 @@ def _report_progress(on_progress: OnProgress, copied_bytes: int) -> None:
 
 
 def _stage_copy(storage: VolumeStorage, step: ImportStep, on_progress: OnProgress) -> None:
-    staging_id, volume = IMPORT_STAGING_PREFIX + step.copy_id, step.target
+    staging_id, volume = step.staging_id, step.target
     if staging.is_staged(storage, staging_id, [volume]):
         return
     directory = staging.prepare_staging(storage, staging_id, [volume])

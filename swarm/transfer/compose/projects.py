@@ -22,6 +22,7 @@ from swarm.model.compose_projects import (
     PHASES_BEFORE_ACTION,
     ComposeProject,
     HostPath,
+    HostPathKind,
     ImportAction,
     ImportPhase,
     ImportRecord,
@@ -32,6 +33,8 @@ from swarm.model.compose_projects import (
     StepStatus,
 )
 from swarm.model.labels import STACK_LABEL
+from swarm.model.text.quantities import format_size
+from swarm.model.volumes.project_paths import is_within
 from swarm.ports.storage import disk
 from swarm.ports.volumes.free_space import read_free_bytes
 from swarm.ports.volumes.storage import (
@@ -73,6 +76,12 @@ class ProjectFiles(Protocol):
 
     async def inspect(self, path: str, wants_files: bool) -> HostPath:
         """Measure a path, or read its files."""
+        ...
+
+    async def read_room(self, directory: Path) -> int | None:
+        """Return the bytes that new volumes in this directory may take, if known. Raises `PermissionError` if this
+        process cannot write there.
+        """
         ...
 
     async def stage_copy(self, step: ImportStep, on_progress: OnProgress) -> None:
@@ -124,6 +133,11 @@ class ComposeProjects:
                     return api.FoundProjects(tuple(filter(None, [await self._find_project(request.name)])))
                 case api.InspectHostPath():
                     return await self._files.inspect(request.path, request.wants_files)
+                case api.ChangeProject() if request.step.action is ImportAction.CHECK_PATH:
+                    return StepStatus(True, await self._check_path(request.step.source))
+                case api.ChangeProject() if request.step.action is ImportAction.COPY_PATH:
+                    await self._copy_path(request.step, on_progress)
+                    return StepStatus(True)
                 case api.ChangeProject():
                     return StepStatus(True, await self._run_step(request.step, on_progress))
         except EngineUnavailable as error:
@@ -161,6 +175,32 @@ class ComposeProjects:
         ]
         containers.sort(key=lambda it: it.name)
         return evolve(project, containers=tuple(containers), others=tuple(others), networks=tuple(networks))
+
+    # --- a stack's bind mounts -------------------------------------------------------------------------------------
+    async def _check_path(self, source: str) -> str:
+        """Return why a directory can never be copied, or an empty string. Raises an error if it cannot be copied now."""
+        try:
+            room_bytes = await self._files.read_room(Path(await self._engine.get_root_directory(), "volumes"))
+        except PermissionError:
+            return "the daemon does not run as root on the engine's host"
+        found = await self._files.inspect(source, wants_files=False)
+        if found.kind is not HostPathKind.DIRECTORY:
+            return "it is not a directory"
+        if room_bytes is not None and found.size_bytes > room_bytes:
+            raise VolumeError(f"it needs {format_size(found.size_bytes)}, but only {format_size(room_bytes)} are free")
+        await self._require_no_writer(source, ignores_tasks=True)
+        return ""
+
+    async def _copy_path(self, step: ImportStep, on_progress: OnProgress) -> None:
+        await self._require_no_writer(step.source)
+        await self._files.stage_copy(step, on_progress)
+        await self._require_no_writer(step.source)
+
+    async def _require_no_writer(self, source: str, *, ignores_tasks: bool = False) -> None:
+        for other in map(descriptions.parse_other_container, filter(_is_running, await self._engine.list_containers())):
+            is_writer = any(it.is_writable and is_within(it.path, source) for it in other.mounts)
+            if is_writer and not (ignores_tasks and other.is_task):
+                raise VolumeError(f"container {other.name} writes to it")
 
     # --- steps -----------------------------------------------------------------------------------------------------
     async def _run_step(self, step: ImportStep, on_progress: OnProgress) -> str:

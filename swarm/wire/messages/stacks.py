@@ -18,9 +18,18 @@ from swarm.model.reports.releases import ReleaseProgress as ReleaseProgress
 from swarm.model.reports.releases import StackProblem as StackProblem
 from swarm.model.reports.releases import StepProgress as StepProgress
 from swarm.model.restrictions import Restriction, Unrestricted
-from swarm.model.stacks import BACKUP_STEP_KIND, FailurePolicy, Release, ReleaseStep, StackDeclaration, StepVerb
+from swarm.model.stacks import (
+    BACKUP_STEP_KIND,
+    COPY_STEP_KIND,
+    FailurePolicy,
+    Release,
+    ReleaseStep,
+    StackDeclaration,
+    StepVerb,
+)
 from swarm.model.users import UserRole
 from swarm.model.visibility import Shown
+from swarm.model.volumes.project_paths import CopyCheck, PathRecord
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.audit_rules import AuditScope, audited, describe_change
 from swarm.wire.messages.backups import SetBackupPolicy
@@ -157,6 +166,30 @@ class WatchRelease(Subscribe[ReleaseProgress]):
     number: int
 
 
+@wire_message("stacks.paths", to="stacks", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
+@frozen
+class ListPathRecords(Request[tuple[PathRecord, ...]]):
+    """List what the project paths of a stack mean, even if the stack has been removed."""
+
+    name: str
+
+
+@wire_message("stacks.check_copy", to="stacks", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
+@frozen
+class CheckPathCopy(Request[CopyCheck]):
+    """Find out whether a release could copy the host directory `source` into a volume. No node is asked for a user who
+    may not create bind mounts.
+    """
+
+    name: str
+    source: str
+    volume: str
+
+
 def build_step_request(
     step: ReleaseStep, declaration: StackDeclaration, service: Service | None
 ) -> Request[Any] | None:
@@ -164,7 +197,7 @@ def build_step_request(
     service with the step's name.
     """
     name, is_new = step.name, step.verb is StepVerb.CREATE
-    if not step.is_listed:
+    if not step.is_listed or step.kind == COPY_STEP_KIND:
         return None
     if step.kind == "network":
         return CreateNetwork.from_spec(next(network for network in declaration.networks if network.name == name))

@@ -20,16 +20,19 @@ from swarm.commands.compose.path_choices import (
     choose_paths,
     find_stored_volumes,
 )
-from swarm.commands.compose.path_mounts import apply_choices
+from swarm.commands.compose.path_mounts import add_records, apply_choices
+from swarm.commands.compose.path_records import find_records
 from swarm.commands.compose.path_report import build_report
 from swarm.commands.compose.project_paths import ProjectPath, find_subpath, get_mounts
 from swarm.commands.compose.service import validate_spec
 from swarm.commands.compose.shipping import ship_source
 from swarm.commands.compose.stack import ComposeFile, read_stack
+from swarm.model.ids import NodeId
 from swarm.model.reports.host_checks import PathLocation
 from swarm.model.shipped_files import Entry, EntryKind
 from swarm.model.specs import ServiceSpec
-from swarm.model.volumes.project_paths import get_project_path
+from swarm.model.volumes.project_paths import CopyCheck, PathCopy, PathRecord, get_project_path, list_current_records
+from swarm.plan.stacks.path_records import rank_records
 from swarm.ports.storage.local_sources import LocalSource, SourceKind
 
 MISSING, EMPTY, FILE, DIRECTORY = SourceKind.MISSING, SourceKind.EMPTY, SourceKind.FILE, SourceKind.DIRECTORY
@@ -45,6 +48,10 @@ class Cluster:
     facts: ClusterFacts = field(factory=ClusterFacts)
     warnings: tuple[str, ...] = ()
     """The warnings of the last deploy that was applied."""
+    keeps_records: bool = True
+    copy_check: CopyCheck = field(factory=lambda: CopyCheck(NodeId("id"), "w"))
+    is_confirmed: bool = False
+    _records: tuple[PathRecord, ...] = ()
 
     def deploy(
         self, keys: Collection[str], local: Mapping[str, SourceKind] = {}, more: str = "", checkout: str = "/anna/shop"
@@ -76,22 +83,35 @@ class Cluster:
             return PathLocation(path, ("w",) * (path in self.host_paths), unknown) if self.may_bind else None
 
         stack = read_stack("shop", [ComposeFile("c", text, checkout)], {"HOME": checkout + "-home"}, lambda _: b"")
-        choices = choose_paths(stack, self.facts, examine, locate)
+        choices = choose_paths(
+            stack, self.facts, examine, locate, lambda *_: self.copy_check, is_confirmed=self.is_confirmed
+        )
         if not any(isinstance(choice, Refusal) for choice in choices.values()):
             shipments = {
                 key: ship_source(it.source, "shop", it.name)
                 for key, it in choices.items()
                 if isinstance(it, FilesChoice)
             }
-            self.warnings = build_report(stack, self.facts, choices, shipments, {}, locate).warnings
+            contents = {path.key: examine(path, ()) for path in stack.paths}
+            self.warnings = build_report(stack, self.facts, choices, shipments, contents, locate).warnings
+            stack = add_records(stack, choices, find_records(stack, self.facts))
             stack = apply_choices(stack, choices, shipments, find_stored_volumes(stack, self.facts))
             assert not [problem for spec in stack.services for problem in validate_spec(spec)]
             mounts = [mount for spec in stack.services for mount in get_mounts(spec) if mount.labels]
             volumes = {mount.source: "" for mount in mounts} | dict(self.facts.volumes)
             volumes |= {mount.source: key for mount in mounts if (key := get_project_path(mount))}
             files = {file.name: "swarm.shipped" in file.labels for file in stack.files}
-            self.facts = evolve(self.facts, services=stack.services, volumes=volumes, files=files)
+            for specs in (self.facts.services, stack.services) if self.keeps_records else ():
+                self._records = rank_records(self._records, stack.path_records, specs)
+            records = tuple(list_current_records(self._records))
+            self.facts = evolve(self.facts, services=stack.services, volumes=volumes, files=files, records=records)
         return choices
+
+    def fill(self, volume: str) -> None:
+        """Put data into a volume, as an import or a task would."""
+        self.facts = evolve(
+            self.facts, volumes={volume: "", **self.facts.volumes}, filled_volumes=self.facts.filled_volumes | {volume}
+        )
 
     def remove_stack(self) -> None:
         self.facts = evolve(self.facts, services=(), files={})
@@ -143,14 +163,15 @@ def test_bind_mount_stays_with_create_host_path_or_an_older_node() -> None:
     }
 
 
+@pytest.mark.parametrize("was_recorded", [True, False])
 @pytest.mark.parametrize("may_bind", [True, False])
 @pytest.mark.parametrize("service_and_target", [("db", "/d"), ("renamed", "/d"), ("db", "/moved")])
 @pytest.mark.parametrize(("kind", "is_on_node"), [(MISSING, False), (EMPTY, True), (DIRECTORY, False)])
 def test_deployed_bind_mount_keeps_its_source_in_another_checkout(
-    may_bind: bool, service_and_target: tuple[str, str], kind: SourceKind, is_on_node: bool
+    was_recorded: bool, may_bind: bool, service_and_target: tuple[str, str], kind: SourceKind, is_on_node: bool
 ) -> None:
     text = "services: {%s: {image: x, volumes: ['./data:%s', './old/data:/old']}}"
-    cluster = Cluster(True, ["/anna/shop/data", "/anna/shop/old/data"])
+    cluster = Cluster(True, ["/anna/shop/data", "/anna/shop/old/data"], keeps_records=was_recorded)
     before = cluster.deploy_text(text % ("db", "/d"))
     cluster.may_bind, cluster.host_paths = may_bind, ["/ci/data"] * is_on_node
     assert cluster.deploy_text(text % service_and_target, {"./data": kind}, "/ci") == before
@@ -164,23 +185,55 @@ def test_unrelated_host_path_with_the_same_ending_is_not_taken_over() -> None:
         assert choices == {"./log": VolumeChoice("shop_log", "./log")}
 
 
-def test_bind_mount_follows_a_checkout_that_a_node_has() -> None:
-    cluster = Cluster(True, ["/releases/1/site", "/releases/2/site"])
-    cluster.deploy(["./site"], {"./site": DIRECTORY}, checkout="/releases/1")
-    assert cluster.deploy(["./site"], {"./site": DIRECTORY}, checkout="/releases/2") == {
-        "./site": BindChoice("/releases/2/site")
-    }
+def mount_in_services(*mounts: str) -> str:
+    """Return a file with one service for each argument, which lists that service's mounts."""
+    return "services: {%s}\n" % ", ".join(f"s{n}: {{image: x, volumes: [{it}]}}" for n, it in enumerate(mounts))  # noqa: UP031
 
 
+@pytest.mark.parametrize("was_recorded", [True, False])
 @pytest.mark.parametrize(
-    ("mode", "is_old_on_node", "expected"), [("rw", True, "/srv"), ("rw", False, "/dev2"), ("ro", True, "/dev2")]
+    ("mounts", "expected"),
+    [
+        (["'./site:/m:ro'"], "/2/site"),
+        (["'./site:/m'"], "/1/site"),
+        (["'./site:/m:ro'", "'./site:/m'"], "/1/site"),
+        (["'./site:/m:ro', './site/uploads:/m/uploads'"], "/2/site"),
+        (["'./site:/m:ro'", "'./site/uploads:/u'"], "/1/site"),
+    ],
 )
-def test_database_is_not_swapped_for_that_of_another_checkout(mode: str, is_old_on_node: bool, expected: str) -> None:
-    text = f"services: {{db: {{image: x, volumes: ['./db:/data:{mode}']}}}}"
-    cluster = Cluster(True, ["/srv/db"])
-    cluster.deploy_text(text, {"./db": DATABASE}, "/srv")
-    cluster.host_paths = ["/dev2/db", *["/srv/db"] * is_old_on_node]
-    assert cluster.deploy_text(text, {"./db": DATABASE}, "/dev2") == {"./db": BindChoice(f"{expected}/db")}
+def test_bind_mount_follows_a_checkout_only_if_it_holds_no_data(
+    was_recorded: bool, mounts: list[str], expected: str
+) -> None:
+    cluster = Cluster(True, ["/1/site", "/2/site", "/1/site/uploads", "/2/site/uploads"], keeps_records=was_recorded)
+    text, local = mount_in_services(*mounts), {"./site": DIRECTORY, "./site/uploads": DIRECTORY}
+    cluster.deploy_text(text, local, "/1")
+    choices = cluster.deploy_text(text, local, "/2")
+    assert choices["./site"] == BindChoice(expected)
+    assert choices.get("./site/uploads") in (None, BindChoice("/1/site/uploads"))
+    assert any("does not use the files in /2/site," in it for it in cluster.warnings) == (expected == "/1/site")
+
+
+@pytest.mark.parametrize("is_removed", [True, False])
+def test_written_bind_mount_stays_even_if_it_is_only_read_for_a_while(is_removed: bool) -> None:
+    cluster, local = Cluster(True, ["/1/db", "/2/db"]), {"./db": DIRECTORY}
+    for mode, checkout in (("rw", "/1"), ("ro", "/1"), ("ro", "/2"), ("rw", "/2")):
+        assert cluster.deploy_text(mount_in_services(f"'./db:/m:{mode}'"), local, checkout) == {
+            "./db": BindChoice("/1/db")
+        }
+        if is_removed:
+            cluster.remove_stack()
+    cluster.host_paths = ["/2/db"]
+    assert cluster.deploy(["./db"], local, checkout="/2") == {"./db": BindChoice("/2/db")}
+
+
+def test_removed_stack_keeps_its_shipped_paths_and_its_data() -> None:
+    cluster, local = Cluster(True, ["/anna/shop/db"]), {"./conf": DIRECTORY}
+    first = cluster.deploy(["./conf", "./db"], local)
+    cluster.remove_stack()
+    cluster.may_bind = False
+    assert "which you may not mount" in cluster.deploy(["./conf", "./db"], local)["./db"].reason
+    cluster.may_bind, cluster.host_paths = True, ["/anna/shop/db", "/ci/db", "/ci/conf"]
+    assert cluster.deploy(["./conf", "./db"], local, checkout="/ci") == first
 
 
 def test_unreadable_directory_is_imported_as_root() -> None:
@@ -191,14 +244,116 @@ def test_unreadable_directory_is_imported_as_root() -> None:
     assert isinstance(refusal, Refusal) and "`sudo tar -C /p/d -c . | swarm volume import shop_d`" in refusal.remedy
 
 
-def test_imported_volume_ends_a_refusal_but_does_not_replace_a_working_bind_mount() -> None:
-    refusal = Cluster().deploy(["./db"], {"./db": DATABASE})["./db"]
+def test_imported_volume_ends_a_refusal() -> None:
+    cluster = Cluster()
     assert (
-        isinstance(refusal, Refusal) and "`tar -C /anna/shop/db -c . | swarm volume import shop_db`" in refusal.remedy
+        "`tar -C /anna/shop/db -c . | swarm volume import shop_db`"
+        in cluster.deploy(["./db"], {"./db": DATABASE})["./db"].remedy
     )
-    facts = ClusterFacts(volumes={"shop_db": ""})
-    assert Cluster(facts=facts).deploy(["./db"], {"./db": DATABASE}) == {"./db": VolumeChoice("shop_db", "./db")}
-    assert Cluster(True, ["/anna/shop/db"], facts).deploy(["./db"]) == {"./db": BindChoice("/anna/shop/db")}
+    cluster.fill("shop_db")
+    assert cluster.deploy(["./db"], {"./db": DATABASE}) == {"./db": VolumeChoice("shop_db", "./db")}
+
+
+@pytest.mark.parametrize(
+    ("kind", "expected"),
+    [(EMPTY, VolumeChoice), (FILE, BindChoice), (MISSING, Refusal), (DIRECTORY, Refusal), (DATABASE, Refusal)],
+)
+def test_imported_volume_is_not_passed_over_for_a_directory_on_a_node(kind: SourceKind, expected: type) -> None:
+    cluster = Cluster(True, ["/anna/shop/db"])
+    cluster.fill("shop_db")
+    assert type(cluster.deploy(["./db"], {"./db": kind})["./db"]) is expected
+    if expected is Refusal:
+        choice = cluster.deploy(["./db"], {"./db": kind}, "x-paths: {./db: volume}")["./db"]
+        assert choice == VolumeChoice("shop_db", "./db") and choice.copy is None
+
+
+@pytest.mark.parametrize(
+    ("mounts", "is_filled", "expected"),
+    [
+        (["'./dist:/m:ro'"], False, FilesChoice),
+        (["'./dist:/m:ro'", "'./dist/js:/m:ro'"], False, FilesChoice),
+        (["'./dist:/m:ro'"], True, VolumeChoice),
+        (["'./dist:/m:ro'", "'./dist:/m'"], False, VolumeChoice),
+        (["'./dist:/m:ro'", "'./dist/js:/m'"], False, VolumeChoice),
+    ],
+)
+def test_directory_that_is_only_read_is_shipped_once_it_has_content(
+    mounts: list[str], is_filled: bool, expected: type
+) -> None:
+    cluster, text = Cluster(), mount_in_services(*mounts)
+    cluster.deploy_text(text)
+    if is_filled:
+        cluster.fill("shop_dist")
+    choices = cluster.deploy_text(text, {"./dist": DIRECTORY, "./dist/js": DIRECTORY})
+    assert {type(choice) for choice in choices.values()} == {expected}
+
+
+@pytest.mark.parametrize("was_recorded", [True, False])
+@pytest.mark.parametrize(
+    ("setting", "volume"),
+    [
+        ("volume", "shop_db"),
+        ("{x-backup: {to: offsite}}", "shop_db"),
+        ("{x-copies: {count: 1}}", "shop_db"),
+        ("{name: pg}", "pg"),
+    ],
+)
+def test_bind_mount_is_copied_into_its_volume_with_the_paths_in_it(
+    was_recorded: bool, setting: str, volume: str
+) -> None:
+    cluster, keys = Cluster(True, ["/1/db", "/1/db/wal"], keeps_records=was_recorded), ["./db", "./db/wal"]
+    cluster.deploy(keys, checkout="/1")
+    cluster.fill("shop_db")
+    choices = cluster.deploy(keys, more=f"x-paths: {{./db: {setting}}}", checkout="/laptop")
+    assert choices["./db"].copy == PathCopy(volume, "/1/db", NodeId("id"), "w")
+    assert choices["./db/wal"] == VolumeChoice(volume, "./db", "wal") and choices["./db/wal"].origin == "/1/db/wal"
+    again = cluster.deploy(keys, checkout="/1")
+    assert again == choices and again["./db"].copy is None
+
+
+def test_path_that_has_left_the_file_follows_the_copy_of_its_parent() -> None:
+    cluster = Cluster(True, ["/anna/shop/db", "/anna/shop/db/wal"])
+    cluster.deploy(["./db", "./db/wal"])
+    stack = read_stack("shop", [ComposeFile("c", mount_in_services("'./db:/m'"), "/anna/shop")], {}, lambda _: b"")
+    choices = {"./db": VolumeChoice("shop_db", "./db", origin="/anna/shop/db")}
+    record = add_records(stack, choices, find_records(stack, cluster.facts)).path_records[1]
+    assert (record.key, record.source, record.subpath, record.origin) == (
+        "./db/wal",
+        "shop_db",
+        "wal",
+        "/anna/shop/db/wal",
+    )
+
+
+@pytest.mark.parametrize("is_permanent", [True, False])
+def test_impossible_copy_needs_a_confirmation_and_a_postponed_one_is_refused(is_permanent: bool) -> None:
+    cluster, setting = Cluster(True, ["/anna/shop/db"]), "x-paths: {./db: volume}"
+    cluster.deploy(["./db"])
+    cluster.copy_check = CopyCheck(obstacle="no", is_permanent=is_permanent)
+    assert ("--yes" in cluster.deploy(["./db"], more=setting)["./db"].remedy) == is_permanent
+    cluster.is_confirmed = True
+    choice = cluster.deploy(["./db"], more=setting)["./db"]
+    assert (choice.copy, choice.origin) == (None, "") if is_permanent else isinstance(choice, Refusal)
+
+
+def test_named_volume_with_data_is_neither_replaced_nor_used_unasked() -> None:
+    cluster, setting = Cluster(True, ["/anna/shop/db"]), "x-paths: {./db: {name: restored}}"
+    cluster.deploy(["./db"])
+    cluster.fill("restored")
+    assert isinstance(cluster.deploy(["./db"], more=setting)["./db"], Refusal)
+    cluster.is_confirmed = True
+    choice = cluster.deploy(["./db"], more=setting)["./db"]
+    assert choice == VolumeChoice("restored", "./db") and choice.copy is None
+
+
+@pytest.mark.parametrize("kind", ["bind", "files"])
+def test_volume_with_data_is_not_left_unasked(kind: str) -> None:
+    cluster, arguments = Cluster(True), (["./db"], {"./db": DIRECTORY}, f"x-paths: {{./db: {kind}}}")
+    cluster.deploy(["./db"])
+    cluster.fill("shop_db")
+    assert isinstance(cluster.deploy(*arguments)["./db"], Refusal)
+    cluster.is_confirmed = True
+    assert isinstance(cluster.deploy(*arguments)["./db"], BindChoice | FilesChoice)
 
 
 @pytest.mark.parametrize("kind", [MISSING, EMPTY])
@@ -249,66 +404,23 @@ def test_volume_that_was_declared_by_name_returns_to_its_path_unless_it_is_still
 
 
 @pytest.mark.parametrize("local", [MISSING, DIRECTORY, DATABASE])
-@pytest.mark.parametrize("host_paths", [[], ["/anna/shop/data"]])
-def test_path_with_a_volume_is_not_taken_for_a_similar_host_path(local: SourceKind, host_paths: list[str]) -> None:
-    cluster = Cluster(may_bind=True)
-    first = cluster.deploy(["./data"])
-    cluster.deploy(["/srv/data"])
-    cluster.host_paths = host_paths
-    refusal = cluster.deploy(["./data"], {"./data": local})["./data"]
-    assert isinstance(refusal, Refusal) and "shop_data" in refusal.reason and "/srv/data" in refusal.reason
-    assert cluster.deploy(["./data"], {"./data": local}, "x-paths: {./data: volume}") == first
-    assert cluster.deploy(["./data"], {"./data": local}) == first
-
-
-def test_part_of_a_volume_is_not_taken_for_a_similar_host_path() -> None:
-    cluster, keys = Cluster(may_bind=True), ["./data", "./data/pg"]
+@pytest.mark.parametrize("first_host_paths", [[], ["/anna/shop/data", "/anna/shop/data/pg"]])
+def test_path_returns_to_its_data_after_a_similar_host_path(local: SourceKind, first_host_paths: list[str]) -> None:
+    cluster, keys = Cluster(True, first_host_paths), ["./data", "./data/pg"]
     first = cluster.deploy(keys)
-    cluster.deploy(["./data", "/srv/data/pg"])
-    assert isinstance(cluster.deploy(keys)["./data/pg"], Refusal)
-    assert cluster.deploy(keys, more="x-paths: {./data/pg: volume}") == first
-
-
-@pytest.mark.parametrize(("local", "kind"), [(MISSING, "volume"), (DIRECTORY, "volume"), (FILE, "files")])
-def test_remedy_for_an_ambiguous_path_leads_to_no_third_place(local: SourceKind, kind: str) -> None:
-    cluster, setting = Cluster(may_bind=True), f"x-paths: {{./data: {kind}}}"
-    cluster.deploy(["./data"])
-    cluster.deploy(["/srv/data"])
-    cluster.host_paths = ["/srv/data", "/anna/shop/data"]
-    remedy = cluster.deploy(["./data"], {"./data": local})["./data"].remedy
-    assert "write /srv/data instead of ./data in every mount" in remedy and setting in remedy
-    choice = cluster.deploy(["./data"], {"./data": local}, setting)["./data"]
-    assert isinstance(choice, FilesChoice) if local is FILE else choice == VolumeChoice("shop_data", "./data")
-
-
-def test_bind_mount_that_hides_a_part_of_a_volume_gets_a_warning() -> None:
-    cluster, keys = Cluster(may_bind=True), ["./data", "./data/pg"]
-    cluster.deploy(keys)
-    cluster.deploy(["./data", "/anna/shop/data/pg"])
-    assert cluster.deploy(keys)["./data/pg"] == BindChoice("/anna/shop/data/pg")
-    assert "does not use pg in volume shop_data, which may be empty" in cluster.warnings[0]
-
-
-def test_reverted_bind_mount_warns_that_the_first_database_stays_unused() -> None:
-    cluster, local = Cluster(True, ["/anna/shop/data", "/srv/data"]), {"./data": DATABASE}
-    first = cluster.deploy(["./data"], local)
-    cluster.deploy(["/srv/data"])
-    assert cluster.deploy(["./data"], local, checkout="/laptop") == {"./data": BindChoice("/srv/data")}
-    assert not cluster.warnings
-    assert cluster.deploy(["./data"], local) == {"./data": BindChoice("/srv/data")}
-    assert "does not use the data in /anna/shop/data" in cluster.warnings[0]
-    cluster.deploy(["/anna/shop/data"])
-    assert cluster.deploy(["./data"], local) == first and not cluster.warnings
+    cluster.deploy(["/srv/data", "/srv/data/pg"])
+    cluster.host_paths = ["/srv/data", "/srv/data/pg", "/anna/shop/data", "/anna/shop/data/pg"]
+    assert cluster.deploy(keys, {"./data": local}) == first
 
 
 def test_bind_mount_does_not_return_to_its_former_volume_from_another_checkout() -> None:
-    cluster, as_bind = Cluster(may_bind=True), "x-paths: {./data: bind}"
+    cluster = Cluster(True, is_confirmed=True)
     cluster.deploy(["./data"])
-    bound = cluster.deploy(["./data"], more=as_bind)
+    cluster.fill("shop_data")
+    cluster.host_paths = ["/anna/shop/data"]
+    bound = cluster.deploy(["./data"], more="x-paths: {./data: bind}")
     assert not cluster.warnings
-    assert cluster.deploy(["./data"]) == bound and "volume shop_data" in cluster.warnings[0]
-    assert isinstance(cluster.deploy(["./data"], checkout="/ci/shop")["./data"], Refusal)
-    assert cluster.deploy(["./data"], more=as_bind, checkout="/ci/shop") == bound
+    assert cluster.deploy(["./data"], checkout="/ci/shop") == bound and "volume shop_data" in cluster.warnings[0]
 
 
 def test_declared_config_and_path_of_the_same_name_stay_apart() -> None:
@@ -381,15 +493,22 @@ def test_leftovers_do_not_change_a_volume(
     assert cluster.deploy(keys, leftovers) == before and cluster.facts.services == specs
 
 
-@given(KEY_SETS, CONTENTS, st.booleans(), st.sets(st.sampled_from(KEYS)), st.sampled_from(["/anna/shop", "/ci/1/2"]))
+@given(
+    KEY_SETS,
+    CONTENTS,
+    st.booleans(),
+    st.sets(st.sampled_from(KEYS)),
+    st.sampled_from(["/anna/shop", "/ci/1/2"]),
+    st.booleans(),
+)
 def test_second_deploy_changes_nothing_from_any_checkout(
-    keys: list[str], local: dict[str, SourceKind], may_bind: bool, on_node: set[str], checkout: str
+    keys: list[str], local: dict[str, SourceKind], may_bind: bool, on_node: set[str], checkout: str, was_recorded: bool
 ) -> None:
     # A file has no paths inside it.
     impossible = {key for key in KEYS for it, kind in local.items() if kind is FILE and find_subpath(it, key)}
     local = {key: kind for key, kind in local.items() if key not in impossible}
     assume(impossible.isdisjoint(keys))
-    cluster = Cluster(may_bind, [normpath(f"/anna/shop/{key}") for key in on_node])
+    cluster = Cluster(may_bind, [normpath(f"/anna/shop/{key}") for key in on_node], keeps_records=was_recorded)
     choices, facts = cluster.deploy(keys, local), cluster.facts
     assert cluster.deploy(keys, local, checkout=checkout) == choices and cluster.facts == facts
 

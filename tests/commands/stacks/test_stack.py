@@ -48,7 +48,7 @@ from swarm.wire.messages.secrets import (
     UpdateFile,
     UpdateFileResult,
 )
-from swarm.wire.messages.stacks import DeployStack, ListReleases, RemoveStack
+from swarm.wire.messages.stacks import CheckPathCopy, DeployStack, ListPathRecords, ListReleases, RemoveStack
 from swarm.wire.messages.users import WhoAmI
 from swarm.wire.messages.volumes import ListVolumes, VolumeView
 
@@ -78,7 +78,7 @@ class Cluster(Context):
         match request:
             case DeployStack() | RemoveStack() | ListReleases() | PreviewServiceRemoval():
                 raise SwarmError(ErrorCode.INVALID, "no message 'stacks.deploy' is known here (swarm 0.1.0)")
-            case LocatePaths():
+            case LocatePaths() | ListPathRecords() | CheckPathCopy():
                 raise SwarmError(ErrorCode.INVALID, "no message 'stacks.locate_paths' is known here (swarm 0.1.0)")
             case WhoAmI():
                 raise SwarmError(ErrorCode.DENIED, "people.whoami from the local socket is refused")
@@ -566,7 +566,7 @@ def test_older_cluster_keeps_relative_bind_mounts_and_gets_no_archives(
     Path("site/index.html").write_text("page")
     assert deploy(cluster, text, capsys) == ["create network s_default", "create service s_web"]
     assert "cannot ship ./site: " in deploy_expecting_rejection(cluster, text + "x-paths: {./site: files}", capsys)
-    assert deploy(cluster, text + "x-paths: {./site: volume}", capsys)[0] == "create volume s_site for ./site"
+    assert "cannot be copied" in deploy_expecting_rejection(cluster, text + "x-paths: {./site: volume}", capsys)
 
 
 def test_stack_config_prints_the_resolved_file(

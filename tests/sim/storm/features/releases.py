@@ -57,7 +57,7 @@ BROKEN = "broken"
 """The word in a command that makes the task fail, until the faults end."""
 END_S = 240.0
 """Seconds within which a release must end once the faults have ended."""
-BOOKKEEPING = frozenset({Kind.AUDIT, Kind.STACK, Kind.RELEASE, Kind.STACK_PART})
+BOOKKEEPING = frozenset({Kind.AUDIT, Kind.STACK, Kind.RELEASE, Kind.STACK_PART, Kind.STACK_PATHS})
 """The kinds of objects that a deploy request itself writes, and that do not affect its steps."""
 
 _build_deploy = partial(DeployStack, supports_routes=True)

@@ -1,0 +1,113 @@
+"""Maintains the record of what each project path of a stack means. Pure.
+
+**A path's first record is the meaning with which the stack's services used it last.** A deploy only proposes records. One
+counts from the moment a service's spec has it, so a refused or failed deploy records nothing that never ran, a rollback
+returns to the earlier record, and a record grants nothing that a spec was not authorized to have.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from attrs import evolve
+
+from swarm.model.changes import Create, Delete, Kind, Transaction, Update
+from swarm.model.features import Feature
+from swarm.model.specs import ServiceSpec
+from swarm.model.stacks import StackDeclaration, StackPaths
+from swarm.model.store.view import StoreView
+from swarm.model.users import User
+from swarm.model.volumes.project_paths import PathKind, PathRecord, list_current_records, map_used_places
+from swarm.plan.nodes.host_paths import may_bind
+
+RECORDS_PER_PATH_MAX = 4
+"""The number of meanings that are kept for a path, so that a rollback finds the earlier ones."""
+RECORDS_MAX = 256
+RECORD_LENGTH_MAX = 1024
+"""The maximum number of characters in a record. With `RECORDS_MAX`, a stack's records fit in one Raft entry. The meaning
+of a path without a record is derived from the deployed specs.
+"""
+REMOVED_STACKS_MAX = 100
+"""The number of removed stacks whose records are kept, apart from those whose name a volume still claims."""
+
+
+def rank_records(
+    stored: Sequence[PathRecord], proposed: Sequence[PathRecord], specs: Iterable[ServiceSpec]
+) -> tuple[PathRecord, ...]:
+    """Return the records that the specs use, and then the other stored ones. A proposed record precedes a stored one."""
+    used, known = map_used_places(specs), {(it.key, it.place): it for it in stored}
+
+    def update(record: PathRecord) -> PathRecord:
+        old = known.get((record.key, record.place), record)
+        return evolve(record, is_written=old.is_written or used[record.place], origin=record.origin or old.origin)
+
+    return limit_records([*(update(it) for it in (*proposed, *stored) if it.place in used), *stored])
+
+
+def limit_records(records: Iterable[PathRecord]) -> tuple[PathRecord, ...]:
+    """Return the first record of each meaning, as far as the limits allow."""
+    kept, counts = dict[object, PathRecord](), Counter[str]()
+    for it in records:
+        is_small = len(it.key + it.source + it.root + it.subpath + it.origin) <= RECORD_LENGTH_MAX
+        if is_small and (it.key, it.place) not in kept and counts[it.key] < RECORDS_PER_PATH_MAX:
+            kept[it.key, it.place] = it
+            counts[it.key] += 1
+    return tuple(kept.values())[:RECORDS_MAX]
+
+
+def read_paths(view: StoreView, name: str) -> StackPaths:
+    """Return a stack's paths, brought up to date with its services."""
+    paths, specs = view.stacks.get_paths(name) or StackPaths(name), _list_specs(view, name)
+    return evolve(paths, records=rank_records(paths.records, paths.proposed, specs))
+
+
+def _list_specs(view: StoreView, name: str) -> list[ServiceSpec]:
+    return [service.spec for service in view.stacks.list_services(name)]
+
+
+def write_paths(view: StoreView, paths: StackPaths) -> Transaction:
+    """Return the transaction that stores a stack's paths. It is empty if they are unchanged, or cannot be stored yet."""
+    stored, is_empty = view.stacks.get_paths(paths.name), not (paths.records or paths.proposed or paths.copies)
+    if stored is None:
+        return () if is_empty or not view.versions.supports(Feature.PATH_RECORDS) else (Create(paths),)
+    if is_empty:
+        return (Delete(Kind.STACK_PATHS, stored.id, stored.version),)
+    return () if paths == stored else (Update(paths),)
+
+
+def propose_records(
+    view: StoreView, declaration: StackDeclaration, user: User | None, *, starts_release: bool
+) -> Transaction:
+    """Return the transaction that takes note of a valid deploy's choices. `user` is its author, unless that is a node."""
+    paths, specs = read_paths(view, declaration.name), _list_specs(view, declaration.name)
+    if declaration.paths is None:
+        # An older client may give a path another meaning, which the next deploy must then derive from the specs.
+        used = map_used_places(specs)
+        keys = {it.key for it in list_current_records(paths.records) if it.place in used and not it.origin}
+        records = tuple([it for it in paths.records if it.key not in keys])
+        return write_paths(view, evolve(paths, records=records, proposed=())) if starts_release else ()
+    # An admin's deploy would mount the host path wherever the file has the record's key.
+    is_trusted = user is None or may_bind(user)
+    proposed = limit_records(it for it in declaration.paths if is_trusted or it.kind is not PathKind.BIND)
+    paths = evolve(paths, records=rank_records(paths.records, proposed, specs))
+    return write_paths(view, evolve(paths, proposed=proposed) if starts_release else paths)
+
+
+def maintain_paths(view: StoreView, name: str) -> Transaction:
+    """Return the transaction that brings a stack's records up to date, and drops what only an ended release needed."""
+    if view.stacks.get_paths(name) is None:
+        return ()
+    paths, release = read_paths(view, name), view.stacks.get_running_release(name)
+    if release is None or release.is_restoring:
+        paths = evolve(paths, proposed=(), copies=())
+    else:
+        paths = evolve(paths, copies=tuple([copy for copy in paths.copies if copy.release == release.number]))
+    return write_paths(view, paths) or (() if view.stacks.get(name) else _forget_removed_stacks(view))
+
+
+def _forget_removed_stacks(view: StoreView) -> Transaction:
+    """Delete the oldest records beyond the limit, and last those that lead to data in a host directory."""
+    removed = [it for it in view.stacks.list_paths() if view.stacks.get(it.name) is None]
+    removed.sort(key=lambda it: (any(one.kind is PathKind.BIND and one.is_written for one in it.records), it.version))
+    return tuple([Delete(Kind.STACK_PATHS, it.id, it.version) for it in removed[:-REMOVED_STACKS_MAX]])

@@ -1,0 +1,30 @@
+"""Keeps tasks off a host directory while it is copied into a volume, and afterward. Pure.
+
+`plan/stacks/path_copies.py` makes the copy. The scheduler and the rollbacks ask this module.
+"""
+
+from __future__ import annotations
+
+from swarm.model.labels import STACK_LABEL
+from swarm.model.objects import Service
+from swarm.model.specs import ServiceSpec
+from swarm.model.store.view import StoreView
+from swarm.model.volumes.project_paths import list_current_records, replace_origins
+
+
+def keep_copied_paths(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
+    """Return an earlier spec with each bind mount that has since been copied replaced by its volume."""
+    paths = view.stacks.get_paths(spec.labels.get(STACK_LABEL, ""))
+    return spec if paths is None else replace_origins(spec, list_current_records(paths.records))
+
+
+def describe_copy_wait(view: StoreView, service: Service, spec: ServiceSpec) -> str:
+    """Return why a task of the service with this spec may not start, or an empty string if it may."""
+    if (paths := view.stacks.get_paths(spec.labels.get(STACK_LABEL, ""))) is None:
+        return ""
+    if copy := next((copy for copy in paths.copies if copy.is_written_by(spec)), None):
+        return f"{copy.source} is being copied into volume {copy.volume}"
+    # A slot may fall back on its last revision while an update waits for a dependency.
+    if keep_copied_paths(view, spec) != spec and keep_copied_paths(view, service.spec) == service.spec:
+        return "its revision mounts a directory whose data is now in a volume"
+    return ""
