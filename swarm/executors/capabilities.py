@@ -185,8 +185,11 @@ class PrefetchesImages(Protocol):
     assumes that its image is available.
     """
 
-    async def prefetch_image(self, image: str, registry_auth: str) -> None:
-        """Return once the image is on this node. Raises the same errors as `Controller.prepare`."""
+    async def prefetch_image(self, image: str, registry_auth: str) -> str | None:
+        """Return once the image is on this node. Raises the same errors as `Controller.prepare`.
+
+        If the image is a PostgreSQL server, the result may be its major version.
+        """
         ...
 
 

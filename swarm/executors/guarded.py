@@ -103,10 +103,11 @@ class GuardedExecutor:
     async def discard(self, task_id: TaskId) -> None:
         await self.call_guarded(self._executor.discard(task_id))
 
-    async def prefetch_image(self, image: str, registry_auth: str) -> None:
+    async def prefetch_image(self, image: str, registry_auth: str) -> str | None:
         """Pull an image in advance, if the executor can. See `PrefetchesImages`."""
         if isinstance(self._executor, PrefetchesImages):
-            await self.call_guarded(self._executor.prefetch_image(image, registry_auth))
+            return await self.call_guarded(self._executor.prefetch_image(image, registry_auth))
+        return None
 
     async def run(self) -> None:
         """Run the executor's background work, restarting it whenever it fails."""

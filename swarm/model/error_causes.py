@@ -28,6 +28,8 @@ class ErrorCause(StrEnum):
     NO_QUORUM = "no-quorum"
     NO_LEASE = "no-lease"
     OUTCOME_UNKNOWN = "outcome-unknown"
+    DATABASE_LOSS = "database-loss"
+    """The change would take a service's database away, and the user has not chosen that."""
 
     @property
     def details(self) -> dict[str, str]:

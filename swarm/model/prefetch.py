@@ -12,6 +12,7 @@ from typing import Annotated
 from attrs import field
 
 from swarm.classes import frozen
+from swarm.model.features import ungated
 from swarm.model.visibility import Redacted, Shown, Visibility
 
 
@@ -42,6 +43,8 @@ class PrefetchResult:
     state: Shown[PrefetchState] = PrefetchState.PULLING
     error: Redacted[str] = ""
     """The reason why the pull failed or is delayed."""
+    postgresql_version: Shown[str] = field(default="", metadata=ungated("the new server then fails by itself"))
+    """The major version of PostgreSQL that the pulled image runs, if any. See `volumes/postgresql_images.py`."""
 
 
 @frozen(weakref_slot=False)

@@ -1,5 +1,6 @@
 """Tests commands that concern a database in a named volume, with the real command line on a simulated cluster."""
 
+import json
 from functools import partial
 
 import pytest
@@ -17,7 +18,7 @@ SET_HOME = f"volume update {FILE.volume_name} --home"
 
 
 def run_operator(operate):
-    """Call `operate` with a function that runs a command, which must succeed, and returns its output."""
+    """Call `operate` with a function that runs a command, checks its exit code, and returns its output."""
 
     ledger = Ledger()
 
@@ -26,9 +27,9 @@ def run_operator(operate):
         cluster = SimulatedCluster(world, shell, ledger)
         await world.boot(managers=1, workers=1)
 
-        def run(line):
-            output = cluster.run_command(line.split(), FILE.render())
-            assert output.code == 0, output.text
+        def run(line, code=0, file=None):
+            output = cluster.run_command(line.split(), file or FILE.render())
+            assert output.code == code, output.text
             cluster.sleep(10)
             return output.text
 
@@ -128,5 +129,31 @@ def test_recreated_service_is_compared_with_its_last_mounts(volume, removals):
         for removal in removals:
             run(removal)
         assert ("would start without the data" in run(f"{create}{volume} --plan")) == (volume == "typo")
+
+    run_operator(operate)
+
+
+def test_commands_that_would_lose_the_database_stop_nothing():
+    without_mount = f"{{services: {{db: {{image: '{POSTGRES.image}:{FILE.tag}'}}}}}}"
+    deploy = f"stack deploy {FILE.stack} -f - --resolve-image=never"
+
+    def operate(run):
+        start_on_worker(run)
+        before = list_running_tasks(run)
+        for change in (f"--mount-rm {POSTGRES.directory}", f"--env-add PGDATA={POSTGRES.directory}/pgdata"):
+            for flags in ("", "--plan"):
+                assert "repeat the command with --yes" in run(f"{UPDATE} {change} {flags}", code=1)
+            assert "warning: " in run(f"{UPDATE} {change} --plan --yes")
+        for flags in ("", "--plan", "--detach"):
+            assert "repeat the command with --yes" in run(f"{deploy} {flags}", code=1, file=without_mount)
+        other_volume = f"--mount-rm {POSTGRES.directory} --mount-add source=new,target={POSTGRES.directory}"
+        assert "--strict" in run(f"{UPDATE} {other_volume} --strict", code=1)
+        assert list_running_tasks(run) == before
+        run(f"svc scale {FILE.service_name}=0")
+        run(f"{UPDATE} --mount-rm {POSTGRES.directory} --yes")
+        run(f"svc rollback {FILE.service_name}")
+        assert "repeat the command with --yes" in run(f"svc rollback {FILE.service_name}", code=1)
+        history = json.loads(run(f"svc history {FILE.service_name} --format json"))
+        assert [revision["data_choice"] for revision in history] == ["return", "any", "keep", "keep"]
 
     run_operator(operate)

@@ -54,6 +54,6 @@ def test_update_and_rollback_report_what_their_previews_did() -> None:
         assert loss.needs_confirmation and loss.text in (await world.ask("m1", update)).warnings
         await trio.sleep(120)
         (loss,) = await world.ask("m1", PreviewServiceRollback("db"))
-        assert not loss.needs_confirmation and loss.text in (await world.ask("m1", RollbackService("db"))).warnings
+        assert loss.needs_confirmation and loss.text in (await world.ask("m1", RollbackService("db"))).warnings
 
     assert_no_violations("service previews", story)

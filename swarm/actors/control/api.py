@@ -38,10 +38,12 @@ from swarm.actors.control.what_if import WhatIfApi
 from swarm.actors.render_fallback import render_or_fall_back
 from swarm.executors import template
 from swarm.model.changes import Create, Transaction, Update
+from swarm.model.error_causes import ErrorCause
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH, get_registry_auth, replace_registry_auth
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.objects import ExecRecord, Network, Revision, Service, Task
-from swarm.model.reports.losses import DataLoss
+from swarm.model.reports.losses import DataLoss, describe_override
 from swarm.model.reports.progress import ServiceProgress
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
@@ -134,12 +136,24 @@ def _get_data_choice(request: _ServiceWrite) -> DataChoice:
     return DataChoice.RETURN if isinstance(request, api.RollbackService) else DataChoice.KEEP
 
 
+def _check_losses(
+    view: StoreView, request: _ServiceWrite, spec: ServiceSpec, changes: Transaction, author: NodeId
+) -> tuple[DataLoss, ...]:
+    """Return the losses of a request that stores `spec`. Raise PRECONDITION if one needs a choice that it lacks."""
+    is_rollback = isinstance(request, api.RollbackService)
+    losses = list_mount_losses(view, [spec], user=find_user(view, author), is_rollback=is_rollback)
+    if not request.allows_any_data and (refused := [loss.text for loss in losses if loss.is_refused]):
+        authorize_changes(view, changes, author)  # the texts describe directories that may not be the author's
+        hint = describe_override(offers_choice=request.allows_any_data is not None)
+        raise SwarmError(ErrorCode.PRECONDITION, refused[0], {"hint": hint, **ErrorCause.DATABASE_LOSS.details})
+    return losses
+
+
 def _prepare_revision_reply(
-    before: StoreView, id: str, spec: ServiceSpec, warnings: tuple[str, ...]
+    before: StoreView, id: str, losses: tuple[DataLoss, ...], warnings: tuple[str, ...]
 ) -> ReplyBuilder[api.ServiceWriteResult]:
     """Return the reply builder for an update or a rollback. It adds the losses, and the backups that have ended."""
     covered = list_covered_volumes(before, find_service(before, id))
-    losses = list_mount_losses(before, [spec])
     return lambda after: _add_losses(
         api.ServiceWriteResult(find_service(after, id), (*warnings, *warn_about_ended_backups(after, covered))), losses
     )
@@ -191,7 +205,7 @@ class ControlApi(
                 view, spec, author, now, self._manager.entropy, request.message, data_choice=choice
             )
             group = (*build_version_guards(view, request.spec), *group)
-            losses = list_mount_losses(view, [spec], user=find_user(view, self._get_author(turn)))
+            losses = _check_losses(view, request, spec, group, author)
             return group, lambda after: _add_losses(api.ServiceWriteResult(find_service(after, id), warnings), losses)
 
         if request.plan_only:
@@ -212,7 +226,8 @@ class ControlApi(
                 view, request.id, request.version, spec, author, now, request.message, data_choice=choice
             )
             group = (*build_version_guards(view, request.spec), *group)
-            return group, _prepare_revision_reply(view, request.id, spec, warnings)
+            losses = _check_losses(view, request, spec, group, author)
+            return group, _prepare_revision_reply(view, request.id, losses, warnings)
 
         if request.plan_only:
             self._handle_dry_run(turn, request)
@@ -243,7 +258,7 @@ class ControlApi(
                 service = find_service(view, update.id)
             # The transaction is never committed. It is built only so that a dry run fails wherever the real write would.
             authorize_changes(view, group, self._get_author(turn))
-            losses = list_mount_losses(view, [spec], user=find_user(view, self._get_author(turn)))
+            losses = _check_losses(view, request, spec, group, self._get_author(turn))
             slices = preview_service_change(view.dump(), view.version, spec, now, self._manager.entropy)
             if former is not None and (covered := list_covered_volumes(view, former)):
                 warnings += (*await run_in_slices(preview_ended_backups(view.dump(), view.version, group, covered)),)
@@ -262,7 +277,8 @@ class ControlApi(
             spec = next(it.object.spec for it in group if isinstance(it, Update) and isinstance(it.object, Service))
             _, kept_rules = service_requests.build_restored_spec(view, find_service(view, id), request.to_revision)
             warnings = (*kept_rules, *warn_about_routes(view, spec), *warn_about_shared_rules(view, spec))
-            return group, _prepare_revision_reply(view, id, spec, warnings)
+            losses = _check_losses(view, request, spec, group, author)
+            return group, _prepare_revision_reply(view, id, losses, warnings)
 
         self._serve_write(turn, decide)
 

@@ -36,7 +36,7 @@ class LossesApi(OperatorApiActor):
             service = find_service(view, request.who)
             number = service.previous if request.to_revision is None else request.to_revision
             revision = None if number is None else view.revision(service.id, number)
-            return () if revision is None else list_mount_losses(view, [revision.spec])
+            return () if revision is None else list_mount_losses(view, [revision.spec], is_rollback=True)
 
         self._serve_read(turn, False, build_reply)
 

@@ -43,7 +43,7 @@ async def add_blockers(
     result: DeployResult,
     facts: Mapping[NodeId, PathFacts],
 ) -> DeployResult:
-    """Return the result with its blockers and their related warnings. `scratch` is the state after validation."""
+    """Return the result with its blockers, and the related warnings and losses. `scratch` is the state after validation."""
     view, now, ids = manager.view(), manager.clock.now(), manager.entropy
     names = [spec.name for spec in request.declaration.services]
     stack = await run_in_slices(forecast_stack(view, scratch, names, result.steps, facts, now, ids))
@@ -53,6 +53,7 @@ async def add_blockers(
     if request.on_blockers is BlockerPolicy.REPORT_FOR_IMPORT:
         findings, unmarked = _omit_project_conflicts(findings), None
     blockers: list[Blocker] = []
+    losses, refused = list(result.losses), {loss.name for loss in result.losses if loss.is_refused}
     warnings = [*result.warnings, *hosts.warn_about_engine_sockets(stack)]
     for forecast in stack.services:
         spec = forecast.service.spec
@@ -65,13 +66,18 @@ async def add_blockers(
             *(hosts.find_volume_choices(view, forecast, unmarked, now, ids) if unmarked else ()),
         ]
         warnings += [outcome for outcome in outcomes if isinstance(outcome, str)]
+        if forecast.is_changed and spec.name not in refused:
+            losses += hosts.find_version_losses(view, spec, findings.get(spec.name, {}))
         # A service that is broken already must not hold up the others, and no release waits for a scheduled run.
         is_awaited = forecast.is_changed and spec.schedule is None
         blockers += [
             evolve(it, stops_deploy=it.stops_deploy and is_awaited) for it in outcomes if isinstance(it, Blocker)
         ]
     blockers.sort(key=lambda blocker: not blocker.stops_deploy)
-    return evolve(result, blockers=tuple(blockers[:PROBLEMS_LISTED_MAX]), warnings=tuple(warnings))
+    warnings += [loss.text for loss in losses[len(result.losses) :]]
+    return evolve(
+        result, blockers=tuple(blockers[:PROBLEMS_LISTED_MAX]), warnings=tuple(warnings), losses=tuple(losses)
+    )
 
 
 def _omit_project_conflicts(findings: _Findings) -> _Findings:

@@ -90,7 +90,10 @@ class StacksApi(OperatorApiActor):
             del self._uploads[f"{author} {declaration.name}"]
             declaration = join_fragments(declaration.name, fragments)
         checks = validation.RequestChecks(
-            template.validate_templates, partial(self._restore_hidden_fields, author), partial(_authorize_step, author)
+            template.validate_templates,
+            partial(self._restore_hidden_fields, author),
+            partial(_authorize_step, author),
+            offers_choice=request.any_data_for is not None,
         )
 
         def propose(scratch: Store, draft: Release) -> Slices[validation.Proposal]:
@@ -104,7 +107,9 @@ class StacksApi(OperatorApiActor):
     @handles(api.RollbackStack)
     def roll_back(self, request: api.RollbackStack, turn: Turn[api.DeployResult]) -> None:
         author = self._get_author(turn)
-        checks = validation.RequestChecks(authorize_step=partial(_authorize_restoring_step, author))
+        checks = validation.RequestChecks(
+            authorize_step=partial(_authorize_restoring_step, author), offers_choice=request.any_data_for is not None
+        )
 
         def propose(scratch: Store, draft: Release) -> Slices[validation.Proposal]:
             return validation.propose_rollback(scratch, draft, request.to_release, checks, self._manager.entropy)
@@ -138,7 +143,7 @@ class StacksApi(OperatorApiActor):
             proposal = await run_in_slices(propose(scratch, evolve(draft, created_at=now)))
             if isinstance(request, api.DeployStack) and not proposal.result.problems:
                 with trio.move_on_at(deadline_s) as checks:
-                    proposal = await self._check_hosts(request, draft.author, scratch, proposal)
+                    proposal = await self._check_hosts(request, draft, scratch, proposal)
                 if checks.cancelled_caught and request.on_blockers is not BlockerPolicy.IGNORE:
                     warnings = (*proposal.result.warnings, "the search for blockers took too long, and was skipped")
                     proposal = evolve(proposal, result=evolve(proposal.result, warnings=warnings))
@@ -160,16 +165,18 @@ class StacksApi(OperatorApiActor):
         raise SwarmError(ErrorCode.OUT_OF_DATE, f"stack {name} keeps being changed by others; try again later")
 
     async def _check_hosts(
-        self, request: api.DeployStack, author: str, scratch: Store, proposal: validation.Proposal
+        self, request: api.DeployStack, draft: Release, scratch: Store, proposal: validation.Proposal
     ) -> validation.Proposal:
         """Add the blockers to a valid proposal, and withdraw its release if they stop it. Otherwise store where its
         bind mounts are, so that its first tasks go there.
         """
         result, specs = proposal.result, request.declaration.services
-        may_ask = host_paths.may_bind(find_user(scratch, author))
+        may_ask = host_paths.may_bind(find_user(scratch, draft.author))
         facts = await fetch_source_facts(self._manager, specs) if may_ask else {}
         if request.on_blockers is not BlockerPolicy.IGNORE:
             result = await add_blockers(self._manager, scratch, request, result, facts)
+        if problems := validation.list_refusals(draft, result.losses, offers_choice=request.any_data_for is not None):
+            return validation.Proposal(evolve(result, problems=tuple(problems), release=0))
         if request.on_blockers is BlockerPolicy.REFUSE and any(blocker.stops_deploy for blocker in result.blockers):
             return validation.Proposal(evolve(result, release=0))
         if not request.plan_only:

@@ -12,7 +12,7 @@ from swarm.commands.common import output
 from swarm.commands.common.backup_coverage import fetch_covered_volumes, report_ended_backups
 from swarm.commands.common.confirmation import confirm, is_interactive, should_preview
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, exit_with_usage_error, report_usage_errors
-from swarm.commands.common.losses import fetch_effects, list_effects, omit_shown
+from swarm.commands.common.losses import fetch_effects, fetch_preview, list_effects, omit_shown
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.ingress.rollback_warnings import fetch_access_warnings
 from swarm.commands.services.changes import confirm_large_scale_up, print_route_changes, report_and_wait
@@ -130,7 +130,9 @@ def rollback(
     revision = None if to_revision is None else RevisionNumber(to_revision)
     spec = context.ask(GetService(name_or_id)).service.spec
     had_routes = not wait.detach and bool(spec.routes)
-    losses = fetch_effects(context, PreviewServiceRollback(name_or_id, revision))
+    previewed = fetch_preview(context, PreviewServiceRollback(name_or_id, revision)) or ()
+    # No answer to a question overrides a refusal, which the request itself reports.
+    losses = [] if any(loss.is_refused for loss in previewed) and not is_confirmed else list_effects(previewed)
     effects = [*losses, *fetch_access_warnings(context, [spec])]
     confirm(effects, f"Roll back {name_or_id} anyway?", is_confirmed=is_confirmed)
     is_chosen = is_confirmed or (bool(losses) and is_interactive())

@@ -168,6 +168,10 @@ def _deploy_stepwise(
         exit_with_error(f"cannot ship {paths}: {cause.reason}", hint=f"{cause.remedy}; nothing was changed")
     stepwise = StepwiseDeploy(context, declaration, is_confirmed=options.is_confirmed)
     result = stepwise.plan(options.prune)
+    is_reviewed = should_preview(is_confirmed=options.is_confirmed, is_plan=options.plan)
+    confirmed = releases.confirm_plan(result, f"Deploy {declaration.name} anyway?") if is_reviewed else ()
+    if options.plan:  # otherwise each step's reply has these warnings
+        result = evolve(result, warnings=(*result.warnings, *(loss.text for loss in result.losses)))
     _show_plan(context, declaration, result, report)
     if result.steps and not context.quiet and options.plan:
         output.note(f"note: {cause.reason}, so the leader has not validated this plan, and a deploy may be refused")
@@ -178,4 +182,4 @@ def _deploy_stepwise(
         )
     if options.plan:
         return result
-    return evolve(result, unfinished=(*stepwise.apply(result.steps), *result.unfinished))
+    return evolve(result, unfinished=(*stepwise.apply(result.steps, confirmed), *result.unfinished))

@@ -12,20 +12,23 @@ from functools import partial
 from attrs import evolve
 
 from swarm.commands.common import output
-from swarm.commands.common.context import Context
+from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, fail, is_unreachable
+from swarm.commands.common.losses import list_affected_services, list_effects, omit_shown
 from swarm.commands.services.services import update_service_spec
 from swarm.commands.stacks.inventory import fetch_inventory
+from swarm.model.error_causes import ErrorCause, has_cause
 from swarm.model.labels import SHIPPED_LABEL
 from swarm.model.objects import Service, make_name_key
+from swarm.model.reports.losses import DataLoss
 from swarm.model.stacks import ReleaseStep, StackDeclaration, StackFile, StepVerb
 from swarm.plan.stacks.backups import expand_backup_rules
 from swarm.plan.stacks.conflicts import find_conflicts, find_empty_volume_warnings, list_notes
-from swarm.plan.stacks.inventory import Inventory, has_volumes
+from swarm.plan.stacks.inventory import Inventory, has_volumes, list_stack_names
 from swarm.plan.stacks.specs import merge_with_stored_spec
 from swarm.plan.stacks.steps import plan_steps, resolve_declaration
-from swarm.runtime.errors import ErrorCode
+from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.backups import ListBackupTargets
-from swarm.wire.messages.control import CreateService, ListTasks, ServiceWriteResult
+from swarm.wire.messages.control import CreateService, ListTasks, ServiceWriteResult, UpdateService
 from swarm.wire.messages.networks import CreateNetworkResult
 from swarm.wire.messages.secrets import UpdateFile, UpdateFileResult
 from swarm.wire.messages.stacks import DeployResult, StackProblem, build_step_request
@@ -43,6 +46,7 @@ class StepwiseDeploy:
             tuple([view.network for view in self._listed.networks]),
             self._listed.files,
             context.ask(ListVolumes()) if has_volumes(declaration) else (),
+            stack_names=list_stack_names(view.service for view in self._listed.services),
         )
         self._declaration = evolve(declaration, backups=expand_backup_rules(declaration, self._inventory))
         self._file_updates: dict[tuple[str, str], UpdateFile] = {}
@@ -57,15 +61,39 @@ class StepwiseDeploy:
         for file in declaration.files:
             self._preview_file_update(file)
         inventory = evolve(self._inventory, given_up_databases=self._fetch_given_up_databases())
-        steps = plan_steps(resolve_declaration(declaration, inventory), inventory, prune=prune)
+        resolved = resolve_declaration(declaration, inventory)
+        steps = plan_steps(resolved, inventory, prune=prune)
+        losses, problems = self._preview_services(resolved, steps)
         unchanged = {spec.name for spec in declaration.services} - {step.name for step in steps if step.is_listed}
         unfinished = [view.service for view in self._listed.services if view.running < view.desired]
         return DeployResult(
             tuple([step for step in steps if step.is_listed]),
+            tuple(problems),
+            losses=tuple(losses),
             warnings=tuple(find_empty_volume_warnings(declaration, inventory)),
             notes=tuple(list_notes(declaration, inventory, prune)),
             unfinished=tuple([service for service in unfinished if service.spec.name in unchanged]),
         )
+
+    def _preview_services(
+        self, resolved: StackDeclaration, steps: Sequence[ReleaseStep]
+    ) -> tuple[list[DataLoss], list[StackProblem]]:
+        """Return the losses of the steps, and their refusals, which must not come after other steps have been applied."""
+        losses, problems = list[DataLoss](), list[StackProblem]()
+        stored = {service.spec.name: service for service in self._inventory.services}
+        for step in (it for it in steps if it.kind == "service"):
+            request = build_step_request(step, resolved, stored.get(step.name))
+            if not isinstance(request, CreateService | UpdateService):
+                continue
+            try:
+                preview = evolve(request, plan_only=True, allows_any_data=self._is_confirmed)
+                losses += self._context.ask_or_raise(preview, DAEMON_REQUEST_TIMEOUT_S).losses
+            except SwarmError as error:  # any other refusal may end once the earlier steps are applied
+                if is_unreachable(error):
+                    fail(error)
+                if has_cause(error, ErrorCause.DATABASE_LOSS):
+                    problems.append(StackProblem(error.code.value, error.text, error.details["hint"], step.name))
+        return losses, problems
 
     def _fetch_given_up_databases(self) -> frozenset[str]:
         """Return the names of the services whose tasks fail for lack of a database that `--yes` gives up."""
@@ -105,13 +133,14 @@ class StepwiseDeploy:
         changed = inventory.changed_files | {key} if preview.is_new else inventory.changed_files
         self._inventory = evolve(inventory, changed_files=changed, stale=stale)
 
-    def apply(self, steps: Sequence[ReleaseStep]) -> list[Service]:
-        """Send the steps in order, and return the services to wait for."""
+    def apply(self, steps: Sequence[ReleaseStep], confirmed: Sequence[DataLoss] = ()) -> list[Service]:
+        """Send the steps in order, and return the services to wait for. The user has accepted the `confirmed` losses."""
+        chosen, shown = list_affected_services(confirmed), list_effects(confirmed)
         written: dict[str, Service] = {}
         for step in steps:
-            match self._send_step(step):
+            match self._send_step(step, allows_any_data=self._is_confirmed or step.name in chosen):
                 case ServiceWriteResult() as result:
-                    output.warn(result.warnings)
+                    output.warn(omit_shown(result.warnings, shown))
                     written[result.service.id] = result.service
                 case UpdateFileResult(services=services):
                     written.update({service.id: service for service in services if service.id not in written})
@@ -119,7 +148,7 @@ class StepwiseDeploy:
                     output.warn(warnings)
         return list(written.values())
 
-    def _send_step(self, step: ReleaseStep) -> object:
+    def _send_step(self, step: ReleaseStep, *, allows_any_data: bool) -> object:
         stored = next((service for service in self._inventory.services if service.spec.name == step.name), None)
         if step.kind == "service" and step.verb is StepVerb.UPDATE and stored is not None:
             desired = next(spec for spec in self._declaration.services if spec.name == step.name)
@@ -127,9 +156,9 @@ class StepwiseDeploy:
                 merge_with_stored_spec, desired=desired, stale_files=self._inventory.stale.get(step.name, ())
             )
             return update_service_spec(
-                self._context, stored.id, merge, False, lambda _, it: evolve(it, allows_any_data=self._is_confirmed)
+                self._context, stored.id, merge, False, lambda _, it: evolve(it, allows_any_data=allows_any_data)
             )
         request = self._file_updates.get((step.kind, step.name)) or build_step_request(step, self._declaration, stored)
         if isinstance(request, CreateService):
-            request = evolve(request, allows_any_data=self._is_confirmed)
+            request = evolve(request, allows_any_data=allows_any_data)
         return None if request is None else self._context.ask(request)

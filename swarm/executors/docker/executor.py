@@ -68,6 +68,7 @@ from swarm.model.ids import ClusterId, NodeId, TaskId
 from swarm.model.node_offers import add_plugin_status
 from swarm.model.reports.host_checks import HostFinding, PathFacts, TaskCheck
 from swarm.model.specs import NANO_CPUS_PER_CORE, ContainerSpec, GenericResource, NodeDescription, Platform
+from swarm.model.volumes.postgresql_images import read_image_version
 from swarm.ports import threads
 from swarm.ports.network import sockets
 from swarm.ports.network.engine_net import get_engine_address
@@ -295,14 +296,15 @@ class DockerExecutor(LeaseGuardMixin):
     async def process_on(self, number: int) -> tuple[int, str]:
         return await self._dns_clients.process_on(number)
 
-    async def prefetch_image(self, image: str, registry_auth: str) -> None:
+    async def prefetch_image(self, image: str, registry_auth: str) -> str:
         """Pull the image unless the engine has it. See `PrefetchesImages`."""
-        if await self._engine.find("image", image) is not None:
-            return
-        shared = await self._pull_image(image, registry_auth)
-        # The node's list of shared images can lag behind a `docker image prune`.
-        if shared is not None and await self._engine.find("image", shared.id) is None:
-            raise TemporaryError(f"image {shared.name} was deleted in the meantime")
+        if (found := await self._engine.find("image", image)) is None:
+            shared = await self._pull_image(image, registry_auth)
+            found = await self._engine.find("image", image if shared is None else shared.id)
+            # The node's list of shared images can lag behind a `docker image prune`.
+            if shared is not None and found is None:
+                raise TemporaryError(f"image {shared.name} was deleted in the meantime")
+        return read_image_version((found or {}).get("Config") or {})
 
     async def why_no_image(self, image: str) -> str:
         """Return the reason why the image is unavailable, or an empty string if it is available. The registry is

@@ -29,6 +29,7 @@ from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.reports.host_checks import FindingKind, HostFinding, PathFacts, TaskCheck, compute_paths_timeout_s
 from swarm.model.specs import ContainerSpec, Port, ServiceSpec
+from swarm.model.volumes.postgresql_images import read_image_version
 from swarm.ports import threads
 from swarm.ports.published_ports.port_probe import is_port_taken
 from swarm.ports.volumes import directory_probe
@@ -105,6 +106,8 @@ class HostChecker:
 
     async def _check_host(self, check: TaskCheck, container: ContainerSpec) -> AsyncIterator[HostFinding]:
         name = check.spec.name
+        if check.reads_version and (version := await self._read_postgresql_version(container.image)):
+            yield HostFinding(name, FindingKind.POSTGRESQL_VERSION, version)
         for volume in check.volumes:
             if await self._engine.find("volume", volume) is None:
                 yield HostFinding(name, FindingKind.VOLUME, volume)
@@ -117,6 +120,13 @@ class HostChecker:
                     yield HostFinding(name, FindingKind.WRITER, source, *describe_foreign_container(listed))
         if refusal := await self._check_settings(check.spec, container):
             yield HostFinding(name, FindingKind.SETTINGS, text=refusal)
+
+    async def _read_postgresql_version(self, image: str) -> str:
+        # A locally built image is pinned to its ID, under which alone the engine knows it.
+        for reference in filter(None, [image, image.partition("@")[2]]):
+            if (found := await self._engine.find("image", reference)) is not None:
+                return read_image_version(found.get("Config") or {})
+        return ""
 
     async def _check_port(self, spec: ServiceSpec, port: Port) -> HostFinding | None:
         finding = HostFinding(spec.name, FindingKind.PORT, f"{port.published}/{port.protocol}")

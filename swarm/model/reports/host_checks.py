@@ -54,6 +54,8 @@ class TaskCheck:
     """The external volumes that must exist."""
     written: tuple[str, ...] = ()
     """The volumes and directories to which no container outside the cluster may be writing."""
+    reads_version: bool = False
+    """Whether to report the image's major version of PostgreSQL, if the node has the image."""
 
 
 class FindingKind(StrEnum):
@@ -66,6 +68,8 @@ class FindingKind(StrEnum):
     VOLUME = "volume"
     SETTINGS = "settings"
     WRITER = "writer"
+    POSTGRESQL_VERSION = "postgresql-version"
+    """The answer to `TaskCheck.reads_version`, in `subject`. Only the leader can tell whether it is an obstacle."""
 
 
 @frozen

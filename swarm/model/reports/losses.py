@@ -34,7 +34,9 @@ class DataLoss:
     text: Redacted[str]
     """A description of the data, its fate, and the remedy."""
     needs_confirmation: Shown[bool] = True
-    """False if nothing is deleted and no service starts empty, as when a rollback returns to other data."""
+    """False if nothing is deleted and no service starts on empty or other data."""
+    is_refused: Shown[bool] = False
+    """Whether the change is refused without `--yes`, because a service would lose its database."""
 
 
 @frozen
@@ -47,9 +49,16 @@ class PromotionPreview:
     """The volumes that have no directory from that moment, and keep their current data."""
 
 
+def describe_override(*, offers_choice: bool) -> str:
+    """Return the hint for a refused loss. Neither Docker's API nor an older command can pass on the user's choice."""
+    if offers_choice:
+        return "to go ahead anyway, even without that data, repeat the command with --yes"
+    return "to go ahead anyway, even without that data, make the change with a current `swarm` command, and add --yes"
+
+
 def limit_losses(losses: Iterable[DataLoss]) -> tuple[DataLoss, ...]:
-    """Return the distinct losses, those that need a confirmation first. A long list ends with a count of the rest."""
-    ordered = sorted(dict.fromkeys(losses), key=lambda loss: not loss.needs_confirmation)
+    """Return the distinct losses, the most serious ones first. A long list ends with a count of the rest."""
+    ordered = sorted(dict.fromkeys(losses), key=lambda loss: (not loss.is_refused, not loss.needs_confirmation))
     if rest := ordered[LOSSES_LISTED_MAX:]:
         ordered[LOSSES_LISTED_MAX:] = [evolve(rest[0], text=f"and {len(rest)} more")]
     return tuple(ordered)

@@ -18,6 +18,7 @@ from swarm.model.objects import Node
 from swarm.model.published_ports import list_host_ports, list_ingress_ports, listens_on_node
 from swarm.model.reports.blockers import Blocker
 from swarm.model.reports.host_checks import FindingKind, HostFinding, TaskCheck
+from swarm.model.reports.losses import DataLoss, LossKind
 from swarm.model.specs import EXTERNAL_VOLUME_OPTION, ContainerSpec, Global, GlobalJob, Port, ServiceSpec
 from swarm.model.states import MountType, NodeState, PortProtocol, PublishMode, Writers
 from swarm.model.store.node_names import format_node_name
@@ -29,6 +30,7 @@ from swarm.plan.blockers.placement import format_node_list
 from swarm.plan.scheduler.filters import Filter, find_static_failure, is_ready
 from swarm.plan.scheduler.requirements import NodeRequirements, build_requirements
 from swarm.plan.volumes.first_use import UnmarkedVolumes, search_existing_data
+from swarm.plan.volumes.major_versions import find_version_conflict, has_postgresql_database
 from swarm.plan.volumes.reconcile import create_unlisted_volume, replace_directories
 
 _COMPOSE_KEYS = {
@@ -95,6 +97,7 @@ def build_task_check(
         ports=tuple([port for port in ports if not _is_cluster_port(before, port)]),
         volumes=tuple([name for name in volumes if not _is_cluster_volume(after, name)]),
         written=tuple(written),
+        reads_version=has_postgresql_database(before, spec.name),
     )
 
 
@@ -136,6 +139,8 @@ def judge_findings(
                 by_subject.setdefault((finding.kind, finding.subject), {})[node_id] = finding
     mesh_ports = {f"{port.published}/{port.protocol}" for port in list_ingress_ports(spec)}
     for (kind, subject), found in by_subject.items():
+        if kind is FindingKind.POSTGRESQL_VERSION:
+            continue
         first, names = next(iter(found.values())), format_node_list([format_node_name(view, id) for id in found])
         text, remedy = _describe_finding(spec, first, names)
         key = _COMPOSE_KEYS.get(kind, "")
@@ -163,6 +168,16 @@ def judge_findings(
         elif kind is not FindingKind.VOLUME and is_predicted:
             constraint = f"node.hostname != {format_node_name(view, next(iter(found)))}"
             yield f"{text}; {remedy}; or add `{constraint}` to `deploy.placement.constraints`"
+
+
+def find_version_losses(
+    before: StoreView, spec: ServiceSpec, findings: Mapping[NodeId, Sequence[HostFinding]]
+) -> Iterator[DataLoss]:
+    """Yield a refused loss if a node has found that the service's image cannot read its database."""
+    versions = {it.subject for found in findings.values() for it in found if it.kind is FindingKind.POSTGRESQL_VERSION}
+    # A tag without a digest may name another image on each node.
+    if len(versions) == 1 and (conflict := find_version_conflict(before, spec, versions.pop())):
+        yield DataLoss(LossKind.HIDDEN, spec.name, conflict, is_refused=True)
 
 
 def _count_needed_nodes(forecast: ServiceForecast, key: str, candidates: int) -> int:
@@ -200,6 +215,8 @@ def _describe_finding(spec: ServiceSpec, finding: HostFinding, nodes: str) -> tu
             return f"{spec.name} would wait, because {holder} on {nodes} writes to {subject}", remedy
         case FindingKind.SETTINGS:
             return f"{spec.name} cannot be created on {nodes}: {finding.text}", "correct or remove that setting"
+        case FindingKind.POSTGRESQL_VERSION:
+            raise AssertionError("`find_version_losses` judges this finding")
 
 
 def find_volume_choices(

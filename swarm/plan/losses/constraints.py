@@ -7,8 +7,10 @@ constrained to another node starts empty.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from posixpath import normpath
+
+from attrs import evolve
 
 from swarm.model.labels import STACK_LABEL
 from swarm.model.placement.constraints import satisfies_constraints
@@ -19,18 +21,20 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.data_paths import FIRST_SLOT, count_concurrent_tasks
 from swarm.model.volumes.inventory import DataMount
 from swarm.model.volumes.programs import is_same_server
+from swarm.model.volumes.server_directories import describe_server
 from swarm.plan.losses.locations import Location, LocationKind, list_records, locate_record, map_locations
 from swarm.plan.volumes.departed import locate_departed_data
 from swarm.plan.volumes.exclusive import DatabaseRole, find_database_role, list_slot_paths, parse_service_program
 
 
 def find_excluded_databases(
-    view: StoreView, specs: Sequence[ServiceSpec], obsolete_names: Collection[str]
+    view: StoreView, specs: Sequence[ServiceSpec], obsolete_names: Collection[str], old_names: Mapping[str, str]
 ) -> Iterator[DataLoss]:
     """Yield a loss for each bind-mounted database whose node a new or changed service's constraints exclude.
 
     If a server in the same stack still uses the database, the service is assumed to be a standby and nothing is
-    reported. If a server in another stack does, the loss is reported but needs no confirmation.
+    reported. If a server in another stack does, the loss is reported but needs no confirmation. It is refused if the
+    service takes the place of the database's server. `old_names` has the former names of renamed services.
     """
     changed = {*obsolete_names, *(spec.name for spec in specs)}
     for spec in specs:
@@ -45,7 +49,17 @@ def find_excluded_databases(
                 if any(_keeps_using(view, other, it) and _is_primary(view, other, it, spec, writers) for it in records)
             }
             if spec.labels.get(STACK_LABEL) not in stacks:
-                yield _describe_loss(view, spec.name, max(records, key=lambda it: it.recency), is_served=bool(stacks))
+                loss = _describe_loss(view, spec.name, max(records, key=lambda it: it.recency), is_served=bool(stacks))
+                is_successor = any(_replaces_server(view, spec, it, old_names.get(spec.name, "")) for it in records)
+                yield evolve(loss, is_refused=is_successor and not stacks)
+
+
+def _replaces_server(view: StoreView, spec: ServiceSpec, record: DataMount, old_name: str) -> bool:
+    if record.service_name == old_name and record.databases:
+        return True
+    is_gone = record.service_name == old_name or view.get_service_by_name(record.service_name) is None
+    server = describe_server(spec) if is_gone and record.stack == spec.labels.get(STACK_LABEL, "") else None
+    return server is not None and server.content is record.content
 
 
 def _group_excluded_records(view: StoreView, spec: ServiceSpec) -> dict[Location, list[DataMount]]:

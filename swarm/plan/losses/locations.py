@@ -92,7 +92,8 @@ def locate_record(record: DataMount) -> Location:
     if record.is_anonymous:
         return Location(LocationKind.ANONYMOUS, record.service_name, record.target, record.slot)
     if record.kind is DataMountKind.BIND or record.device:
-        return Location(LocationKind.HOST_PATH, "", normpath(join(record.device or record.source, record.subpath)))
+        path = normpath(join(record.device or record.source, record.subpath))
+        return Location(LocationKind.HOST_PATH, "", path, name=record.source if record.device else "")
     return Location(LocationKind.VOLUME, record.source, normpath(join("/", record.subpath)), name=record.source)
 
 

@@ -4,12 +4,12 @@
 
     afterward                                               reported    needs a confirmation
     the same directory                                      no
-    an empty or unknown directory, or no mount              yes         yes
-    other existing data, as after a rollback                yes         no
+    another directory, or no mount                          yes         yes
     no service, and the data is in a named volume or path   yes         no
     no service, and the data is in an anonymous volume      yes         yes
 
-A new service is compared with the one that it appears to replace, so that a rename is treated like any other change.
+`plan/volumes/database_changes.py` adds the changes that move a server within its mounts, and decides which losses are
+refused. A new service is compared with the one that it appears to replace, so that a rename is like any other change.
 Read-only mounts, disposable volumes and directories that are known to be empty are never reported.
 """
 
@@ -17,19 +17,25 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
+from posixpath import normpath
+from typing import NamedTuple
+
+from attrs import evolve
 
 from swarm.classes import frozen
 from swarm.model.ids import Slot
-from swarm.model.image import to_familiar_name
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.reports.losses import DataLoss, LossKind, limit_losses
 from swarm.model.specs import ContainerSpec, ServiceSpec
-from swarm.model.specs.services import is_job
+from swarm.model.specs.services import get_image, is_job
 from swarm.model.store.view import StoreView
 from swarm.model.users import User, owns_stack
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import RETENTION_DAYS, DataMount
+from swarm.model.volumes.postgresql_images import parse_tag_version
+from swarm.model.volumes.served import DataChoice
+from swarm.model.volumes.server_directories import describe_server
 from swarm.plan.losses.constraints import find_excluded_databases
 from swarm.plan.losses.locations import (
     Location,
@@ -40,7 +46,16 @@ from swarm.plan.losses.locations import (
     map_locations,
     resolve_path,
 )
+from swarm.plan.volumes.database_changes import (
+    DatabaseChange,
+    Fate,
+    foresee_fate,
+    get_image_name,
+    list_database_changes,
+    predict_directory,
+)
 from swarm.plan.volumes.left_behind import find_excluded_files
+from swarm.plan.volumes.major_versions import advise_dump, describe_version_conflict
 from swarm.plan.volumes.placement import has_task_ever_run
 from swarm.plan.volumes.usage import has_data
 
@@ -62,6 +77,25 @@ class _MountedData:
         return f"{self.content.description if self.content.is_database else 'data'} in {self.location}"
 
 
+@frozen
+class _Predecessor:
+    """A current or removed service whose data a spec may be expected to keep."""
+
+    name: str
+    stack: str
+    data: Sequence[_MountedData]
+    spec: ServiceSpec | None = None
+    """The service's spec, or None if it has been removed."""
+
+
+class _Likeness(NamedTuple):
+    """The evidence that a new service is a predecessor under another name, the strongest first."""
+
+    same_mounts: int
+    is_same_program: bool
+    same_targets: int
+
+
 def list_mount_losses(
     view: StoreView,
     specs: Sequence[ServiceSpec],
@@ -69,6 +103,7 @@ def list_mount_losses(
     *,
     kept: Collection[str] = (),
     user: User | None = None,
+    is_rollback: bool = False,
 ) -> tuple[DataLoss, ...]:
     """Return the data that is left behind or hidden if `specs` are created or updated.
 
@@ -77,28 +112,29 @@ def list_mount_losses(
     after the specs have been authorized.
     """
     losses: list[DataLoss] = []
-    replaced: set[str] = set()
+    leaving = [_describe_service(view, service) for service in obsolete]
+    created = [spec for spec in specs if view.get_service_by_name(spec.name) is None]
     orphans = cache(partial(_group_orphaned_records, view, user))
+    replaced = _match_renamed_services(view, created, leaving, orphans)
+    choice = DataChoice.RETURN if is_rollback else DataChoice.KEEP
     for spec in specs:
-        if (service := view.get_service_by_name(spec.name)) is not None:
-            is_same = (get_mounts(service.spec), service.spec.labels) == (get_mounts(spec), spec.labels)
-            before = [] if is_same else _list_service_data(view, service)
-        elif service := _find_renamed_service(spec, [it for it in obsolete if it.spec.name not in replaced]):
-            replaced.add(service.spec.name)
-            before = _list_service_data(view, service)
-        else:
-            before = _list_orphaned_data(view, spec, orphans)
-        losses += _compare_mounts(view, before, spec)
-        if service is not None and before:
-            losses += _find_covered_directories(view, before, service.spec, spec)
-    for service in obsolete:
-        if service.spec.name not in replaced and service.spec.name not in kept:
-            losses += _describe_removal(view, _list_service_data(view, service), specs)
-    if created := [it for it in specs if STACK_LABEL in it.labels and view.get_service_by_name(it.name) is None]:
-        losses += _find_forgotten_databases(view, specs, created, orphans())
-    losses += find_excluded_databases(view, specs, [service.spec.name for service in obsolete])
+        if (old := replaced.get(spec.name) or _find_earlier_version(view, spec)) is not None:
+            losses += _compare_service(view, old, spec, specs, choice)
+    staying = {*kept, *(old.name for old in replaced.values())}
+    for old in leaving:
+        if old.name not in staying:
+            losses += _describe_removal(view, old.data, specs)
+    if in_stack := [spec for spec in created if STACK_LABEL in spec.labels]:
+        losses += _find_forgotten_databases(view, specs, in_stack, orphans())
+    old_names = {it.name: old.name for it in created if (old := replaced.get(it.name)) and _is_same_service(old, it)}
+    losses += find_excluded_databases(view, specs, [old.name for old in leaving], old_names)
     losses += find_excluded_files(view, specs)
     return limit_losses(losses)
+
+
+def _describe_service(view: StoreView, service: Service) -> _Predecessor:
+    spec = service.spec
+    return _Predecessor(spec.name, spec.labels.get(STACK_LABEL, ""), _list_service_data(view, service), spec)
 
 
 def _list_service_data(view: StoreView, service: Service) -> list[_MountedData]:
@@ -133,26 +169,85 @@ def _read_content(view: StoreView, location: Location) -> DirectoryContent | Non
     return DirectoryContent.UNKNOWN if volume is not None and has_data(volume) else None
 
 
-def _find_renamed_service(spec: ServiceSpec, obsolete: Iterable[Service]) -> Service | None:
-    """Return the obsolete service that is most like a new one, if any has the same image or a mount point in common."""
+def _find_earlier_version(view: StoreView, spec: ServiceSpec) -> _Predecessor | None:
+    """Return the current or removed service of the same name, or None if there is nothing to compare."""
+    stack = spec.labels.get(STACK_LABEL, "")
+    if (service := view.get_service_by_name(spec.name)) is None:
+        # Outside a stack, names such as `test` are reused for unrelated services, so only a database counts.
+        records = view.data_mounts.list_for_service(spec.name)
+        own = [record for record in records if record.stack == stack and (stack or record.is_database)]
+        return _Predecessor(spec.name, stack, _list_orphaned_data(view, spec, own)) if own else None
+    if (get_mounts(service.spec), service.spec.labels) != (get_mounts(spec), spec.labels):
+        return _describe_service(view, service)
+    return None if service.spec.task == spec.task else _Predecessor(spec.name, stack, (), service.spec)
 
-    def measure_likeness(service: Service) -> tuple[int, bool, int]:
-        old, new = get_mounts(service.spec), get_mounts(spec)
-        targets = {mount.target for mount in old if not mount.read_only} & {mount.target for mount in new}
-        is_same_image = _get_image_name(service.spec) == _get_image_name(spec)
-        return sum(mount in new for mount in old if mount.target in targets), is_same_image, len(targets)
 
-    best = max(obsolete, key=measure_likeness, default=None)
-    return best if best is not None and any(measure_likeness(best)) else None
+def _match_renamed_services(
+    view: StoreView,
+    created: Sequence[ServiceSpec],
+    obsolete: Sequence[_Predecessor],
+    group_orphans: Callable[[], Mapping[str, Sequence[DataMount]]],
+) -> dict[str, _Predecessor]:
+    """Return the service whose place each new one takes, by the new name. The most alike are paired first.
+
+    The candidates are the obsolete services of the stack, and the services with the same key in stacks that are gone.
+    """
+    pairs: list[tuple[_Likeness, str, _Predecessor]] = []
+    for spec in created:
+        for old in (*obsolete, *_list_namesakes(view, spec, group_orphans)):
+            likeness = _measure_likeness(view, old, spec)
+            # Many stacks have a service named `db`, so another stack's counts only with the same mounts.
+            if likeness.same_mounts or (old.spec is not None and any(likeness)):
+                pairs.append((likeness, spec.name, old))
+    matched: dict[str, _Predecessor] = {}
+    taken: set[str] = set()
+    for _, name, old in sorted(pairs, key=lambda pair: pair[0], reverse=True):
+        if name not in matched and old.name not in taken:
+            matched[name] = old
+            taken.add(old.name)
+    return matched
 
 
-def _get_image_name(spec: ServiceSpec) -> str:
-    runtime = spec.task.runtime
-    return (
-        to_familiar_name(runtime.image.partition("@")[0]).rpartition(":")[0]
-        if isinstance(runtime, ContainerSpec)
-        else ""
-    )
+def _list_namesakes(
+    view: StoreView, spec: ServiceSpec, group_orphans: Callable[[], Mapping[str, Sequence[DataMount]]]
+) -> list[_Predecessor]:
+    stack, groups = spec.labels.get(STACK_LABEL, ""), dict[tuple[str, str], list[DataMount]]()
+    if not stack or any(record.stack == stack for record in view.data_mounts.list_for_service(spec.name)):
+        return []
+    for record in group_orphans().get(spec.name.removeprefix(f"{stack}_"), ()):
+        if not view.stacks.list_services(record.stack):
+            groups.setdefault((record.service_name, record.stack), []).append(record)
+    return [_Predecessor(*key, _list_orphaned_data(view, spec, records)) for key, records in groups.items()]
+
+
+def _measure_likeness(view: StoreView, old: _Predecessor, spec: ServiceSpec) -> _Likeness:
+    """Compare a new spec with the data that the nodes have recorded for a service."""
+    stack, mounts = spec.labels.get(STACK_LABEL, ""), get_mounts(spec)
+    names_storage = any(mount.source and not mount.read_only for mount in mounts)
+
+    def has_same_mount(data: _MountedData) -> bool:
+        new = map_locations(view, spec, data.slot).get(data.target)
+        if data.location.kind is LocationKind.ANONYMOUS:
+            return old.stack != stack and data.content.is_database and not names_storage
+        if old.stack == stack or new is None:
+            return new == data.location
+        return bool(new.name) and new.name == stack + data.location.name.removeprefix(old.stack)
+
+    targets = {data.target for data in old.data} & {normpath(mount.target) for mount in mounts}
+    return _Likeness(sum(map(has_same_mount, old.data)), _is_same_program(old, spec), len(targets))
+
+
+def _is_same_program(old: _Predecessor, spec: ServiceSpec) -> bool:
+    """Return True if the spec runs a server for a predecessor's database, or has the predecessor's image and command."""
+    if (server := describe_server(spec)) is not None:
+        is_known = old.spec is None or describe_server(old.spec) is not None
+        if is_known and any(data.content is server.content for data in old.data):
+            return True
+    one, another = spec.task.runtime, old.spec and old.spec.task.runtime
+    if old.spec is None or type(one) is not ContainerSpec or type(another) is not ContainerSpec:
+        return False
+    is_same_command = (one.command, one.args) == (another.command, another.args)
+    return is_same_command and get_image_name(old.spec) == get_image_name(spec)
 
 
 def _group_orphaned_records(view: StoreView, user: User | None) -> dict[str, list[DataMount]]:
@@ -169,17 +264,8 @@ def _is_visible(record: DataMount, user: User | None) -> bool:
     return user is None or owns_stack(user, record.stack) or locate_record(record).kind is LocationKind.VOLUME
 
 
-def _list_orphaned_data(
-    view: StoreView, spec: ServiceSpec, group_orphans: Callable[[], Mapping[str, Sequence[DataMount]]]
-) -> list[_MountedData]:
-    """Return the data left by a removed service of the same name, whose stack may have had another name."""
-    stack = spec.labels.get(STACK_LABEL, "")
-    # Outside a stack, names such as `test` are reused for unrelated services, so only a database counts.
-    own = view.data_mounts.list_for_service(spec.name)
-    records = [record for record in own if record.stack == stack and (stack or record.is_database)]
-    if stack and not records:
-        namesakes = group_orphans().get(spec.name.removeprefix(f"{stack}_"), ())
-        records = [record for record in namesakes if _is_renamed_with_stack(view, record, spec)]
+def _list_orphaned_data(view: StoreView, spec: ServiceSpec, records: Sequence[DataMount]) -> list[_MountedData]:
+    """Return the data that a removed service with these records had when it stopped, for a comparison with `spec`."""
     stopped_at = {record.slot: record.last_used_at for record in sorted(records, key=lambda it: it.last_used_at)}
     # A name that only the node can expand cannot be compared with a record.
     opaque = {target for target, it in map_locations(view, spec, Slot(0)).items() if "{{" in it.owner + it.path}
@@ -219,15 +305,6 @@ def _find_forgotten_databases(
             yield DataLoss(LossKind.LEFT_BEHIND, created[0].name, text, needs_confirmation=is_replaced)
 
 
-def _is_renamed_with_stack(view: StoreView, record: DataMount, spec: ServiceSpec) -> bool:
-    """Return True if another stack's service mounted this data as `spec` would, apart from the stack's name."""
-    new = map_locations(view, spec, record.slot).get(record.target)
-    if not record.is_anonymous:
-        return new is not None and new.name == spec.labels[STACK_LABEL] + record.source.removeprefix(record.stack)
-    # Many stacks have a service named `db`. One that mounts a volume or path is not this one.
-    return record.is_database and not any(mount.source and not mount.read_only for mount in get_mounts(spec))
-
-
 def _is_unclaimed_data(view: StoreView, record: DataMount) -> bool:
     """Return True for local data that no other service has taken over. `volume rm` leaves the data on its node, so a
     removed volume still counts if it holds a database.
@@ -240,41 +317,91 @@ def _is_unclaimed_data(view: StoreView, record: DataMount) -> bool:
     return volume is None or not (is_claimed or (volume.removed_id and not record.is_database))
 
 
-def _compare_mounts(view: StoreView, before: Sequence[_MountedData], spec: ServiceSpec) -> Iterator[DataLoss]:
-    old_locations = {data.location for data in before}
-    for data in before:
-        locations = map_locations(view, spec, data.slot)
-        new = resolve_path(locations, data.target)
-        if new == data.location:
-            continue
-        moved_to = next((target for target, location in locations.items() if location == data.location), "")
-        is_covered = data.location.kind is LocationKind.ANONYMOUS and data.service_name == spec.name and new is not None
-        kind = LossKind.HIDDEN if moved_to or is_covered else LossKind.LEFT_BEHIND
-        if moved_to and _had_data_at(view, spec.name, data.location, moved_to):
-            text = f"service {spec.name} mounts {data.location} at {moved_to} again, and no longer at {data.target}"
-            yield DataLoss(kind, spec.name, text, needs_confirmation=False)
-        elif not moved_to and new is not None and _is_other_data(view, data, new, spec.name, old_locations):
-            text = f"service {spec.name} switches {data.target} to the existing data in {new}, and leaves behind {data}"
-            yield DataLoss(kind, spec.name, text, needs_confirmation=False)
-        else:
-            yield DataLoss(kind, spec.name, _describe_empty_start(view, data, spec.name, new, moved_to))
+def _compare_service(
+    view: StoreView, old: _Predecessor, spec: ServiceSpec, specs: Sequence[ServiceSpec], choice: DataChoice
+) -> Iterator[DataLoss]:
+    """Yield one loss for each mount point at which `spec` would not find the predecessor's data."""
+    before = {(data.slot, data.target): data for data in old.data}
+    losses = {key: _compare_mount(view, data, spec) for key, data in before.items()}
+    for change in list_database_changes(view, old.name, spec, choice) if _is_same_service(old, spec) else ():
+        key = change.served.record.slot, change.served.record.target
+        if old.spec is not None or (key in before and before[key].location == locate_record(change.served.record)):
+            losses[key] = _revise_loss(view, change, specs, losses.get(key))
+    yield from filter(None, losses.values())
+    if old.spec is not None and old.data:
+        yield from _find_covered_directories(view, old.data, old.spec, spec)
+
+
+def _is_same_service(old: _Predecessor, spec: ServiceSpec) -> bool:
+    """Return True if the spec is so clearly the predecessor's next version that it must keep its databases."""
+    if old.name == spec.name and (old.spec is not None or old.stack):
+        return True
+    return old.stack == spec.labels.get(STACK_LABEL, "") and _is_same_program(old, spec)
+
+
+def _revise_loss(
+    view: StoreView, change: DatabaseChange, specs: Sequence[ServiceSpec], loss: DataLoss | None
+) -> DataLoss | None:
+    """Return the loss for a mount with a database. `loss` is what the comparison of the mounts has found."""
+    name, served = change.spec.name, change.served
+    match foresee_fate(view, change, specs):
+        case Fate.INCOMPATIBLE:
+            text = describe_version_conflict(change, parse_tag_version(get_image(change.spec)))
+            return DataLoss(LossKind.HIDDEN, name, text, is_refused=True)
+        case Fate.LOST:
+            return evolve(loss or _describe_move(change), needs_confirmation=True, is_refused=True)
+        case Fate.REPLACED:
+            advice, is_only_way = advise_dump(change) if change.task.choice is DataChoice.KEEP else ("", False)
+            if is_only_way:
+                text = f"{_describe_database(change)}, and the change names other storage; {advice}"
+                return DataLoss(LossKind.LEFT_BEHIND, name, text)
+            if loss is None and predict_directory(change) not in ("", served.container_path):
+                loss = _describe_move(change)
+            return evolve(loss, text=f"{loss.text}; {advice}") if loss and advice else loss
+    return loss
+
+
+def _describe_database(change: DatabaseChange) -> str:
+    served, name = change.served, change.spec.name
+    owner = "it" if served.record.service_name == name else f"service {served.record.service_name}"
+    return (
+        f"service {name} would start without the data at {served.container_path}: {owner} has "
+        f"{served.database.description} in {locate_record(served.record)}"
+    )
+
+
+def _describe_move(change: DatabaseChange) -> DataLoss:
+    path, directory, server = change.served.container_path, predict_directory(change), change.server
+    if server is None or directory in ("", path):
+        cause, remedy = "its mounts would no longer show it there", "keep the mounts at and above that path as they are"
+    else:
+        setting = server.setting or (change.old_server.setting if change.old_server else "")
+        cause = f"{'with' if server.setting else 'without'} `{setting}` the server would use {directory}"
+        remedy = f"set `{setting}` to {path}, or scale the service to 0 and move the files first"
+    text = f"{_describe_database(change)}, but {cause}; to keep using the data, {remedy}"
+    return DataLoss(LossKind.HIDDEN, change.spec.name, text)
+
+
+def _compare_mount(view: StoreView, data: _MountedData, spec: ServiceSpec) -> DataLoss | None:
+    locations = map_locations(view, spec, data.slot)
+    new = resolve_path(locations, data.target)
+    if new == data.location:
+        return None
+    moved_to = next((target for target, location in locations.items() if location == data.location), "")
+    is_covered = data.location.kind is LocationKind.ANONYMOUS and data.service_name == spec.name and new is not None
+    kind = LossKind.HIDDEN if moved_to or is_covered else LossKind.LEFT_BEHIND
+    if moved_to and _had_data_at(view, spec.name, data.location, moved_to):
+        text = f"service {spec.name} mounts {data.location} at {moved_to} again, and no longer at {data.target}"
+        return DataLoss(kind, spec.name, text, needs_confirmation=False)
+    if not moved_to and new is not None and _read_content(view, new) not in (None, DirectoryContent.EMPTY):
+        text = f"service {spec.name} switches {data.target} to the existing data in {new}, and leaves behind {data}"
+        return DataLoss(kind, spec.name, f"{text}, with the latest changes")
+    return DataLoss(kind, spec.name, _describe_empty_start(view, data, spec.name, new, moved_to))
 
 
 def _had_data_at(view: StoreView, service_name: str, location: Location, target: str) -> bool:
     records = list_records(view, location)
     return any(it.has_data and (it.service_name, it.target) == (service_name, target) for it in records)
-
-
-def _is_other_data(
-    view: StoreView, data: _MountedData, new: Location, service_name: str, old_locations: Collection[Location]
-) -> bool:
-    """Return True if the new location holds something that can take the place of `data`."""
-    content = _read_content(view, new)
-    if content in (None, DirectoryContent.EMPTY) or (data.content.is_database and content is DirectoryContent.FILES):
-        return False
-    # What the service has written for another path, or above or below this one, does not have the expected layout.
-    is_rearranged = new in old_locations or (bool(new.name) and new.name == data.location.name)
-    return not is_rearranged or _had_data_at(view, service_name, new, data.target)
 
 
 def _describe_empty_start(view: StoreView, data: _MountedData, name: str, new: Location | None, moved_to: str) -> str:

@@ -166,10 +166,11 @@ def _is_released(task: TaskData, served: SlotDatabase) -> bool:
     mounts = task.list_mounts_above(served.container_path)
     # A mount above the one that still provides the database hides nothing.
     replacing = mounts[:1] if task.locate(served) else mounts
-    return task.choice is DataChoice.ANY or any(_is_newly_named(mount, served) for mount in replacing)
+    return task.choice is DataChoice.ANY or any(is_newly_named(mount, served) for mount in replacing)
 
 
-def _is_newly_named(mount: ContainerMount, served: SlotDatabase) -> bool:
+def is_newly_named(mount: ContainerMount, served: SlotDatabase) -> bool:
+    """Return True if the mount is a volume or host path that the spec has added since the database was served."""
     is_own = identify_database(served).is_relative_to(mount.directory)
     return mount.is_named and not is_own and mount.checksum not in served.database.other_mounts
 
@@ -238,7 +239,7 @@ def _is_chosen(task: TaskData, served: SlotDatabase, other: UsedDatabase) -> boo
     mount = task.list_mounts_above(other.path)[0]
     was_served = identity in map(identify_database, list_served_databases(task.records))
     is_other_storage = mount.source != served.record.source and mount.checksum not in served.database.other_mounts
-    return _is_newly_named(mount, served) or (was_served and (is_other_storage or task.choice is DataChoice.RETURN))
+    return is_newly_named(mount, served) or (was_served and (is_other_storage or task.choice is DataChoice.RETURN))
 
 
 def describe_database(served: SlotDatabase) -> str:

@@ -32,11 +32,13 @@ from swarm.model.states import (
 )
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.served import DataChoice
 from swarm.plan.nodes.grace_period import get_replace_after_s
 from swarm.plan.nodes.liveness import MISSED_HEARTBEATS_MAX
 from swarm.plan.scheduler.requirements import NodeRequirements, build_requirements
 from swarm.plan.services.keys import SlotId, make_slot_key
 from swarm.plan.services.prefetch import get_prefetch_result
+from swarm.plan.volumes.major_versions import find_version_conflict
 from swarm.plan.volumes.placement import is_stopped_by_aborted_move
 from swarm.plan.volumes.reboots import can_leave_before_reboot, is_preparing_reboot
 
@@ -190,7 +192,19 @@ class ServiceContext:
             if task.prefetch is not None and task.is_live
             else None
         )
-        return None if result is None else result.state
+        if result is None:
+            return None
+        return PrefetchState.FAILED if self.find_version_conflict(task) else result.state
+
+    def find_version_conflict(self, task: Task) -> str:
+        """Return why the image that a task's node has pulled cannot read the task's database, or an empty string."""
+        result = task.status.prefetch
+        if result is None or not result.postgresql_version or result.id != self.prefetch_id:
+            return ""
+        revision = self.view.revision(self.service.id, self.service.revision)
+        if revision is None or revision.data_choice is not DataChoice.KEEP:
+            return ""
+        return find_version_conflict(self.view, self.spec, result.postgresql_version, task.slot)
 
     def scan_once(self, scan: Callable[[ServiceContext], T]) -> T:
         """Return the cached result of a function that reads all of the service's tasks, so that each slot may ask."""

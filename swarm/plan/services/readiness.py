@@ -11,7 +11,8 @@ The successor is created only afterward. Creating it first and holding it in REA
 its predecessor if the service has a host port, fills its node, or has a volume or a limit of replicas per node.
 
 If the pull fails, the step is recorded as a rejected task. It counts as a failure of the update and appears in the
-slot's history like any other, while the old task keeps running.
+slot's history like any other, while the old task keeps running. So is an image that cannot read the slot's database
+(`plan/volumes/major_versions.py`), which also rolls the update back.
 """
 
 from __future__ import annotations
@@ -75,6 +76,8 @@ def reject_update_step(ctx: ServiceContext, slot: Slot, old: Task) -> SlotRepair
     assert isinstance(new, Task)
     step = evolve(new, node_id=old.node_id, desired=TaskState.READY)
     status = TaskStatus(TaskState.REJECTED, ctx.now, "cannot run here", old.status.prefetch.error, applied_at=ctx.now)
+    if conflict := ctx.find_version_conflict(old):
+        status = evolve(status, error=conflict, has_left_database=True)
     # The task is rejected in a change of its own, so that the failure produces the usual event.
     changes: list[Change] = [Create(step), Advance(step.id, desired=TaskState.SHUTDOWN, status=status)]
     # Only a successful pull makes the update try the slot again, so a task that is about to replace `old` must pull too.

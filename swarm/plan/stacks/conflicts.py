@@ -135,17 +135,19 @@ def list_notes(declaration: StackDeclaration, inventory: Inventory, prune: bool)
 
 
 def find_empty_volume_warnings(declaration: StackDeclaration, inventory: Inventory) -> Iterator[str]:
-    """Yield a warning for each new, empty volume whose data may be in an unused volume of another stack. The two
-    volumes are matched by their Compose key.
+    """Yield a warning for each new, empty volume whose data may be in an unused volume of a stack that is gone.
+    The two volumes are matched by their Compose key.
 
     Volumes are named `STACK_KEY`, so renaming a stack silently leaves its data behind.
     """
     with_data = [view for view in inventory.volumes if view.volume.homes and view.made is None]
     stack_volumes = list_stack_volumes(declaration)
+    prefixes = tuple([f"{name}_" for name in inventory.stack_names])
+    abandoned = [it for it in with_data if not it.services and not it.volume.name.startswith(prefixes)]
     for name in sorted(set(stack_volumes) - {view.volume.name for view in with_data}):
         suffix = name.removeprefix(declaration.name)
-        for other in with_data:
-            if other.volume.name.endswith(suffix) and other.volume.name not in stack_volumes and not other.services:
+        for other in abandoned:
+            if other.volume.name.endswith(suffix) and other.volume.name not in stack_volumes:
                 yield (
                     f"volume {name} starts empty, but the unused volume {other.volume.name} has data on "
                     f"{', '.join(other.homes)}. If the stack was renamed, "

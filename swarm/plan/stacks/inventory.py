@@ -6,7 +6,7 @@ list requests instead, so that both compute the same steps.
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 
 from attrs import field
 
@@ -59,6 +59,8 @@ class Inventory:
     """For each declared service that does not exist, the mounts that an import gave to a former one of its name."""
     given_up_databases: frozenset[str] = frozenset()
     """The names of the services whose tasks fail for lack of a database that the release's author now gives up."""
+    stack_names: frozenset[str] = frozenset()
+    """The names of the stacks that have services, if `volumes` are listed."""
 
 
 def read_inventory(
@@ -113,7 +115,13 @@ def read_inventory(
         get_proxy_ports(get_ingress_settings(view)),
         tuple(overdue),
         find_former_mounts(view, declaration.name, missing),
+        stack_names=list_stack_names(view.services() if has_volumes(declaration) else ()),
     )
+
+
+def list_stack_names(services: Iterable[Service]) -> frozenset[str]:
+    """Return the names of the stacks that these services belong to."""
+    return frozenset(filter(None, (service.spec.labels.get(STACK_LABEL) for service in services)))
 
 
 def _find_stale_consumers(view: StoreView, file: StackFile, declared: Container[str]) -> list[str]:

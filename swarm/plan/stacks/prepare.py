@@ -21,12 +21,14 @@ from swarm.model.specs.services import get_image
 from swarm.model.stacks import Release, StackDeclaration, StepStage, StepVerb
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.served import DataChoice
 from swarm.plan.scheduler.explain import explain_spec_placement
 from swarm.plan.scheduler.filters import find_static_failure
 from swarm.plan.scheduler.requirements import build_requirements
 from swarm.plan.services.prefetch import can_prefetch, find_unanswered_request, get_prefetch_result, request_prefetch
 from swarm.plan.stacks.jobs import is_job_executing, is_unscheduled_job
 from swarm.plan.stacks.monitor import StepFailure
+from swarm.plan.volumes.major_versions import find_version_conflict
 
 PREPARE_TIMEOUT_S = 900.0
 """Seconds after which a release that still waits for an image or a running job fails, unless its own timeout is longer."""
@@ -93,6 +95,8 @@ class ImagePulls:
             if result.state is PrefetchState.FAILED:
                 node = format_node_name(view, task.node_id)
                 return StepFailure(f"{spec.name} cannot get image {image} on node {node}: {result.error}", spec.name)
+            if failure := _find_incompatible_service(view, release, declaration, image, result.postgresql_version):
+                return failure
             if result.state is PrefetchState.PULLED:
                 self.settled.add(image)
             elif can_prefetch(view, task, spec):
@@ -117,6 +121,16 @@ class ImagePulls:
                 self.settled.add(image)
         self.pending = [image for image in pending if image not in self.settled]
         return requests
+
+
+def _find_incompatible_service(
+    view: StoreView, release: Release, declaration: StackDeclaration, image: str, version: str
+) -> StepFailure | None:
+    for spec in declaration.services:
+        is_checked = get_image(spec) == image and release.get_data_choice(spec.name) is DataChoice.KEEP
+        if is_checked and (conflict := find_version_conflict(view, spec, version)):
+            return StepFailure(conflict, spec.name)
+    return None
 
 
 def predict_pulling_nodes(view: StoreView, declaration: StackDeclaration) -> dict[str, NodeId]:

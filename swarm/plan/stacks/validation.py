@@ -19,7 +19,7 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.hidden import get_registry_auth
 from swarm.model.ids import IdGenerator, Instant, NodeId, Version
 from swarm.model.objects import Service, Task
-from swarm.model.reports.losses import DataLoss
+from swarm.model.reports.losses import DataLoss, describe_override
 from swarm.model.reports.releases import DeployResult, StackProblem
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import Release, ReleaseKind, ReleaseResult, ReleaseStep, Stack, StackDeclaration, StepVerb
@@ -79,6 +79,8 @@ class RequestChecks:
     restore_hidden_fields: RestoreHiddenFields = lambda spec, service: spec
     authorize_step: Callable[[StoreView, ReleaseStep, StackDeclaration], None] = lambda view, step, declaration: None
     """A function that raises DENIED if the author may not send the request that a step stands for."""
+    offers_choice: bool = True
+    """Whether the client can pass on `--yes`."""
 
 
 @frozen
@@ -228,11 +230,12 @@ def _validate(
         _apply(scratch, [(Create(_build_new_stack(scratch, release)),)])
     ctx = StepContext(release, declaration, draft.created_at, ids, checks.check_templates)
     user = find_author(scratch, NodeId(draft.author))
-    losses = _list_release_losses(scratch, steps, undo_copies(declaration), inventory, user)
+    losses = _list_release_losses(scratch, draft, undo_copies(declaration), inventory, user)
     coverage = yield from read_backup_coverage(scratch, ctx.now)
     problems, warnings = yield from _rehearse_steps(scratch, ctx, conflicts, checks)
     if problems and user is not None and user.access is not UserRole.ADMIN:
         losses = ()  # any problem can keep a spec from being authorized, so its mounts may be another stack's
+    problems += list_refusals(draft, losses, offers_choice=checks.offers_choice)
     new_coverage = yield from read_backup_coverage(scratch, ctx.now)
     warnings += [*(loss.text for loss in losses), *describe_coverage_loss(coverage, new_coverage, steps)]
 
@@ -265,15 +268,25 @@ def _ends_failure(view: StoreView, stack: Stack, inventory: Inventory, now: Inst
 
 def _list_release_losses(
     view: StoreView,
-    steps: Sequence[ReleaseStep],
+    draft: Release,
     declaration: StackDeclaration,
     inventory: Inventory,
     user: User | None,
 ) -> tuple[DataLoss, ...]:
     obsolete = find_obsolete_services(declaration, inventory)
-    removed = {step.name for step in steps if step.kind == "service" and step.verb is StepVerb.REMOVE}
+    removed = {step.name for step in draft.changes if step.kind == "service" and step.verb is StepVerb.REMOVE}
     kept = {service.spec.name for service in obsolete} - removed
-    return list_mount_losses(view, declaration.services, obsolete, kept=kept, user=user)
+    return list_mount_losses(view, declaration.services, obsolete, kept=kept, user=user, is_rollback=draft.is_restoring)
+
+
+def list_refusals(draft: Release, losses: Iterable[DataLoss], *, offers_choice: bool) -> list[StackProblem]:
+    """Return a problem for each loss that needs a choice which the release's author has not made."""
+    hint = describe_override(offers_choice=offers_choice)
+    return [
+        StackProblem(ErrorCode.PRECONDITION.value, loss.text, hint, loss.name)
+        for loss in losses
+        if loss.is_refused and draft.get_data_choice(loss.name) is not DataChoice.ANY
+    ]
 
 
 def _count_changes(steps: Iterable[ReleaseStep]) -> int:

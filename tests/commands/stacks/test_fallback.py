@@ -15,12 +15,13 @@ from swarm.commands.stacks import stack
 from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
 from swarm.commands.stacks.images import ResolveImagePolicy
 from swarm.model.backups.policy import BackupPolicy
+from swarm.model.error_causes import ErrorCause
 from swarm.model.objects import Volume
 from swarm.model.reports.views import BackupStatus
 from swarm.model.users import UserRole
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.backups import ListBackupTargets
-from swarm.wire.messages.control import RemoveService
+from swarm.wire.messages.control import CreateService, RemoveService
 from swarm.wire.messages.stacks import DeployStack, RemoveStack
 from swarm.wire.messages.users import UserView, WhoAmI
 from swarm.wire.messages.volumes import ListVolumes, VolumeView
@@ -41,10 +42,10 @@ class RefusingCluster(Cluster):
     ask_or_raise = ask
 
 
-def deploy(cluster: Cluster, directory: Path, *, plan: bool) -> None:
+def deploy(cluster: Cluster, directory: Path, *, plan: bool, is_confirmed: bool = False) -> None:
     file = directory / "compose.yaml"
     file.write_text(WEB)
-    options = DeployOptions(plan=plan, resolve=ResolveImagePolicy.NEVER)
+    options = DeployOptions(plan=plan, resolve=ResolveImagePolicy.NEVER, is_confirmed=is_confirmed)
     deploy_stack(cluster, "shop", [str(file)], options, WaitOptions(detach=True))
 
 
@@ -166,3 +167,26 @@ def test_stack_is_removed_even_if_volumes_cannot_be_listed(tmp_path: Path) -> No
     deploy_stack(cluster, "shop", [str(file)], DeployOptions(resolve=ResolveImagePolicy.NEVER), wait)
     stack.remove(cluster, ["shop"], wait)
     assert not cluster.services
+
+
+@frozen
+class GuardingCluster(RefusingCluster):
+    """A fake cluster whose leader refuses every new service that lacks the user's choice about data."""
+
+    def ask(self, request: Any, timeout_s: float = 0.0) -> Any:
+        if isinstance(request, CreateService) and not request.allows_any_data:
+            raise SwarmError(
+                ErrorCode.PRECONDITION, "no database", {"hint": "--yes", **ErrorCause.DATABASE_LOSS.details}
+            )
+        return super().ask(request)
+
+    ask_or_raise = ask
+
+
+def test_loss_of_a_database_is_refused_before_the_first_step(tmp_path: Path) -> None:
+    cluster = GuardingCluster("", user=UserView("anna", UserRole.DEPLOYER, ("shop_web", "shop_default")))
+    with pytest.raises(SystemExit):
+        deploy(cluster, tmp_path, plan=False)
+    assert cluster.changes == []
+    deploy(cluster, tmp_path, plan=False, is_confirmed=True)
+    assert list(cluster.services) == ["id-shop_web"]

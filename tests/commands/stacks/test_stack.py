@@ -114,6 +114,8 @@ class Cluster(Context):
                 return self.files.setdefault((kind, name), FileView(kind, name, FileNumber(1), 1, request.labels))
             case UpdateFile(kind, name):
                 return self._update(request, self.files[kind, name])
+            case CreateService(plan_only=True) | UpdateService(plan_only=True):
+                return ServiceWriteResult(Service(ServiceId(""), request.spec))
             case CreateService(spec):
                 return self._write(Service(ServiceId(f"id-{spec.name}"), spec), spec)
             case UpdateService(id):

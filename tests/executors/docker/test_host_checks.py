@@ -13,7 +13,7 @@ from swarm.executors.docker.host_checks import HostChecker
 from swarm.model.reports.host_checks import PathFacts, TaskCheck
 from swarm.model.specs import ContainerSpec, Isolation, Port, ServiceSpec, TaskSpec
 from swarm.ports.volumes import directory_probe
-from tests.executors.docker.world import DockerHarness
+from tests.executors.docker.world import DockerHarness, running_executor
 
 
 @pytest.mark.needs("engine")
@@ -51,3 +51,20 @@ async def test_engine_names_what_it_would_refuse(harness: DockerHarness) -> None
         ]
         findings = await harness.executor().check_tasks(checks)
     assert [(it.service, it.kind) for it in findings] == [(it.spec.name, it.spec.name) for it in checks[1:]]
+
+
+@pytest.mark.needs("engine")
+async def test_major_version_is_read_from_an_image_that_the_engine_has(harness: DockerHarness) -> None:
+    api, name = harness.engine.api, f"postgres-{harness.ids.new()}"
+    container = api.create_container(harness.image, ["postgres"], environment={"PG_MAJOR": "18"})
+    id = api.commit(container, name)["Id"]
+    api.remove_container(container)
+    try:
+        async with running_executor(harness.executor()) as executor:
+            assert [await executor.prefetch_image(it, "") for it in (name, harness.image)] == ["18", ""]
+            images = {"by-id": f"built:1@{id}", "by-name": name, "missing": f"{name}:absent", "other": harness.image}
+            specs = [ServiceSpec(key, TaskSpec(ContainerSpec(image))) for key, image in images.items()]
+            findings = await executor.check_tasks([TaskCheck(it, False, reads_version=True) for it in specs])
+        assert [(it.service, it.subject) for it in findings] == [("by-id", "18"), ("by-name", "18")]
+    finally:
+        api.remove_image(id, force=True)

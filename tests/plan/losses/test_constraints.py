@@ -97,4 +97,5 @@ def test_sidecar_of_an_observed_server_is_no_primary(is_observed, count):
         record = DataMount("a", DataMountKind.BIND, BIND.source, name, 1, BIND.target, content, "shop", task.service_id)
         seen = (ServedDatabase(content, "", task.service_id, task.revision),) if is_observed and name == db.name else ()
         world.commit(Create(evolve(record, is_in_use=True, databases=seen)))
-    assert len(plan(world, evolve(renamed, services=(sidecar, *renamed.services)))) == count
+    result = world.deploy(evolve(renamed, services=(sidecar, *renamed.services)), prune=True, plan_only=True)
+    assert len(result.losses) == len(result.problems) == count

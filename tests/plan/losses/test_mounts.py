@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from swarm.model.changes import Create
 from swarm.model.labels import STACK_LABEL
+from swarm.model.objects import Volume, VolumePrimary
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount, ServiceSpec, TaskSpec
 from swarm.model.stacks import StackDeclaration
 from swarm.model.states import MountType
@@ -80,14 +81,21 @@ MISTAKES = {
 
 
 @pytest.mark.parametrize(("old", "new", "words"), MISTAKES.values(), ids=MISTAKES)
-def test_empty_start_needs_a_confirmation_and_its_rollback_does_not(old, new, words):
+def test_empty_start_needs_a_confirmation_and_its_rollback_is_reported(old, new, words):
     world = ship(StackWorld(), old)
     (loss,) = plan(world, new)
     assert loss.needs_confirmation and PATH in loss.text and words in loss.text
     assert plan(world, new, prune=False) == (loss,)
     assert plan(ship(world, new), new) == ()
-    losses = world.roll_back_stack().losses
-    assert losses and not any(loss.needs_confirmation for loss in losses)
+    rollback = world.roll_back_stack()
+    assert rollback.losses and not rollback.problems
+
+
+def test_switch_to_older_data_needs_a_confirmation():
+    world = ship(ship(StackWorld(), declare(NAMED)), declare(RENAMED))
+    (loss,) = plan(world, declare(NAMED))
+    assert loss.needs_confirmation and "existing data in volume shop_data" in loss.text
+    assert world.roll_back_stack().losses == (loss,)
 
 
 @pytest.mark.parametrize(("old", "new", "words"), MISTAKES.values(), ids=MISTAKES)
@@ -145,6 +153,19 @@ def test_removed_stack_is_compared_by_its_last_mounts():
         assert loss.needs_confirmation and "name: shop_new" in loss.text
     for fine in (declare(RENAMED), declare(RENAMED, stack="store"), declare(Mount(PATH, "blog_pg"), stack="blog")):
         assert plan(world, fine) == ()
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_another_stack_counts_as_renamed_only_once_it_is_gone(is_removed):
+    world = ship(StackWorld(), declare(NAMED))
+    world.commit(Create(Volume("shop_old", homes=(VolumePrimary("a"),))))
+    if not is_removed:
+        world.create(declare(key="web").services[0])
+    world.remove("shop_db")
+    world.pass_time(60)
+    assert bool(plan(world, declare(Mount(PATH, "store_data"), stack="store"))) == is_removed
+    warnings = world.deploy(declare(Mount("/old", "store_old"), key="pg", stack="store"), plan_only=True).warnings
+    assert any("name: shop_old" in it for it in warnings) == is_removed
 
 
 def test_node_removal_lists_untracked_data():

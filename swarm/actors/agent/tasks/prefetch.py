@@ -30,8 +30,9 @@ async def prefetch_image(
     delays = failures = 0
     while failures < FAILED_PULLS_MAX:
         try:
+            version = None
             if isinstance(executor, PrefetchesImages):
-                await executor.prefetch_image(request.image, request.registry_auth)
+                version = await executor.prefetch_image(request.image, request.registry_auth)
         except TemporaryError as error:
             delays += 1
             if not failures:  # a failure that was reported stands until a pull succeeds
@@ -42,5 +43,5 @@ async def prefetch_image(
             await report(PrefetchResult(request.id, PrefetchState.FAILED, str(error)))
             await trio.sleep(compute_backoff_delay_s(FAILURE_BACKOFF_MIN_S, FAILURE_BACKOFF_MAX_S, failures))
         else:
-            await report(PrefetchResult(request.id, PrefetchState.PULLED))
+            await report(PrefetchResult(request.id, PrefetchState.PULLED, postgresql_version=version or ""))
             return

@@ -267,7 +267,8 @@ class TaskActor(Actor):
         request = self._prefetch
         if request is None or self.status.state.is_terminal:
             return
-        if self.status.prefetch != PrefetchResult(request.id, PrefetchState.PULLED):
+        result = self.status.prefetch
+        if result is None or (result.id, result.state) != (request.id, PrefetchState.PULLED):
             report = partial(self.call_in_turn, self._record_prefetch_result)
             self._prefetch_job = self.job(prefetch_image, self._operations.executor, request, report, name="prefetch")
 

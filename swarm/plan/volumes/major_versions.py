@@ -1,0 +1,119 @@
+"""Refuses an image with another major version of PostgreSQL than a slot's files, and tells how to upgrade. Pure.
+
+A tag such as `latest` does not show the version, so a node reports it once it has the image: in the answer to the
+prefetch that precedes the old server's stop, or in the host checks of a deploy. The commands are those of "Database
+chores" in `docs/volumes.md`.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+
+from swarm.model.ids import Slot
+from swarm.model.image import format_image_name
+from swarm.model.specs import ServiceSpec
+from swarm.model.specs.services import get_image
+from swarm.model.store.view import StoreView
+from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.postgresql_images import parse_tag_version
+from swarm.plan.volumes.database_changes import (
+    DatabaseChange,
+    get_container,
+    is_incompatible,
+    list_database_changes,
+    names_other_storage,
+)
+
+DUMP_FILE = "upgrade.sql"
+_OLD_MOUNT_POINT, _NEW_MOUNT_POINT = "/var/lib/postgresql/data", "/var/lib/postgresql"
+_NEW_LAYOUT_VERSIONS = frozenset(map(str, range(18, 100)))
+"""The major versions whose official image expects its volume at `_NEW_MOUNT_POINT`."""
+
+
+def has_postgresql_database(view: StoreView, name: str) -> bool:
+    """Return True if a node has reported the version of a database of this service."""
+    return any(it.version for record in view.data_mounts.list_for_service(name) for it in record.databases)
+
+
+def find_version_conflict(view: StoreView, spec: ServiceSpec, image_version: str, slot: Slot | None = None) -> str:
+    """Return why the service cannot run `spec`, whose image has this major version, or an empty string if it can."""
+    for change in list_database_changes(view, spec.name, spec, slot=slot) if image_version else ():
+        if is_incompatible(change, image_version) and not names_other_storage(change):
+            return describe_version_conflict(change, image_version)
+    return ""
+
+
+def describe_version_conflict(change: DatabaseChange, image_version: str) -> str:
+    """Return the text that refuses the change, with the commands for a dump and restore into a new volume."""
+    record, name = change.served.record, change.served.record.service_name
+    has_setting = change.server is not None and bool(change.server.setting)
+    has_new_layout = record.target == _OLD_MOUNT_POINT and image_version in _NEW_LAYOUT_VERSIONS
+    target = _NEW_MOUNT_POINT if has_new_layout and not has_setting else record.target
+    volume = f"{name}_pg{image_version}"
+    is_declared = any(mount.target == record.target and mount.is_named for mount in change.task.mounts)
+    removal = ["--mount-rm", record.target] if is_declared or not record.is_anonymous else []
+    image = format_image_name(get_image(change.spec))
+    update = [
+        "swarm",
+        "svc",
+        "update",
+        name,
+        "--image",
+        image,
+        *removal,
+        "--mount-add",
+        f"source={volume},target={target}",
+    ]
+    place = "an anonymous volume" if record.is_anonymous else record.source
+    in_file = f"; then put that image and volume into the Compose file, with `name: {volume}`" if record.stack else ""
+    return (
+        f"service {change.spec.name} has a PostgreSQL {change.served.database.version} database in "
+        f"{place}, which version {image_version} cannot read; to upgrade, stop the services that write "
+        f"to it, run `{_format_dump(change)}`, `{shlex.join(update)}` and `{_format_restore(change, name)}`{in_file}"
+    )
+
+
+def advise_dump(change: DatabaseChange) -> tuple[str, bool]:
+    """Return how to bring the data into the new storage that the change names, and whether that is certain to be the
+    only way. The text is empty if the new image can read the old files.
+    """
+    old_image, image = get_image(change.old_spec or change.spec), get_image(change.spec)
+    old, new = change.served.database.version or parse_tag_version(old_image), parse_tag_version(image)
+    is_known = bool(old and new)
+    is_same = old == new if is_known else old_image == image
+    if change.served.database.content is not DirectoryContent.POSTGRESQL or is_same:
+        return "", False
+    reason = f"PostgreSQL {new} cannot read the files of {old}, so" if is_known else "for another major version,"
+    text = (
+        f"{reason} run `{_format_dump(change)}` before this change (roll it back if it has been made), and "
+        f"`{_format_restore(change, change.spec.name)}` after it"
+    )
+    return text, is_known
+
+
+def _read_names(spec: ServiceSpec) -> tuple[str, str]:
+    """Return the superuser and the database that the official image creates."""
+    env = dict(entry.partition("=")[::2] for entry in get_container(spec).env)
+    user = env.get("POSTGRES_USER") or ("USER" if "POSTGRES_USER_FILE" in env else "postgres")
+    return user, env.get("POSTGRES_DB") or user
+
+
+def _format_dump(change: DatabaseChange) -> str:
+    user = shlex.quote(_read_names(change.old_spec or change.spec)[0])
+    # Repeated after the change, the command would replace the dump with that of an empty database.
+    return f"(set -C; swarm exec {change.served.record.service_name} -- pg_dumpall -U {user} >{DUMP_FILE})"
+
+
+def _format_restore(change: DatabaseChange, name: str) -> str:
+    user, database = _read_names(change.spec)
+    role, db = (it if re.fullmatch(r"[a-z_]+", it) else '"?' + re.sub(r"\W", ".", it) + '"?' for it in (user, database))
+    # The image has created the role and the database. While it does so, its server accepts no TCP connections.
+    script = (
+        "until pg_isready -qh 127.0.0.1; do sleep 1; done; "
+        f"psql -U {shlex.quote(user)} -d postgres -qo /dev/null -v ON_ERROR_STOP=1"
+    )
+    return (
+        f"sed -E '/^CREATE (ROLE {role};|DATABASE {db} WITH )/d' {DUMP_FILE} | "
+        f"swarm exec -i {name} -- sh -c {shlex.quote(script)}"
+    )
