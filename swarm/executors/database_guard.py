@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from pathlib import PurePosixPath
 from posixpath import normpath
 from typing import Protocol
+from zlib import crc32
 
 import trio
 from attrs import evolve
@@ -16,6 +17,7 @@ from attrs import evolve
 from swarm.executors.base import Exit, Running, TaskExited, Workload
 from swarm.executors.data_mounts import describe_data_mounts, has_scratch_volumes
 from swarm.executors.race import race
+from swarm.model.readiness import list_routed_ports
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import MountType
 from swarm.model.volumes.served import DataCheck
@@ -25,6 +27,7 @@ from swarm.plan.nodes.served_databases import (
     DatabaseUse,
     Outcome,
     TaskData,
+    UsedDatabase,
     Verdict,
     describe_database,
     judge_start,
@@ -35,6 +38,9 @@ from swarm.plan.volumes.ledger import DataLedger
 
 POLL_INTERVAL_S = 0.2
 """Seconds between observations. A new database takes longer than that to accept its first connection."""
+POLL_INTERVAL_MAX_S = 1.0
+POLL_PAUSE_FACTOR = 10
+"""The pause after an observation, as a multiple of its duration. A search for SQLite files can take a while."""
 BLIND_S_MAX = 10.0
 """Seconds after which a task passes if its processes cannot be observed, as with a sandboxed runtime."""
 
@@ -57,7 +63,9 @@ class GuardedContainer(Protocol):
     async def kill(self) -> Exit: ...
 
 
-def describe_task_data(workload: Workload, volumes: Mapping[str, str], ledger: DataLedger) -> TaskData | None:
+def describe_task_data(
+    workload: Workload, volumes: Mapping[str, str], ledger: DataLedger, image_id: str = ""
+) -> TaskData | None:
     """Return what is known about an expanded workload's data, or None for a task that never serves a database.
 
     `volumes` is as for `describe_data_mounts`.
@@ -77,6 +85,9 @@ def describe_task_data(workload: Workload, volumes: Mapping[str, str], ledger: D
         )
     # The node knows its own directories better than the leader. Another node's matter only if the data has moved here.
     local = [*ledger.list_slot_records(spec.name, workload.slot), *ledger.list_records(it.id for it in check.records)]
+    directories = sorted((mount.target, mount.source, mount.subpath) for mount in runtime.mounts)
+    files = [(file.name, file.number) for file in spec.task.files]
+    settings = runtime.command, runtime.args, runtime.env, runtime.dir, runtime.user, directories, files
     task = TaskData(
         workload.service_id,
         workload.revision,
@@ -85,7 +96,8 @@ def describe_task_data(workload: Workload, volumes: Mapping[str, str], ledger: D
         tuple(dict.fromkeys(local)),
         check.choice,
         workload.is_update,
-        bool(spec.routes),
+        list_routed_ports(spec),
+        crc32(ascii((image_id or runtime.image, *settings)).encode()),
     )
     sources = {mount.source for mount in task.mounts}
     moved = [it for it in check.records if it.node_id != workload.node_id and it.source in sources]
@@ -99,6 +111,9 @@ class DatabaseGuard:
         self._task = task
         self._container = container
         self._is_healthy = False if has_health_check else None
+        self._has_sqlite = any(it.database.is_sqlite for it in list_held_databases(task))
+        self._sqlite_files: dict[str, UsedDatabase] = {}
+        """The SQLite files that any observation has shown. A migration has its file open only briefly."""
         awaited = (describe_database(it) for it in list_held_databases(task) if must_open(task, it))
         self._verdict = Verdict(Outcome.WAITS, next(awaited, ""))
 
@@ -130,11 +145,15 @@ class DatabaseGuard:
         """Observe the container until it has passed or failed. Return its exit status if it exits first."""
         seen_at, has_passed_once = trio.current_time(), False
         while self._verdict.outcome is Outcome.WAITS:
+            began_at = trio.current_time()
             use = await self._container.observe_databases(self._task)
             if isinstance(use, Exit):
                 return use
             if use is not None:
                 seen_at, others = trio.current_time(), self._container.list_databases_of_others()
+                self._sqlite_files.update((it.path, it) for it in use.used if not it.content.is_database)
+                brief = [evolve(it, is_open=False) for it in self._sqlite_files.values() if it not in use.used]
+                use = evolve(use, used=(*use.used, *brief))
                 verdict = judge_start(self._task, use, is_healthy=self._is_healthy, used_by_others=others)
                 # A server may begin in its image's working directory, so one sighting there proves nothing.
                 is_unconfirmed = verdict.outcome is Outcome.PASSES and not has_passed_once
@@ -143,5 +162,6 @@ class DatabaseGuard:
             elif trio.current_time() - seen_at >= BLIND_S_MAX:
                 self._verdict = Verdict(Outcome.PASSES)
             if self._verdict.outcome is Outcome.WAITS:
-                await trio.sleep(POLL_INTERVAL_S)
+                pause_s = POLL_PAUSE_FACTOR * (trio.current_time() - began_at) if self._has_sqlite else 0.0
+                await trio.sleep(min(max(POLL_INTERVAL_S, pause_s), POLL_INTERVAL_MAX_S))
         return None

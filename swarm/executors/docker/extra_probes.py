@@ -104,12 +104,13 @@ def _may_be_initializing(found: dict[str, Any]) -> bool:
 
 def has_open_port(found: dict[str, Any]) -> bool:
     """Return True if an inspected container is seen to listen on a TCP port."""
-    return any(listener.address != ENGINE_DNS_ADDRESS for listener in _list_listeners(found))
+    return bool(read_open_ports(found))
 
 
-def find_open_port(found: dict[str, Any]) -> bool | None:
-    """Return whether an inspected container listens on a TCP port, or None if it shares another's network namespace."""
-    return None if _shares_network(found) else has_open_port(found)
+def read_open_ports(found: dict[str, Any]) -> frozenset[int] | None:
+    """Return the TCP ports on which an inspected container listens, or None if it shares another's network namespace."""
+    ports = (listener.port for listener in _list_listeners(found) if listener.address != ENGINE_DNS_ADDRESS)
+    return None if _shares_network(found) else frozenset(ports)
 
 
 def _shares_network(found: dict[str, Any]) -> bool:

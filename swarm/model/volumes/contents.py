@@ -64,6 +64,11 @@ def recognize_database(names: Set[str], path: str = "") -> DirectoryContent | No
     return DirectoryContent.REDIS if _is_single_file_redis(names, path) else None
 
 
+def has_redis_file(names: Set[str]) -> bool:
+    """Return True if Redis would find data among these names. Only a directory that it is known to use proves more."""
+    return not names.isdisjoint(_REDIS_DATA_FILES)
+
+
 def _is_single_file_redis(names: Set[str], path: str) -> bool:
     # A backup or an upload is the very same file, so only its place and its neighbors tell them apart.
     return (

@@ -22,6 +22,8 @@ RETENTION_DAYS = 30
 """The days for which a removed service's anonymous volume with ordinary files is kept. A vacation is shorter."""
 SHORT_NAME_LENGTH = 12
 """The number of characters of an anonymous volume's name that commands show, and that suffice to refer to it."""
+SNAPSHOT_ONLY = "rdb"
+"""The `ServedDatabase.version` of a Redis database that has no append-only file."""
 DATABASES_PER_MOUNT_MAX = 8
 DATABASE_PATH_LENGTH_MAX = 512
 OTHER_MOUNTS_MAX = 32
@@ -51,11 +53,15 @@ class ServedDatabase:
     revision: RevisionNumber = RevisionNumber(0)
     """The revision of the last task that used the database, or that gave it up."""
     version: str = ""
-    """The major version of a PostgreSQL database, as in its file `PG_VERSION`."""
+    """The major version of a PostgreSQL database, as in its file `PG_VERSION`. For Redis, `SNAPSHOT_ONLY` or empty."""
     other_mounts: tuple[int, ...] = ()
     """A checksum of each of the task's other mounts. It tells a mount that a later spec adds from one that was there."""
     is_given_up: bool = False
     """Whether the user has chosen to run the slot without this database."""
+    spec_checksum: int = 0
+    """A checksum of the image and settings with which the database was last used."""
+    is_open: bool = False
+    """Whether a process had the database open when its task was last observed."""
 
     @property
     def is_sqlite(self) -> bool:

@@ -10,12 +10,13 @@
     uses any other one of that kind                                 fails
     uses none                                                       waits
 
-An update of a server waits for `OPEN_TIMEOUT_S`, and then fails. Every other task passes once it has had its chance to
-create another database: failing it would bring no old version back, and applications open SQLite files on demand.
+An update that changes a server waits for `OPEN_TIMEOUT_S`, and then fails. Every other task passes once it has finished
+starting: failing it would bring no old version back, and applications open SQLite files on demand.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Iterator
 from enum import Enum, auto
 from pathlib import PurePosixPath
@@ -40,6 +41,12 @@ OPEN_TIMEOUT_S = 60.0
 """Seconds within which a server must open its database. Crash recovery begins with that, and so does not count."""
 SETTLE_S = 5.0
 """Seconds that a task gets to create another database, if nothing shows when it has finished starting."""
+SSH_PORT = 22
+"""A port that says nothing about the application, because some images start an SSH server before it."""
+_SERIES_PATTERN = re.compile(r"[0-9]{4}")
+"""Matches the path of a SQLite file with a date or a serial number, such as a backup. The next one has another path."""
+_SCRATCH_PATTERN = re.compile(r"^(/var)?/(tmp|cache)/|/\.")
+"""Matches the places outside the mounts in which libraries keep SQLite files of their own."""
 
 
 @frozen
@@ -74,6 +81,10 @@ class UsedDatabase:
     path: str
     """The absolute path in the container."""
     version: str = ""
+    is_open: bool = True
+    """False for a SQLite file that has only changed."""
+    is_new: bool = False
+    """Whether a server's directory has nothing that is older than the container."""
 
 
 @frozen
@@ -85,8 +96,8 @@ class DatabaseUse:
     """Those of the requested paths at which there is no database."""
     age_s: float = 0.0
     """Seconds since the container started."""
-    is_listening: bool | None = None
-    """Whether the container listens on a TCP port, or None if that cannot be seen."""
+    ports: frozenset[int] | None = None
+    """The TCP ports on which the container listens, or None if they cannot be seen."""
 
 
 @frozen
@@ -101,7 +112,8 @@ class TaskData:
     """The node's records of the slot, and those of `DataCheck.records` that the node does not have itself."""
     choice: DataChoice = DataChoice.KEEP
     is_update: bool = False
-    has_routes: bool = False
+    routed_ports: tuple[int, ...] = ()
+    spec_checksum: int = 0
 
     def list_mounts_above(self, path: str) -> list[ContainerMount]:
         """Return the mounts that contain a path in the container, the one that provides it first."""
@@ -116,10 +128,17 @@ class TaskData:
     def locate(self, served: SlotDatabase) -> str:
         """Return the path at which the task can write to a database, or an empty string."""
         identity = identify_database(served)
-        for mount in self.mounts:
-            if mount.source and not mount.is_read_only and identity.is_relative_to(mount.directory):
-                return normpath(join(mount.target, identity.relative_to(mount.directory)))
-        return ""
+        paths = (normpath(join(it.target, identity.relative_to(it.directory))) for it in self.list_mounts_of(served))
+        return next((path for path in paths if self.identify(path) == identity), "")
+
+    def list_mounts_of(self, served: SlotDatabase) -> list[ContainerMount]:
+        """Return the writable mounts that contain a database. Another mount may hide it."""
+        identity = identify_database(served)
+        return [it for it in self.mounts if it.source and not it.is_read_only and identity.is_relative_to(it.directory)]
+
+    def differs_from_server_of(self, served: SlotDatabase) -> bool:
+        """Return True if the image or a setting has changed since the database was last used."""
+        return (served.database.service_id, served.database.spec_checksum) != (self.service_id, self.spec_checksum)
 
 
 class Outcome(Enum):
@@ -147,18 +166,14 @@ def list_held_databases(task: TaskData) -> list[SlotDatabase]:
         for served in list_current_databases(task.records, task.service_id)
         if not _is_released(task, served) and _is_inherited(task, served)
         # Only a change moves an application's files. After a restart, a new file is its own doing.
-        if not (served.database.is_sqlite and _is_from_this_revision(task, served.database))
+        if task.differs_from_server_of(served) or not served.database.is_sqlite
     ]
-
-
-def _is_from_this_revision(task: TaskData, database: ServedDatabase) -> bool:
-    return (database.service_id, database.revision) == (task.service_id, task.revision)
 
 
 def _is_inherited(task: TaskData, served: SlotDatabase) -> bool:
     """Return False for the data of an unrelated service that had the same name, such as `test`."""
     is_same_stack = bool(task.stack) and served.record.stack == task.stack
-    return served.database.service_id == task.service_id or is_same_stack or bool(task.locate(served))
+    return served.database.service_id == task.service_id or is_same_stack or bool(task.list_mounts_of(served))
 
 
 def _is_released(task: TaskData, served: SlotDatabase) -> bool:
@@ -183,9 +198,6 @@ def judge_start(
 
     `used_by_others` identifies the databases that the node's other tasks use. Those are not left behind.
     """
-    expects_signal = is_healthy is not None or (task.has_routes and use.is_listening is not None)
-    patience_s = OPEN_TIMEOUT_S if expects_signal else SETTLE_S
-    is_settled = bool(is_healthy or use.is_listening) or use.age_s >= patience_s
     held = [it for it in list_held_databases(task) if task.locate(it) not in use.missing]
     used = {task.identify(it.path) for it in use.used}
     opened_kinds = {it.kind for it in held if identify_database(it) in used}
@@ -193,13 +205,14 @@ def judge_start(
 
     verdict = Verdict(Outcome.PASSES)
     for served in (it for it in held if it.kind not in opened_kinds):
-        # A file with another name counts only once it is clear that the application uses none of the old ones.
-        any_name = served.database.is_sqlite and task.is_update and is_settled and not has_opened_sqlite
+        is_settled = _has_finished_starting(task, served, use, is_healthy=is_healthy)
+        # A file with another name counts only if the application used to keep its own open, and now opens none of them.
+        any_name = served.database.is_open and task.is_update and is_settled and not has_opened_sqlite
         others = list(_list_substitutes(task, served, use, any_name=any_name))
         if any(_is_chosen(task, served, other) for other in others):
             continue
         if others:
-            return Verdict(Outcome.FAILS, _describe_failure(served, f"began to use {others[0].path} instead of"))
+            return Verdict(Outcome.FAILS, _describe_substitution(served, others[0]))
         if not must_open(task, served) or identify_database(served) in used_by_others:
             verdict = verdict if is_settled or verdict.reason else Verdict(Outcome.WAITS)
         elif is_healthy is not False and use.age_s >= OPEN_TIMEOUT_S:
@@ -209,14 +222,29 @@ def judge_start(
     return verdict
 
 
+def _has_finished_starting(task: TaskData, served: SlotDatabase, use: DatabaseUse, *, is_healthy: bool | None) -> bool:
+    """Return True once a task would have created another database, by the best sign that it gives."""
+    if use.age_s >= OPEN_TIMEOUT_S:
+        return True
+    if is_healthy is not None:
+        return is_healthy
+    if use.ports is None:
+        return use.age_s >= SETTLE_S
+    if task.routed_ports:
+        return not use.ports.isdisjoint(task.routed_ports)
+    will_listen = served.database.is_open and not served.database.is_sqlite and task.differs_from_server_of(served)
+    return bool(use.ports - {SSH_PORT}) or (use.age_s >= SETTLE_S and not will_listen)
+
+
 def must_open(task: TaskData, served: SlotDatabase) -> bool:
     """Return True if the task may not become ready without using the database.
 
     A spec that no longer mounts a named source has been judged by the leader, which knows whether another service takes over.
     """
-    is_expected = bool(task.locate(served)) or served.record.is_anonymous
-    is_change = task.is_update and task.choice is DataChoice.KEEP and not _is_from_this_revision(task, served.database)
-    return is_change and is_expected and not served.database.is_sqlite and served.database.service_id == task.service_id
+    database = served.database
+    was_server = database.is_open and not database.is_sqlite and database.service_id == task.service_id
+    is_change = task.is_update and task.choice is DataChoice.KEEP and task.differs_from_server_of(served)
+    return was_server and is_change and (served.record.is_anonymous or bool(task.list_mounts_of(served)))
 
 
 def _list_substitutes(
@@ -227,7 +255,8 @@ def _list_substitutes(
     for other in (it for it in use.used if it.content is served.database.content):
         identity = task.identify(other.path)
         is_namesake = basename(other.path) == basename(served.container_path)
-        if not served.database.is_sqlite or is_namesake or (any_name and identity and identity not in known):
+        is_unknown = identity not in known if identity else other.is_open and not _SCRATCH_PATTERN.search(other.path)
+        if not served.database.is_sqlite or is_namesake or (any_name and is_unknown):
             yield other
 
 
@@ -248,10 +277,17 @@ def describe_database(served: SlotDatabase) -> str:
     return f"{served.database.description} at {served.container_path} in {place}"
 
 
-def _describe_failure(served: SlotDatabase, what: str) -> str:
+def _describe_substitution(served: SlotDatabase, other: UsedDatabase) -> str:
+    if other.is_new:  # the server was killed while it initialized the directory, and would not start on it
+        return _describe_failure(served, f"began to create a database in {other.path} instead of using", other.path)
+    return _describe_failure(served, f"began to use {other.path} instead of")
+
+
+def _describe_failure(served: SlotDatabase, what: str, leftover: str = "") -> str:
+    clean_up = leftover and f"delete what it has left in {leftover} and "
     return (
         f"stopped because it {what} its data, {describe_database(served)}; keep the old image and settings, "
-        "or, to start without that data, repeat the command with --yes"
+        f"or, to start without that data, {clean_up}repeat the command with --yes"
     )
 
 
@@ -267,9 +303,18 @@ def update_databases(task: TaskData, record: DataMount, use: DatabaseUse) -> tup
         if mount is None or mount.record_id != record.id or len(used.path) > DATABASE_PATH_LENGTH_MAX:
             continue
         path = used.path.removeprefix(mount.target).lstrip("/")
+        if not used.content.is_database and _SERIES_PATTERN.search(path):
+            continue
         others = sorted(it.checksum for it in task.mounts if it.source and it is not mount)[:OTHER_MOUNTS_MAX]
         databases[path] = ServedDatabase(
-            used.content, path, task.service_id, task.revision, used.version, tuple(others)
+            used.content,
+            path,
+            task.service_id,
+            task.revision,
+            used.version,
+            tuple(others),
+            spec_checksum=task.spec_checksum,
+            is_open=used.is_open,
         )
     return _limit_databases(task, databases.values())
 
@@ -279,11 +324,12 @@ def _list_remaining(task: TaskData, record: DataMount, use: DatabaseUse) -> Iter
         served = SlotDatabase(record, database)
         if task.locate(served) in use.missing:
             continue
-        is_passed_over = not _is_from_this_revision(task, database) and not database.is_given_up
+        is_own = (database.service_id, database.revision) == (task.service_id, task.revision)
+        is_passed_over = not is_own and not database.is_given_up
         if is_passed_over and use.age_s >= OPEN_TIMEOUT_S and _is_released(task, served):
             yield evolve(database, service_id=task.service_id, revision=task.revision, is_given_up=True)
-        else:
-            yield database
+        else:  # a task that has never used the database says nothing about its server
+            yield evolve(database, is_open=False) if is_own else database
 
 
 def _limit_databases(task: TaskData, databases: Iterable[ServedDatabase]) -> tuple[ServedDatabase, ...]:

@@ -29,9 +29,14 @@ def build_data_check(ctx: ServiceContext, slot: Slot, revision: RevisionNumber, 
     view, runtime, number = ctx.view, spec.task.runtime, SlotNumber(slot.number)
     if ctx.is_job or type(runtime) is not ContainerSpec:
         return None
-    own = view.data_mounts.list_for_slot(spec.name, number) if number else []
+    table = view.data_mounts
+    own = (
+        table.list_for_slot_on_node(spec.name, number, slot.node)
+        if slot.node
+        else table.list_for_slot(spec.name, number)
+    )
     # The node may know of a database that it has not reported yet.
-    if not (runtime.mounts or own or any(task.status.image_volumes for task in slot.tasks)):
+    if not (runtime.mounts or own or any(it.data_check or it.status.image_volumes for it in slot.tasks)):
         return None
     if not view.versions.supports(Feature.SERVED_DATABASES):
         return None

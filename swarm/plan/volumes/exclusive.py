@@ -243,7 +243,8 @@ def are_databases_apart(view: StoreView, one: DirectoryUser, other: DirectoryUse
     if seen and other_seen:
         return seen.isdisjoint(other_seen)
     stated, other_stated = _locate_stated(one), _locate_stated(other)
-    if "{{" in str(stated):  # only the node knows the value, which depends on it or on the task
+    # Only the node knows a subdirectory that depends on it or on the task.
+    if "{{" in str(stated).removeprefix(one.data.path.source):
         return True
     return stated != other_stated and stated not in other_seen and other_stated not in seen
 

@@ -116,7 +116,9 @@ class DataLedger:
             content, is_shared = entry.mount.content, is_shared or entry.mount.is_shared
             has_sqlite_file = entry.mount.has_sqlite_file
         # A scan may not go deep enough to find a served database. Only one that it has found before can have vanished.
-        has_vanished = content is DirectoryContent.EMPTY or (entry.mount.is_database and not content.is_database)
+        # Redis's file is no longer recognized once it has a neighbor, such as a copy of itself.
+        was_recognized = entry.mount.is_database and entry.mount.content is not DirectoryContent.REDIS
+        has_vanished = content is DirectoryContent.EMPTY or (was_recognized and not content.is_database)
         databases = () if has_vanished else entry.mount.databases
         mount = evolve(
             entry.mount,

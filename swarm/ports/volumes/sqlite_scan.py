@@ -21,6 +21,10 @@ FILES_MAX = 200
 """The number of files that one search examines. Those with a usual name come first."""
 PAGE_BYTES_MIN = 512
 """The size of which that of every SQLite file is a multiple."""
+OWN_FILE_NAMES = frozenset({"log.db", "tasks.db"})
+"""The daemon's own databases, which a container may mount. Closing any descriptor of a file would release the process's
+locks on it (see fcntl_locking(2)), so they are never opened.
+"""
 _USUAL_SUFFIXES = (".db", ".db3", ".sqlite", ".sqlite3")
 
 
@@ -66,12 +70,21 @@ def read_file_start(root: str, path: str, size: int) -> bytes:
         # Opening a device can have effects, so the file is opened for reading only once its type is known.
         handle = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent)
         try:
-            if stat.S_ISREG(os.fstat(handle).st_mode):
+            info = os.fstat(handle)
+            if stat.S_ISREG(info.st_mode) and not (name in OWN_FILE_NAMES and _is_open_here(info, handle)):
                 with open(f"/proc/self/fd/{handle}", "rb", buffering=0) as file:
                     return file.read(size)
         finally:
             os.close(handle)
     return b""
+
+
+def _is_open_here(file: os.stat_result, handle: int) -> bool:
+    for descriptor in set(map(int, os.listdir("/proc/self/fd"))) - {handle}:
+        with suppress(OSError):
+            if os.path.samestat(os.fstat(descriptor), file):
+                return True
+    return False
 
 
 def _stat(root: str, path: str) -> os.stat_result | None:

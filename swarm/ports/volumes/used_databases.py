@@ -18,7 +18,16 @@ from itertools import islice
 from pathlib import Path
 from posixpath import basename, dirname, isabs, join, normpath
 
-from swarm.model.volumes.contents import DATABASE_MARKERS, DirectoryContent, recognize_database
+from attrs import evolve
+
+from swarm.model.volumes.contents import (
+    DATABASE_MARKERS,
+    PLACEHOLDER_NAMES,
+    DirectoryContent,
+    has_redis_file,
+    recognize_database,
+)
+from swarm.model.volumes.inventory import SNAPSHOT_ONLY
 from swarm.model.volumes.programs import parse_command_line
 from swarm.plan.nodes.served_databases import DatabaseUse, UsedDatabase
 from swarm.ports.volumes.content_scan import list_names, open_directory
@@ -49,19 +58,26 @@ def read_database_use(
     links = {_resolve(root, path): path for path in expected}
     processes = list(islice(_walk_processes(pid), PROCESSES_MAX))
     files = list(dict.fromkeys(path for process in processes for path in _list_written_files(process)))
-    entered = {path for process in processes if (path := _read_entered_directory(process, working_directory))}
+    programs = dict.fromkeys(map(_read_directory_and_server, processes))
+    # A process may be in a directory only because its image says so, like a tool in Redis's image.
+    entered = {path for path, server in programs if path and (server or path != working_directory)}
+    of_redis = {path for path, server in programs if server is DirectoryContent.REDIS}
     # Only the database's own subdirectories count: a new database may be forming in any other.
     parents = dict.fromkeys(map(dirname, files))
     directories = [*sorted(entered), *parents, *(dirname(it) for it in parents if basename(it) in _INNER_DIRECTORIES)]
     used = [
-        UsedDatabase(content, links.get(path, path), _read_version(root, path, content))
+        evolve(database, path=links.get(path, path))
         for path in islice(dict.fromkeys(directories), PATHS_MAX)
-        if (content := _recognize(root, path, is_server_directory=path in entered))
+        if (database := _read_database(root, path, started_at, is_entered=path in entered, has_redis=path in of_redis))
     ]
     known = [*links, *(join(it, path) for it in searched for path in find_sqlite_files(root, it))]
     changed = [path for path in known if has_changed_since(root, path, started_at)]
     candidates = dict.fromkeys((*files[:PATHS_MAX], *changed))
-    used += [UsedDatabase(DirectoryContent.FILES, links.get(it, it)) for it in candidates if is_sqlite_file(root, it)]
+    used += [
+        UsedDatabase(DirectoryContent.FILES, links.get(it, it), is_open=it in files)
+        for it in candidates
+        if is_sqlite_file(root, it)
+    ]
     missing = frozenset(path for resolved, path in links.items() if _is_missing(root, resolved))
     try:
         os.stat(root)  # last, because a process that has exited meanwhile seems to have nothing
@@ -106,37 +122,53 @@ def _list_written_files(pid: int) -> Iterator[str]:
                         yield path
 
 
-def _read_entered_directory(pid: int, working_directory: str) -> str:
-    """Return a process's directory, unless it is only there because its image says so, like a tool in Redis's image."""
+def _read_directory_and_server(pid: int) -> tuple[str, DirectoryContent | None]:
+    """Return a process's working directory, and the database that it serves if its name is a well-known server's."""
     with suppress(OSError):
         path, name = os.readlink(f"/proc/{pid}/cwd"), Path(f"/proc/{pid}/comm").read_text(errors="replace").strip()
-        if _is_reportable(path) and (path != working_directory or parse_command_line("", [name]).server):
-            return path
-    return ""
+        if _is_reportable(path):
+            return path, parse_command_line("", [name]).server
+    return "", None
 
 
 def _is_reportable(path: str) -> bool:
     return path.startswith("/") and path.isprintable() and not path.endswith(" (deleted)")
 
 
-def _recognize(root: str, path: str, *, is_server_directory: bool) -> DirectoryContent | None:
+def _read_database(
+    root: str, path: str, started_at: float, *, is_entered: bool, has_redis: bool
+) -> UsedDatabase | None:
     with suppress(OSError):
-        return recognize_database(list_names(root, path), "" if is_server_directory else f"{path}/")
+        names = list_names(root, path)
+        content = recognize_database(names, "" if is_entered else f"{path}/")
+        if content is DirectoryContent.REDIS or (has_redis and has_redis_file(names)):
+            has_log = any(name.startswith("appendonly") for name in names)
+            return UsedDatabase(DirectoryContent.REDIS, path, "" if has_log else SNAPSHOT_ONLY)
+        if content is not None:
+            version = read_file_start(root, join(path, "PG_VERSION"), 8).strip()
+            with open_directory(root, path) as fd:
+                is_new = all(_is_new(fd, name, started_at) for name in names - PLACEHOLDER_NAMES)
+            return UsedDatabase(
+                content, path, version.decode() if _VERSION_PATTERN.fullmatch(version) else "", True, is_new
+            )
     return None
 
 
-def _read_version(root: str, path: str, content: DirectoryContent) -> str:
-    text = read_file_start(root, join(path, "PG_VERSION"), 8) if content is DirectoryContent.POSTGRESQL else b""
-    return text.strip().decode() if _VERSION_PATTERN.fullmatch(text.strip()) else ""
+def _is_new(directory: int, name: str, started_at: float) -> bool:
+    try:
+        return os.lstat(name.rstrip("/"), dir_fd=directory).st_mtime >= started_at
+    except FileNotFoundError:
+        return True
 
 
 def _is_missing(root: str, path: str) -> bool:
     """Return True if there certainly is no database at the path."""
     try:
-        return recognize_database(list_names(root, path)) is None
+        names = list_names(root, path)
     except FileNotFoundError:
         return True
     except NotADirectoryError:
         return not is_sqlite_file(root, path)
     except OSError:
         return False
+    return recognize_database(names) is None and not has_redis_file(names)

@@ -104,9 +104,24 @@ async def test_task_with_another_database_is_stopped_every_time(service: Service
     assert (database.content, f"/data/{database.path}".rstrip("/")) == (content, old)
     assert (database.version, record.has_sqlite_file) == ("17" * (run is run_postgresql), run is run_sqlite)
     for health in (None, HealthCheck(("CMD", "false"), interval_s=1, retries=60)):
-        with pytest.raises(LeftDatabase, match=f"use {new} instead of .* at {old} in"):
+        with pytest.raises(LeftDatabase, match=f" {new} instead of .* at {old} in"):
             await service.run(run(new), health=health)
     assert (await service.run(run(old))).databases == (evolve(database, revision=service.revision),)
+
+
+async def test_redis_is_recognized_beside_other_files(service: Service) -> None:
+    server = (
+        "printf '#!/bin/sh\\ntouch /started; sleep 600; true' >/redis-server; chmod +x /redis-server; /redis-server"
+    )
+    (service.directory / "dump.rdb").touch()
+    (service.directory / "dump.rdb.bak").touch()
+    for script in (server, f"true; {server}"):
+        (database,) = (await service.run(script, dir="/data")).databases
+        assert (database.content, database.version, database.revision) == (
+            DirectoryContent.REDIS,
+            "rdb",
+            service.revision,
+        )
 
 
 async def test_task_that_leaves_the_database_unopened_fails(service: Service, monkeypatch) -> None:

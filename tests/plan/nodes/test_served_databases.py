@@ -30,10 +30,11 @@ PASSES, WAITS, FAILS = Outcome.PASSES, Outcome.WAITS, Outcome.FAILS
 DATA, OTHER = Mount("/pg/data", "data"), Mount("/other", "other")
 
 
-def use(*paths, age_s=1.0, **more):
+def use(*paths, age_s=1.0, is_open=True, ports=(), **more):
     """Return an observation. A path with a dot is a SQLite file."""
     kinds = {True: DirectoryContent.FILES, False: DirectoryContent.POSTGRESQL}
-    return DatabaseUse(tuple(UsedDatabase(kinds["." in path], path) for path in paths), age_s=age_s, **more)
+    used = tuple(UsedDatabase(kinds["." in path], path, is_open=is_open) for path in paths)
+    return DatabaseUse(used, age_s=age_s, ports=frozenset(ports), **more)
 
 
 class Slot:
@@ -42,11 +43,12 @@ class Slot:
     def __init__(self, node="n1"):
         self.ledger, self.node, self.revision, self.service_id, self.count = DataLedger(), node, 0, "s1", 0
 
-    def start(self, *mounts, anonymous=None, choice=DataChoice.KEEP, is_update=True, stack="", records=()):
+    def start(self, *mounts, anonymous=None, choice=DataChoice.KEEP, is_update=True, stack="", records=(), image=""):
         self.revision += is_update
+        self.image = image or f"image:{self.revision}"
         self.count += 1
         labels = {STACK_LABEL: stack} if stack else {}
-        spec = ServiceSpec("db", TaskSpec(ContainerSpec("image", mounts=mounts)), labels=labels)
+        spec = ServiceSpec("db", TaskSpec(ContainerSpec(self.image, mounts=mounts)), labels=labels)
         ids = f"t{self.count}", self.service_id, self.revision, 1, self.node, "host"
         self.workload = Workload(*ids, spec, is_update=is_update, data_check=DataCheck(choice, records))
         self.volumes = anonymous or {}
@@ -89,7 +91,7 @@ def test_database_is_recognized_at_another_mount_point(slot):
 
 def test_update_must_open_the_database_in_time_unless_its_health_check_is_still_pending(slot):
     slot.start(DATA, OTHER)
-    assert slot.judge(age_s=OPEN_TIMEOUT_S - 1, is_healthy=True, is_listening=True) is WAITS
+    assert slot.judge(age_s=OPEN_TIMEOUT_S - 1, is_healthy=True, ports=[80]) is WAITS
     assert slot.judge(age_s=OPEN_TIMEOUT_S, is_healthy=False) is WAITS
     assert slot.judge(age_s=OPEN_TIMEOUT_S) is FAILS
 
@@ -97,7 +99,7 @@ def test_update_must_open_the_database_in_time_unless_its_health_check_is_still_
 @pytest.mark.parametrize("options", [{"is_update": False}, {"choice": DataChoice.RETURN}], ids=["restart", "rollback"])
 def test_restart_and_rollback_need_not_open_the_database_but_may_not_replace_it(slot, options):
     slot.start(DATA, OTHER, **options)
-    assert (slot.judge(), slot.judge(age_s=SETTLE_S), slot.judge(is_listening=True)) == (WAITS, PASSES, PASSES)
+    assert (slot.judge(), slot.judge(age_s=OPEN_TIMEOUT_S), slot.judge(ports=[80])) == (WAITS, PASSES, PASSES)
     assert slot.judge("/pg/data/new") is FAILS
 
 
@@ -141,7 +143,7 @@ def test_database_that_is_gone_holds_nothing(slot):
 
 def test_database_that_another_task_uses_is_not_left_behind(slot):
     others = list(map(identify_database, list_current_databases(slot.records, "s1")))
-    assert slot.start(DATA).judge(age_s=SETTLE_S, used_by_others=others) is PASSES
+    assert slot.start(DATA).judge(ports=[80], used_by_others=others) is PASSES
 
 
 def test_cache_holds_nothing():
@@ -180,16 +182,53 @@ def test_only_a_stack_or_a_mount_relates_a_new_service_to_its_namesake(stack, ex
 
 def test_sqlite_file_need_not_be_opened_but_may_not_be_replaced():
     slot = Slot().start(DATA).serve("/pg/data/app.db").start(DATA)
-    assert (slot.judge(), slot.judge(is_listening=True), slot.judge("/pg/data/app.db")) == (WAITS, PASSES, PASSES)
+    assert (slot.judge(), slot.judge(ports=[80]), slot.judge("/pg/data/app.db")) == (WAITS, PASSES, PASSES)
     assert (slot.judge("/pg/data/v2/app.db"), slot.judge("/layer/app.db")) == (FAILS, FAILS)
-    assert (slot.judge("/pg/data/new.db"), slot.judge("/pg/data/new.db", is_listening=True)) == (WAITS, FAILS)
-    assert slot.judge("/pg/data/new.db", "/pg/data/app.db", is_listening=True) is PASSES
-    assert slot.judge("/tmp/scratch.db", is_listening=True) is PASSES
+    assert (slot.judge("/pg/data/new.db"), slot.judge("/pg/data/new.db", ports=[80])) == (WAITS, FAILS)
+    assert slot.judge("/pg/data/new.db", "/pg/data/app.db", ports=[80]) is PASSES
+    assert slot.judge("/tmp/scratch.db", ports=[80]) is PASSES
 
 
-def test_restart_may_create_any_sqlite_file():
+def test_unchanged_container_may_create_any_sqlite_file():
     slot = Slot().start(DATA).serve("/pg/data/1/run.db")
-    assert slot.start(DATA, is_update=False).judge("/pg/data/2/run.db") is PASSES
+    assert slot.start(DATA, image=slot.image).judge("/pg/data/2/run.db") is PASSES
+
+
+def test_dated_backups_are_not_the_slots_database():
+    slot = Slot().start(DATA).serve("/pg/data/2027-01-02/app.db").start(DATA)
+    assert slot.judge("/pg/data/2027-01-03/app.db", ports=[80]) is PASSES
+
+
+@pytest.mark.parametrize("path", ["/pg/data/queue.db", "/app/db.sqlite"])
+@pytest.mark.parametrize(("was_open", "expected"), [(True, FAILS), (False, PASSES)])
+def test_file_with_another_name_replaces_only_one_that_was_kept_open(path, was_open, expected):
+    slot = Slot().start(DATA).serve("/pg/data/app.db", is_open=was_open).start(DATA)
+    assert slot.judge(path, ports=[80]) is expected
+
+
+def test_open_port_does_not_end_the_check_before_the_application_has_started():
+    slot = Slot().start(DATA).serve("/pg/data/app.db").start(DATA)
+    assert (slot.judge(ports=[22]), slot.judge(ports=[80], is_healthy=False)) == (WAITS, WAITS)
+    routed = evolve(slot.task, routed_ports=(3000,))
+    outcomes = [judge_start(routed, use(ports=[port], age_s=30), is_healthy=None).outcome for port in (80, 3000)]
+    assert outcomes == [WAITS, PASSES]
+
+
+def test_changed_server_is_watched_until_it_listens_even_outside_an_update(slot):
+    assert slot.start(DATA, OTHER, is_update=False).judge(age_s=SETTLE_S) is PASSES
+    assert slot.start(DATA, OTHER, is_update=False, image="changed").judge(age_s=SETTLE_S) is WAITS
+
+
+def test_tool_that_was_once_seen_in_a_database_need_not_open_it(slot):
+    assert slot.serve().start(DATA, OTHER).judge(age_s=SETTLE_S) is PASSES
+
+
+@pytest.mark.parametrize("cover", [{"anonymous": {"/pg/data": "a1"}}, {}], ids=["image's volume", "tmpfs"])
+def test_database_that_a_mount_hides_is_not_gone(cover):
+    parent, tmpfs = Mount("/pg", "parent"), [] if cover else [Mount("/pg/data", type=MountType.TMPFS)]
+    slot = Slot().start(parent).serve("/pg/data").start(parent, *tmpfs, **cover)
+    hidden = frozenset({"/pg/data"})
+    assert (slot.judge("/pg/data", missing=hidden), slot.judge(missing=hidden, age_s=OPEN_TIMEOUT_S)) == (FAILS, FAILS)
 
 
 PATHS = st.sampled_from(["/pg/data", "/pg/data/a", "/pg/data/b", "/other", "/layer", "/image"])

@@ -12,7 +12,7 @@ from attrs import define, evolve
 
 from swarm.executors.base import Workload
 from swarm.executors.database_guard import describe_task_data
-from swarm.executors.docker.extra_probes import find_open_port
+from swarm.executors.docker.extra_probes import read_open_ports
 from swarm.executors.docker.inventory.containers import map_volumes, parse_use_time
 from swarm.model.ids import TaskId
 from swarm.model.volumes.served import list_served_databases
@@ -47,7 +47,7 @@ class DatabaseObserver:
         self._watched: dict[TaskId, _WatchedTask] = {}
 
     def describe(self, container: Mapping[str, Any], workload: Workload) -> TaskData | None:
-        return describe_task_data(workload, map_volumes(container), self._ledger)
+        return describe_task_data(workload, map_volumes(container), self._ledger, container.get("Image", ""))
 
     def watch(self, container: dict[str, Any], workload: Workload) -> None:
         """Record from now on what a running container uses, if it has a directory in which that could be."""
@@ -83,10 +83,10 @@ class DatabaseObserver:
         """Return what a container uses that has not passed its check yet. Nothing of that is recorded."""
         has_sqlite = any(it.database.is_sqlite for it in list_held_databases(task))
         searched = [it.target for it in task.mounts if has_sqlite and it.record_id and not it.is_read_only]
-        # The port is read first: once it is open, the databases that the program has opened before must be in the result.
-        is_listening = find_open_port(container)
+        # The ports are read first: once one is open, the databases that the program has opened before must be in the result.
+        ports = read_open_ports(container)
         use = await self._read(container, task, searched)
-        return use and evolve(use, is_listening=is_listening)
+        return use and evolve(use, ports=ports)
 
     async def _read(self, container: dict[str, Any], task: TaskData, searched: list[str]) -> DatabaseUse | None:
         pid, started_at = container["State"]["Pid"], parse_use_time(container)
