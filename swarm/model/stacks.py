@@ -8,7 +8,7 @@ a list of steps that the `releases` planner carries out. The specs that a releas
 from __future__ import annotations
 
 from enum import IntEnum, StrEnum
-from typing import Annotated
+from typing import Annotated, TypeAlias
 
 from attrs import field
 
@@ -16,13 +16,12 @@ from swarm.classes import frozen
 from swarm.model.backups.policy import Retention
 from swarm.model.cluster_files import list_used_files
 from swarm.model.features import Feature, class_since, since, ungated
-from swarm.model.ids import NEVER, FileNumber, Instant, TaskId, Version
+from swarm.model.ids import NEVER, FileNumber, Instant, NodeId, TaskId, Version
 from swarm.model.specs import LATEST_FILE_NUMBER, CsiVolumeSpec, FileReference, Labels, Route, ServiceSpec
 from swarm.model.specs.networks import NetworkSpec
 from swarm.model.states import FileKind
 from swarm.model.union_tags import union_tag
 from swarm.model.visibility import Redacted, Shown, Visibility, Withheld
-from swarm.model.volumes.project_paths import PathCopy, PathRecord
 from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.model.volumes.served import DataChoice
 
@@ -32,6 +31,73 @@ COPY_STEP_KIND = "copy"
 """The value of `ReleaseStep.kind` for a step that copies a host directory into a volume."""
 ALL_SERVICES = "*"
 """The entry of `Release.any_data_for` that stands for every service."""
+
+
+# --- project paths -----------------------------------------------------------------------------------------------------
+class PathKind(StrEnum):
+    """What a project path becomes."""
+
+    VOLUME = "volume"
+    FILES = "files"
+    """A read-only copy of the file or directory, which belongs to the release."""
+    BIND = "bind"
+
+
+Place: TypeAlias = tuple[PathKind, str, str, str]
+"""What a spec shows of a `PathRecord`: its kind, source, root and subpath."""
+
+
+@frozen
+class PathRecord:
+    """A meaning of a project path."""
+
+    key: Shown[str]
+    """The path as every checkout spells it, such as `./data`."""
+    kind: Shown[PathKind]
+    source: Shown[str]
+    """The volume's name, the host path, or the name of the shipped files."""
+    root: Shown[str] = ""
+    """For a volume, the key that the whole volume stands for."""
+    subpath: Shown[str] = ""
+    creates_source: Shown[bool] = False
+    """Whether the engine creates a bind mount's source although the file does not say so."""
+    is_written: Shown[bool] = False
+    """Whether any service has ever mounted the source writable."""
+    origin: Shown[str] = ""
+    """The host path from which the volume got its data, and to which no rollback returns."""
+
+    @property
+    def place(self) -> Place:
+        return self.kind, self.source, self.root, self.subpath
+
+
+@frozen
+class PathCopy:
+    """The copy of a host directory into a volume. A client sets only the first four fields."""
+
+    volume: str
+    source: str
+    node_id: NodeId
+    hostname: str
+    release: int = 0
+    started_at: Instant = NEVER
+    """The time since which the release has waited for the writers to stop."""
+    attempt: str = ""
+    """A random ID, from the moment at which no task writes to the directory."""
+    is_staged: bool = False
+    error: str = ""
+
+
+@frozen
+class CopyCheck:
+    """The node that can copy a directory, or the obstacle. There is neither if no node has the directory."""
+
+    node_id: Shown[NodeId] = NodeId("")
+    hostname: Shown[str] = ""
+    obstacle: Redacted[str] = ""
+    remedy: Redacted[str] = ""
+    is_permanent: Shown[bool] = False
+    """Whether trying again will not help. Only then does `--yes` deploy without the copy."""
 
 
 # --- declarations --------------------------------------------------------------------------------------------------

@@ -23,8 +23,8 @@ from attrs import define, field
 from swarm.model.compose_projects import ImportAction, StepStatus
 from swarm.model.events import Event
 from swarm.model.ids import NodeId
+from swarm.model.path_records import is_within, list_binds
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.model.volumes.project_paths import is_within, list_binds
 from swarm.ports.entropy import Entropy
 from swarm.ports.volumes import staging
 from swarm.ports.volumes.storage import DATA, PARTIAL_STAGING_PREFIX, VolumeStorage

@@ -17,6 +17,7 @@ from swarm.model.changes import Kind
 from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant
 from swarm.model.objects import ClusterFile, Task
+from swarm.model.path_records import writes_to_source
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan, Planner
@@ -78,7 +79,7 @@ def check(view: StoreView, event: Event, author: str) -> None:
 
 def _writes_to_copied_path(view: StoreView, task: Task) -> bool:
     copies = [copy for paths in view.stacks.list_paths() for copy in paths.copies]
-    return any((spec := view.spec_of(task)) is not None and copy.is_written_by(spec) for copy in copies)
+    return any((spec := view.spec_of(task)) is not None and writes_to_source(spec, copy) for copy in copies)
 
 
 def _check_task(before: Task | None, after: Task, author: str, writes_to_copied_path: bool) -> None:

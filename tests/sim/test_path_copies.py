@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarm.model.volumes.project_paths import list_binds
+from swarm.model.path_records import list_binds
 from swarm.ports.entropy import SeededEntropy
 from swarm.testing.sim.images import EngineHooks, make_sharing_executors
 from swarm.testing.tasks import TaskScript

@@ -17,9 +17,10 @@ from swarm.actors.store.messages import Committed, ProposeChanges, WatchStore
 from swarm.model.changes import Kind
 from swarm.model.compose_projects import ImportAction, ImportStep, StepStatus
 from swarm.model.ids import NodeId
+from swarm.model.path_records import build_copy_step
+from swarm.model.stacks import CopyCheck, PathCopy
 from swarm.model.store.view import StoreView
 from swarm.model.users import User
-from swarm.model.volumes.project_paths import CopyCheck, PathCopy
 from swarm.plan.nodes import host_paths
 from swarm.plan.stacks import path_copies
 from swarm.runtime.actor import Actor, handles
@@ -93,7 +94,7 @@ class PathCopier(Actor):
 
     async def _wait_for_node(self, stack: str, copy: PathCopy) -> str | None:
         """Return the copy's error, an empty string once it is staged, or None if it is no longer wanted."""
-        step, replied_at = copy.build_step(stack), trio.current_time()
+        step, replied_at = build_copy_step(stack, copy), trio.current_time()
         while self._is_due(stack, copy):
             try:
                 if (await _run_step(self._manager, copy.node_id, step)).is_done:

@@ -28,16 +28,25 @@ from swarm.executors import template
 from swarm.model.changes import Create, Kind, Transaction
 from swarm.model.events import Event
 from swarm.model.objects import Service
+from swarm.model.path_records import list_current_records
 from swarm.model.reports.blockers import BlockerPolicy
 from swarm.model.reports.host_checks import CHECKED_PATHS_MAX, PathLocations
 from swarm.model.specs import ServiceSpec
 from swarm.model.stack_fragments import join_fragments, measure_declaration
-from swarm.model.stacks import Release, ReleaseKind, ReleaseStep, Stack, StackDeclaration, StackPart
+from swarm.model.stacks import (
+    CopyCheck,
+    PathRecord,
+    Release,
+    ReleaseKind,
+    ReleaseStep,
+    Stack,
+    StackDeclaration,
+    StackPart,
+)
 from swarm.model.store.node_names import format_author_name
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
 from swarm.model.users import UserRole
-from swarm.model.volumes.project_paths import CopyCheck, PathRecord, list_current_records
 from swarm.plan.nodes import host_paths
 from swarm.plan.requests.transactions import check_manager_versions, find_commit_error
 from swarm.plan.slices import Slices

@@ -37,17 +37,10 @@ from swarm.commands.compose.path_records import find_records
 from swarm.commands.compose.project_paths import PATHS_KEY, ProjectPath, find_subpath, format_setting, name_path
 from swarm.commands.compose.project_paths import get_ending as get_ending
 from swarm.commands.compose.stack import Stack
+from swarm.model.path_records import is_within, map_used_places
 from swarm.model.reports.host_checks import PathLocation
 from swarm.model.specs import BIND_CREATE_SOURCE
-from swarm.model.volumes.project_paths import (
-    CopyCheck,
-    PathCopy,
-    PathKind,
-    PathRecord,
-    Place,
-    is_within,
-    map_used_places,
-)
+from swarm.model.stacks import CopyCheck, PathCopy, PathKind, PathRecord, Place
 from swarm.ports.storage.local_sources import LocalSource, SourceKind
 
 ExamineSource: TypeAlias = Callable[[ProjectPath, Collection[str]], LocalSource]

@@ -11,8 +11,9 @@ from swarm.commands.compose.path_choices import BindChoice, Choice, FilesChoice,
 from swarm.commands.compose.project_paths import find_subpath, get_mounts, replace_mounts
 from swarm.commands.compose.shipping import Shipment
 from swarm.commands.compose.stack import Stack
+from swarm.model.path_records import build_volume_mount
 from swarm.model.specs import BIND_CREATE_SOURCE, Mount, ServiceSpec
-from swarm.model.volumes.project_paths import PathKind, PathRecord
+from swarm.model.stacks import PathKind, PathRecord
 
 
 def apply_choices(
@@ -78,7 +79,7 @@ def _build_record(key: str, choice: Choice) -> PathRecord:
 
 
 def _build_volume_mount(stack: str, bind: Mount, target: str, choice: VolumeChoice) -> Mount:
-    return _build_record("", choice).build_mount(stack, evolve(bind, target=target))
+    return build_volume_mount(_build_record("", choice), stack, evolve(bind, target=target))
 
 
 def _mount_nested_volumes(

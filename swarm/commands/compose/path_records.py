@@ -13,9 +13,11 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.commands.compose.project_paths import ProjectPath, find_subpath, get_ending, get_mounts, name_path
 from swarm.commands.compose.stack import Stack
+from swarm.model.path_records import list_binds, map_used_places
 from swarm.model.specs import BIND_CREATE_SOURCE, ServiceSpec
+from swarm.model.stacks import PathKind, PathRecord
 from swarm.model.volumes.mounts import is_writable_data_mount
-from swarm.model.volumes.project_paths import PathKind, PathRecord, get_project_path, list_binds, map_used_places
+from swarm.model.volumes.project_paths import get_project_path
 
 
 @frozen

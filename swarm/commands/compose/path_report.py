@@ -24,10 +24,10 @@ from swarm.commands.compose.project_paths import PathKind, ProjectPath, find_sub
 from swarm.commands.compose.shipping import Shipment
 from swarm.commands.compose.stack import Stack
 from swarm.model.holds import FINALIZE_COMMAND
+from swarm.model.path_records import map_used_places
 from swarm.model.reports.releases import DeployResult
 from swarm.model.specs import BIND_CREATE_SOURCE
-from swarm.model.stacks import ReleaseStep, StepStage, StepVerb
-from swarm.model.volumes.project_paths import PathRecord, map_used_places
+from swarm.model.stacks import PathRecord, ReleaseStep, StepStage, StepVerb
 from swarm.ports.storage.local_sources import LocalSource, SourceKind
 
 _WITHOUT_CONTENT = (SourceKind.MISSING, SourceKind.EMPTY)

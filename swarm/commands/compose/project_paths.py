@@ -21,11 +21,11 @@ from swarm.commands.compose.values import ComposeValue
 from swarm.commands.compose.volumes import REPLICATION_KEY, parse_replication
 from swarm.model.rules.containers import find_volume_name_problem
 from swarm.model.specs import ContainerSpec, Mount, ServiceSpec
+from swarm.model.stacks import PathKind as PathKind
 from swarm.model.stacks import VolumeBackup
 from swarm.model.states import MountType
 from swarm.model.volumes.project_paths import PATH_LABEL
 from swarm.model.volumes.project_paths import PLAIN_NAME_LENGTH_MAX as PLAIN_NAME_LENGTH_MAX
-from swarm.model.volumes.project_paths import PathKind as PathKind
 from swarm.model.volumes.project_paths import name_path as name_path
 from swarm.wire.messages.volumes import SetVolumeReplication
 

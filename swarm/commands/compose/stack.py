@@ -38,10 +38,9 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.rules.secret_rules import TEMPLATE_DRIVER, find_file_problems
 from swarm.model.rules.validate import find_name_problem
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, EXTERNAL_VOLUME_OPTION, CsiVolumeSpec, Labels, Mount, ServiceSpec
-from swarm.model.stacks import ExternalObject, StackDeclaration, VolumeBackup, VolumeCopies
+from swarm.model.stacks import ExternalObject, PathCopy, PathRecord, StackDeclaration, VolumeBackup, VolumeCopies
 from swarm.model.stacks import StackFile as StackFile
 from swarm.model.states import FileKind, MountType
-from swarm.model.volumes.project_paths import PathCopy, PathRecord
 from swarm.wire.messages.volumes import SetVolumeReplication
 
 MTU_OPTION = "com.docker.network.driver.mtu"

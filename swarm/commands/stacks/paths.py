@@ -45,8 +45,9 @@ from swarm.model.features import Feature
 from swarm.model.labels import SHIPPED_LABEL, STACK_LABEL
 from swarm.model.objects import Volume
 from swarm.model.reports.host_checks import PathLocation
+from swarm.model.stacks import CopyCheck, PathKind, PathRecord
 from swarm.model.states import FileKind
-from swarm.model.volumes.project_paths import PATH_LABEL, CopyCheck, PathKind, PathRecord
+from swarm.model.volumes.project_paths import PATH_LABEL
 from swarm.ports.storage.local_sources import LocalSource, examine_source
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.control import ListNodes, ListServices

@@ -24,6 +24,7 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Volume
+from swarm.model.path_records import build_copy_step
 from swarm.model.states import NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
@@ -68,8 +69,9 @@ def map_retained_stagings(view: StoreView) -> dict[NodeId, tuple[str, ...]]:
         for primary in volume.homes:
             if staging_id := get_staging_id(primary):
                 retained[primary.node_id].add(staging_id)
-    for copy in (it for paths in view.stacks.list_paths() for it in paths.copies if it.attempt):
-        retained[copy.node_id].add(copy.staging_id)
+    for paths in view.stacks.list_paths():
+        for copy in paths.copies:
+            retained[copy.node_id].add(build_copy_step(paths.name, copy).staging_id)
     return {node_id: tuple(sorted(ids)) for node_id, ids in retained.items()}
 
 

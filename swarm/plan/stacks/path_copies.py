@@ -25,27 +25,26 @@ from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Node, Revision, Task
-from swarm.model.placement.constraints import compile_constraints
-from swarm.model.placement_reasons import ReasonCode, TaskReason
-from swarm.model.reports.host_checks import PathFacts
-from swarm.model.specs import Global, GlobalJob, ServiceSpec
-from swarm.model.specs.services import is_job
-from swarm.model.stacks import Release, StackDeclaration, StackPaths
-from swarm.model.states import NodeState, TaskState
-from swarm.model.store.node_names import format_node_name, format_task_name
-from swarm.model.store.view import StoreView
-from swarm.model.users import User
-from swarm.model.volumes.project_paths import (
-    CopyCheck,
-    PathCopy,
-    PathKind,
-    find_volume_path,
+from swarm.model.path_records import (
+    build_copy_step,
     is_within,
     list_binds,
     list_current_records,
     replace_origins,
     restore_origins,
+    writes_to_source,
 )
+from swarm.model.placement.constraints import compile_constraints
+from swarm.model.placement_reasons import ReasonCode, TaskReason
+from swarm.model.reports.host_checks import PathFacts
+from swarm.model.specs import Global, GlobalJob, ServiceSpec
+from swarm.model.specs.services import is_job
+from swarm.model.stacks import CopyCheck, PathCopy, PathKind, Release, StackDeclaration, StackPaths
+from swarm.model.states import NodeState, TaskState
+from swarm.model.store.node_names import format_node_name, format_task_name
+from swarm.model.store.view import StoreView
+from swarm.model.users import User
+from swarm.model.volumes.project_paths import find_volume_path
 from swarm.plan.formatting import format_list
 from swarm.plan.holds import explain_hold
 from swarm.plan.nodes import host_paths
@@ -189,7 +188,7 @@ def _iter_tasks(view: StoreView, stack: str) -> Iterator[tuple[Task, ServiceSpec
 
 
 def _list_writers(view: StoreView, stack: str, copies: Sequence[PathCopy]) -> list[tuple[Task, ServiceSpec]]:
-    return [(task, spec) for task, spec in _iter_tasks(view, stack) if any(it.is_written_by(spec) for it in copies)]
+    return [(task, spec) for task, spec in _iter_tasks(view, stack) if any(writes_to_source(spec, it) for it in copies)]
 
 
 # --- the copy ------------------------------------------------------------------------------------------------------
@@ -220,7 +219,8 @@ def _switch_to_volumes(
     changes: list[Change] = []
     for copy in paths.copies:
         _check_volume(view, copy)
-        changes += build_swap_transaction(view, [copy.volume], copy.node_id, copy.staging_id, now, ids)
+        staging_id = build_copy_step(paths.name, copy).staging_id
+        changes += build_swap_transaction(view, [copy.volume], copy.node_id, staging_id, now, ids)
     volumes = [copy.volume for copy in paths.copies]
     records = [record for record in paths.proposed if record.origin and record.source in volumes]
     note = f"host data copied into volume {format_list(volumes)}"

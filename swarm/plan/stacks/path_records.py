@@ -14,11 +14,11 @@ from attrs import evolve
 
 from swarm.model.changes import Create, Delete, Kind, Transaction, Update
 from swarm.model.features import Feature
+from swarm.model.path_records import list_current_records, map_used_places
 from swarm.model.specs import ServiceSpec
-from swarm.model.stacks import StackDeclaration, StackPaths
+from swarm.model.stacks import PathKind, PathRecord, StackDeclaration, StackPaths
 from swarm.model.store.view import StoreView
 from swarm.model.users import User
-from swarm.model.volumes.project_paths import PathKind, PathRecord, list_current_records, map_used_places
 from swarm.plan.nodes.host_paths import may_bind
 
 RECORDS_PER_PATH_MAX = 4

@@ -14,6 +14,7 @@ from attrs import evolve
 from swarm.model.cluster_files import list_used_files
 from swarm.model.imported_settings import add_imported_volumes, keep_imported_settings, list_imported_volumes
 from swarm.model.objects import Service, make_name_key, make_network_key
+from swarm.model.path_records import writes_to_source
 from swarm.model.published_ports import list_ingress_ports
 from swarm.model.rules.dependencies import sort_by_start_order
 from swarm.model.rules.spec_changes import describe_spec_changes
@@ -154,7 +155,7 @@ def _plan_copy_steps(
 ) -> Iterator[ReleaseStep]:
     """Yield a step for each copy. They follow the steps that stop nothing. `specs` are those of the deployed services."""
     for copy in declaration.path_copies:
-        writers = ", ".join(sorted(spec.name for spec in specs if copy.is_written_by(spec)))
+        writers = ", ".join(sorted(spec.name for spec in specs if writes_to_source(spec, copy)))
         text = f"of {copy.source} on {copy.hostname}" + (f"; stops {writers} meanwhile" if writers else "")
         after = tuple(range(earlier_steps))
         yield ReleaseStep(StepVerb.CREATE, COPY_STEP_KIND, copy.volume, text, StepStage.RESOURCES, after)

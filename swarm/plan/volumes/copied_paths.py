@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
+from swarm.model.path_records import list_current_records, replace_origins, writes_to_source
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.project_paths import list_current_records, replace_origins
 
 
 def keep_copied_paths(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
@@ -22,7 +22,7 @@ def describe_copy_wait(view: StoreView, service: Service, spec: ServiceSpec) -> 
     """Return why a task of the service with this spec may not start, or an empty string if it may."""
     if (paths := view.stacks.get_paths(spec.labels.get(STACK_LABEL, ""))) is None:
         return ""
-    if copy := next((copy for copy in paths.copies if copy.is_written_by(spec)), None):
+    if copy := next((copy for copy in paths.copies if writes_to_source(spec, copy)), None):
         return f"{copy.source} is being copied into volume {copy.volume}"
     # A slot may fall back on its last revision while an update waits for a dependency.
     if keep_copied_paths(view, spec) != spec and keep_copied_paths(view, service.spec) == service.spec:

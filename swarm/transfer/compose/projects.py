@@ -34,7 +34,6 @@ from swarm.model.compose_projects import (
 )
 from swarm.model.labels import STACK_LABEL
 from swarm.model.text.quantities import format_size
-from swarm.model.volumes.project_paths import is_within
 from swarm.ports.storage import disk
 from swarm.ports.volumes.free_space import read_free_bytes
 from swarm.ports.volumes.storage import (
@@ -198,7 +197,7 @@ class ComposeProjects:
 
     async def _require_no_writer(self, source: str, *, ignores_tasks: bool = False) -> None:
         for other in map(descriptions.parse_other_container, filter(_is_running, await self._engine.list_containers())):
-            is_writer = any(it.is_writable and is_within(it.path, source) for it in other.mounts)
+            is_writer = any(it.is_writable and Path(it.path).is_relative_to(source) for it in other.mounts)
             if is_writer and not (ignores_tasks and other.is_task):
                 raise VolumeError(f"container {other.name} writes to it")
 

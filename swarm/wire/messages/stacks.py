@@ -21,7 +21,9 @@ from swarm.model.restrictions import Restriction, Unrestricted
 from swarm.model.stacks import (
     BACKUP_STEP_KIND,
     COPY_STEP_KIND,
+    CopyCheck,
     FailurePolicy,
+    PathRecord,
     Release,
     ReleaseStep,
     StackDeclaration,
@@ -29,7 +31,6 @@ from swarm.model.stacks import (
 )
 from swarm.model.users import UserRole
 from swarm.model.visibility import Shown
-from swarm.model.volumes.project_paths import CopyCheck, PathRecord
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.audit_rules import AuditScope, audited, describe_change
 from swarm.wire.messages.backups import SetBackupPolicy

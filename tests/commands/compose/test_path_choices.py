@@ -28,10 +28,12 @@ from swarm.commands.compose.service import validate_spec
 from swarm.commands.compose.shipping import ship_source
 from swarm.commands.compose.stack import ComposeFile, read_stack
 from swarm.model.ids import NodeId
+from swarm.model.path_records import list_current_records
 from swarm.model.reports.host_checks import PathLocation
 from swarm.model.shipped_files import Entry, EntryKind
 from swarm.model.specs import ServiceSpec
-from swarm.model.volumes.project_paths import CopyCheck, PathCopy, PathRecord, get_project_path, list_current_records
+from swarm.model.stacks import CopyCheck, PathCopy, PathRecord
+from swarm.model.volumes.project_paths import get_project_path
 from swarm.plan.stacks.path_records import rank_records
 from swarm.ports.storage.local_sources import LocalSource, SourceKind
 

@@ -11,14 +11,14 @@ from swarm.model.changes import Create, Update
 from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Task
+from swarm.model.path_records import list_current_records, replace_origins
 from swarm.model.reports.host_checks import PathFacts
 from swarm.model.specs import Mount
-from swarm.model.stacks import ReleaseResult, StackDeclaration, StackPaths
+from swarm.model.stacks import PathCopy, PathKind, PathRecord, ReleaseResult, StackDeclaration, StackPaths
 from swarm.model.states import MountType, TaskState, VolumeReportState
 from swarm.model.users import User, UserRole
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import DataMount, DataMountKind
-from swarm.model.volumes.project_paths import PathCopy, PathKind, PathRecord, list_current_records, replace_origins
 from swarm.plan.stacks import history, path_copies, path_records
 from swarm.plan.volumes.copied_paths import describe_copy_wait
 from tests.plan.stacks.test_handovers import mounting
@@ -132,7 +132,7 @@ def test_task_that_slips_in_discards_the_attempt() -> None:
     world.commit(*path_copies.record_copy_result(world.store, "shop", copy, ""))
     world.pass_time(30)
     ((_, again),) = path_copies.list_due_copies(world.store)
-    assert again.staging_id != copy.staging_id and not world.running_ids() and list_sources(world) == ["/srv/data"]
+    assert again.attempt != copy.attempt and not world.running_ids() and list_sources(world) == ["/srv/data"]
     assert not path_copies.record_copy_result(world.store, "shop", copy, "")
 
 
