@@ -209,7 +209,7 @@ def _describe_bind(
             f"{path.key} is a bind mount of {choice.host_path}{nodes}"
             + (f", because {reason}" if is_unknown else "")
             + "; it is not moved with its tasks or backed up, unless you set "
-            + f"{format_setting(path.key, PathKind.FILES)} or `{PathKind.VOLUME}`"
+            + format_setting(path.key, PathKind.FILES if path.is_read_only else PathKind.VOLUME)
         )
 
 
