@@ -139,6 +139,14 @@ def _find_directory(
     return setting, normpath(join(path, _RELATIVE_DIRECTORIES.get(setting, ""))) if is_known else ""
 
 
+def uses_append_only_file(spec: ServiceSpec) -> bool:
+    """Return True if the spec runs Redis with the option that makes it ignore its snapshot."""
+    runtime = spec.task.runtime
+    if type(runtime) is not ContainerSpec:
+        return False
+    return next(_read_option(guess_program(runtime).commands[-1], "--appendonly"), "") == "yes"
+
+
 def _stores_nothing(redis: Command) -> bool:
     return next(_read_option(redis, "--save"), None) == "" and "yes" not in _read_option(redis, "--appendonly")
 

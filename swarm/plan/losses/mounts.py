@@ -348,6 +348,13 @@ def _revise_loss(
         case Fate.INCOMPATIBLE:
             text = describe_version_conflict(change, parse_tag_version(get_image(change.spec)))
             return DataLoss(LossKind.HIDDEN, name, text, is_refused=True)
+        case Fate.UNREAD:
+            command = f"swarm exec {served.record.service_name} -- redis-cli config set appendonly yes"
+            text = (
+                f"{_describe_database(change)}, but with `--appendonly yes` the server ignores its snapshot and later "
+                f"overwrites it; to keep the data, run `{command}`, wait a minute, and repeat this change"
+            )
+            return DataLoss(LossKind.DELETED, name, text, is_refused=True)
         case Fate.LOST:
             return evolve(loss or _describe_move(change), needs_confirmation=True, is_refused=True)
         case Fate.REPLACED:

@@ -7,6 +7,7 @@ gives the same verdict early, but only where it is certain. The first case that 
     names another volume or host path for the database                  replaced, which the user may do
     rolls back to a database that the slot has served earlier           replaced
     has another major version of PostgreSQL for a running server        incompatible
+    turns on Redis's append-only file, beside a snapshot                unread
     points a stopped server at a directory that may have the files      unknown
     no longer mounts the database, and no other service takes it over   lost
     has the program look elsewhere, or covers the database              lost
@@ -30,11 +31,11 @@ from swarm.model.specs.services import get_image, is_job
 from swarm.model.states import MountType
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.model.volumes.inventory import DataMount, DataMountKind, ServedDatabase
+from swarm.model.volumes.inventory import SNAPSHOT_ONLY, DataMount, DataMountKind, ServedDatabase
 from swarm.model.volumes.mounts import expand_slot_source
 from swarm.model.volumes.postgresql_images import parse_tag_version
 from swarm.model.volumes.served import DataChoice, SlotDatabase, list_current_databases, list_served_databases
-from swarm.model.volumes.server_directories import DatabaseServer, describe_server
+from swarm.model.volumes.server_directories import DatabaseServer, describe_server, uses_append_only_file
 from swarm.plan.nodes.served_databases import ContainerMount, TaskData, identify_database, is_newly_named
 
 
@@ -45,6 +46,8 @@ class Fate(Enum):
     """The slot keeps the database, as far as the leader can tell."""
     REPLACED = auto()
     INCOMPATIBLE = auto()
+    UNREAD = auto()
+    """Redis would read only its append-only file, start empty, and later overwrite its snapshot."""
     LOST = auto()
 
 
@@ -146,6 +149,8 @@ def foresee_fate(view: StoreView, change: DatabaseChange, specs: Sequence[Servic
         return Fate.REPLACED
     if task.locate(served) and is_incompatible(change, _read_new_tag_version(change)):
         return Fate.INCOMPATIBLE
+    if task.locate(served) and _ignores_snapshot(change) and not _is_dispensable(view, served):
+        return Fate.UNREAD
     if directory and not change.is_running and _may_have_moved_to(change, directory):
         return Fate.UNKNOWN
     if not task.locate(served):
@@ -215,6 +220,11 @@ def _returns_to_earlier_database(change: DatabaseChange, directory: str) -> bool
     return directory in paths if directory else bool(paths)
 
 
+def _ignores_snapshot(change: DatabaseChange) -> bool:
+    had_setting = change.old_spec is not None and uses_append_only_file(change.old_spec)
+    return change.served.database.version == SNAPSHOT_ONLY and uses_append_only_file(change.spec) and not had_setting
+
+
 def _may_have_moved_to(change: DatabaseChange, directory: str) -> bool:
     mount = next(iter(change.task.list_mounts_above(directory)), None)
     return mount is not None and (mount.is_named or mount.source == change.served.record.source)
@@ -248,7 +258,8 @@ def is_incompatible(change: DatabaseChange, image_version: str) -> bool:
     runtime, version = get_container(change.spec), change.served.database.version
     # A start script may upgrade the files.
     runs_server = not runtime.command and all(it == "postgres" or it.startswith("-") for it in runtime.args[:1])
-    return change.is_running and runs_server and bool(version) and image_version not in ("", version)
+    is_known = change.served.database.content is DirectoryContent.POSTGRESQL and bool(version)
+    return change.is_running and runs_server and is_known and image_version not in ("", version)
 
 
 def _read_new_tag_version(change: DatabaseChange) -> str:

@@ -33,7 +33,8 @@ _NEW_LAYOUT_VERSIONS = frozenset(map(str, range(18, 100)))
 
 def has_postgresql_database(view: StoreView, name: str) -> bool:
     """Return True if a node has reported the version of a database of this service."""
-    return any(it.version for record in view.data_mounts.list_for_service(name) for it in record.databases)
+    databases = (it for record in view.data_mounts.list_for_service(name) for it in record.databases)
+    return any(it.content is DirectoryContent.POSTGRESQL and it.version for it in databases)
 
 
 def find_version_conflict(view: StoreView, spec: ServiceSpec, image_version: str, slot: Slot | None = None) -> str:

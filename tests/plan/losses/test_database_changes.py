@@ -17,7 +17,7 @@ from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount, Repl
 from swarm.model.stacks import ALL_SERVICES, ReleaseResult, StackDeclaration
 from swarm.model.states import MountType
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.model.volumes.inventory import DataMount, DataMountKind, ServedDatabase
+from swarm.model.volumes.inventory import SNAPSHOT_ONLY, DataMount, DataMountKind, ServedDatabase
 from swarm.model.volumes.postgresql_images import parse_tag_version, read_image_version
 from swarm.plan.blockers.hosts import find_version_losses
 from swarm.plan.losses.mounts import list_mount_losses
@@ -45,7 +45,7 @@ def declare(*specs):
     return StackDeclaration("shop", services=specs)
 
 
-def observe(world, spec, content=PG, path="", *, is_observed=True, target=DATA):
+def observe(world, spec, content=PG, path="", *, is_observed=True, target=DATA, version=""):
     """Report that the service serves a database in its first mount, or else in its image's volume at `target`."""
     service, (mount, *others) = world.service(spec.name), spec.task.runtime.mounts or [Mount(target)]
     kind = DataMountKind.BIND if mount.type is MountType.BIND else DataMountKind.NAMED
@@ -53,7 +53,7 @@ def observe(world, spec, content=PG, path="", *, is_observed=True, target=DATA):
     source = mount.source.replace("{{.Node.Hostname}}", "a") or f"{spec.name}-volume"
     record = DataMount("a", kind, source, spec.name, 1, mount.target, content, "shop", service.id, True, world.now)
     checksums = tuple(ContainerMount(it.target, it.source).checksum for it in others)
-    served = ServedDatabase(content, path, service.id, service.revision, "17" if content is PG else "", checksums)
+    served = ServedDatabase(content, path, service.id, service.revision, "17" if content is PG else version, checksums)
     record = evolve(record, is_disposable=ANYWHERE_VOLUME_OPTION in mount.options)
     stored = world.store.data_mounts.find(record.id)
     record = evolve(stored or record, databases=(*(stored or record).databases, served) if is_observed else ())
@@ -337,3 +337,14 @@ def test_only_an_image_that_starts_the_server_in_the_official_way_has_a_version(
         {"Cmd": ["sh"]},
     ):
         assert read_image_version(official | other) == ""
+
+
+@pytest.mark.parametrize(
+    "args", ["--appendonly yes", "redis-server --appendonly yes", "sh -c 'redis-server --appendonly yes'"]
+)
+@pytest.mark.parametrize(("version", "is_refused"), [(SNAPSHOT_ONLY, True), ("", False)], ids=["snapshot", "converted"])
+def test_append_only_file_is_refused_until_redis_has_written_one(args, version, is_refused):
+    world = serve(db(APP_DATA, image="redis:7"), DirectoryContent.REDIS, version=version)
+    losses = list_mount_losses(world.store, [db(APP_DATA, image="redis:7", args=args)])
+    assert [loss.is_refused for loss in losses] == [True] * is_refused
+    assert not list_mount_losses(world.store, [db(APP_DATA, image="redis:8", args="--appendonly no")])
