@@ -17,6 +17,7 @@ from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.backups.verification import VolumeSurvey
 from swarm.model.ids import ClusterId, NodeId, TaskId
 from swarm.model.specs import NodeDescription
+from swarm.model.volumes.server_state import ServerObservation
 
 if TYPE_CHECKING:
     from swarm.plan.images.pulled import PullRecord
@@ -350,4 +351,8 @@ class SupportsSurvey(Protocol):
 
     async def survey_volumes(self) -> tuple[VolumeSurvey, ...]:
         """Return the content of each volume that the task can write to, including anonymous ones."""
+        ...
+
+    async def observe_server(self) -> ServerObservation:
+        """Return what shows how far the task has come in opening a database."""
         ...

@@ -198,6 +198,8 @@ class Feature(IntEnum):
     """The automatic `start-first` order. An older leader would also apply it to an image that declares a volume."""
     UNHEALTHY_TASKS = 14
     """The alert `tasks-unhealthy`, which an older leader would never resolve."""
+    RECOVERY_WAITS = 14
+    """A verification waits for its database's recovery. An older node reports after ten seconds."""
     LEASE_TERMS = 14
     """Leases that last longer than 15 seconds. An older leader would replace such a task while it still runs."""
     LEFT_DATA = 14

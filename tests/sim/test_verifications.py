@@ -10,13 +10,19 @@ import pytest
 import trio
 from attrs import evolve
 
+from swarm.executors.base import Running
+from swarm.executors.health import HealthCheckFailed
 from swarm.model.backups.verification import VerificationOutcome, VerificationResult
+from swarm.model.health import FailedProbe
 from swarm.model.specs import HealthCheck, ServiceSpec
 from swarm.model.states import Availability, TaskState
+from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.server_state import OpenedDatabase, ServerObservation
 from swarm.plan.backups.health import assess_all_backups
 from swarm.ports.backups.restic import ResticError, ResticErrorKind
 from swarm.ports.volumes.staging import list_stagings
 from swarm.testing.doubles.restic import MemoryRestic
+from swarm.testing.sim.containers import SimulatedContainerController
 from swarm.testing.sim.volume_disk import DISK_BYTES
 from swarm.testing.tasks import TaskScript
 from swarm.testing.world import World
@@ -201,6 +207,49 @@ def test_download_error_fails_the_backup_unless_the_node_is_at_fault(
         assert (await read_result(it, (await ask(it, VerifyBackup("data"))).id)).outcome is outcome
 
     monkeypatch.setattr(MemoryRestic, "restore", fail)
+    run_scenario(story)
+
+
+@pytest.mark.parametrize(
+    ("script", "is_opened", "outcome", "text"),
+    [
+        (TaskScript(listens_s=40), True, STARTED, ""),
+        (TaskScript(runs_s=35, exit_code=1, listens_s=40), True, VerificationOutcome.FAILED, "exited with code 1"),
+        (TaskScript(runs_s=45, exit_code=1, listens_s=40), True, VerificationOutcome.FAILED, "exited with code 1"),
+        (TaskScript(listens_s=400), False, INCONCLUSIVE, "did not open the backup's database in 5 minutes"),
+        (TaskScript(listens_s=400, healthy_s=30), True, INCONCLUSIVE, "still recovering"),
+    ],
+    ids=["slow", "fails late", "fails afterward", "never opened", "health check times out"],
+)
+def test_verdict_waits_for_the_recovery_of_the_database(
+    script: TaskScript, is_opened: bool, outcome: VerificationOutcome, text: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def story(it: Scenario) -> None:
+        if script.healthy_s:
+            await update_service(it.world, add_health_check)
+        set_script(it, script)
+        id, began_at = await start_task(it), trio.current_time()
+        with trio.fail_after(600):
+            while not it.world.checkers.store.backups.get_operation(id).is_finished:
+                await trio.sleep(1)
+        result = await read_result(it, id)
+        assert result.outcome is outcome and text in result.reason
+        assert outcome is not STARTED or trio.current_time() - began_at > script.listens_s
+
+    async def observe_server(self: SimulatedContainerController) -> ServerObservation:
+        is_ready = (await observe(self)).is_listening
+        opened = (OpenedDatabase(DirectoryContent.MYSQL, is_ready),) * is_opened
+        return ServerObservation(frozenset({DirectoryContent.MYSQL}), opened, is_ready)
+
+    async def start(self: SimulatedContainerController) -> Running:
+        running = await start_until_healthy(self)
+        if script.healthy_s and self._workload.verification is not None:
+            raise HealthCheckFailed("the health check did not pass", await self.shutdown(), FailedProbe(""))
+        return running
+
+    observe, start_until_healthy = SimulatedContainerController.observe_server, SimulatedContainerController.start
+    monkeypatch.setattr(SimulatedContainerController, "start", start)
+    monkeypatch.setattr(SimulatedContainerController, "observe_server", observe_server)
     run_scenario(story)
 
 

@@ -95,6 +95,7 @@ from swarm.model.one_off import EXEC_FAILURE_EXIT_CODES
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import NetworkMode
 from swarm.model.volumes.network_shares import assign_share_names
+from swarm.model.volumes.server_state import ServerObservation
 from swarm.plan.nodes.served_databases import list_held_databases
 from swarm.ports.clock import SystemClock
 from swarm.runtime.errors import flatten_errors
@@ -446,6 +447,13 @@ class DockerController:
         if container_info is None:
             raise self._make_container_removed_error()
         return await self._directories.survey_volumes(container_info)
+
+    @_redact_errors
+    async def observe_server(self) -> ServerObservation:
+        container_info = await self._inspect()
+        if container_info is None:
+            raise self._make_container_removed_error()
+        return await self._directories.observe_server(container_info)
 
     # --- helpers ---------------------------------------------------------------------------------------------------
     def _redact(self, text: str) -> str:

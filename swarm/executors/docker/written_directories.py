@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
 from pathlib import PurePosixPath
-from posixpath import join
+from posixpath import join, normpath
 from typing import Any
 
 import trio
@@ -23,10 +24,13 @@ from swarm.executors.docker.config import HOSTS_FILE
 from swarm.executors.docker.connection.calls import RawEngineClient
 from swarm.executors.docker.connection.engine import CALL_TIMEOUT_S, Engine
 from swarm.model.backups.verification import VolumeSurvey
+from swarm.model.baseline import SANDBOX_RUNTIMES
 from swarm.model.volumes.contents import DATABASE_MARKERS, DirectoryContent, recognize_database
+from swarm.model.volumes.server_state import ServerObservation
 from swarm.ports import threads
+from swarm.ports.system.processes import read_cgroup_paths
 from swarm.ports.volumes.content_scan import ContentScanner
-from swarm.ports.volumes.survey import survey_directory
+from swarm.ports.volumes.survey import observe_server, survey_directory
 
 PROBED_SUBDIRECTORIES = ("", "data", "pgdata")
 """The places in a mount where the engine is asked for markers. It can look up a name, but cannot list a directory."""
@@ -108,6 +112,20 @@ class DirectoryReader:
             survey = partial(survey_directory, directory.local_path, directory.source, wants_damage=False)
             surveys.append(evolve(await threads.run_sync(survey, abandon_on_cancel=True), target=directory.target))
         return tuple(surveys)
+
+    async def observe_server(self, container: Mapping[str, Any]) -> ServerObservation:
+        """Return how far an inspected container has come in opening a database. It must have no bind mounts."""
+        roots, pid = [it.local_path for it in await self.list_directories(container)], container["State"]["Pid"]
+        # The engine may record the start only after a quick server has written its stamp.
+        created_at = datetime.fromisoformat(container["Created"]).timestamp()
+        directory = normpath(container["Config"].get("WorkingDir") or "/")
+
+        def observe() -> ServerObservation:
+            is_sandboxed = container["HostConfig"].get("Runtime") in SANDBOX_RUNTIMES
+            is_visible = not is_sandboxed and container["Id"] in read_cgroup_paths(pid)
+            return observe_server(roots, created_at, pid if is_visible else None, directory)
+
+        return await threads.run_sync(observe, abandon_on_cancel=True)
 
     async def probe(self, container: str, path: str) -> DirectoryContent:
         """Ask the engine for the markers at a path in a container. Return the database, or UNKNOWN."""

@@ -28,10 +28,11 @@ from swarm.model.objects import Service
 from swarm.model.sandbox import list_withheld_resources
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Replicated, ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.contents import DATABASE_MARKERS, DirectoryContent
+from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.model.volumes.mounts import expand_volume_names, find_candidate_slots
 from swarm.model.volumes.programs import guess_program
+from swarm.model.volumes.server_state import STAMPED_DATABASES
 from swarm.plan.formatting import format_list
 from swarm.plan.volumes.colocation import find_candidate_services
 from swarm.plan.volumes.exclusive import DatabaseRole, find_database_role, list_service_paths
@@ -39,7 +40,6 @@ from swarm.plan.volumes.exclusive import DatabaseRole, find_database_role, list_
 Copies = Mapping[str, VolumeSurvey]
 """The survey of each copy, by the name of the original volume."""
 
-_STAMPED_DATABASES = frozenset({marker.content for marker in DATABASE_MARKERS if marker.live_name})
 _MOUNT_REMEDY = "mount the volume at the directory in which the service keeps its data, and make a new backup"
 _BACKUP_REMEDY = "check the live data, and make a new backup; `--backup ID` verifies an older one"
 
@@ -141,8 +141,10 @@ def _describe_place(mount: DataMount) -> str:
     return f"service {mount.service_name} has at {mount.target}, in {kind.get(mount.kind, 'an anonymous volume')}"
 
 
-def judge_start(consumer: Consumer, copies: Copies, report: StartReport) -> VerificationResult:
-    """Return the verdict on a task that has started."""
+def judge_start(
+    consumer: Consumer, copies: Copies, report: StartReport, *, has_waited: bool = True
+) -> VerificationResult:
+    """Return the verdict on a task that has started. `has_waited` says whether its node waits for a recovery."""
     name, after = consumer.service.spec.name, {survey.name: survey for survey in report.volumes}
     before = {copy.name: {(it.path, it.content) for it in copy.databases} for copy in copies.values()}
     caches = {normpath(it.target) for it in consumer.container.mounts if ANYWHERE_VOLUME_OPTION in it.options}
@@ -153,7 +155,7 @@ def judge_start(consumer: Consumer, copies: Copies, report: StartReport) -> Veri
                 text = f"service {name} initialized {database.content.description} at {place}, which the backup lacks"
                 return _fail(text, _MOUNT_REMEDY)
     written = [copies[volume] for volume in consumer.list_written() if copies[volume].name in after]
-    stamped = [(it.name, db) for it in written for db in it.databases if db.content in _STAMPED_DATABASES]
+    stamped = [(it.name, db) for it in written for db in it.databases if db.content in STAMPED_DATABASES]
     opened = [
         new
         for copy, old in stamped
@@ -162,7 +164,10 @@ def judge_start(consumer: Consumer, copies: Copies, report: StartReport) -> Veri
     ]
     if stamped and not opened:
         text = f"service {name} started, but did not open {stamped[0][1].content.description} that is in the backup"
-        return _fail(text, _MOUNT_REMEDY)
+        if has_waited or report.has_health_check:
+            return _fail(text, _MOUNT_REMEDY)
+        remedy = "its recovery may need more time, so upgrade swarm on the node, or give the service a health check"
+        return VerificationResult(VerificationOutcome.INCONCLUSIVE, text, remedy)
     if report.check_exit_code:
         return evolve(_fail(f"the check command exited with code {report.check_exit_code}", ""), output=report.output)
     return VerificationResult(

@@ -264,7 +264,11 @@ class VerificationStep:
             return self._decide(_give_up(f"the task of service {name} ran out of memory", "use --node"))
         suspicion = self._verification.suspicion
         if report.has_started:
-            return self._decide(suspicion or verdicts.judge_start(consumer, self._copies, report))
+            node = self._view.node(task.node_id)
+            has_waited = node is not None and node.description.version >= Feature.RECOVERY_WAITS
+            return self._decide(
+                suspicion or verdicts.judge_start(consumer, self._copies, report, has_waited=has_waited)
+            )
         missing = verdicts.list_missing_dependencies(self._view, consumer, self._copies)
         if suspicion is not None:
             return self._decide(evolve(verdicts.judge_isolation(consumer, self._copies, missing), output=report.output))

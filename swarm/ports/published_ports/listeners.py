@@ -1,4 +1,4 @@
-"""Lists the listening TCP sockets of a process's network namespace, from `/proc/PID/net` (see proc_net(5))."""
+"""Lists the listening sockets of a process's network namespace, from `/proc/PID/net` (see proc_net(5))."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from ipaddress import IPv6Address, ip_address
 from swarm.model.readiness import Listener
 
 _LISTEN_STATE = "0A"
+_UNIX_LISTEN_FLAGS = b"00010000"
 
 
 def read_listeners(pid: int) -> list[Listener]:
@@ -20,6 +21,13 @@ def read_listeners(pid: int) -> list[Listener]:
             next(table, None)  # the heading
             listeners += _parse_listeners(table)
     return listeners
+
+
+def has_unix_listener(pid: int) -> bool:
+    """Return whether a Unix socket listens in the process's network namespace."""
+    with suppress(OSError), open(f"/proc/{pid:d}/net/unix", "rb") as table:
+        return any(line.split()[3:4] == [_UNIX_LISTEN_FLAGS] for line in table)
+    return False
 
 
 def _parse_listeners(lines: Iterable[str]) -> Iterator[Listener]:

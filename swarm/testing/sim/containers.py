@@ -19,6 +19,7 @@ from swarm.model.ids import TaskId
 from swarm.model.objects import TaskAddress
 from swarm.model.reports.host_checks import HostFinding, PathFacts, TaskCheck
 from swarm.model.specs import BIND_CREATE_SOURCE, ContainerSpec, NodeDescription
+from swarm.model.volumes.server_state import OpenedDatabase, ServerObservation
 from swarm.testing.doubles.bridges import SimulatedBridge
 from swarm.testing.executor import SimulatedController, SimulatedExecutor, SimulatedMachine, has_health_check
 from swarm.testing.sim.machine import SimMachine, simulated_executors
@@ -65,6 +66,15 @@ class SimulatedContainerController(SimulatedController):
         return tuple(
             [evolve(survey(it.source), target=it.target) for it in spec.mounts if it.source and not it.read_only]
         )
+
+    async def observe_server(self) -> ServerObservation:
+        """Report that each database is open. It recovers until the task's script listens, if that ever does."""
+        contents = frozenset({it.content for survey in await self.survey_volumes() for it in survey.databases})
+        task = self._machine.tasks.get(self._workload.task_id)
+        if task is None or task.started_at is None:
+            return ServerObservation(contents, is_listening=False)
+        is_ready = trio.current_time() >= task.started_at + (task.script.listens_s or 0.0)
+        return ServerObservation(contents, tuple([OpenedDatabase(it, is_ready) for it in sorted(contents)]), is_ready)
 
     def _start_task(self, task: SimulatedTask) -> None:
         spec, missing = self._workload.spec.task.runtime, self._machine.missing_paths

@@ -35,6 +35,7 @@ class SimController:
     connect_to_port = make_revocable_method(SupportsPortForward.connect_to_port)
     attach = make_revocable_method(SupportsAttach.attach)
     has_health_check = make_revocable_method(SupportsSurvey.has_health_check)
+    observe_server = make_revocable_method(SupportsSurvey.observe_server)
     survey_volumes = make_revocable_method(SupportsSurvey.survey_volumes)
     copy = make_revocable_method(SupportsExec.copy)
     file_stat = make_revocable_method(SupportsExec.file_stat)

@@ -158,6 +158,28 @@ def test_good_backup_passes_in_isolation_until_the_bucket_is_damaged(shop: Shop)
     shop.verify(error="cannot be restored")
 
 
+def test_verdict_and_check_command_wait_for_a_slow_recovery(shop: Shop) -> None:
+    def set_recovery(ending: str) -> None:
+        """Make the server of each later backup run a command at the end of its recovery, before it gets ready."""
+        shop.query("alter system set restore_command = 'false'")
+        shop.query("alter system set hot_standby = off")
+        shop.query(f"alter system set recovery_end_command = '{ending}'")
+        shop.node.run("touch", f"{HOST_DATA}/recovery.signal")
+        shop.back_up()
+
+    text = "".join(line for line in STACK.splitlines(keepends=True) if "healthcheck" not in line)
+    text %= {"target": DATA, "settings": ""}
+    shop.run("stack", "deploy", "shop", "-f", "-", "--resolve-image", "never", stdin=text)
+    wait_until(
+        lambda: not run_swarm(shop.node, ["exec", "shop_db", "--", "pg_isready", "-h", "/tmp"]).code, "it is ready", 60
+    )
+    shop.fill()
+    set_recovery("sleep 15")
+    assert f"{ROWS}\n" in shop.verify("--", *POSTGRES.client, "-c", "select count(*) from orders")
+    set_recovery("sleep 15; exit 127")
+    shop.verify(error="did not start on the backup")
+
+
 @pytest.mark.soak
 def test_backups_of_damaged_files_fail(shop: Shop) -> None:
     shop.deploy()

@@ -159,6 +159,20 @@ def test_backup_is_not_blamed_for_what_the_isolation_withholds(before, on_empty_
     assert outcome is FAILED or "/etc/app" in result.reason + "".join(result.limits)
 
 
+@pytest.mark.parametrize(("version", "outcome"), [(13, INCONCLUSIVE), (Feature.RECOVERY_WAITS, FAILED)])
+def test_unopened_database_fails_only_on_a_node_that_waits_for_its_recovery(version, outcome):
+    world = VerifyWorld()
+    node = world.store.node("w1")
+    world.commit(Update(evolve(node, description=evolve(node.description, version=version))))
+    world.request()
+    world.download(DATABASE)
+    operation = world.operation(world.id)
+    report = StartReport(True, False, (evolve(DATABASE, name=operation.destinations[0]),))
+    world.report(operation.verification.task_id, TaskState.RUNNING, start_report=report)
+    world.run()
+    assert get_result(world.store, world.operation(world.id)).outcome is outcome
+
+
 def test_revision_that_has_started_before_gets_no_second_chance():
     world = VerifyWorld(add_bind(database()))
     world.verify(FILES, [FILES])

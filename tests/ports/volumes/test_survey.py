@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import os
+import time
 from pathlib import Path
 
 import pytest
 
 from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.server_state import OpenedDatabase
 from swarm.ports.volumes import staging, verification_copies
 from swarm.ports.volumes.disk import DiskVolumeStorage, FolderEngine
 from swarm.ports.volumes.procedures import get_marker_name
 from swarm.ports.volumes.storage import DATA
-from swarm.ports.volumes.survey import survey_directory
+from swarm.ports.volumes.survey import observe_server, survey_directory
 
 FILES = {
     "PG_VERSION": 3,
@@ -55,6 +57,18 @@ def test_every_database_is_listed_with_its_start_and_no_link_is_followed(tmp_pat
     os.symlink(tmp_path / "host", tmp_path / "data/link")
     databases = survey_directory(str(tmp_path / "data"), "data", wants_damage=False).databases
     assert [(it.path, bool(it.start_stamp)) for it in databases] == [("new/", True), ("old/", False)]
+
+
+@pytest.mark.parametrize("skew_s", [-3600, 3600])
+def test_status_in_the_pid_file_counts_only_if_the_container_has_written_it(tmp_path: Path, skew_s: int) -> None:
+    write_database(tmp_path, {})
+    pid_file, now = tmp_path / "postmaster.pid", time.time()
+    pid_file.write_text("1\n/data\n1700000000\n5432\n\n*\n 1 2\nready   \n")
+    os.utime(pid_file, (now + skew_s, now + skew_s))
+    assert observe_server([str(tmp_path)], now + 60, None, "/").opened == ()
+    pid_file.write_text(pid_file.read_text().replace("ready   ", "starting"))
+    (opened,) = observe_server([str(tmp_path)], now - 60, None, "/").opened
+    assert opened == OpenedDatabase(DirectoryContent.POSTGRESQL, True, "starting")
 
 
 def test_only_the_copies_of_one_verification_are_deleted(tmp_path: Path) -> None:

@@ -302,7 +302,7 @@ class TaskOperations:
                     await self._attach_client(controller, self._session)
                 if self._workload.verification is not None:
                     async with self._guard_disk():
-                        return await start_and_observe(controller, self._workload.verification.command)
+                        return await start_and_observe(controller, self._workload)
                 return await controller.start()
             case TaskOperation.WAIT:
                 async with self._guard_disk():

@@ -8,22 +8,33 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
+from typing import NoReturn
 
 import trio
 from attrs import evolve
 
-from swarm.executors.base import Controller, ExecutorError, Running, TaskExited
+from swarm.executors.base import Controller, ExecutorError, Running, TaskExited, Workload
 from swarm.executors.capabilities import SupportsSurvey
 from swarm.executors.exec import ExecSpec, SupportsExec
+from swarm.executors.health import HealthCheckFailed
+from swarm.executors.race import race
 from swarm.model.backups.verification import StartReport
 from swarm.model.logs import LogOptions
+from swarm.model.specs import ContainerSpec
+from swarm.model.text.quantities import format_span
+from swarm.model.volumes.programs import guess_program
+from swarm.model.volumes.server_state import ServerState, assess_server
 from swarm.plan.failures.retention import OUTPUT_BYTES_MAX, OUTPUT_LINES_MAX, truncate_output
 from swarm.runtime.scope import run_shielded
 
 UNCHECKED_RUN_S = 10.0
-"""Seconds for which a task without a health check must keep running to count as started."""
+"""Seconds for which a task without a health check must keep running to count as started, and again after a recovery."""
 CHECKED_RUN_S = 1.0
 """The same for a task with a health check. `Controller.start` also returns for a task that has exited with code 0."""
+OPEN_TIMEOUT_S = 300.0
+"""Seconds for a task to open its database. The recovery itself has only the leader's limit."""
+POLL_INTERVAL_S = 1.0
 OUTPUT_TIMEOUT_S = 10.0
 
 
@@ -35,19 +46,60 @@ class StartFailed(TaskExited):
         self.report = report
 
 
-async def start_and_observe(controller: Controller, command: Sequence[str]) -> Running:
-    """Start the task, run the check command if there is one, and return with a report. Raises `StartFailed`."""
-    if not isinstance(controller, SupportsSurvey):
+class _ServerWatch:
+    """Follows the database server of one task, if it has one."""
+
+    def __init__(self, controller: SupportsSurvey, container: ContainerSpec) -> None:
+        self._controller = controller
+        self._expected = guess_program(container).server
+        self.state = ServerState.UNOPENED
+        """The result of the latest observation."""
+
+    async def follow(self) -> NoReturn:
+        """Keep `state` up to date while the task waits for its health check."""
+        while True:
+            await trio.sleep(POLL_INTERVAL_S)
+            with suppress(ExecutorError):
+                seen = await self._controller.observe_server()
+                self.state = assess_server(seen, self._expected, is_healthy=False) if seen.opened else self.state
+
+    async def wait_until_settled(self, *, is_healthy: bool) -> None:
+        """Return once the task has run long enough with nothing to wait for. Raises `ExecutorError` after a timeout."""
+        while True:
+            await trio.sleep(CHECKED_RUN_S if is_healthy else UNCHECKED_RUN_S)
+            if await self._is_settled(is_healthy):
+                return
+            deadline = trio.current_time() + OPEN_TIMEOUT_S
+            while not await self._is_settled(is_healthy):
+                if self.state is ServerState.UNOPENED and trio.current_time() >= deadline:
+                    raise ExecutorError(f"it did not open the backup's database in {format_span(OPEN_TIMEOUT_S)}")
+                await trio.sleep(POLL_INTERVAL_S)
+
+    async def _is_settled(self, is_healthy: bool) -> bool:
+        self.state = assess_server(await self._controller.observe_server(), self._expected, is_healthy=is_healthy)
+        return self.state is ServerState.SETTLED
+
+
+async def start_and_observe(controller: Controller, workload: Workload) -> Running:
+    """Start the task, wait for its server, run the check command if there is one, and return with a report.
+
+    Raises `StartFailed`. Any other error leaves the task without a report, which makes the verification inconclusive.
+    """
+    container = workload.spec.task.runtime
+    assert workload.verification is not None, "the task must be a verification's"
+    if not isinstance(controller, SupportsSurvey) or not isinstance(container, ContainerSpec):
         raise ExecutorError("this node's executor cannot verify backups")
+    command, server = workload.verification.command, _ServerWatch(controller, container)
     try:
-        running = await controller.start()
+        running: Running = await race(controller.start, server.follow)
         has_health_check = await controller.has_health_check()
-        with trio.move_on_after(CHECKED_RUN_S if has_health_check else UNCHECKED_RUN_S):
-            exit = await controller.wait()
+        if exit := await race(controller.wait, partial(server.wait_until_settled, is_healthy=has_health_check)):
             raise TaskExited(f"the container exited with code {exit.code}", exit)
     except TaskExited as error:
         if error.exit.is_interrupted:  # that says nothing about the backup
             raise
+        if isinstance(error, HealthCheckFailed) and server.state is ServerState.RECOVERING:
+            raise TaskExited(f"its database was still recovering: {error}", error.exit) from None
         output = await _read_output(controller)
         raise StartFailed(error, StartReport(output=output, is_out_of_memory=error.exit.is_out_of_memory)) from None
     report = StartReport(True, has_health_check, await controller.survey_volumes())
