@@ -222,3 +222,20 @@ async def test_sftp_target_works_only_with_both_keys(program: str, sftp: TargetC
         assert reason in await expect_error(
             restic.ensure_repository(evolve(access, connection=evolve(sftp, **changes)))
         )
+
+
+@pytest.mark.needs("seaweedfs", "curl")
+async def test_repair_in_s3_keeps_the_backup_whose_pack_has_lost_only_its_header(
+    program: str, space: Space, s3: S3Server, proxy: S3Proxy, tmp_path: Path
+) -> None:
+    restic, content = SystemRestic(tmp_path / "cache", program), os.urandom(100_000)
+    summary = await restic.back_up_bytes(create_repository(tmp_path / "target"), "rows", content, AT, {})
+    pack = find_largest_file(tmp_path / "target")
+    pack.chmod(0o600)
+    os.truncate(pack, pack.stat().st_size - 10)
+    access = upload_target(space, s3, tmp_path / "target")
+
+    await restic.repair(access)
+
+    assert await restic.read_file(access, summary.snapshot, "rows") == content
+    await restic.check(access, 100)
