@@ -6,13 +6,13 @@ The scheduler uses the answer to place the task, and an update uses it to decide
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from enum import Enum, auto
 
 from attrs import evolve
 
-from swarm.model.ids import Instant, ServiceId
-from swarm.model.objects import Node, Task
+from swarm.model.ids import Instant, ServiceId, Slot
+from swarm.model.objects import Node, Service, Task
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.specs import Replicated, ServiceSpec
 from swarm.model.states import Availability, NodeState, TaskOrigin, TaskState
@@ -24,7 +24,7 @@ from swarm.plan.scheduler.requirements import PlacementDemand, build_placement_d
 from swarm.plan.scheduler.sidecars import has_node_affinity
 from swarm.plan.volumes.exclusive import DatabaseRole, find_database_role, list_slot_paths
 from swarm.plan.volumes.file_holds import FILE_HOLD_S, compute_hold_end
-from swarm.plan.volumes.placement import VolumeAffinity, compute_volume_affinity
+from swarm.plan.volumes.placement import VolumeAffinity, compute_volume_affinity, has_task_ever_run
 from swarm.plan.volumes.ties import (
     NodeTie,
     TieStrength,
@@ -33,6 +33,9 @@ from swarm.plan.volumes.ties import (
     format_release_advice,
     list_task_ties,
 )
+
+_IMPAIRMENTS = frozenset({Filter.RUNTIME, Filter.PLUGINS, Filter.NETWORKS, Filter.MESH, Filter.DEVICES, Filter.GPUS})
+"""The filters that a connected node can begin to fail without the user's decision."""
 
 
 class NodeFit(Enum):
@@ -79,12 +82,21 @@ def compute_tie_affinity(
             remedy="" if fit is NodeFit.BESIDE and is_allowed else format_release_advice(view, tie, spec.name),
             is_tie=True,
         )
-        if is_allowed and (held_until := compute_hold_end(view, spec, task, tie, node)) and now < held_until:
+        is_impaired = fit is NodeFit.UNSUITABLE and _is_impaired(view, spec, node, others)
+        held_until = compute_hold_end(view, spec, task, tie, node, is_impaired=is_impaired)
+        if is_allowed and held_until and now < held_until:
             remedy = f"the task waits {FILE_HOLD_S / 60:g} minutes for it, and then starts elsewhere; {affinity.remedy}"
             return evolve(affinity, remedy=remedy, expires_at=held_until), fit
         if tie.strength is TieStrength.REQUIRED or (is_allowed and _should_stay(task, tie, fit, others)):
             return affinity, fit
     return None
+
+
+def _is_impaired(view: StoreView, spec: ServiceSpec, node: Node, others: Sequence[Task]) -> bool:
+    """Return whether the node has lost something that the slot used there. An update's new needs do not count."""
+    last = next((it for it in reversed(others) if it.node_id == node.id and has_task_ever_run(it)), None)
+    used = (last and view.spec_of(last)) or spec
+    return find_static_failure(_build_demand(view, used).need, node) in _IMPAIRMENTS
 
 
 def _should_stay(task: Task, tie: NodeTie, fit: NodeFit, others: Collection[Task]) -> bool:
@@ -184,6 +196,12 @@ def fits_only_instead_of(view: StoreView, spec: ServiceSpec, task: Task) -> bool
     """Return whether a task of `spec` fits on the node of `task` once that has stopped, but not before."""
     node = view.node(task.node_id)
     return node is not None and _check_fit(view, spec, task.service_id, node, (task,)) is NodeFit.INSTEAD
+
+
+def fits_on_node(view: StoreView, service: Service, slot: Slot, node: Node) -> bool:
+    """Return whether the slot's next task fits on the node once its other tasks have stopped."""
+    stopping = view.slots_of_service(service.id).get(slot, ())
+    return _check_fit(view, service.spec, service.id, node, stopping) in (NodeFit.BESIDE, NodeFit.INSTEAD)
 
 
 def _list_other_held_tasks(view: StoreView, task: Task) -> list[Task]:

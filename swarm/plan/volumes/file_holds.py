@@ -32,9 +32,13 @@ def can_hold(view: StoreView, tie: NodeTie, task: Task) -> bool:
     return tie.strength is TieStrength.WHILE_AVAILABLE and (delay_s is None or delay_s >= FILE_HOLD_S)
 
 
-def compute_hold_end(view: StoreView, spec: ServiceSpec, task: Task, tie: NodeTie, node: Node) -> Instant | None:
-    """Return the time until which a pending task waits for the tie's node. Return None if the node and its engine are
-    not lost, or if the user has ruled the node out. Only stored times are used, so every leader gets the same result.
+def compute_hold_end(
+    view: StoreView, spec: ServiceSpec, task: Task, tie: NodeTie, node: Node, *, is_impaired: bool
+) -> Instant | None:
+    """Return the time until which a pending task waits for the tie's node. Return None if the node is neither lost nor
+    impaired, or if the user has ruled it out. Only stored times are used, so every leader gets the same result.
+
+    A node is impaired if it no longer offers something that the slot has used there, such as its engine.
     """
     if (
         not can_hold(view, tie, task)
@@ -45,7 +49,7 @@ def compute_hold_end(view: StoreView, spec: ServiceSpec, task: Task, tie: NodeTi
         return None
     if node.status.state is not NodeState.READY:
         return Instant(node.status.since + FILE_HOLD_S)
-    if spec.task.runtime_kind not in node.description.executors:
-        # The store lacks the time at which the engine stopped. After a boot, it may also start later than the daemon.
+    if is_impaired:
+        # The store lacks the time at which that began. After a boot, an engine or driver may start later than the daemon.
         return Instant(max(node.status.since, task.created_at) + FILE_HOLD_S)
     return None

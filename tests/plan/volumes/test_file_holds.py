@@ -7,7 +7,7 @@ from attrs import evolve
 
 from swarm.model.changes import Update
 from swarm.model.objects import UNLIMITED_LEASE_S
-from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount, Placement, Port
+from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, LogDriver, Mount, Placement, Port
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.volumes.inventory import DataMountKind
 from swarm.plan.lease_terms import choose_lease_duration_s
@@ -20,6 +20,11 @@ from tests.plan.volumes.tie_world import BIND, DATABASE, EMPTY, FILES, MOUNTS, S
 
 IMAGE = DataMountKind.IMAGE
 CACHE = Mount(TARGET, options=(ANYWHERE_VOLUME_OPTION,))
+LOKI, JSON_FILE = ("Log", "loki"), ("Log", "json-file")
+
+
+def crash(world):
+    world.report(world.running("db")[0].id, TaskState.FAILED, exit_code=1)
 
 
 def lose(world, seconds):
@@ -32,9 +37,9 @@ def has_moved(world):
     return "w2" in world.where()
 
 
-def set_executors(world, *executors):
-    node = world.store.node("w1")
-    world.commit(Update(evolve(node, description=evolve(node.description, executors=executors))))
+def describe(world, name, **fields):
+    node = world.store.node(name)
+    world.commit(Update(evolve(node, description=evolve(node.description, **fields))))
 
 
 @pytest.mark.parametrize("kind", MOUNTS)
@@ -71,12 +76,42 @@ def test_replacement_is_not_placed_while_the_returned_task_still_has_its_port():
 def test_stopped_engine_counts_as_a_loss(outage_s, node):
     world = TieWorld(content=FILES)
     executors = world.store.node("w1").description.executors
-    set_executors(world)
+    describe(world, "w1", executors=())
     world.report(world.running("db")[0].id, TaskState.FAILED, exit_code=255)
     world.pass_time(outage_s)
-    set_executors(world, *executors)
+    describe(world, "w1", executors=executors)
     world.pass_time(30)
     assert world.where() == [node]
+
+
+def make_logging_spec():
+    spec = make_spec(BIND)
+    return evolve(spec, task=evolve(spec.task, log_driver=LogDriver("loki")))
+
+
+@pytest.mark.parametrize("event", [crash, TieWorld.update])
+@pytest.mark.parametrize(("outage_s", "node"), [(FILE_HOLD_S - 60, "w1"), (FILE_HOLD_S + 10, "w2")])
+def test_node_that_loses_what_the_task_needs_counts_as_lost(event, outage_s, node):
+    world = TieWorld(content=FILES)
+    for name in ("w1", "w2"):
+        describe(world, name, plugins=(LOKI, JSON_FILE))
+    world.declare(make_logging_spec())
+    world.pass_time(60)
+    describe(world, "w1", plugins=(JSON_FILE,))
+    event(world)
+    world.pass_time(outage_s)
+    describe(world, "w1", plugins=(LOKI, JSON_FILE))
+    world.pass_time(30)
+    assert world.where() == [node]
+
+
+def test_update_that_needs_another_node_does_not_wait():
+    world = TieWorld(content=FILES)
+    describe(world, "w1", plugins=(JSON_FILE,))
+    describe(world, "w2", plugins=(LOKI, JSON_FILE))
+    world.declare(make_logging_spec())
+    world.pass_time(30)
+    assert world.where() == ["w2"]
 
 
 @pytest.mark.parametrize(
