@@ -3,30 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from shlex import quote
 
 from swarm.model.features import Feature
-from swarm.model.ids import Instant, NodeId
-from swarm.model.objects import Service, Task
+from swarm.model.ids import Instant, NodeId, Slot
+from swarm.model.objects import Node, Service, Task
 from swarm.model.reports.conditions import Check, Level
-from swarm.model.specs import ServiceSpec
-from swarm.model.states import TaskState
+from swarm.model.specs import Replicated, ServiceSpec
+from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import CsiVolume, make_volume_owner
+from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.model.volumes.mounts import expand_volume_names, find_csi_mounts
 from swarm.plan.conditions.phrases import truncate_node_text
 from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, condition
 from swarm.plan.conditions.subjects import SERVICE
 from swarm.plan.conditions.volumes import find_plugin_problem
+from swarm.plan.scheduler.by_tie import fits_on_node
 from swarm.plan.scheduler.by_volume import group_by_affinity
 from swarm.plan.scheduler.filters import Filter
+from swarm.plan.scheduler.sidecars import compute_network_owner_affinity, get_network_owner
 from swarm.plan.volumes.csi.node_affinity import find_preassigned_obstacle
 from swarm.plan.volumes.explain import find_volume_loss
-from swarm.plan.volumes.left_behind import describe_left_data
-from swarm.plan.volumes.placement import list_slot_volumes
+from swarm.plan.volumes.left_behind import may_stay_on
+from swarm.plan.volumes.placement import compute_volume_affinity, list_slot_volumes
 from swarm.plan.volumes.readiness import find_volume_problem
 from swarm.plan.volumes.second_servers import describe_second_server
-from swarm.plan.volumes.switches import list_left_data
+from swarm.plan.volumes.switches import find_mount, list_left_data
+from swarm.plan.volumes.ties import TieFinder, TieStrength
 from swarm.plan.volumes.uncovered import list_misplaced_data_warnings
 from swarm.plan.volumes.writer_checks import describe_forked_data
 
@@ -83,7 +88,7 @@ def assess_left_data(view: StoreView, service: Service, now: Instant) -> Evaluat
     if not records:
         return Healthy("the data is in use again, was given up, or was left more than three days ago")
     text, newest = (
-        "; also, ".join(describe_left_data(view, service, it) for it in records[:LEFT_DATA_LISTED_MAX]),
+        "; also, ".join(_describe_left_data(view, service, it) for it in records[:LEFT_DATA_LISTED_MAX]),
         records[0],
     )
     return Problem(
@@ -94,6 +99,54 @@ def assess_left_data(view: StoreView, service: Service, now: Instant) -> Evaluat
         grace_s=LEFT_DATA_GRACE_S,
         occurrence=int(newest.left_at),
         since=newest.left_at,
+    )
+
+
+def _describe_left_data(view: StoreView, service: Service, record: DataMount) -> str:
+    """Name a directory that a running service has left, its node, and the way back."""
+    volume = view.volumes.get_by_name(record.source)
+    node = format_node_name(view, volume.nodes[0] if volume is not None and len(volume.nodes) == 1 else record.node_id)
+    kind = {DataMountKind.BIND: "host path", DataMountKind.NAMED: "volume"}.get(record.kind, "anonymous volume")
+    place = f"{kind} {record.short_source}" + (f" (subpath {record.subpath})" if record.subpath else "")
+    if find_mount(service, record, view.data_mounts.list_for_slot(record.service_name, record.slot)) is not None:
+        advice = _format_return_advice(view, service, record)
+    elif record.is_anonymous:
+        advice = f"to go back, undo the change that replaced it at {record.target}"
+    else:
+        advice = f"to go back, mount it at {record.target} again"
+    content = record.description if record.has_any_database else "files"
+    return f"service {service.spec.name} has left {content} in {place} on {node}; {advice}; newer writes are not merged"
+
+
+def _format_return_advice(view: StoreView, service: Service, record: DataMount) -> str:
+    """Return a command that moves the service back only if it would work. Otherwise it could stop the service for good."""
+    node, name = view.node(record.node_id), format_node_name(view, record.node_id)
+    # A sidecar only follows the service whose network it shares.
+    owner = view.get_service_by_name(get_network_owner(service.spec)) or service
+    later = f"`swarm svc why {service.spec.name}` shows the way back"
+    if node is None or node.status.state is not NodeState.READY or node.spec.availability is not Availability.ACTIVE:
+        return f"once {name} is ready and active, {later}"
+    if excluded := next((it for it in (owner, service) if not may_stay_on(node, it.spec)), None):
+        return f"to go back, change the constraints of {excluded.spec.name} to require {name}"
+    if _is_kept_away(view, owner, record.slot, node) or view.count_nodes_with_hostname(name) != 1:
+        export = f" with `swarm volume export {record.short_source} -o FILE`" if record.is_anonymous else ""
+        return f"it cannot return there, so copy what you need from there{export}"
+    if not all(fits_on_node(view, it, record.slot, node) for it in (owner, service)):
+        return f"once its task fits on {name} again, {later}"
+    return f"to go back, run `swarm svc update {owner.spec.name} --constraint-add {quote(f'node.hostname=={name}')}`"
+
+
+def _is_kept_away(view: StoreView, service: Service, slot: Slot, node: Node) -> bool:
+    """Return whether other replicas, or other data of the slot or its sidecars, rule out a constraint for the node."""
+    spec = service.spec
+    affinities = (
+        compute_volume_affinity(view, service, spec, slot, {}),
+        compute_network_owner_affinity(view, spec, slot),
+    )
+    return (
+        spec.mode != Replicated(1)
+        or any(affinity is not None and node.id not in affinity.nodes for affinity in affinities)
+        or any(tie.strength is TieStrength.REQUIRED for tie in TieFinder(view, spec, service.id).list_ties(slot))
     )
 
 

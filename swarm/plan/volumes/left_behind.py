@@ -7,7 +7,6 @@ node-local state (`local_state.py`) is known only from the records of the tasks 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from shlex import quote
 
 from attrs import evolve
 
@@ -19,13 +18,11 @@ from swarm.model.specs import NodeSpec, Replicated, ServiceSpec
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.node_names import format_node_name, format_task_name
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.plan.formatting import format_list
 from swarm.plan.volumes.colocation import find_consumer_services
 from swarm.plan.volumes.local_state import LocalState, list_untracked_state
 from swarm.plan.volumes.migration import check_move_source
-from swarm.plan.volumes.placement import compute_volume_affinity, has_task_ever_run
-from swarm.plan.volumes.switches import find_mount
+from swarm.plan.volumes.placement import has_task_ever_run
 from swarm.plan.volumes.ties import NodeTie, TieFinder, TieStrength
 
 NODE_DATA_WARNINGS_MAX = 20
@@ -72,7 +69,7 @@ def list_node_update_losses(view: StoreView, node: Node, spec: NodeSpec) -> tupl
     return limit_losses(
         _describe_file_loss(view, service.spec, tie)
         for service in filter(None, map(view.get_service_by_name, names))
-        if _admits(node, service.spec) and not _admits(evolve(node, spec=spec), service.spec)
+        if may_stay_on(node, service.spec) and not may_stay_on(evolve(node, spec=spec), service.spec)
         for tie in _list_movable_files(view, service, service.spec)
         if tie.node_id == node.id
     )
@@ -86,11 +83,11 @@ def find_excluded_files(view: StoreView, specs: Iterable[ServiceSpec]) -> Iterat
             continue
         for tie in _list_movable_files(view, service, spec):
             node = view.node(tie.node_id)
-            if node is not None and _admits(node, service.spec) and not _admits(node, spec):
+            if node is not None and may_stay_on(node, service.spec) and not may_stay_on(node, spec):
                 yield _describe_file_loss(view, spec, tie)
 
 
-def _admits(node: Node, spec: ServiceSpec) -> bool:
+def may_stay_on(node: Node, spec: ServiceSpec) -> bool:
     """Return whether a running task of the spec may stay on the node."""
     is_drained = node.spec.availability is Availability.DRAIN
     return not is_drained and satisfies_constraints(node, spec.task.placement.constraints)
@@ -102,7 +99,7 @@ def _list_movable_files(view: StoreView, service: Service, spec: ServiceSpec) ->
     for slot, tasks in view.slots_of_service(service.id).items() if spec.mode == Replicated(1) else ():
         for tie in finder.list_ties(slot, follows_others=False) if any(task.is_live for task in tasks) else ():
             others = (node for node in view.nodes() if node.id != tie.node_id)
-            if tie.strength is TieStrength.WHILE_AVAILABLE and any(_admits(node, spec) for node in others):
+            if tie.strength is TieStrength.WHILE_AVAILABLE and any(may_stay_on(node, spec) for node in others):
                 yield tie
 
 
@@ -112,38 +109,6 @@ def _describe_file_loss(view: StoreView, spec: ServiceSpec, tie: NodeTie) -> Dat
         f"{format_node_name(view, tie.node_id)}; only named volumes move with their services"
     )
     return DataLoss(LossKind.LEFT_BEHIND, spec.name, text)
-
-
-def describe_left_data(view: StoreView, service: Service, record: DataMount) -> str:
-    """Name a directory that a running service has left, its node, and the way back."""
-    volume = view.volumes.get_by_name(record.source)
-    node = format_node_name(view, volume.nodes[0] if volume is not None and len(volume.nodes) == 1 else record.node_id)
-    kind = {DataMountKind.BIND: "host path", DataMountKind.NAMED: "volume"}.get(record.kind, "anonymous volume")
-    place = f"{kind} {record.short_source}" + (f" (subpath {record.subpath})" if record.subpath else "")
-    if find_mount(service, record, view.data_mounts.list_for_slot(record.service_name, record.slot)) is not None:
-        advice = _format_return_advice(view, service, record)
-    elif record.is_anonymous:
-        advice = f"to go back, undo the change that replaced it at {record.target}"
-    else:
-        advice = f"to go back, mount it at {record.target} again"
-    content = record.description if record.has_any_database else "files"
-    return f"service {service.spec.name} has left {content} in {place} on {node}; {advice}; newer writes are not merged"
-
-
-def _format_return_advice(view: StoreView, service: Service, record: DataMount) -> str:
-    """Return a command that moves the service back only if it would work. Otherwise it could stop the service for good."""
-    spec, node, name = service.spec, view.node(record.node_id), format_node_name(view, record.node_id)
-    if node is None or node.status.state is not NodeState.READY or node.spec.availability is not Availability.ACTIVE:
-        return f"once {name} is ready and active, `swarm svc why {spec.name}` shows the way back"
-    if not _admits(node, spec):
-        return f"to go back, change its constraints to require {name}"
-    volumes = compute_volume_affinity(view, service, spec, record.slot, {})
-    ties = TieFinder(view, spec, service.id).list_ties(record.slot)
-    is_held = any(tie.strength is TieStrength.REQUIRED for tie in ties) or (volumes and node.id not in volumes.nodes)
-    if is_held or spec.mode != Replicated(1) or view.count_nodes_with_hostname(name) != 1:
-        export = f" with `swarm volume export {record.short_source} -o FILE`" if record.is_anonymous else ""
-        return f"it cannot return there, so copy what you need from there{export}"
-    return f"to go back, run `swarm svc update {spec.name} --constraint-add {quote(f'node.hostname=={name}')}`"
 
 
 def _list_volumes_on(view: StoreView, node_id: NodeId) -> list[Volume]:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from swarm.model.changes import Create
-from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount, Placement
+from swarm.model.changes import Create, Update
+from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Isolation, Mount, Placement
 from swarm.model.states import Availability, MountType, NodeState, TaskState
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.model.volumes.local import DataReplacement, Volume
@@ -16,7 +16,7 @@ from swarm.plan.conditions.task_volumes import assess_left_data
 from swarm.plan.services.revise import revise_service
 from swarm.plan.volumes.inventory import apply_mount_report
 from swarm.plan.volumes.switches import LEFT_DATA_REPORT_S
-from tests.plan.volumes.tie_world import BIND, DATABASE, EMPTY, FILES, TARGET, TieWorld, make_spec
+from tests.plan.volumes.tie_world import BIND, DATABASE, EMPTY, FILES, TARGET, TieWorld, make_spec, pin
 
 ANONYMOUS, NAMED, NEW = Mount(TARGET), Mount(TARGET, "data"), Mount(TARGET, "new")
 CACHE = Mount(TARGET, options=(ANYWHERE_VOLUME_OPTION,))
@@ -87,6 +87,41 @@ def test_failover_names_the_files_and_its_advice_ends_the_report(mount, place):
     assert "`swarm svc update db --constraint-add node.hostname==w1`" in world.left()
     world.update(placement=Placement(constraints=("node.hostname==w1",)))
     assert world.where() == ["w1"] and not world.left()
+
+
+def lose_sidecar(*owner_mounts):
+    """Return a world in which `db`, a sidecar of `vpn`, has failed over from w1, and w1 has returned."""
+    world = ReportingWorld(BIND)
+    world.create(pin(make_spec(name="vpn"), "w1"))
+    world.update(runtime=ContainerSpec("1", mounts=(BIND,), isolation=Isolation(network_of="service:vpn")))
+    world.update("vpn", placement=Placement())
+    world.lose("w1")
+    world.update("vpn", runtime=ContainerSpec("1", mounts=owner_mounts))
+    world.change_node(state=NodeState.READY)
+    assert world.where() == ["w2"]
+    return world
+
+
+def test_sidecar_returns_by_moving_the_service_whose_network_it_shares():
+    world = lose_sidecar()
+    assert "`swarm svc update vpn --constraint-add node.hostname==w1`" in world.left()
+    world.update("vpn", placement=Placement(constraints=("node.hostname==w1",)))
+    world.report(world.running("db")[0].id, TaskState.FAILED)  # its node stops it, because the namespace is gone
+    world.pass_time(60)
+    assert world.where() == ["w1"] and not world.left()
+
+
+def test_sidecar_cannot_return_if_that_service_has_a_volume_elsewhere():
+    assert "copy what you need" in lose_sidecar(NAMED).left()
+
+
+def test_no_constraint_is_advised_while_the_node_cannot_run_the_service():
+    world = ReportingWorld(BIND)
+    world.lose("w1")
+    node = world.store.node("w1")
+    world.commit(Update(evolve(node, description=evolve(node.description, executors=()))))
+    world.change_node(state=NodeState.READY)
+    assert "on w1" in world.left() and "constraint-add" not in world.left()
 
 
 def test_failover_back_to_older_files_names_the_newer_ones():
