@@ -158,7 +158,7 @@ async def remove_lost_node(world: World, node_id: str) -> None:
         except SwarmError as error:
             world.checkers.probe(f"removal {error.code.value}")
             leases = (task.lease for task in world.checkers.store.tasks_of_node(NodeId(node_id)) if task.is_on_node)
-            is_wait_long = any(lease and lease.duration_s > HOST_REPLACEMENT_TIMEOUT_S for lease in leases)
+            is_wait_long = any(lease and lease.outstanding_s > HOST_REPLACEMENT_TIMEOUT_S for lease in leases)
             if (has_cause(error, ErrorCause.NO_LEASE) or is_wait_long) and not world.get_running_task_ids().get(
                 node_id
             ):

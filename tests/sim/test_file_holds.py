@@ -12,6 +12,7 @@ from swarm.model.objects import Task
 from swarm.model.specs import ContainerSpec, Mount, ServiceSpec, TaskSpec
 from swarm.model.states import Availability, MountType
 from swarm.plan.volumes.file_holds import FILE_HOLD_S
+from swarm.testing.faults import NODE_REMOVAL_TIMEOUT_S, remove_lost_node
 from swarm.testing.sim.images import make_sharing_executors
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.control import CreateService, UpdateService
@@ -82,6 +83,18 @@ def test_new_leader_moves_the_replica_on_time_and_names_its_files() -> None:
         assert get_alert_text(world, task), "the node's return does not bring the files back"
 
     assert run_world("lost", story).violations == []
+
+
+def test_lost_node_with_a_long_lease_is_fenced_before_its_removal() -> None:
+    async def story(world: World) -> None:
+        task, host = await start_app(world, at_most_one=True)
+        await world.crash(host, power=True)
+        with trio.fail_after(NODE_REMOVAL_TIMEOUT_S):
+            await remove_lost_node(world, task.node_id)
+        await trio.sleep(30)
+        assert list_placed_nodes(world) - {task.node_id}
+
+    assert run_world("removed", story).violations == []
 
 
 def test_other_path_raises_an_alert_until_the_service_returns() -> None:
