@@ -75,6 +75,7 @@ class ComposeHost:
         """Whether the project's images came from a registry, which no longer answers."""
         self.web_mounts = MOUNTS["web"]
         self.is_web_broken = False
+        self.db_script = TaskScript(stop_s=STOP_S)
         hooks = EngineHooks()
         world.executors = make_sharing_executors(world, hooks)
         self.volumes = SimVolumes(world, hooks, SeededEntropy(world.seed))
@@ -102,7 +103,7 @@ class ComposeHost:
     def _make_script(self, workload):
         if self.is_web_broken and workload.spec.name == "shop_web":
             return TaskScript(runs_s=0.1, exit_code=1)
-        return TaskScript(stop_s=STOP_S)
+        return self.db_script if workload.spec.name == "shop_db" else TaskScript(stop_s=STOP_S)
 
     async def _handle(self, machine, request):
         if machine.name not in self.hosts:

@@ -20,7 +20,9 @@ from swarm.model.compose_projects import ImportAction
 from swarm.model.features import Feature
 from swarm.plan.images.access import may_assign_image_name
 from swarm.plan.images.uploads import find_image_by_name
+from swarm.ports.storage.paths import HELD_VERSION_FILE
 from swarm.testing.sim.images import SimImageMover
+from swarm.testing.tasks import TaskScript
 from swarm.testing.world import run_world
 from swarm.transfer.compose.projects import ComposeProjects
 from swarm.transfer.messages import Failure, FailureKind
@@ -94,9 +96,16 @@ def raise_error(error):
 
 @pytest.fixture
 def operate(tmp_path):
-    def operate(act, managers=1, hosts=("w1",)):
+    def operate(act, managers=1, hosts=("w1",), is_held=False):
         async def scenario(world):
             host, shell = ComposeHost(world, tmp_path / "records", hosts), CommandLine(world)
+
+            def attach_and_hold(machine):
+                host.volumes.attach_disk(machine)
+                machine.files[HELD_VERSION_FILE] = b"%d\n" % Feature.COMPOSE_IMPORTS
+
+            if is_held:
+                world.on_machine = attach_and_hold
             await world.boot(managers, 1)
             host.install()
             await trio.sleep(15)
@@ -229,11 +238,18 @@ def test_undo_does_not_replace_the_data_of_a_project_that_has_run_again(operate)
     operate(act)
 
 
-def test_undo_of_an_older_node_needs_the_choice_to_do_without_the_writes(operate):
+@pytest.fixture
+def older_node():
     async def find_project(self, name):
         project = await original(self, name)
         return evolve(project, can_copy_back=False, record=project.record and evolve(project.record, copies=None))
 
+    original = ComposeProjects._find_project
+    with patch.object(ComposeProjects, "_find_project", find_project):
+        yield
+
+
+def test_undo_of_an_older_node_needs_the_choice_to_do_without_the_writes(operate, older_node):
     def act(operator):
         assert "--no-copy-back" in operator.run(f"{IMPORT} --plan")
         operator.host.is_web_broken = True
@@ -244,9 +260,48 @@ def test_undo_of_an_older_node_needs_the_choice_to_do_without_the_writes(operate
         assert "under Docker Compose again" in operator.run(f"{IMPORT} --no-copy-back", 1)
         operator.assert_untouched()
 
-    original = ComposeProjects._find_project
-    with patch.object(ComposeProjects, "_find_project", find_project):
-        operate(act)
+    operate(act)
+
+
+def test_older_node_restarts_the_project_if_no_task_has_written_to_a_copy(operate, older_node):
+    def act(operator):
+        operator.host.db_script = TaskScript(prepare_error="no such device")
+        assert "under Docker Compose again" in operator.run(IMPORT, 1)
+        operator.assert_untouched()
+
+    operate(act)
+
+
+def test_older_node_does_not_restart_the_project_after_a_write_during_the_undo(operate, older_node):
+    def act(operator):
+        def start_database():
+            operator.host.db_script = TaskScript()
+            operator.shell.call(trio.sleep, 70)
+
+        operator.host.db_script = TaskScript(prepare_error="no such device")
+        with operator.after(ImportAction.BEGIN_UNDO, start_database):
+            assert "older version" in operator.run(IMPORT, 1)
+        assert operator.host.containers == RETIRED
+
+    operate(act)
+
+
+def test_older_node_restarts_the_project_if_the_deploy_was_not_accepted(operate, older_node):
+    def act(operator):
+        with operator.after(ImportAction.BEGIN_DEPLOY, partial(raise_error, SystemExit(1))):
+            assert "under Docker Compose again" in operator.run(IMPORT, 1)
+        operator.assert_untouched()
+
+    operate(act)
+
+
+def test_held_cluster_copies_back(operate):
+    def act(operator):
+        operator.host.is_web_broken = True
+        assert "kept in /srv/shop/db.before-undo" in operator.run(IMPORT, 1)
+        operator.assert_untouched()
+
+    operate(act, is_held=True)
 
 
 def test_second_import_has_the_writes_of_a_stack_that_was_removed_by_hand(operate):

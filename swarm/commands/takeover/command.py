@@ -17,9 +17,10 @@ from __future__ import annotations
 
 import signal
 import threading
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
+from typing import TypeAlias
 
 from attrs import evolve
 
@@ -38,12 +39,16 @@ from swarm.commands.takeover.planning import ImportOptions, plan_import, show_pl
 from swarm.commands.volumes.directories import wait_for_promotions
 from swarm.model.compose_projects import ComposeProject, ImportAction, ImportPhase, ImportRecord, ImportStep
 from swarm.model.text.quantities import format_size
+from swarm.ports.clock import SystemClock
 from swarm.ports.entropy import SystemEntropy
 from swarm.wire.messages.stacks import DeployResult, DeployStack, ListReleases
-from swarm.wire.messages.volumes import ListVolumes, RemoveVolumes, UpdateVolume
+from swarm.wire.messages.volumes import DirectoryView, ListVolumeDirectories, ListVolumes, RemoveVolumes, UpdateVolume
 
 PROMOTION_TIMEOUT_S = 300.0
 """Seconds to wait for the node to mark the volumes, which takes a moment unless the node has failed."""
+
+Measurements: TypeAlias = Mapping[str, DirectoryView | None]
+"""Each copy as it was before the deploy, by its volume. They stand in for the fingerprints that an older node lacks."""
 
 
 def import_project(context: Context, name: str, options: ImportOptions, wait: WaitOptions) -> None:
@@ -109,7 +114,8 @@ def _import(node: ProjectNode, options: ImportOptions, wait: WaitOptions) -> Non
     known = {view.volume.name for view in context.ask(ListVolumes())}
     step = partial(ImportStep, project.name, attempt=SystemEntropy().new())
     stop = step(ImportAction.STOP, volumes=tuple([name for name in plan.volumes if name not in known]))
-    with outlive_terminal(), _undo_on_failure(node, stop.attempt, options):
+    measured = None if project.can_copy_back else dict.fromkeys(copy.volume for copy in plan.copies)
+    with outlive_terminal(), _undo_on_failure(node, stop.attempt, options, measured):
         node.run_step(stop, f"the stop of {project.name}")
         for copy in plan.copies:
             copying = step(ImportAction.COPY, source=copy.source, target=copy.volume)
@@ -120,6 +126,8 @@ def _import(node: ProjectNode, options: ImportOptions, wait: WaitOptions) -> Non
             wait_for_promotions(
                 context, plan.volumes, WaitOptions(False, PROMOTION_TIMEOUT_S, wait.quiet), "the import"
             )
+        if measured is not None:
+            measured.update({name: _measure_copy(node, name) for name in measured})
         node.run_step(step(ImportAction.BEGIN_DEPLOY), f"node {project.hostname}")
         request = DeployStack(stack.to_declaration(), timeout_s=wait.timeout_s or 0.0, supports_routes=True)
         result = _require_valid(releases.send_deploy(context, request), context)
@@ -145,6 +153,16 @@ def outlive_terminal() -> Iterator[None]:
 
 def _describe_copy(copy: DirectoryCopy, progress: str) -> str:
     return f"{copy.origin}: {progress} of {format_size(copy.size_bytes)}"
+
+
+def _measure_copy(node: ProjectNode, volume: str) -> DirectoryView | None:
+    """Return the node's directory of a volume with its size and last write, or None if those would not reveal a write."""
+    directories = fetch_preview(node.context, ListVolumeDirectories(volume)) or ()
+    found = next((it for it in directories if (it.node_id, it.role) == (node.project.node_id, "primary")), None)
+    if found is None or found.size_bytes is None:
+        return None
+    # A file from the future hides the times of later writes.
+    return None if (found.written_at or 0) > SystemClock().now() else found
 
 
 def _require_valid(result: DeployResult | releases.ReleasesUnavailable, context: Context) -> DeployResult:
@@ -216,7 +234,9 @@ def _finish(node: ProjectNode, attempt: str, plan: DataPlan | None) -> None:
 
 # --- undoing -------------------------------------------------------------------------------------------------------
 @contextmanager
-def _undo_on_failure(node: ProjectNode, attempt: str, options: ImportOptions) -> Iterator[None]:
+def _undo_on_failure(
+    node: ProjectNode, attempt: str, options: ImportOptions, measured: Measurements | None
+) -> Iterator[None]:
     """Start the project again if the block fails. Ctrl-C does so too, unless the stack is already starting."""
     try:
         yield
@@ -232,7 +252,7 @@ def _undo_on_failure(node: ProjectNode, attempt: str, options: ImportOptions) ->
             if is_interrupted and record.phase is ImportPhase.DEPLOYING:
                 raise SystemExit(int(ExitCode.NOT_CONVERGED)) from None
             output.note(f"{node.project.name}: undoing the import")
-            _undo(node, record, options)
+            _undo(node, record, options, measured)
         if isinstance(error, SystemExit):
             raise SystemExit(int(ExitCode.INTERRUPTED if is_interrupted else ExitCode.FAILED)) from None
         raise
@@ -273,15 +293,18 @@ def _undo_on_request(node: ProjectNode, options: ImportOptions) -> None:
             _undo(node, record, options)
 
 
-def _undo(node: ProjectNode, record: ImportRecord, options: ImportOptions) -> None:
+def _undo(
+    node: ProjectNode, record: ImportRecord, options: ImportOptions, measured: Measurements | None = None
+) -> None:
     """Remove the stack, wait until its tasks have ended, copy its writes back, and only then start the project again."""
     context, name = node.context, node.project.name
     step = partial(ImportStep, name, attempt=record.attempt)
     if record.may_have_deployed:
-        _check_undo(node, record, options)
+        _check_undo(node, record, options, measured)
         node.run_step(step(ImportAction.BEGIN_UNDO), f"node {node.project.hostname}")
         remove_stacks(context, {name: fetch_inventory(context).filter_by_stack(name)}, WaitOptions(quiet=context.quiet))
-        _check_undo(node, evolve(record, phase=ImportPhase.UNDOING), options)  # a volume may have moved meanwhile
+        # A volume may have moved or changed meanwhile.
+        _check_undo(node, evolve(record, phase=ImportPhase.UNDOING), options, measured)
         if options.copies_back:
             _copy_back(node, record)
     elif _has_stack(context, name):
@@ -294,12 +317,16 @@ def _undo(node: ProjectNode, record: ImportRecord, options: ImportOptions) -> No
     _report_undo(node, record, options)
 
 
-def _check_undo(node: ProjectNode, record: ImportRecord, options: ImportOptions) -> None:
+def _check_undo(
+    node: ProjectNode, record: ImportRecord, options: ImportOptions, measured: Measurements | None = None
+) -> None:
     """Exit with an error if the project could not start on its newest data."""
     project = node.project
     _require_volumes_on_node(node, project.mounted_volumes.intersection(record.volumes))
     if not options.copies_back or not (volumes := _list_deployed_copies(project, record)):
         return
+    if measured is not None and all(it and it == _measure_copy(node, name) for name, it in measured.items()):
+        return  # there is nothing to copy back
     with _explain_failed_copy_back(node):
         if record.copies is None:
             exit_with_error(

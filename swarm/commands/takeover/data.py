@@ -245,7 +245,7 @@ def find_unmet_constraints(plan: DataPlan, node: Node) -> Iterator[str]:
 def describe_undo_obstacles(plan: DataPlan, project: ComposeProject) -> Iterator[str]:
     """Yield a remark if an undo may be unable to copy the stack's writes back, and would then leave the project stopped."""
     size_bytes = sum(copy.size_bytes for copy in plan.copies)
-    outcome = "if the stack fails, the project stays stopped unless you pass --no-copy-back"
+    outcome = "if the stack fails after writing to a copy, the project stays stopped unless you pass --no-copy-back"
     if plan.copies and not project.can_copy_back:
         yield f"{project.hostname} or the leader runs an older version of swarm, which copies no writes back; {outcome}"
     elif project.free_bytes is not None and size_bytes <= project.free_bytes < 2 * size_bytes:
