@@ -174,6 +174,13 @@ def test_volumes_that_were_unused_at_the_time_of_the_backup_are_blocked():
     assert world.volume("removed") is None
 
 
+def test_volume_still_stands_for_its_project_path():
+    world = RecoveryWorld()
+    world.commit(Create(Volume("shop_data", project_path="./data")))
+    world.recover()
+    assert world.volume("shop_data").project_path == "./data"
+
+
 def test_failed_download_is_retried_with_backoff():
     world = RecoveryWorld()
     world.add_backup("only", 100.0)
