@@ -17,7 +17,7 @@ from attrs import evolve
 from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ContainerSpec, Mount, ServiceSpec
 from swarm.model.states import MountType, NetworkMode
-from swarm.model.volumes.project_paths import name_path
+from swarm.model.volumes.project_paths import PLAIN_NAME_LENGTH_MAX, name_path
 
 IMPORTED_VOLUME_LABEL = "swarm.imported"
 """The label of a mount that replaces an anonymous volume."""
@@ -37,6 +37,17 @@ def keep_imported_settings(desired: ServiceSpec, stored: ServiceSpec) -> Service
 def name_imported_volume(stack: str, service_key: str, target: str) -> str:
     """Return the name of the volume that replaces an anonymous one. It identifies such volumes, so it must never change."""
     return name_path(stack, "./" + re.sub("/+", "_", f"{service_key}{target}"), with_digest=True)
+
+
+def is_imported_volume_name(name: str, stack: str, service_key: str) -> bool:
+    """Return whether `name_imported_volume` gives this name for some mount point, which the name does not determine."""
+    stem, prefix = name.rpartition("-")[0], f"{stack}_{service_key.lower()}_"
+    if not stem.startswith(prefix):
+        return False
+    if len(stem) == PLAIN_NAME_LENGTH_MAX:  # the rest of the mount point was cut off, so the digest cannot be checked
+        return re.fullmatch(r"-[0-9a-f]{8}", name.removeprefix(stem)) is not None
+    target = f"/{stem.removeprefix(prefix)}"
+    return any(name_imported_volume(stack, service_key, it) == name for it in (target, target.replace(".", "/.")))
 
 
 def build_imported_mount(stack: str, volume: str, target: str, *, is_read_only: bool) -> Mount:

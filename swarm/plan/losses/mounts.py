@@ -54,6 +54,7 @@ from swarm.plan.volumes.database_changes import (
     list_database_changes,
     predict_directory,
 )
+from swarm.plan.volumes.imported import find_unplaced_volumes
 from swarm.plan.volumes.left_behind import find_excluded_files
 from swarm.plan.volumes.major_versions import advise_dump, describe_version_conflict
 from swarm.plan.volumes.placement import has_task_ever_run
@@ -126,6 +127,8 @@ def list_mount_losses(
             losses += _describe_removal(view, old.data, specs)
     if in_stack := [spec for spec in created if STACK_LABEL in spec.labels]:
         losses += _find_forgotten_databases(view, specs, in_stack, orphans())
+        unplaced = find_unplaced_volumes(view, in_stack[0].labels[STACK_LABEL], specs)
+        losses += [_describe_unplaced_volume(volume, service) for volume, service in unplaced]
     old_names = {it.name: old.name for it in created if (old := replaced.get(it.name)) and _is_same_service(old, it)}
     losses += find_excluded_databases(view, specs, [old.name for old in leaving], old_names)
     losses += find_excluded_files(view, specs)
@@ -275,6 +278,14 @@ def _list_orphaned_data(view: StoreView, spec: ServiceSpec, records: Sequence[Da
         if record.last_used_at >= stopped_at[record.slot] - SAME_STOP_S
         if record.target not in opaque and _is_unclaimed_data(view, record)
     ]
+
+
+def _describe_unplaced_volume(volume: str, service: str) -> DataLoss:
+    text = (
+        f"service {service} would start without volume {volume}, which an import made of its anonymous volume; to use "
+        "the data, add that volume's mount point, which is a `VOLUME` of the image, to the service's `volumes`"
+    )
+    return DataLoss(LossKind.LEFT_BEHIND, service, text, is_refused=True)
 
 
 def _find_forgotten_databases(

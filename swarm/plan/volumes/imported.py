@@ -7,6 +7,7 @@ No Compose file mentions such a volume, so its mount would end with the service.
   removed, and volumes from another cluster, if a node's data mount or the file tells the mount point.
 
 The volume does not come back if it was removed, or if the service has used other data at that mount point since.
+If nothing tells the mount point, `find_unplaced_volumes` keeps the service from starting without it.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from attrs import evolve
 from swarm.model.imported_settings import (
     build_imported_mount,
     is_anonymous,
+    is_imported_volume_name,
     list_imported_volumes,
     name_imported_volume,
 )
@@ -26,6 +28,8 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ContainerSpec, Mount, ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.local import ImportedMount, Volume
+from swarm.model.volumes.mounts import find_local_volumes
+from swarm.plan.volumes.usage import has_data
 
 IMPORTED_MOUNTS_MAX = 32
 """The number of mounts that a volume records. It has more than one only if its services used `volumes_from`."""
@@ -57,6 +61,23 @@ def find_former_mounts(view: StoreView, stack: str, specs: Sequence[ServiceSpec]
         if mounts := _select_current_mounts(view, candidates):
             found[spec.name] = mounts
     return found
+
+
+def find_unplaced_volumes(view: StoreView, stack: str, specs: Sequence[ServiceSpec]) -> Iterator[tuple[str, str]]:
+    """Yield the name of each imported volume that this cluster has never mounted, with that of the new service that lacks it."""
+    mounted = {name for spec in specs for name in find_local_volumes(spec)}
+    keys = sorted((spec.name.removeprefix(f"{stack}_") for spec in specs), key=len, reverse=True)
+    for volume in view.volumes.all():
+        name = volume.name
+        if not name.startswith(f"{stack}_") or name in mounted or not has_data(volume):
+            continue
+        if volume.imported_mounts or volume.project_path or view.volumes.list_consumer_services(name):
+            continue
+        key = next((key for key in keys if is_imported_volume_name(name, stack, key)), None)
+        if key is None or view.get_service_by_name(service := f"{stack}_{key}") is not None:
+            continue
+        if not any(record.stack == stack for record in view.data_mounts.list_for_service(service)):
+            yield name, service
 
 
 def _derive_mounts(view: StoreView, stack: str, spec: ServiceSpec) -> Iterator[tuple[str, ImportedMount]]:

@@ -10,6 +10,7 @@ from swarm.model.imported_settings import add_imported_volumes, build_imported_m
 from swarm.model.specs import ContainerSpec, Mount, TaskSpec
 from swarm.model.users import User, UserRole
 from swarm.model.volumes.inventory import DataMount, DataMountKind
+from swarm.model.volumes.local import ImportedMount, Volume, VolumePrimary
 from swarm.plan.backups.lost_cluster import RecoveryOptions, mark_volumes_lost
 from swarm.plan.requests.services import remove_service
 from swarm.plan.requests.volumes import remove_volumes
@@ -125,3 +126,45 @@ def test_service_of_the_same_name_in_another_stack_gets_nothing(world):
     remove_stack(world)
     world.commit(Create(RECORD))
     assert find_former_mounts(world.store, "blog", [DB]) == {}
+
+
+def test_recorded_mount_gives_a_deployer_no_access_to_another_volume():
+    world = StackWorld(VolumesPlanner())
+    world.set_users(User("anna", UserRole.DEPLOYER, ("shop",)))
+    world.commit(Create(Volume("blog_data", imported_mounts=(ImportedMount("shop", "shop_db", TARGET),))))
+    (problem,) = world.deploy(declare(DB), author="@anna").problems
+    assert "blog_data" in problem.text
+
+
+def restore_into_new_cluster(name):
+    world = StackWorld(VolumesPlanner())
+    world.commit(Create(Volume(name, (VolumePrimary(NodeId("a"), "a"),))))
+    return world
+
+
+@pytest.mark.parametrize("target", [TARGET, "/home/app/.local", "/opt/" + "long/" * 12 + "data"])
+def test_service_does_not_start_beside_a_restored_volume_whose_mount_point_is_unknown(target):
+    world = restore_into_new_cluster(name := name_imported_volume("shop", "db", target))
+    for spec in (DB, with_mount(Mount("/elsewhere"))):
+        (problem,) = world.deploy(declare(spec, WEB), plan_only=True).problems
+        assert name in problem.text and "shop_db would start" in problem.text
+    assert not world.deploy(declare(DB, WEB), plan_only=True, any_data_for=("shop_db",)).problems
+    assert not world.deploy(declare(with_mount(Mount(target, name))), plan_only=True).problems
+    assert [mount.source for mount in deploy_db(world, with_mount(Mount(target)))] == [name]
+
+
+def test_restored_volume_counts_for_the_service_with_the_longest_matching_name():
+    world = restore_into_new_cluster(name_imported_volume("shop", "db_old", TARGET))
+    (problem,) = world.deploy(declare(DB, service("db_old", "db:1")), plan_only=True).problems
+    assert "shop_db_old would start" in problem.text
+
+
+@pytest.mark.parametrize("name", ["shop_db_data", "shop_db_data-20270101", name_imported_volume("blog", "db", TARGET)])
+def test_other_unused_volume_is_no_obstacle(name):
+    assert deploy_db(restore_into_new_cluster(name)) == ()
+
+
+def test_restored_volume_is_no_obstacle_to_a_service_that_has_used_other_data_here():
+    world = restore_into_new_cluster(VOLUME)
+    world.commit(Create(evolve(RECORD, kind=DataMountKind.IMAGE, source="f" * 64)))
+    assert deploy_db(world) == ()
