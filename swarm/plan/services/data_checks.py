@@ -59,14 +59,19 @@ def _list_orphaned_records(ctx: ServiceContext, spec: ServiceSpec, slot: SlotNum
     ]
 
 
+def find_last_ready_task(ctx: ServiceContext, task: Task) -> Task | None:
+    """Return the newest task in a task's slot that has been ready."""
+    tasks = list_slot_tasks(ctx.view, ctx.service.id, get_slot_id(task))
+    return max((it for it in tasks if it.status.was_ready), key=lambda it: it.created_at, default=None)
+
+
 def find_serving_revision(ctx: ServiceContext, failed: Task) -> RevisionNumber | None:
     """Return the revision to roll back to after a task has left its slot's database.
 
     That is normally the previous one, but it may never have run, if a second deploy has overtaken the first.
     """
     view, previous = ctx.view, ctx.service.previous
-    tasks = list_slot_tasks(view, ctx.service.id, get_slot_id(failed))
-    last = max((it for it in tasks if it.status.was_ready), key=lambda it: it.created_at, default=None)
+    last = find_last_ready_task(ctx, failed)
     stored = None if previous is None else view.revision(ctx.service.id, previous)
     if last is None or ctx.is_clean(last) or (stored and can_keep_tasks(ctx.spec_of(last), stored.spec)):
         return previous

@@ -25,6 +25,7 @@ from swarm.plan.services.update import (
     SlotNeed,
     UpdateStep,
     classify_slot,
+    fails_update_late,
     get_latest_update_task_start,
     is_slot_busy,
     is_slot_dirty,
@@ -38,6 +39,8 @@ from swarm.plan.slices import Slices
 
 def repair_single_slot(ctx: ServiceContext, slot: Slot) -> bool:
     """Repair a slot outside of an update. Return False if the whole service must be scanned instead."""
+    if any(task.is_live and fails_update_late(ctx, task) for task in slot.tasks):
+        return False
     renewal = _replace_outdated_pending_task(ctx, slot)
     if renewal is None and (not is_slot_serving(ctx, slot) or _needs_update(ctx, slot)):
         return False
@@ -70,7 +73,7 @@ def advance_rollout(ctx: ServiceContext, rollout: Rollout, slots: list[Slot], *,
             if under_way or _needs_update(ctx, slot):
                 draft.again[slot.key] = None
         # Failures during an update must commit with the update status, so that each is counted exactly once.
-        if under_way and slot_repair.ended:
+        if any(under_way or fails_update_late(ctx, task) for task in slot_repair.ended):
             ended += slot_repair.ended
             transaction += slot_repair.changes
         else:

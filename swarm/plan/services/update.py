@@ -44,7 +44,7 @@ from swarm.plan.ingress.rollback import keep_contested_hosts
 from swarm.plan.scheduler.by_tie import must_outlast_placement
 from swarm.plan.services.completion import is_successful_step
 from swarm.plan.services.context import ServiceContext, make_task_reason, shorten_id
-from swarm.plan.services.data_checks import find_serving_revision
+from swarm.plan.services.data_checks import find_last_ready_task, find_serving_revision
 from swarm.plan.services.keys import SlotId
 from swarm.plan.services.order import (
     format_order_note,
@@ -203,6 +203,12 @@ def plan_update(
     whole service. `is_image_missing` means that one of `ended_tasks` records a failed pull.
     """
     status = ctx.service.update_status or UpdateStatus()
+    # The slot has no server, and its data is unchanged, so the old version returns whatever the update's settings.
+    if left := next((it for it in ended_tasks if _has_left_database(ctx, it)), None):
+        text = f"task {shorten_id(left.id)} {describe_termination(left)}"
+        failed = evolve(status, failed=status.failed + 1, waits_for="", dependency_failure="")
+        target = find_serving_revision(ctx, left)
+        return UpdateStep(changes=_apply_failure_action(ctx, failed, text, FailureAction.ROLLBACK, target))
     if status.state in PAUSED_UPDATE_STATES:
         return UpdateStep()
     under_way = status.state in ACTIVE_UPDATE_STATES
@@ -235,12 +241,6 @@ def plan_update(
         after = evolve(after, total=dirty)
     if is_image_missing:
         after = evolve(after, is_image_missing=True)
-    # The slot has no server, and its data is unchanged, so the old version returns whatever the update's settings.
-    if under_way and (left := next((it for it in ended_tasks if _has_left_database(ctx, it)), None)):
-        text = f"task {shorten_id(left.id)} {describe_termination(left)}"
-        after = evolve(after, failed=after.failed + 1, waits_for="", dependency_failure="")
-        target = find_serving_revision(ctx, left)
-        return UpdateStep(changes=_apply_failure_action(ctx, after, text, FailureAction.ROLLBACK, target))
     failures = _find_failed_update_tasks(ctx, ended_tasks, config) if under_way else []
     after = evolve(after, failed=after.failed + len(failures)) if failures else after
     # An unreachable task does not end, so it could not be counted just once. It fails the update whatever the ratio.
@@ -316,6 +316,18 @@ def _find_update_task(ctx: ServiceContext, slot: Slot) -> Task | None:
         if task.origin is TaskOrigin.UPDATE and ctx.is_clean(task):
             return task
     return None
+
+
+def fails_update_late(ctx: ServiceContext, task: Task) -> bool:
+    """Return True if a task that has ended fails an update that is no longer under way.
+
+    An update pauses or completes without a verdict on a slot whose node is cut off. If the slot's first task of the new
+    spec then leaves its database, the old version must still return.
+    """
+    if not _has_left_database(ctx, task):
+        return False
+    last = find_last_ready_task(ctx, task)
+    return last is not None and not ctx.is_clean(last)
 
 
 def _has_left_database(ctx: ServiceContext, task: Task) -> bool:
