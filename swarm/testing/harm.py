@@ -1,8 +1,9 @@
 """Checks that the cluster causes no outage by itself. Every running task that it stops, or whose lease it lets expire:
 
 1. had failed for long enough,
-2. was asked to stop, or
-3. could have been replaced elsewhere.
+2. was asked to stop,
+3. could have been replaced elsewhere, or
+4. had not become ready, and its image chooses its database's directory.
 
 The check is independent of the planners. It imports nothing from `swarm.plan`, and reads no task's reason, origin or
 error. The simulated hosts tell it what ran, failed and was stopped. The store tells it what the operators declared,
@@ -166,6 +167,8 @@ class HarmRules:
             checkers.probe("stopped after a failure")
         elif facts.has_substitute or self._can_run_elsewhere(facts, min(stopped_at, facts.given_up_at)):
             checkers.probe("stopped for a replacement")
+        elif run.script.database_directory and facts.task.status.state < TaskState.RUNNING:
+            checkers.probe("stopped for its database")  # the story checks whether it was another one
         elif self._is_known_limit(run, facts, stopped_at):
             checkers.probe("stopped within a known limit")
         else:

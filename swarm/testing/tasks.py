@@ -10,6 +10,7 @@ from attrs import define, field
 from swarm.classes import frozen
 from swarm.executors.base import Exit, LogLine, Workload
 from swarm.model.objects import TaskAddress
+from swarm.model.volumes.contents import DirectoryContent
 
 
 @frozen
@@ -45,6 +46,8 @@ class TaskScript:
     """Whether the task answers the requests that it accepts."""
     database_directory: str = field(default="", kw_only=True)
     """The directory in which the image makes a server keep its database, whatever the spec says."""
+    database_content: DirectoryContent | None = field(default=None, kw_only=True)
+    """The kind of that database, if the spec does not show it. With FILES, `database_directory` is a SQLite file."""
 
 
 @define

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
+from posixpath import dirname
+
 from attrs import frozen
 
 
@@ -22,6 +25,42 @@ class Database:
     """The statement that prints `rows:` and all rows, separated by commas."""
     write: str
     """The statement that stores the row `{0}`, and prints it once it is durable."""
+    alias: str
+    """Another repository with the same images, whose name does not reveal the server."""
+    variable: str = ""
+    """The variable that sets the location of the data, if there is one."""
+    option: str = ""
+    """The option that sets the location of the data, if there is one."""
+    file: str = ""
+    """The database's file, if its location names a file instead of a directory."""
+    identify: str = ""
+    """If several servers may share a database, the statement that prints `file:` and its device and inode."""
+
+    def locate(self, directory: str) -> str:
+        """Return the value of `variable` or `option` that puts the database into a directory."""
+        return f"{directory}/{self.file}" if self.file else directory
+
+
+class Layout(StrEnum):
+    """The tag of an image that keeps its data elsewhere than `Database.directory`."""
+
+    OTHER_VOLUME = "volume"
+    SUBDIRECTORY = "subdirectory"
+    CONTAINER_LAYER = "layer"
+    NEXT_MAJOR = "18"
+    """PostgreSQL 18, with the variables and the `VOLUME` of its official image. The other tags have version 17."""
+
+
+def describe_layout(database: Database, tag: str) -> tuple[str, str]:
+    """Return the data directory of an image, and the path that it declares with `VOLUME`, if any."""
+    usual = database.directory
+    layouts: dict[str, tuple[str, str]] = {
+        Layout.OTHER_VOLUME: ("/opt/store/data", "/opt/store"),
+        Layout.SUBDIRECTORY: (f"{usual}/current", usual),
+        Layout.CONTAINER_LAYER: ("/opt/data", ""),
+        Layout.NEXT_MAJOR: (f"{dirname(usual)}/18/docker", dirname(usual)),
+    }
+    return layouts.get(tag, (usual, usual))
 
 
 POSTGRES = Database(
@@ -35,6 +74,8 @@ POSTGRES = Database(
     "set client_min_messages = error; create table if not exists t (r text); "
     "select concat('rows:', string_agg(r, ',')) from t;",
     "insert into t values ('{0}'); select '{0}';",
+    "acme/orders",
+    variable="PGDATA",
 )
 MARIADB = Database(
     "mariadb",
@@ -47,6 +88,8 @@ MARIADB = Database(
     "create database if not exists d; create table if not exists d.t (r text); "
     "select concat_ws('', 'rows:', group_concat(r)) from d.t;",
     "insert into d.t values ('{0}'); select '{0}';",
+    "acme/tables",
+    option="--datadir",
 )
 REDIS = Database(
     "redis",
@@ -58,8 +101,32 @@ REDIS = Database(
     ("/usr/bin/redis-cli", "-s", "/tmp/redis.sock"),
     "eval \"return 'rows:' .. table.concat(redis.call('lrange', 't', 0, -1), ',')\" 0",
     "eval \"redis.call('rpush', 't', ARGV[1]); return ARGV[1]\" 0 {0}",
+    "acme/queue",
+    option="--dir",
 )
-DATABASES = (POSTGRES, MARIADB, REDIS)
+SQLITE = Database(
+    "notes",
+    "notes",
+    "/var/lib/notes/data",
+    ("--backlog=50",),
+    "SIGTERM",
+    "/tmp/notes.sock",
+    ("/usr/local/bin/notes", "--client"),
+    "select 'rows:' || coalesce(group_concat(r), '') from t",
+    "insert into t values ('{0}') returning r",
+    "acme/journal",
+    variable="NOTES_DATABASE",
+    option="--database",
+    file="notes.db",
+    identify="select 'file:' || identify_file()",
+)
+"""The application in `tests/lab/careless/notes.py`."""
+SERVERS = (POSTGRES, MARIADB, REDIS)
+DATABASES = (*SERVERS, SQLITE)
 TAGS = ("1", "2")
 """The tags of each image. They are different images with the same server."""
 WEB_IMAGE = "web:1"
+
+
+def list_layouts(database: Database) -> list[Layout]:
+    return [layout for layout in Layout if layout is not Layout.NEXT_MAJOR or database is POSTGRES]

@@ -15,6 +15,11 @@ from tests.careless.databases import TAGS, WEB_IMAGE, Database
 
 BIND_ROOT = "/srv"
 WORK, CRASH = ("sleep", "3600"), ("false",)
+BACKUP_TARGET = "offsite"
+TRIAL = "TRIAL"
+"""The variable of a file that may move the data. Only a running server shows whether it does, so the clients of such a
+server that has no rows behave as an application would, and write once the service's name leads to it.
+"""
 
 
 class Storage(StrEnum):
@@ -27,7 +32,7 @@ class Storage(StrEnum):
     """In a named volume that is mounted one level too high, so the data is in the image's `VOLUME` after all."""
     BIND = "bind"
     PATH = "path"
-    """In `./dbdata`, which becomes a volume. Only a first file chooses it, and only in the simulator."""
+    """In `./dbdata`, which becomes a volume or a bind mount. Only a first file chooses it."""
 
 
 PORTABLE_STORAGES = (Storage.NAMED, Storage.IMAGE, Storage.NESTED, Storage.BIND)
@@ -56,7 +61,21 @@ class StackFile:
     order: str = "stop-first"
     node: str = ""
     path_kind: str = ""
-    """The setting under `x-paths` for the database's relative path."""
+    """The type under `x-paths` for the database's relative path."""
+    has_backup: bool = False
+    has_copies: bool = False
+    given_volume_name: str = ""
+    """A `name` for the database's volume or relative path, which a hint has recommended."""
+    checkout: str = ""
+    """The checkout that has the file. See `checkouts.Clones`."""
+    is_bound: bool = False
+    """Whether the relative path was first deployed from a directory of the server."""
+    repository: str = ""
+    """The repository of the database's image, if it is not the usual one."""
+    location: str = ""
+    """The value of the variable or option that says where the data is, if the file sets one."""
+    prefers_option: bool = False
+    is_trial: bool = False
 
     @property
     def service_name(self) -> str:
@@ -65,17 +84,34 @@ class StackFile:
     @property
     def volume_name(self) -> str:
         is_fixed = self.has_fixed_volume_name and self.storage is not Storage.PATH
-        return self.volume if is_fixed else f"{self.stack}_{self.volume}"
+        return self.given_volume_name or (self.volume if is_fixed else f"{self.stack}_{self.volume}")
 
     @property
     def data_name(self) -> str:
         """The name by which a user knows the database's storage."""
         names = {
             Storage.NAMED: self.volume_name,
-            Storage.PATH: self.volume_name,
+            Storage.PATH: self.volume if self.is_bound else self.volume_name,
             Storage.BIND: f"{BIND_ROOT}/{self.volume}",
         }
         return names.get(self.storage, self.database.directory)
+
+    @property
+    def source(self) -> str:
+        """The volume or path that the database's service mounts, whether or not the data is in it."""
+        return {Storage.IMAGE: "", Storage.NESTED: self.volume_name}.get(self.storage, self.data_name)
+
+    @property
+    def is_sound(self) -> bool:
+        """Whether the file asks for one working database, on any node."""
+        is_broken = CRASH in (self.command, self.web_command) or self.tag == "missing"
+        return self.has_database and self.replicas == 1 and not (is_broken or self.node)
+
+    def names_other_storage(self, other: StackFile) -> bool:
+        """Return whether the file mounts a volume or path for the database that `other` does not."""
+        if self.storage in (Storage.IMAGE, Storage.NESTED):
+            return self.source not in ("", other.source)
+        return self.data_name != other.data_name
 
     def has_same_storage(self, other: StackFile) -> bool:
         """Return whether Docker Compose would give the databases of both files the same directory."""
@@ -92,18 +128,30 @@ class StackFile:
         if self.has_sidecar:
             image = f"{self.database.image}:{TAGS[0]}"
             services["dump"] = {**web, "image": image, "command": WORK, "volumes": self._render_mounts()}
-        volume = {"name": self.volume} if self.has_fixed_volume_name else {}
-        volumes = {} if self.storage is Storage.PATH else {self.volume: volume}
-        paths = {"x-paths": {f"./{self.volume}": self.path_kind}} if self.path_kind else {}
-        return json.dumps({"services": services, "volumes": volumes, **paths})
+        if self.storage is not Storage.PATH:
+            volume = {"name": self.volume_name} if self.has_fixed_volume_name or self.given_volume_name else {}
+            return json.dumps({"services": services, "volumes": {self.volume: volume}})
+        settings = {
+            "type": self.path_kind,
+            "name": self.given_volume_name,
+            "x-backup": self.has_backup and {"to": BACKUP_TARGET},
+            "x-copies": self.has_copies and {"count": 1},
+        }
+        path = {key: value for key, value in settings.items() if value}
+        return json.dumps({"services": services, **({"x-paths": {f"./{self.volume}": path}} if path else {})})
 
     def _render_database(self) -> dict[str, Any]:
         update = {"order": self.order, "monitor": "1s"}
         placement = {"constraints": [f"node.hostname=={self.node}"] if self.node else []}
+        command, environment = self.command, {"VERSION": str(self.variable), **({TRIAL: "1"} if self.is_trial else {})}
+        if self.location and self.database.option and (self.prefers_option or not self.database.variable):
+            command = _add_arguments(command, self.database.option, self.location)
+        elif self.location:
+            environment[self.database.variable] = self.location
         service = {
-            "image": f"{self.database.image}:{self.tag}",
-            "command": self.command,
-            "environment": {"VERSION": str(self.variable)},
+            "image": f"{self.repository or self.database.image}:{self.tag}",
+            "command": command,
+            "environment": environment,
             "ports": [f"{self.port}:5432"] if self.port else [],
             "volumes": self._render_mounts(),
             "deploy": {
@@ -128,9 +176,15 @@ class StackFile:
         }[self.storage]
 
 
+def _add_arguments(command: tuple[str, ...], *arguments: str) -> tuple[str, ...]:
+    if command[:2] == ("sh", "-c"):
+        return ("sh", "-c", " ".join((command[2], *arguments)))
+    return (*command, *arguments)
+
+
 EDITS: Mapping[str, Callable[[StackFile, Random], StackFile]] = {
     "rename the service": lambda file, draw: evolve(file, service=f"db{draw.randrange(100)}"),
-    "rename the volume": lambda file, draw: evolve(file, volume=f"store{draw.randrange(100)}"),
+    "rename the volume": lambda file, draw: evolve(file, volume=f"store{draw.randrange(100)}", given_volume_name=""),
     "rename the stack": lambda file, draw: evolve(file, stack=f"site{draw.randrange(100)}"),
     "change the mount": lambda file, draw: evolve(file, storage=draw.choice(PORTABLE_STORAGES)),
     "change the image": lambda file, draw: evolve(file, tag=TAGS[file.tag == TAGS[0]]),

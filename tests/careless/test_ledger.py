@@ -39,3 +39,25 @@ def test_empty_database_is_reported_unless_announced():
     ledger.allows_other_database = True
     start_server(ledger, "announced", [], "c")
     assert ledger.violations == ["left behind: silent accepts writes without the original rows"]
+
+
+def test_row_that_vanishes_from_a_running_server_is_reported_at_the_end():
+    ledger, stored = Ledger(), []
+    start_server(ledger, "only", stored, "a", "b")
+    stored.append("a")
+    ledger.audit_original()
+    assert ledger.violations == ["lost rows: at the end, only lacks 1 of 2 acknowledged rows"]
+
+
+def test_only_processes_with_the_same_sqlite_file_may_write_together():
+    ledger = Ledger()
+    with ledger.share_file(ledger.open_session("one", list), "file") as one:
+        ledger.record_write(one, lambda: "a")
+        with ledger.share_file(ledger.open_session("two", lambda: ["a"]), "file") as two:
+            ledger.record_write(two, lambda: "b")
+        ledger.record_write(one, lambda: "c")
+        assert ledger.violations == []
+        with ledger.share_file(ledger.open_session("three", lambda: ["a", "b", "c"]), "copy") as three:
+            ledger.record_write(three, lambda: "d")
+        ledger.record_write(one, lambda: "e")
+    assert ledger.violations == ["two writers: one and three both accept writes for one database"]

@@ -81,7 +81,8 @@ def parse_arguments(words: Sequence[str]) -> argparse.Namespace:
         default=GENERAL,
         help="general (default); volumes: cheap stories about local volumes, with optional volume-backups, registry "
         "and reboots; blips: passing faults, which must stop no task; "
-        "careless, releases or backups: an operator's mistakes with a database, a routed service or a bucket, "
+        "careless, moves, releases or backups: an operator's mistakes with a database, its location, a routed service "
+        "or a bucket, "
         "where the seed chooses the nodes and the duration",
     )
     parser.add_argument("--idle", action="store_true", help="nothing changes and nothing fails: what a cluster costs")

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm.testing.world import run_world
-from tests.careless.simulated import CarelessStory
+from tests.careless.simulated import CarelessStory, MovesStory
 from tests.careless.simulated_backups import BackupsStory
 from tests.careless.simulated_site import ReleasesStory
 from tests.careless.site_file import Behavior
@@ -40,6 +40,27 @@ PATH_SEEDS = {"removed and deployed again": "12", "volume removed": "49", "decla
 @pytest.mark.parametrize("seed", PATH_SEEDS.values(), ids=PATH_SEEDS)
 def test_mistakes_lose_no_write_in_a_relative_path(seed):
     assert run_world(seed, CarelessStory(storages=[Storage.PATH])).violations == []
+
+
+MOVE_SEEDS = {
+    "PGDATA": "92",
+    "--datadir": "81",
+    "path of a SQLite file": "173",
+    "image of PostgreSQL": "113",
+    "image of MariaDB": "79",
+    "image of a SQLite application": "36",
+    "SQLite on a node that is cut off": "250",
+    "SQLite on a drained node": "73",
+    "second checkout": "372",
+    "setting for a bound path": "42",
+    "hint for a bound path": "169",
+    "node cut off before it stops the new image": "91",
+}
+
+
+@pytest.mark.parametrize("seed", MOVE_SEEDS.values(), ids=MOVE_SEEDS)
+def test_moves_lose_no_write(seed):
+    assert run_world(seed, MovesStory()).violations == []
 
 
 RELEASE_SEEDS = {"listens but never responds": "7", "scaled down while the new tasks start": "16"}

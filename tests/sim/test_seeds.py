@@ -12,7 +12,7 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.faults import heal
 from swarm.testing.sim.machine import WireLevel
 from swarm.testing.world import World, run_world
-from tests.sim.runner import BACKUPS, BLIPS, CARELESS, RELEASES, VOLUMES, Setting, Totals
+from tests.sim.runner import BACKUPS, BLIPS, CARELESS, MOVES, RELEASES, VOLUMES, Setting, Totals
 from tests.sim.storm.features.catalog import RANDOM
 from tests.sim.storm.limits import LIMITS
 from tests.sim.storm.storm import Storm
@@ -29,6 +29,7 @@ STORIES = {
     "blips": (Setting(3, 1, 2.0, story=BLIPS), 15),
     # In these, the seed chooses the nodes and the duration.
     "careless": (Setting(0, 0, 0.0, story=CARELESS), 120),
+    "moves": (Setting(0, 0, 0.0, story=MOVES), 60),
     "releases": (Setting(0, 0, 0.0, story=RELEASES), 50),
     "backups": (Setting(0, 0, 0.0, story=BACKUPS), 60),
 }

@@ -76,16 +76,16 @@ def read_database_use(machine: SimulatedMachine, task: SimulatedTask, data: Task
     assert task.started_at is not None, "the container must have started"
     age_s, server = trio.current_time() - task.started_at, describe_server(task.workload.spec, task.workload.slot)
     mounts = [mount for mount in data.mounts if mount.record_id and not mount.is_read_only]
-    filled = [mount.target for mount in mounts if read_content(machine, mount.source).is_database]
-    paths = []
-    if server is not None and (task.script.database_directory or server.setting or not mounts):
-        directory = task.script.database_directory or server.directory or UNMOUNTED_DIRECTORY
-        paths = [directory] if directory in filled or age_s >= DATABASE_CREATION_S else []
-    elif server is not None:
-        paths = filled
+    content = task.script.database_content or (server.content if server else None)
+    contents = {mount.target: read_content(machine, mount.source) for mount in mounts}
+    filled = [target for target, found in contents.items() if found.is_database or found is content]
+    directory = task.script.database_directory
+    if not directory and server is not None and (server.setting or not mounts):
+        directory = server.directory or UNMOUNTED_DIRECTORY
+    paths = [directory] * (directory in filled or age_s >= DATABASE_CREATION_S) if directory else filled
     expected = filter(None, map(data.locate, list_served_databases(data.records)))
     return DatabaseUse(
-        tuple([UsedDatabase(server.content, path) for path in paths if server]),
+        tuple([UsedDatabase(content, path) for path in paths if content]),
         frozenset(path for path in expected if data.list_mounts_above(path)[0].target not in filled),
         age_s,
     )
