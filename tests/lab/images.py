@@ -1,4 +1,4 @@
-"""Builds stand-ins for Docker's official images from Debian 13's packages, because the lab reaches no registry.
+"""Builds stand-ins for Docker's official images from packages, mostly Debian 13's, as the lab reaches no registry.
 
 Each has the entry point, variables, volumes and stop signal that the official image documents, as far as tests use them.
 """
@@ -97,6 +97,31 @@ def build_postgres() -> Image:
         Entrypoint=["docker-entrypoint.sh"],
         Cmd=["postgres"],
         Volumes={PGDATA: {}},
+        ExposedPorts={"5432/tcp": {}},
+        StopSignal="SIGINT",
+    )
+
+
+def build_postgres_18() -> Image:
+    """Return the next major version, which has another volume and data directory. It needs `micromamba`."""
+    entry_point, prefix = Path(__file__).with_name("postgres-entrypoint.sh"), "/usr/lib/postgresql/18"
+
+    def fill(root: Path) -> None:
+        unpack_packages(root, "libc6", user="postgres")
+        options = ("--yes", "--quiet", "--always-copy", f"--prefix={root}{prefix}", f"--relocate-prefix={prefix}")
+        run_long("micromamba", "create", *options, "--channel", "conda-forge", "postgresql=18")
+        for directory in ("/var/lib/postgresql", "/var/run/postgresql", "/docker-entrypoint-initdb.d"):
+            (root / directory.lstrip("/")).mkdir(parents=True)
+        shutil.copy(entry_point, root / "usr/local/bin/docker-entrypoint.sh")
+
+    return build_image(
+        "postgres:18",
+        fill,
+        entry_point,
+        Env=[f"PATH={PATH}:{prefix}/bin", "PG_MAJOR=18", "PGDATA=/var/lib/postgresql/18/docker"],
+        Entrypoint=["docker-entrypoint.sh"],
+        Cmd=["postgres"],
+        Volumes={"/var/lib/postgresql": {}},
         ExposedPorts={"5432/tcp": {}},
         StopSignal="SIGINT",
     )
