@@ -28,7 +28,7 @@ from swarm.model.logs import Stream as Stream
 from swarm.model.objects import PortStatus, TaskAddress
 from swarm.model.one_off import ONE_OFF_NAME_SUFFIX, OneOffSpec
 from swarm.model.specs import FileReference, GenericResource, NodeDescription, ServiceSpec
-from swarm.model.volumes.served import DataCheck
+from swarm.model.volumes.inventory import DataCheck
 
 if TYPE_CHECKING:  # the CLI uses these types and must not import trio for them
     from swarm.ports.clock import Clock

@@ -20,7 +20,7 @@ from swarm.executors.race import race
 from swarm.model.readiness import list_routed_ports
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import MountType
-from swarm.model.volumes.served import DataCheck
+from swarm.model.volumes.inventory import DataCheck
 from swarm.plan.networks.stacks import find_stack
 from swarm.plan.nodes.served_databases import (
     ContainerMount,

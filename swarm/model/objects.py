@@ -69,11 +69,10 @@ from swarm.model.states import (
 from swarm.model.union_tags import union_tag
 from swarm.model.visibility import Redacted, Shown, Withheld
 from swarm.model.volumes.csi import CsiVolume
-from swarm.model.volumes.inventory import DataMount
+from swarm.model.volumes.inventory import DataCheck, DataChoice, DataMount
 from swarm.model.volumes.local import Volume as Volume
 from swarm.model.volumes.local import VolumeMove as VolumeMove
 from swarm.model.volumes.local import VolumePrimary as VolumePrimary
-from swarm.model.volumes.served import DataCheck, DataChoice
 from swarm.model.volumes.writers import WriterConflict
 
 

@@ -22,8 +22,8 @@ from swarm.model.specs.networks import NetworkSpec
 from swarm.model.states import FileKind
 from swarm.model.union_tags import union_tag
 from swarm.model.visibility import Redacted, Shown, Visibility, Withheld
+from swarm.model.volumes.inventory import DataChoice
 from swarm.model.volumes.replicas import FailoverPolicy
-from swarm.model.volumes.served import DataChoice
 
 BACKUP_STEP_KIND = "backup-policy"
 """The value of `ReleaseStep.kind` for a step that changes a volume's backup policy."""

@@ -49,7 +49,7 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.model.update_order import restore_automatic_order
 from swarm.model.users import USER_PREFIX, User, UserRole
-from swarm.model.volumes.served import DataChoice
+from swarm.model.volumes.inventory import DataChoice
 from swarm.plan.backups.groups import list_covered_volumes, preview_ended_backups, warn_about_ended_backups
 from swarm.plan.losses.mounts import list_mount_losses
 from swarm.plan.ownership import resolve_user

@@ -202,6 +202,28 @@ class DataMount:
         return self.is_in_use, self.last_used_at
 
 
+class DataChoice(StrEnum):
+    """What the author of a revision allows its tasks to serve. Naming another volume or path needs no such choice."""
+
+    KEEP = "keep"
+    """Only the slot's database."""
+    RETURN = "return"
+    """Also a database that the slot has served earlier. This is the choice of a rollback."""
+    ANY = "any"
+    """Any database, or none. This is the choice of `--yes`."""
+
+
+@frozen(weakref_slot=False)
+class DataCheck:
+    """What a node needs from the leader to check a task's databases."""
+
+    choice: DataChoice = DataChoice.KEEP
+    records: tuple[DataMount, ...] = ()
+    """The slot's records that have databases, and those that removed services have left on the task's sources. The task's
+    node may lack them, because a named volume can move.
+    """
+
+
 @frozen
 class AnonymousVolumeView:
     """An anonymous volume as commands show it. See `DataMount`."""

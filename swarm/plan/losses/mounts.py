@@ -32,9 +32,8 @@ from swarm.model.specs.services import get_image, is_job
 from swarm.model.store.view import StoreView
 from swarm.model.users import User, owns_stack
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.model.volumes.inventory import RETENTION_DAYS, DataMount
+from swarm.model.volumes.inventory import RETENTION_DAYS, DataChoice, DataMount
 from swarm.model.volumes.postgresql_images import parse_tag_version
-from swarm.model.volumes.served import DataChoice
 from swarm.model.volumes.server_directories import describe_server
 from swarm.plan.losses.constraints import find_excluded_databases
 from swarm.plan.losses.locations import (

@@ -32,10 +32,11 @@ from swarm.model.volumes.inventory import (
     DATABASE_PATH_LENGTH_MAX,
     DATABASES_PER_MOUNT_MAX,
     OTHER_MOUNTS_MAX,
+    DataChoice,
     DataMount,
     ServedDatabase,
 )
-from swarm.model.volumes.served import DataChoice, SlotDatabase, list_current_databases, list_served_databases
+from swarm.model.volumes.served import SlotDatabase, list_current_databases, list_served_databases
 
 OPEN_TIMEOUT_S = 60.0
 """Seconds within which a server must open its database. Crash recovery begins with that, and so does not count."""

@@ -33,7 +33,7 @@ from swarm.model.states import UpdateOrder, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.model.templates.specs import warn_about_unexpanded_templates
 from swarm.model.text.quote import quote_input
-from swarm.model.volumes.served import DataChoice
+from swarm.model.volumes.inventory import DataChoice
 from swarm.plan.cron.planner import start_manual_run
 from swarm.plan.images.holders import has_cluster_image, is_image_lost
 from swarm.plan.images.platforms import check_image_platform

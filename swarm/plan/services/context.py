@@ -32,7 +32,7 @@ from swarm.model.states import (
 )
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.served import DataChoice
+from swarm.model.volumes.inventory import DataChoice
 from swarm.plan.nodes.grace_period import get_replace_after_s
 from swarm.plan.nodes.liveness import MISSED_HEARTBEATS_MAX
 from swarm.plan.scheduler.requirements import NodeRequirements, build_requirements

@@ -13,9 +13,8 @@ from swarm.model.ids import RevisionNumber
 from swarm.model.ids import Slot as SlotNumber
 from swarm.model.objects import Task
 from swarm.model.specs import ContainerSpec, ServiceSpec
-from swarm.model.volumes.inventory import DataMount
+from swarm.model.volumes.inventory import DataCheck, DataChoice, DataMount
 from swarm.model.volumes.mounts import expand_slot_source, is_writable_data_mount
-from swarm.model.volumes.served import DataCheck, DataChoice
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.services.keys import get_slot_id, list_slot_tasks
 from swarm.plan.services.slots import Slot

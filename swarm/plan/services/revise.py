@@ -26,7 +26,7 @@ from swarm.model.specs.services import is_job as is_job
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, UpdateState
 from swarm.model.store.references import find_missing_references
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.served import DataChoice
+from swarm.model.volumes.inventory import DataChoice
 from swarm.plan.images.holders import has_cluster_image
 from swarm.plan.ingress.hidden_ports import assign_hidden_ports
 from swarm.plan.ingress.rollback import keep_later_route_changes

@@ -35,7 +35,7 @@ from swarm.model.states import (
 )
 from swarm.model.store.references import find_missing_references
 from swarm.model.store.route_checks import find_route_port_conflicts
-from swarm.model.volumes.served import DataChoice
+from swarm.model.volumes.inventory import DataChoice
 from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.ingress.claims import record_route_claims
 from swarm.plan.ingress.last_rules import record_last_rules

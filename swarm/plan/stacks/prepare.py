@@ -21,7 +21,7 @@ from swarm.model.specs.services import get_image
 from swarm.model.stacks import Release, StackDeclaration, StepStage, StepVerb
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.served import DataChoice
+from swarm.model.volumes.inventory import DataChoice
 from swarm.plan.scheduler.explain import explain_spec_placement
 from swarm.plan.scheduler.filters import find_static_failure
 from swarm.plan.scheduler.requirements import build_requirements

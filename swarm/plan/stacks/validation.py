@@ -26,7 +26,7 @@ from swarm.model.stacks import Release, ReleaseKind, ReleaseResult, ReleaseStep,
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, User, UserRole, is_granted
-from swarm.model.volumes.served import DataChoice
+from swarm.model.volumes.inventory import DataChoice
 from swarm.plan.conditions.rules import Problem
 from swarm.plan.conditions.stacks import assess_releases
 from swarm.plan.losses.backups import list_backup_losses

@@ -31,10 +31,10 @@ from swarm.model.specs.services import get_image, is_job
 from swarm.model.states import MountType
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.model.volumes.inventory import SNAPSHOT_ONLY, DataMount, DataMountKind, ServedDatabase
+from swarm.model.volumes.inventory import SNAPSHOT_ONLY, DataChoice, DataMount, DataMountKind, ServedDatabase
 from swarm.model.volumes.mounts import expand_slot_source
 from swarm.model.volumes.postgresql_images import parse_tag_version
-from swarm.model.volumes.served import DataChoice, SlotDatabase, list_current_databases, list_served_databases
+from swarm.model.volumes.served import SlotDatabase, list_current_databases, list_served_databases
 from swarm.model.volumes.server_directories import DatabaseServer, describe_server, uses_append_only_file
 from swarm.plan.nodes.served_databases import ContainerMount, TaskData, identify_database, is_newly_named
 

@@ -15,8 +15,7 @@ from swarm.model.placement.constraints import ConstraintError, compile_constrain
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.model.volumes.inventory import DataMount, DataMountKind
-from swarm.model.volumes.served import DataCheck, DataChoice
+from swarm.model.volumes.inventory import DataCheck, DataChoice, DataMount, DataMountKind
 
 
 def locate_departed_data(view: StoreView, record: DataMount, spec: ServiceSpec) -> NodeId | None:

@@ -23,9 +23,8 @@ from swarm.model.specs import ContainerSpec, Mount, Replicated
 from swarm.model.specs.services import is_job
 from swarm.model.states import MountType, NodeState
 from swarm.model.store.view import StoreView
-from swarm.model.volumes.inventory import DataMount
+from swarm.model.volumes.inventory import DataChoice, DataMount
 from swarm.model.volumes.mounts import expand_slot_source
-from swarm.model.volumes.served import DataChoice
 from swarm.plan.volumes.local_state import classify_mount
 from swarm.plan.volumes.ties import has_slot_database, rank_recency
 

@@ -23,8 +23,7 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, Mount, ReplicatedJob
 from swarm.model.states import MountType
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.model.volumes.inventory import RETENTION_DAYS, DataMount, DataMountKind
-from swarm.model.volumes.served import DataCheck
+from swarm.model.volumes.inventory import RETENTION_DAYS, DataCheck, DataMount, DataMountKind
 from swarm.ports.clock import wall_seconds
 from tests.executors.docker.test_volumes import run, volumes
 from tests.executors.docker.world import DockerHarness, inspect, running_executor, sh

@@ -16,8 +16,7 @@ from swarm.executors.docker import DockerExecutor
 from swarm.model.specs import HealthCheck, Mount
 from swarm.model.states import MountType
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.model.volumes.inventory import DataMount
-from swarm.model.volumes.served import DataCheck
+from swarm.model.volumes.inventory import DataCheck, DataMount
 from swarm.plan.nodes import served_databases
 from swarm.ports.volumes import directory_probe
 from tests.executors.docker.world import DockerHarness, inspect, running_executor, sh

@@ -14,7 +14,8 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount, ServiceSpec, TaskSpec
 from swarm.model.states import MountType
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.model.volumes.served import DataCheck, DataChoice, list_current_databases
+from swarm.model.volumes.inventory import DataCheck, DataChoice
+from swarm.model.volumes.served import list_current_databases
 from swarm.plan.nodes.served_databases import (
     OPEN_TIMEOUT_S,
     SETTLE_S,

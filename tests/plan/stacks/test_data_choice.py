@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarm.model.stacks import ALL_SERVICES, FailurePolicy, ReleaseResult
 from swarm.model.states import TaskState
-from swarm.model.volumes.served import DataChoice
+from swarm.model.volumes.inventory import DataChoice
 from tests.plan.stacks.world import StackWorld, declare, list_steps, service
 
 

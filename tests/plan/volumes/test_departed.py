@@ -9,8 +9,7 @@ from swarm.model.changes import Delete, Kind, Update
 from swarm.model.objects import Node
 from swarm.model.specs import NodeSpec, Placement
 from swarm.model.states import NodeState, Role
-from swarm.model.volumes.inventory import DataMountKind
-from swarm.model.volumes.served import DataChoice
+from swarm.model.volumes.inventory import DataChoice, DataMountKind
 from swarm.plan.requests.nodes import remove_node
 from swarm.plan.restore import restore_cluster_state
 from swarm.plan.volumes.departed import find_expected_database, lacks_database

@@ -8,9 +8,8 @@ from attrs import evolve
 from swarm.model.changes import Create, Update
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Isolation, Mount, Placement
 from swarm.model.states import Availability, MountType, NodeState, TaskState
-from swarm.model.volumes.inventory import DataMount, DataMountKind
+from swarm.model.volumes.inventory import DataChoice, DataMount, DataMountKind
 from swarm.model.volumes.local import DataReplacement, Volume
-from swarm.model.volumes.served import DataChoice
 from swarm.plan.conditions.rules import Problem
 from swarm.plan.conditions.task_volumes import assess_left_data
 from swarm.plan.services.revise import revise_service
