@@ -27,6 +27,7 @@ from tests.lab.images import Image, build_busybox, build_image, build_postgres, 
 from tests.lab.machines import Node
 
 _POSTGRES_VARIABLES = {
+    "PGHOST": "/tmp",
     "POSTGRES_HOST_AUTH_METHOD": "trust",
     "POSTGRES_INITDB_ARGS": "--wal-segsize 1 --no-sync --set unix_socket_directories=/tmp",
 }
