@@ -30,6 +30,7 @@ from swarm.plan.base import Plan
 from swarm.plan.nodes.leases import get_strictest_spec
 from swarm.plan.quarantine import working_on
 from swarm.plan.scheduler.one_off_exclusion import describe_one_off_task
+from swarm.plan.volumes.copied_paths import OUTDATED_MOUNT_TEXT, is_stranded_by_copy
 
 ONE_OFF_LEASE_S = 45.0
 """Seconds after which a one-off task that is not running is removed, unless its lease is renewed."""
@@ -65,12 +66,13 @@ class OneOffPlanner:
         return OneOffMemory(frozenset(quarantined_ids)), keys
 
     def dirty(self, event: Event, memory: OneOffMemory) -> Iterable[str]:
-        """Return a changed one-off task, or all of them if a service was removed or a node changed its state."""
+        """Return a changed one-off task, or all of them if a service was removed, or a node or a stack's paths changed."""
         if event.kind is Kind.TASK:
             task = event.object
             return (task.id,) if isinstance(task, Task) and task.one_off is not None else ()
         if memory.leases and (
             (event.kind is Kind.SERVICE and event.after is None)
+            or event.kind is Kind.STACK_PATHS
             or (event.kind is Kind.NODE and event.alters(Node, _get_watched_node_fields))
         ):
             return tuple(memory.leases)
@@ -145,6 +147,8 @@ def _decide_change(view: StoreView, task: Task, *, is_expired: bool) -> Advance 
     if task.status.state.is_terminal:
         # The record stays until the client has its result. If the leader ended the task, its node has yet to stop it.
         return Advance(task.id, TaskState.SHUTDOWN) if task.is_live else None
+    if is_stranded_by_copy(view, task):
+        return Advance(task.id, TaskState.SHUTDOWN, reason=TaskReason(ReasonCode.UPDATED, OUTDATED_MOUNT_TEXT))
     if not task.is_on_node:
         return None
     if node is None or node.status.state is NodeState.DOWN:

@@ -102,6 +102,7 @@ class SimVolumes:
         hooks.orders[transfer.ChangeProject] = self._copy_host_path
         self.copy_error = ""
         """The error with which each copy of a host directory ends, if any."""
+        self.copy_failure = FailureKind.ENGINE_REFUSED
         world.checkers.on_event.insert(0, self._record_disk_node_ids)  # before the rules see the event
         world.start_soon(self._run_volume_write_loop)
 
@@ -216,7 +217,7 @@ class SimVolumes:
                     return Failure(FailureKind.ENGINE_REFUSED, f"container {work.name} writes to it")
             await trio.sleep(1)
         if self.copy_error:
-            return Failure(FailureKind.ENGINE_REFUSED, self.copy_error)
+            return Failure(self.copy_failure, self.copy_error)
         disk.create_directory(step.target, name := f"{PARTIAL_STAGING_PREFIX}{step.staging_id}/{step.target}")
         content, tree = read_content(machine.tasks, step.source), disk.find_directory(step.target, name)
         assert tree is not None, "it was just created"

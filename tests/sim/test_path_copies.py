@@ -8,12 +8,15 @@ from pathlib import Path
 import pytest
 import trio
 
+from swarm.model.cron.runs import RunState
 from swarm.model.path_records import list_binds
 from swarm.ports.entropy import SeededEntropy
+from swarm.testing import volumes
 from swarm.testing.sim.images import EngineHooks, make_sharing_executors
 from swarm.testing.tasks import TaskScript
 from swarm.testing.volumes import SimVolumes
 from swarm.testing.world import World
+from swarm.transfer.messages import FailureKind
 from tests.sim.command_line import CommandLine
 from tests.sim.scenario_helpers import assert_no_violations
 from tests.sim.test_project_paths import Operator
@@ -31,16 +34,18 @@ class Site(Operator):
 
     volumes: SimVolumes
     has_used_volume = False
+    may_leave_node = False
 
     def check_start(self, machine, task) -> None:
         is_bound = bool(list_binds(task.workload.spec))
-        if machine.name != "w1" or (is_bound and self.has_used_volume):
+        is_elsewhere = machine.name != "w1" and (is_bound or not self.may_leave_node)
+        if is_elsewhere or (is_bound and self.has_used_volume):
             self.world.checkers.fail(f"{task.workload.name} started on {machine.name} without the newest data")
         self.has_used_volume |= not is_bound
 
-    def list_sources(self) -> set[str]:
+    def list_sources(self, node: str = "w1") -> set[str]:
         """Return the last component of the sources that the running tasks mount."""
-        running = self.world.nodes["w1"].machine.tasks.list_running()
+        running = self.world.nodes[node].machine.tasks.list_running()
         assert sorted(work.spec.name for work in running) == ["photos_db", "photos_web"]
         return {Path(mount.source).name for work in running for mount in work.spec.task.runtime.mounts}
 
@@ -117,6 +122,48 @@ def test_failed_copy_changes_nothing_and_the_next_deploy_copies_again(operate) -
     operate(story)
 
 
+def test_copy_that_is_interrupted_every_time_is_given_up(operate) -> None:
+    def story(it: Site) -> None:
+        it.volumes.copy_error, it.volumes.copy_failure = "the transfer process exited", FailureKind.TEMPORARY
+        it.begin_copy()
+        it.shell.call(trio.sleep, 60)
+        assert it.list_sources() == {"data", "media"}
+        assert "the transfer process exited" in it.run("stack history photos --format json")
+
+    operate(story)
+
+
+def test_tasks_that_wait_for_the_copy_do_not_wait_forever(operate, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(volumes, "HOST_COPY_S", 70)
+    text = FILE + '  dump: {image: dump, volumes: ["./data:/d"], x-schedule: "* * * * *"}\n'
+
+    def story(it: Site) -> None:
+        it.world.script = lambda work: TaskScript(runs_s=0.1, exit_code=0) if "dump" in work.spec.name else TaskScript()
+        it.deploy(text)
+        it.deploy(AS_VOLUMES.replace(FILE, text), "--detach")
+        assert "did not start" in it.shell.run(["run", "--detach", "photos_web", "true"])[1]
+        it.shell.call(trio.sleep, 10)
+        store = it.world.checkers.store
+        assert not [task for task in store.pending_tasks() if task.is_live]
+        assert {run.state for run in store.get_service_by_name("photos_dump").runs if run.number} == {
+            RunState.COMPLETED
+        }
+
+    operate(story)
+
+
+def test_drain_during_the_copy_moves_the_services_with_their_data(operate) -> None:
+    def story(it: Site) -> None:
+        it.begin_copy()
+        it.may_leave_node = True
+        it.run("what-if drain w1")
+        it.run("node update w1 --availability drain")
+        it.shell.call(trio.sleep, 60)
+        assert it.list_sources("m1") == {"photos_data", "photos_media"}
+
+    operate(story)
+
+
 @pytest.mark.parametrize("victim", ["leader", "w1"])
 def test_copy_survives_a_crash(operate, victim: str) -> None:
     def story(it: Site) -> None:
@@ -150,6 +197,20 @@ def test_removed_stack_returns_to_its_directory_from_another_checkout_and_can_co
         it.run("stack rm photos")
         assert f"of {first}/data on w1" in it.deploy(AS_VOLUMES)
         assert it.list_sources() == {"photos_data", "photos_media"}
+
+    operate(story)
+
+
+def test_stack_that_was_removed_without_records_returns_to_its_directory(operate, monkeypatch) -> None:
+    monkeypatch.setattr("swarm.plan.stacks.validation.propose_records", lambda *_, **__: ())
+
+    def story(it: Site) -> None:
+        assert it.world.checkers.store.stacks.get_paths("photos") is None
+        first, it.project = it.project, it.project.with_name("two")
+        it.write("data/README.md", "x")
+        it.run("stack rm photos")
+        assert f"./data stays a bind mount of {first}/data" in it.deploy(FILE, "--plan")
+        assert f"of {first}/data on w1" in it.deploy(AS_VOLUMES, "--plan")
 
     operate(story)
 

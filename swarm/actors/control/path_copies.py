@@ -1,7 +1,7 @@
 """Has nodes check and make the copies with which bind mounts become volumes. `plan/stacks/path_copies.py` decides.
 
 A node runs a copy like a step of `swarm import compose`, apart from the request. A new leader asks about the same
-attempt, so the copy goes on. After a restart of the node's daemon, it begins again.
+attempt, so the copy goes on. After a restart of the node's daemon, it begins again, up to a limit.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from swarm.model.users import User
 from swarm.plan.nodes import host_paths
 from swarm.plan.stacks import path_copies
 from swarm.runtime.actor import Actor, handles
-from swarm.runtime.errors import SwarmError
+from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Turn
 from swarm.wire.messages.compose_imports import RunStepOnNode
 from swarm.wire.messages.stacks import CheckPathCopy
@@ -35,6 +35,8 @@ NODE_TIMEOUT_S = 20.0
 RETRY_DELAY_S = 1.0
 SILENCE_S_MAX = 900.0
 """Seconds without a reply from its node after which a copy fails. A reboot takes less."""
+RESTARTS_MAX = 2
+"""The number of times that a copy begins again. The services are down meanwhile, and the cause may be the copy itself."""
 ERROR_LENGTH_MAX = 500
 
 
@@ -60,8 +62,10 @@ async def check_path_copy(manager: ManagerContext, view: StoreView, user: User, 
     return obstacle
 
 
-async def _run_step(manager: ManagerContext, node_id: NodeId, step: ImportStep) -> StepStatus:
-    return await ask_node(manager.node, node_id, RunStepOnNode(step), timeout_s=NODE_TIMEOUT_S)
+async def _run_step(
+    manager: ManagerContext, node_id: NodeId, step: ImportStep, *, is_follow_up: bool = False
+) -> StepStatus:
+    return await ask_node(manager.node, node_id, RunStepOnNode(step, is_follow_up), timeout_s=NODE_TIMEOUT_S)
 
 
 class PathCopier(Actor):
@@ -95,15 +99,22 @@ class PathCopier(Actor):
     async def _wait_for_node(self, stack: str, copy: PathCopy) -> str | None:
         """Return the copy's error, an empty string once it is staged, or None if it is no longer wanted."""
         step, replied_at = build_copy_step(stack, copy), trio.current_time()
+        has_begun, restarts, cause = False, 0, "the node's daemon restarted"
         while self._is_due(stack, copy):
             try:
-                if (await _run_step(self._manager, copy.node_id, step)).is_done:
+                if (await _run_step(self._manager, copy.node_id, step, is_follow_up=has_begun)).is_done:
                     return ""
-                replied_at = trio.current_time()
+                has_begun, replied_at = True, trio.current_time()
             except SwarmError as error:
+                if has_begun and error.code is ErrorCode.OUT_OF_DATE:  # the node is no longer copying
+                    has_begun, restarts = False, restarts + 1
+                    if restarts > RESTARTS_MAX:
+                        return f"it was interrupted {restarts} times: {cause}"
+                    continue
                 is_temporary = isinstance(error, NodeNotConnected) or error.code in OUTCOME_UNKNOWN_CODES
                 if not is_temporary or trio.current_time() > replied_at + SILENCE_S_MAX:
                     return error.text
+                cause = error.text
                 await trio.sleep(RETRY_DELAY_S)
         return None
 

@@ -28,7 +28,6 @@ from swarm.executors import template
 from swarm.model.changes import Create, Kind, Transaction
 from swarm.model.events import Event
 from swarm.model.objects import Service
-from swarm.model.path_records import list_current_records
 from swarm.model.reports.blockers import BlockerPolicy
 from swarm.model.reports.host_checks import CHECKED_PATHS_MAX, PathLocations
 from swarm.model.specs import ServiceSpec
@@ -225,10 +224,7 @@ class StacksApi(OperatorApiActor):
 
     @handles(api.ListPathRecords)
     def list_path_records(self, request: api.ListPathRecords, turn: Turn[tuple[PathRecord, ...]]) -> None:
-        def build_reply(view: StoreView) -> tuple[PathRecord, ...]:
-            return tuple(list_current_records(path_records.read_paths(view, request.name).records))
-
-        self._serve_read(turn, False, build_reply)
+        self._serve_read(turn, False, lambda view: path_records.list_client_records(view, request.name))
 
     @handles(api.CheckPathCopy)
     def check_copy(self, request: api.CheckPathCopy, turn: Turn[CopyCheck]) -> None:

@@ -6,7 +6,7 @@ The cluster records that (`plan/stacks/path_records.py`), except for stacks that
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from posixpath import normpath
+from posixpath import isabs, normpath
 
 from attrs import field
 
@@ -14,8 +14,9 @@ from swarm.classes import frozen
 from swarm.commands.compose.project_paths import ProjectPath, find_subpath, get_ending, get_mounts, name_path
 from swarm.commands.compose.stack import Stack
 from swarm.model.path_records import list_binds, map_used_places
-from swarm.model.specs import BIND_CREATE_SOURCE, ServiceSpec
+from swarm.model.specs import BIND_CREATE_SOURCE, Mount, ServiceSpec
 from swarm.model.stacks import PathKind, PathRecord
+from swarm.model.states import MountType
 from swarm.model.volumes.mounts import is_writable_data_mount
 from swarm.model.volumes.project_paths import get_project_path
 
@@ -39,7 +40,7 @@ class ClusterFacts:
     has_held_nodes: bool = False
     """Whether a node counts as too old only because an upgrade has not been finalized."""
     records: tuple[PathRecord, ...] = ()
-    """The current record of each path that has one."""
+    """The current record of each path that has one, and the directories of removed services, keyed by mount point."""
     filled_volumes: frozenset[str] = frozenset()
     """The names of the volumes that have data, or may have."""
 
@@ -53,7 +54,7 @@ def find_records(stack: Stack, facts: ClusterFacts) -> dict[str, PathRecord]:
     by_name = {source for kind, source, root, _ in used if kind is PathKind.VOLUME and not root}
     free = facts.volumes.keys() - by_name.intersection(stack.declared_volumes) - facts.foreign_volumes
     records: dict[str, PathRecord] = {}
-    for record in (*facts.records, *_derive_records(stack, facts)):
+    for record in (*(it for it in facts.records if not isabs(it.key)), *_derive_records(stack, facts)):
         if record.kind is not PathKind.VOLUME or record.place in used or record.source in free:
             records.setdefault(record.key, record)
     return records
@@ -70,7 +71,8 @@ def _derive_records(stack: Stack, facts: ClusterFacts) -> Iterator[PathRecord]:
             for mount in (mount for spec in specs for mount in get_mounts(spec)):
                 if (root := get_project_path(mount)) and find_subpath(root, path.key) == mount.subpath:
                     yield PathRecord(path.key, PathKind.VOLUME, mount.source, root, mount.subpath)
-            for source, creates in _match_binds(stack, path, specs):
+            binds = [(spec.name, mount) for spec in specs for mount in list_binds(spec)]
+            for source, creates in _match_binds(stack, path, binds):
                 is_written = used[PathKind.BIND, source, "", ""]
                 yield PathRecord(path.key, PathKind.BIND, source, creates_source=creates, is_written=is_written)
             shipped = (use.name for it in specs for use in it.task.files if facts.files.get(use.name))
@@ -80,17 +82,23 @@ def _derive_records(stack: Stack, facts: ClusterFacts) -> Iterator[PathRecord]:
         for name, key in facts.volumes.items():
             if key and name == name_path(stack.name, key, with_digest=with_digest):
                 yield PathRecord(key, PathKind.VOLUME, name, key)
+    # A path whose recorded volume was removed must not return to the directory that it had before.
+    recorded = {record.key for record in facts.records}
+    left = [("", Mount(it.key, it.source, MountType.BIND)) for it in facts.records if isabs(it.key)]
+    for path in (path for path in stack.paths if path.key not in recorded):
+        for source, _ in _match_binds(stack, path, left):
+            yield PathRecord(path.key, PathKind.BIND, source, is_written=True)
 
 
-def _match_binds(stack: Stack, path: ProjectPath, specs: Sequence[ServiceSpec]) -> list[tuple[str, bool]]:
+def _match_binds(stack: Stack, path: ProjectPath, binds: Sequence[tuple[str, Mount]]) -> list[tuple[str, bool]]:
     """Return the sources of the bind mounts that may stand for a path, each with whether the engine creates it.
 
-    The checkout is unknown, so such a source ends like the path, and is at the path's mount point or in its service.
+    `binds` has each mount with its service's name. The checkout is unknown, so such a source ends like the path, and is
+    at the path's mount point or in its service.
     """
     ending, in_file = get_ending(path.key), {mount.source for spec in stack.services for mount in get_mounts(spec)}
     others = tuple(it for other in stack.paths if other is not path if len(it := get_ending(other.key)) >= len(ending))
     targets, users = {normpath(use.target) for use in path.uses}, {use.service for use in path.uses}
-    binds = [(spec.name, mount) for spec in specs for mount in list_binds(spec)]
     alike = [(name, it) for name, it in binds if it.source not in in_file and it.source.endswith(ending)]
     own = [it for name, it in alike if name in users and ending and is_writable_data_mount(it)]
     matches = [it for _, it in binds if it.source == path.path]

@@ -48,6 +48,7 @@ from swarm.plan.services.slots import Slot, build_slot, make_stop_change
 from swarm.plan.services.successor import SlotRepair, make_task_creation_change, promote_task, schedule_loss_wakeup
 from swarm.plan.services.work import ServiceWork
 from swarm.plan.slices import Slices
+from swarm.plan.volumes.copied_paths import OUTDATED_MOUNT_TEXT, is_stranded_by_copy
 
 CACHED_JOB_COMPLETIONS_MIN = 100
 """The minimum number of required completions at which a job's state is cached between planner calls. Rescanning a
@@ -312,7 +313,9 @@ def _maintain_active_task(ctx: ServiceContext, slot: Slot, task: Task, repair: S
 
     If the task's node is reachable, the task is stopped before it is rerun.
     """
-    if _may_finish_during_drain(ctx, task):
+    if is_stranded_by_copy(ctx.view, task):
+        repair.stop(task, ReasonCode.UPDATED, OUTDATED_MOUNT_TEXT)  # which frees the slot for the current revision
+    elif _may_finish_during_drain(ctx, task):
         node = ctx.get_node_name(task.node_id)
         repair.mark_waiting(task, f"node {node} is being drained; job {ctx.spec.name} runs to completion first")
         schedule_loss_wakeup(ctx, slot, task)

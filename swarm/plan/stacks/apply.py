@@ -213,7 +213,7 @@ def _build_resource_changes(
         network, warnings = build_network(view, next(it for it in declaration.networks if it.name == name), ctx.now)
         return (Create(network),), () if ctx.release.phase is ReleasePhase.ROLLBACK else warnings
     if step.kind == COPY_STEP_KIND:
-        return start_copy(view, ctx.release, declaration, name, find_author(view, ctx.author), ctx.now), ()
+        return start_copy(view, ctx.release, declaration, name, find_author(view, ctx.author), ctx.now)
     if step.kind == "volume" and step.verb is StepVerb.CREATE:
         return create_csi_volume(view, next(it for it in declaration.volumes if it.name == name), ctx.now, ctx.ids), ()
     if step.kind in ("volume", BACKUP_STEP_KIND) and not is_protected(view.volumes.get_by_name(name)):

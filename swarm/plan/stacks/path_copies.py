@@ -30,6 +30,7 @@ from swarm.model.path_records import (
     is_within,
     list_binds,
     list_current_records,
+    map_used_places,
     replace_origins,
     restore_origins,
     writes_to_source,
@@ -37,9 +38,9 @@ from swarm.model.path_records import (
 from swarm.model.placement.constraints import compile_constraints
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.reports.host_checks import PathFacts
-from swarm.model.specs import Global, GlobalJob, ServiceSpec
+from swarm.model.specs import Global, GlobalJob, Mount, ServiceSpec
 from swarm.model.specs.services import is_job
-from swarm.model.stacks import CopyCheck, PathCopy, PathKind, Release, StackDeclaration, StackPaths
+from swarm.model.stacks import CopyCheck, PathCopy, PathKind, PathRecord, Release, StackDeclaration, StackPaths
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import format_node_name, format_task_name
 from swarm.model.store.view import StoreView
@@ -53,6 +54,7 @@ from swarm.plan.requests.compose_imports import explain_unsearchable_node
 from swarm.plan.requests.transactions import require_manager_version
 from swarm.plan.requests.volume_archives import check_destination_name, require_unused
 from swarm.plan.services.revise import build_next_revision
+from swarm.plan.stacks.conflicts import Conflict
 from swarm.plan.stacks.path_records import limit_records, read_paths, write_paths
 from swarm.plan.volumes.swap import build_swap_transaction, check_swap
 
@@ -82,12 +84,17 @@ def check_copy(view: StoreView, stack: str, source: str, volume: str, facts: dic
 
 
 def _find_data_nodes(view: StoreView, stack: str, source: str) -> set[NodeId]:
-    """Return the nodes on which the stack uses the directory, or else those on which it has left data there."""
-    running = {
-        task.node_id for task, spec in _iter_tasks(view, stack) if any(it.source == source for it in list_binds(spec))
-    }
+    """Return the nodes on which the stack uses the directory, or else those on which it has left data there.
+
+    A task that only reads it does not show where a stopped writer has its data.
+    """
+    uses = [
+        (task.node_id, it) for task, spec in _iter_tasks(view, stack) for it in list_binds(spec) if it.source == source
+    ]
     records = [it for it in view.data_mounts.list_for_source(normpath(source)) if it.stack == stack and it.has_data]
-    node_ids = running or {record.node_id for record in records}
+    is_written_now = any(not mount.read_only for _, mount in uses)
+    written = {record.node_id for record in records if not (record.is_read_only or is_written_now)}
+    node_ids = written or {node_id for node_id, _ in uses} or {record.node_id for record in records}
     return set(sorted(node_ids)[:1]) if records and all(record.is_shared for record in records) else node_ids
 
 
@@ -124,11 +131,27 @@ def undo_copies(declaration: StackDeclaration) -> StackDeclaration:
     return evolve(declaration, services=tuple([restore_origins(spec, records) for spec in declaration.services]))
 
 
+def find_outdated_choices(view: StoreView, declaration: StackDeclaration) -> Iterator[Conflict]:
+    """Yield a conflict for each service that mounts a copied directory because its client has not seen the copy.
+
+    A client resolves its paths before it builds images, and sends every record that it has seen.
+    """
+    if declaration.paths is None:
+        return
+    used = map_used_places(service.spec for service in view.stacks.list_services(declaration.name))
+    unseen = used.keys() - {record.place for record in declaration.paths}
+    for record in list_current_records(read_paths(view, declaration.name).records):
+        for spec in declaration.services if record.place in unseen else ():
+            if replace_origins(spec, [record]) != spec:
+                text = f"service {spec.name}: another release has just copied {record.key} into a volume; deploy again"
+                yield Conflict("service", spec.name, text)
+
+
 # --- the step ------------------------------------------------------------------------------------------------------
 def start_copy(
     view: StoreView, release: Release, declaration: StackDeclaration, volume: str, user: User | None, now: Instant
-) -> Transaction:
-    """Return the transaction that starts the declaration's copy into `volume`. Raises `SwarmError`."""
+) -> tuple[Transaction, tuple[str, ...]]:
+    """Return the transaction that starts the declaration's copy into `volume`, and warnings. Raises `SwarmError`."""
     declared = next(copy for copy in declaration.path_copies if copy.volume == volume)
     copy = PathCopy(volume, normpath(declared.source), declared.node_id, declared.hostname, release.number, now)
     if obstacle := check_requester(view, user):
@@ -136,13 +159,41 @@ def start_copy(
     check_destination_name(volume)
     _check_volume(view, copy)
     paths = read_paths(view, release.stack)
-    if problem := next(_find_problems(view, copy, paths, declaration), None):
+    records = declaration.paths or paths.proposed
+    specs = _list_later_specs(view, copy, declaration, records)
+    if problem := next(_find_problems(view, copy, paths, specs, records), None):
         text, hint = problem
         raise SwarmError(
             ErrorCode.PRECONDITION, f"cannot copy {copy.source} into volume {volume}: {text}", {"hint": hint}
         )
     others = [it for it in paths.copies if it.release == release.number]
-    return write_paths(view, evolve(paths, copies=(*others, copy)))
+    warnings = [
+        f"service {spec.name} goes on reading {mount.source}, which is no longer updated after the copy; mount volume "
+        f"{volume} there instead"
+        for spec in specs
+        for mount in _list_outdated_binds(spec, copy, records)
+    ]
+    return write_paths(view, evolve(paths, copies=(*others, copy))), tuple(warnings)
+
+
+def _list_later_specs(
+    view: StoreView, copy: PathCopy, declaration: StackDeclaration, records: Sequence[PathRecord]
+) -> list[ServiceSpec]:
+    """Return the specs after the release of the stack's services, and of all others that use the node, even idle ones."""
+    earlier = (view.get_service_by_name(it.service_name) for it in view.data_mounts.list_for_node(copy.node_id))
+    specs = [
+        *(service.spec for service in earlier if service is not None),
+        *filter(None, (view.spec_of(task) for task in view.tasks_of_node(copy.node_id) if task.is_live)),
+        *(replace_origins(service.spec, records) for service in view.stacks.list_services(declaration.name)),
+        *declaration.services,
+    ]
+    return list({spec.name: spec for spec in specs}.values())
+
+
+def _list_outdated_binds(spec: ServiceSpec, copy: PathCopy, records: Sequence[PathRecord]) -> list[Mount]:
+    """Return the bind mounts in a copy's directory, except those of inner paths that stay bind mounts."""
+    kept = {it.source for it in records if it.kind is PathKind.BIND} - {it.origin for it in records}
+    return [it for it in list_binds(spec) if is_within(it.source, copy.source) and it.source not in kept]
 
 
 def _check_volume(view: StoreView, copy: PathCopy) -> None:
@@ -151,22 +202,18 @@ def _check_volume(view: StoreView, copy: PathCopy) -> None:
 
 
 def _find_problems(
-    view: StoreView, copy: PathCopy, paths: StackPaths, declaration: StackDeclaration
+    view: StoreView, copy: PathCopy, paths: StackPaths, specs: Sequence[ServiceSpec], records: Sequence[PathRecord]
 ) -> Iterator[tuple[str, str]]:
     """Yield the text and the remedy of each reason why the services could not simply go on with the copy."""
-    node, records = view.node(copy.node_id), declaration.paths or paths.proposed
+    node = view.node(copy.node_id)
     if any(it.origin == copy.source for it in list_current_records(paths.records)):
         yield "another release has just done that", "deploy again"
-    members = {it.spec.name: replace_origins(it.spec, records) for it in view.stacks.list_services(paths.name)}
-    neighbors = (view.spec_of(task) for task in view.tasks_of_node(copy.node_id) if task.is_live)
-    outsiders = {spec.name: spec for spec in neighbors if spec is not None}
-    kept = {it.source for it in records if it.kind is PathKind.BIND} - {it.origin for it in records}
-    for spec in (outsiders | members | {spec.name: spec for spec in declaration.services}).values():
+    for spec in specs:
         is_member = spec.labels.get(STACK_LABEL) == paths.name
-        for mount in list_binds(spec):
-            is_writer = not mount.read_only and is_within(mount.source, copy.source) and mount.source not in kept
-            if is_writer or (is_member and normpath(mount.source) == copy.source):
-                hint = f"mount the relative path or volume {copy.volume} there instead, or keep the bind mount"
+        for mount in _list_outdated_binds(spec, copy, records):
+            if not mount.read_only or (is_member and normpath(mount.source) == copy.source):
+                hint = "remove that mount until the copy is made, or keep the bind mount"
+                hint = "mount the relative path there instead, or keep the bind mount" if is_member else hint
                 yield f"service {spec.name} would go on using {mount.source}", hint
         uses_volume = bool(find_volume_path([spec], copy.volume))
         if uses_volume and isinstance(spec.mode, Global | GlobalJob):

@@ -19,6 +19,7 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import PathKind, PathRecord, StackDeclaration, StackPaths
 from swarm.model.store.view import StoreView
 from swarm.model.users import User
+from swarm.model.volumes.inventory import DataMountKind
 from swarm.plan.nodes.host_paths import may_bind
 
 RECORDS_PER_PATH_MAX = 4
@@ -62,6 +63,19 @@ def read_paths(view: StoreView, name: str) -> StackPaths:
     return evolve(paths, records=rank_records(paths.records, paths.proposed, specs))
 
 
+def list_client_records(view: StoreView, name: str) -> tuple[PathRecord, ...]:
+    """Return the current record of each path, and then one for each directory that a removed service wrote to last.
+
+    The latter have their mount points as keys. They stand in for the specs of a stack that was removed without records.
+    """
+    mounts = [it for it in view.data_mounts.all() if it.stack == name and not view.get_service_by_name(it.service_name)]
+    latest = {(it.service_name, it.target): it for it in sorted(mounts, key=lambda it: it.recency)}
+    binds = [it for it in latest.values() if it.kind is DataMountKind.BIND and it.has_data and not it.is_read_only]
+    binds.sort(key=lambda it: it.recency, reverse=True)
+    left = limit_records(PathRecord(it.target, PathKind.BIND, it.source, is_written=True) for it in binds)
+    return (*list_current_records(read_paths(view, name).records), *left)
+
+
 def _list_specs(view: StoreView, name: str) -> list[ServiceSpec]:
     return [service.spec for service in view.stacks.list_services(name)]
 
@@ -87,9 +101,10 @@ def propose_records(
         keys = {it.key for it in list_current_records(paths.records) if it.place in used and not it.origin}
         records = tuple([it for it in paths.records if it.key not in keys])
         return write_paths(view, evolve(paths, records=records, proposed=())) if starts_release else ()
-    # An admin's deploy would mount the host path wherever the file has the record's key.
-    is_trusted = user is None or may_bind(user)
-    proposed = limit_records(it for it in declaration.paths if is_trusted or it.kind is not PathKind.BIND)
+    proposed = limit_records(declaration.paths)
+    if user is not None and not may_bind(user):
+        # An admin's deploy would mount a record's host path, and a rollback would put a volume in place of its origin.
+        proposed = tuple([evolve(it, origin="") for it in proposed if it.kind is not PathKind.BIND])
     paths = evolve(paths, records=rank_records(paths.records, proposed, specs))
     return write_paths(view, evolve(paths, proposed=proposed) if starts_release else paths)
 

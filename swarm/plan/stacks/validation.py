@@ -52,7 +52,7 @@ from swarm.plan.stacks.conflicts import (
 )
 from swarm.plan.stacks.declarations import find_declaration_problem
 from swarm.plan.stacks.inventory import Inventory, find_obsolete_services, read_inventory
-from swarm.plan.stacks.path_copies import undo_copies
+from swarm.plan.stacks.path_copies import find_outdated_choices, undo_copies
 from swarm.plan.stacks.path_records import propose_records
 from swarm.plan.stacks.rollback import (
     build_restored_declaration,
@@ -131,7 +131,7 @@ def propose_deploy(
     _apply(scratch, catch_up_history(scratch, draft.stack, draft.kind, draft.created_at, ids))
     user = find_author(scratch, NodeId(draft.author))
     inventory = yield from _read_release_inventory(scratch, draft, declaration, user)
-    conflicts = find_conflicts(declaration, inventory)
+    conflicts = [*find_conflicts(declaration, inventory), *find_outdated_choices(scratch, declaration)]
     warnings = list(_find_creator_warnings(scratch, user, draft.stack))
     warnings += warn_about_rules_on_paths(scratch, declaration.services)
 

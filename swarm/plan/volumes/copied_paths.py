@@ -1,15 +1,18 @@
 """Keeps tasks off a host directory while it is copied into a volume, and afterward. Pure.
 
-`plan/stacks/path_copies.py` makes the copy. The scheduler and the rollbacks ask this module.
+`plan/stacks/path_copies.py` makes the copy. The scheduler, the rollbacks and the planners of jobs and one-off tasks ask
+this module.
 """
 
 from __future__ import annotations
 
 from swarm.model.labels import STACK_LABEL
-from swarm.model.objects import Service
+from swarm.model.objects import Service, Task
 from swarm.model.path_records import list_current_records, replace_origins, writes_to_source
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
+
+OUTDATED_MOUNT_TEXT = "its revision mounts a directory whose data is now in a volume"
 
 
 def keep_copied_paths(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
@@ -25,6 +28,16 @@ def describe_copy_wait(view: StoreView, service: Service, spec: ServiceSpec) -> 
     if copy := next((copy for copy in paths.copies if writes_to_source(spec, copy)), None):
         return f"{copy.source} is being copied into volume {copy.volume}"
     # A slot may fall back on its last revision while an update waits for a dependency.
-    if keep_copied_paths(view, spec) != spec and keep_copied_paths(view, service.spec) == service.spec:
-        return "its revision mounts a directory whose data is now in a volume"
-    return ""
+    return OUTDATED_MOUNT_TEXT if _has_outdated_mount(view, service, spec) else ""
+
+
+def _has_outdated_mount(view: StoreView, service: Service, spec: ServiceSpec) -> bool:
+    return keep_copied_paths(view, spec) != spec and keep_copied_paths(view, service.spec) == service.spec
+
+
+def is_stranded_by_copy(view: StoreView, task: Task) -> bool:
+    """Return True if a task has waited for a copy, and can now never be placed. Only an update would replace it."""
+    service = view.service(task.service_id)
+    if task.node_id or not task.is_live or service is None or task.revision == service.revision:
+        return False
+    return (spec := view.spec_of(task)) is not None and _has_outdated_mount(view, service, spec)

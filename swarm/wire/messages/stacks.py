@@ -172,7 +172,7 @@ class WatchRelease(Subscribe[ReleaseProgress]):
 @audited(AuditScope.DENIALS)
 @frozen
 class ListPathRecords(Request[tuple[PathRecord, ...]]):
-    """List what the project paths of a stack mean, even if the stack has been removed."""
+    """List what the project paths of a stack mean, even if the stack has been removed. See `list_client_records`."""
 
     name: str
 

@@ -32,7 +32,7 @@ from swarm.model.path_records import list_current_records
 from swarm.model.reports.host_checks import PathLocation
 from swarm.model.shipped_files import Entry, EntryKind
 from swarm.model.specs import ServiceSpec
-from swarm.model.stacks import CopyCheck, PathCopy, PathRecord
+from swarm.model.stacks import CopyCheck, PathCopy, PathKind, PathRecord
 from swarm.model.volumes.project_paths import get_project_path
 from swarm.plan.stacks.path_records import rank_records
 from swarm.ports.storage.local_sources import LocalSource, SourceKind
@@ -236,6 +236,17 @@ def test_removed_stack_keeps_its_shipped_paths_and_its_data() -> None:
     assert "which you may not mount" in cluster.deploy(["./conf", "./db"], local)["./db"].reason
     cluster.may_bind, cluster.host_paths = True, ["/anna/shop/db", "/ci/db", "/ci/conf"]
     assert cluster.deploy(["./conf", "./db"], local, checkout="/ci") == first
+
+
+def test_directory_of_a_removed_service_counts_only_for_a_path_without_a_record_or_volume() -> None:
+    left, copied = PathRecord("/m", PathKind.BIND, "/1/db"), PathRecord("./db", PathKind.VOLUME, "shop_db", "./db")
+    for facts, expected in (
+        (ClusterFacts(records=(left,)), BindChoice("/1/db")),
+        (ClusterFacts(records=(evolve(left, key="/other"),)), VolumeChoice("shop_db", "./db")),
+        (ClusterFacts(records=(copied, left)), VolumeChoice("shop_db", "./db")),
+        (ClusterFacts(records=(left,), volumes={"shop_db": "./db"}), VolumeChoice("shop_db", "./db")),
+    ):
+        assert Cluster(True, ["/1/db"], facts).deploy(["./db"], checkout="/2") == {"./db": expected}
 
 
 def test_unreadable_directory_is_imported_as_root() -> None:

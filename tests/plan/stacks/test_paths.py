@@ -13,14 +13,16 @@ from swarm.model.ids import NodeId
 from swarm.model.objects import Node, Task
 from swarm.model.path_records import list_current_records, replace_origins
 from swarm.model.reports.host_checks import PathFacts
-from swarm.model.specs import Mount
+from swarm.model.specs import Mount, Replicated
 from swarm.model.stacks import PathCopy, PathKind, PathRecord, ReleaseResult, StackDeclaration, StackPaths
 from swarm.model.states import MountType, TaskState, VolumeReportState
 from swarm.model.users import User, UserRole
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import DataMount, DataMountKind
+from swarm.model.volumes.project_paths import PATH_LABEL
+from swarm.plan.requests.services import create_service
 from swarm.plan.stacks import history, path_copies, path_records
-from swarm.plan.volumes.copied_paths import describe_copy_wait
+from swarm.plan.volumes.copied_paths import describe_copy_wait, keep_copied_paths
 from tests.plan.stacks.test_handovers import mounting
 from tests.plan.stacks.world import StackWorld, declare, job, service
 
@@ -99,6 +101,15 @@ def test_deployer_cannot_give_a_key_to_a_host_path() -> None:
     assert list_sources(world) == ["/srv/data"]
 
 
+def test_deployer_cannot_make_rollbacks_replace_a_host_path() -> None:
+    own = mounting(service("own", "own:1"), Mount("/d", "shop_data", labels={PATH_LABEL: "./data"}))
+    world, user = make_world(declare(*SPECS, own)), User("anna", UserRole.DEPLOYER)
+    declaration = declare(*SPECS, own, paths=(COPIED,))
+    world.commit(*path_records.propose_records(world.store, declaration, user, starts_release=False))
+    spec = world.store.get_service_by_name("shop_web").spec
+    assert list_sources(world) == ["shop_data"] and keep_copied_paths(world.store, spec) == spec
+
+
 def test_deploy_of_an_older_client_discards_the_records_in_use() -> None:
     world = make_world()
     world.ship(declare(SPECS[0], mounting(service("web", "web:2", "migrate"), BIND)))
@@ -122,6 +133,34 @@ def test_copy_switches_every_service_without_running_a_job_again() -> None:
     assert world.runs() == runs and list_sources(world) == ["shop_data"]
     assert describe_copy_wait(world.store, world.store.get_service_by_name("shop_web"), old)
     assert world.deploy(CONVERSION).problems, "a deploy that was planned before the switch must not copy again"
+
+
+def test_deploy_that_chose_its_paths_before_the_switch_does_not_return_to_the_directory() -> None:
+    world = make_world()
+    world.commit(*path_copies.record_copy_result(world.store, "shop", start_copy(world), ""))
+    world.finish()
+    assert "deploy again" in world.deploy(declare(*SPECS, paths=(BOUND,))).problems[0].text
+    assert not world.deploy(declare(*SPECS, paths=(BOUND, COPIED))).problems, "this client knew of the volume"
+
+
+@pytest.mark.parametrize("is_read_only", [False, True])
+def test_idle_service_of_another_stack_is_not_left_on_the_directory_silently(is_read_only: bool) -> None:
+    world, mount = make_world(), Mount("/d", "/srv/data/pg", MountType.BIND, is_read_only)
+    spec = evolve(mounting(service("dump", "dump:1"), mount), name="dump", labels={}, mode=Replicated(0))
+    world.commit(*create_service(world.store, spec, A, world.now, world.ids)[1])
+    world.commit(Update(evolve(world.store.node(A), volume_report=VolumeReportState.RECEIVED)))
+    world.commit(Create(DataMount(A, DataMountKind.BIND, mount.source, "dump", 1, "/d", is_read_only=is_read_only)))
+    result = world.deploy(CONVERSION)
+    assert bool(result.problems) != is_read_only
+    assert any("service dump" in it for it in (*result.warnings, *(problem.text for problem in result.problems)))
+
+
+def test_reader_on_another_node_does_not_decide_which_directory_is_copied() -> None:
+    world = make_world(declare(mounting(service("web", "web:1"), evolve(BIND, read_only=True)), paths=(BOUND,)))
+    (other,) = {A, B} - {check_copy(world).node_id}
+    record = DataMount(other, DataMountKind.BIND, "/srv/data", "shop_db", 1, "/d", DirectoryContent.FILES, "shop")
+    world.commit(Create(record))
+    assert check_copy(world).node_id == other
 
 
 def test_task_that_slips_in_discards_the_attempt() -> None:
