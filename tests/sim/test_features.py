@@ -57,7 +57,7 @@ READS: Final = frozenset("""
     people.token.exchange routes.list routes.progress traffic.get traffic.logs
     token.list volumes.get volumes.list volumes.list_directories agent.check_leave audit.read
     stacks.check_copy stacks.history stacks.locate_paths stacks.paths stacks.progress stacks.upload
-    volumes.list_anonymous losses.promotion
+    volumes.list_anonymous losses.node_update losses.promotion
     losses.cluster_retention losses.node_removal losses.service_removal losses.service_rollback losses.volume_retention
 """.split())  # noqa: SIM905  # fmt: skip
 NOT_COMMANDS: Final[Mapping[str, str]] = {
