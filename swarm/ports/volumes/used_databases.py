@@ -68,7 +68,11 @@ def read_database_use(
     used = [
         evolve(database, path=links.get(path, path))
         for path in islice(dict.fromkeys(directories), PATHS_MAX)
-        if (database := _read_database(root, path, started_at, is_entered=path in entered, has_redis=path in of_redis))
+        if (
+            database := _read_database(
+                root, path, started_at, files, is_entered=path in entered, has_redis=path in of_redis
+            )
+        )
     ]
     known = [*links, *(join(it, path) for it in searched for path in find_sqlite_files(root, it))]
     changed = [path for path in known if has_changed_since(root, path, started_at)]
@@ -136,13 +140,14 @@ def _is_reportable(path: str) -> bool:
 
 
 def _read_database(
-    root: str, path: str, started_at: float, *, is_entered: bool, has_redis: bool
+    root: str, path: str, started_at: float, written: Collection[str], *, is_entered: bool, has_redis: bool
 ) -> UsedDatabase | None:
     with suppress(OSError):
         names = list_names(root, path)
         content = recognize_database(names, "" if is_entered else f"{path}/")
         if content is DirectoryContent.REDIS or (has_redis and has_redis_file(names)):
-            has_log = any(name.startswith("appendonly") for name in names)
+            # An append-only file that is not open is left from an earlier setting, and lacks all writes since.
+            has_log = any(it.startswith(join(path, "appendonly")) for it in written)
             return UsedDatabase(DirectoryContent.REDIS, path, "" if has_log else SNAPSHOT_ONLY)
         if content is not None:
             version = read_file_start(root, join(path, "PG_VERSION"), 8).strip()

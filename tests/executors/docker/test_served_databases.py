@@ -123,6 +123,14 @@ async def test_redis_is_recognized_beside_other_files(service: Service) -> None:
         )
 
 
+async def test_only_an_open_append_only_file_counts_for_redis(service: Service) -> None:
+    (service.directory / "appendonlydir").mkdir()
+    log = "appendonlydir/appendonly.aof.1.incr.aof"
+    for script, version in ((f"exec 3>>{log}", ""), ("true", "rdb")):
+        (database,) = (await service.run(f"(cd /data; {script}; {IDLE}) & wait")).databases
+        assert (database.content, database.version) == (DirectoryContent.REDIS, version)
+
+
 async def test_task_that_leaves_the_database_unopened_fails(service: Service, monkeypatch) -> None:
     await service.run(run_postgresql("/data"))
     monkeypatch.setattr(served_databases, "OPEN_TIMEOUT_S", 1)
