@@ -13,7 +13,8 @@ from posixpath import basename, join, normpath
 
 from swarm.classes import frozen
 from swarm.model.ids import ServiceId
-from swarm.model.volumes.inventory import DataMount, ServedDatabase
+from swarm.model.volumes.contents import DirectoryContent
+from swarm.model.volumes.inventory import DataMount, DataMountKind, ServedDatabase
 
 
 @frozen
@@ -27,6 +28,11 @@ class SlotDatabase:
     def container_path(self) -> str:
         """The path at which the slot saw the database."""
         return normpath(join(self.record.target, self.database.path))
+
+    @property
+    def may_be_cache(self) -> bool:
+        """Whether this is the snapshot that Redis saves in its image's volume, even if nobody has asked for storage."""
+        return self.database.content is DirectoryContent.REDIS and self.record.kind is DataMountKind.IMAGE
 
     @property
     def kind(self) -> str:

@@ -245,7 +245,8 @@ def must_open(task: TaskData, served: SlotDatabase) -> bool:
     database = served.database
     was_server = database.is_open and not database.is_sqlite and database.service_id == task.service_id
     is_change = task.is_update and task.choice is DataChoice.KEEP and task.differs_from_server_of(served)
-    return was_server and is_change and (served.record.is_anonymous or bool(task.list_mounts_of(served)))
+    is_expected = (served.record.is_anonymous or bool(task.list_mounts_of(served))) and not served.may_be_cache
+    return was_server and is_change and is_expected
 
 
 def _list_substitutes(

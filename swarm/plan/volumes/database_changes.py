@@ -31,7 +31,7 @@ from swarm.model.specs.services import get_image, is_job
 from swarm.model.states import MountType
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.model.volumes.inventory import SNAPSHOT_ONLY, DataChoice, DataMount, DataMountKind, ServedDatabase
+from swarm.model.volumes.inventory import SNAPSHOT_ONLY, DataChoice, DataMount, ServedDatabase
 from swarm.model.volumes.mounts import expand_slot_source
 from swarm.model.volumes.postgresql_images import parse_tag_version
 from swarm.model.volumes.served import SlotDatabase, list_current_databases, list_served_databases
@@ -57,7 +57,7 @@ class DatabaseChange:
 
     served: SlotDatabase
     old_spec: ServiceSpec | None
-    """The current spec, or None if the service has been removed."""
+    """The spec of the slot's running task, or else the service's. None if the service has been removed."""
     spec: ServiceSpec
     task: TaskData
     """The data of the slot's next task."""
@@ -83,41 +83,47 @@ def list_database_changes(
 ) -> Iterator[DatabaseChange]:
     """Yield the databases of the current or removed service `name`, of which `spec` is the next version."""
     service, table = view.get_service_by_name(name), view.data_mounts
-    old_spec, slots = None if service is None else service.spec, dict[Slot, list[DataMount]]()
-    if is_job(spec) or any(type(it.task.runtime) is not ContainerSpec for it in (spec, old_spec or spec)):
+    stored_spec, slots = None if service is None else service.spec, dict[Slot, list[DataMount]]()
+    if is_job(spec) or any(type(it.task.runtime) is not ContainerSpec for it in (spec, stored_spec or spec)):
         return
     for record in table.list_for_service(name) if slot is None else table.list_for_slot(name, slot):
         slots.setdefault(record.slot, []).append(record)
-    has_server = service is not None and bool(slots) and any(task.is_up for task in view.tasks_of_service(service.id))
+    tasks = [task for task in view.tasks_of_service(service.id) if task.is_up] if service and slots else []
+    # During an update, and after a failed one, the server still runs an earlier revision.
+    running = {(it.slot, it.node_id): view.spec_of(it) for it in sorted(tasks, key=lambda it: -it.created_at)}
+
+    def get_old_spec(record: DataMount) -> ServiceSpec | None:
+        return running.get((record.slot, record.node_id)) or stored_spec
+
     for number, records in sorted(slots.items()):
         # The rollback of a rename returns to the records of the earlier name.
         known = (*records, *(() if spec.name == name else table.list_for_slot(spec.name, number)))
         current = list_current_databases(records, ServiceId("") if service is None else service.id)
-        for served in (
-            current if any(it.databases for it in records) else _assume_databases(view, records, old_spec or spec)
-        ):
+        assumed = (_assume_database(view, record, get_old_spec(record) or spec) for record in records)
+        for served in current if any(it.databases for it in records) else filter(None, assumed):
+            old_spec = get_old_spec(served.record)
             # A spec that lacks the database already has been confirmed, or its tasks fail and the node says why.
             if old_spec is None or _is_in_place(_describe_task(view, old_spec, served.record), served):
                 task = evolve(_describe_task(view, spec, served.record), records=known, choice=choice)
-                yield DatabaseChange(served, old_spec, spec, task, has_server and served.record.is_in_use)
+                yield DatabaseChange(served, old_spec, spec, task, bool(tasks) and served.record.is_in_use)
 
 
 def _is_in_place(task: TaskData, served: SlotDatabase) -> bool:
     return task.identify(served.container_path) == identify_database(served)
 
 
-def _assume_databases(view: StoreView, records: Sequence[DataMount], spec: ServiceSpec) -> Iterator[SlotDatabase]:
-    """Yield the databases that a well-known server presumably uses, for a slot whose node has not observed it."""
-    for record in records:
-        server = describe_server(spec, record.slot) if record.is_database else None
-        if server is None or server.content is not record.content or record.is_disposable or record.is_read_only:
-            continue
-        task = _describe_task(view, spec, record)
-        provider = next(iter(task.list_mounts_above(server.directory)), None) if server.directory else None
-        if provider is None or provider.target == record.target:
-            path = "" if provider is None else relpath(server.directory, record.target).removeprefix(".")
-            others = tuple([mount.checksum for mount in task.mounts if mount.target != record.target])
-            yield SlotDatabase(record, ServedDatabase(record.content, path, other_mounts=others))
+def _assume_database(view: StoreView, record: DataMount, spec: ServiceSpec) -> SlotDatabase | None:
+    """Return the database that a well-known server presumably uses, for a slot whose node has not observed it."""
+    server = describe_server(spec, record.slot) if record.is_database else None
+    if server is None or server.content is not record.content or record.is_disposable or record.is_read_only:
+        return None
+    task = _describe_task(view, spec, record)
+    provider = next(iter(task.list_mounts_above(server.directory)), None) if server.directory else None
+    if provider is not None and provider.target != record.target:
+        return None
+    path = "" if provider is None else relpath(server.directory, record.target).removeprefix(".")
+    others = tuple([mount.checksum for mount in task.mounts if mount.target != record.target])
+    return SlotDatabase(record, ServedDatabase(record.content, path, other_mounts=others))
 
 
 def _describe_task(view: StoreView, spec: ServiceSpec, record: DataMount) -> TaskData:
@@ -246,10 +252,9 @@ def _is_taken_over(view: StoreView, change: DatabaseChange, specs: Sequence[Serv
 
 
 def _is_dispensable(view: StoreView, served: SlotDatabase) -> bool:
-    """Return True for a volume that the user has removed, and for the snapshot that Redis saves even as a cache."""
-    record, volume = served.record, view.volumes.get_by_name(served.record.source)
-    is_cache = served.database.content is DirectoryContent.REDIS and record.kind is DataMountKind.IMAGE
-    return is_cache or (volume is not None and bool(volume.removed_id))
+    """Return True for a cache, and for a volume that the user has removed."""
+    volume = view.volumes.get_by_name(served.record.source)
+    return served.may_be_cache or (volume is not None and bool(volume.removed_id))
 
 
 # --- major versions of PostgreSQL ----------------------------------------------------------------------------------
@@ -264,11 +269,13 @@ def is_incompatible(change: DatabaseChange, image_version: str) -> bool:
 
 def _read_new_tag_version(change: DatabaseChange) -> str:
     """Return the major version that the new image's tag names, if the old image shows that such tags can be trusted."""
-    runtime, old_spec = get_container(change.spec), change.old_spec
-    if old_spec is None or parse_tag_version(get_image(old_spec)) != change.served.database.version:
-        return ""
-    image_server = describe_server(
-        evolve(change.spec, task=evolve(change.spec.task, runtime=ContainerSpec(runtime.image)))
-    )
-    is_official = image_server is not None and image_server.content is DirectoryContent.POSTGRESQL
-    return parse_tag_version(runtime.image) if is_official else ""
+    old_spec = change.old_spec
+    is_trusted = old_spec is not None and parse_tag_version(get_image(old_spec)) == change.served.database.version
+    return read_tag_version(change.spec) if is_trusted else ""
+
+
+def read_tag_version(spec: ServiceSpec) -> str:
+    """Return the major version in the tag of a well-known PostgreSQL image. Another image's tag may be a build number."""
+    image = get_image(spec)
+    server = describe_server(evolve(spec, task=evolve(spec.task, runtime=ContainerSpec(image))))
+    return parse_tag_version(image) if server is not None and server.content is DirectoryContent.POSTGRESQL else ""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from posixpath import normpath
 
 from swarm.model.ids import Slot
 from swarm.model.image import format_image_name
@@ -16,16 +17,15 @@ from swarm.model.specs import ServiceSpec
 from swarm.model.specs.services import get_image
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.model.volumes.postgresql_images import parse_tag_version
 from swarm.plan.volumes.database_changes import (
     DatabaseChange,
     get_container,
     is_incompatible,
     list_database_changes,
     names_other_storage,
+    read_tag_version,
 )
 
-DUMP_FILE = "upgrade.sql"
 _OLD_MOUNT_POINT, _NEW_MOUNT_POINT = "/var/lib/postgresql/data", "/var/lib/postgresql"
 _NEW_LAYOUT_VERSIONS = frozenset(map(str, range(18, 100)))
 """The major versions whose official image expects its volume at `_NEW_MOUNT_POINT`."""
@@ -52,8 +52,8 @@ def describe_version_conflict(change: DatabaseChange, image_version: str) -> str
     has_new_layout = record.target == _OLD_MOUNT_POINT and image_version in _NEW_LAYOUT_VERSIONS
     target = _NEW_MOUNT_POINT if has_new_layout and not has_setting else record.target
     volume = f"{name}_pg{image_version}"
-    is_declared = any(mount.target == record.target and mount.is_named for mount in change.task.mounts)
-    removal = ["--mount-rm", record.target] if is_declared or not record.is_anonymous else []
+    mounts = get_container(change.old_spec or change.spec).mounts
+    removal = [word for it in mounts if normpath(it.target) == record.target for word in ("--mount-rm", it.target)]
     image = format_image_name(get_image(change.spec))
     update = [
         "swarm",
@@ -79,10 +79,10 @@ def advise_dump(change: DatabaseChange) -> tuple[str, bool]:
     """Return how to bring the data into the new storage that the change names, and whether that is certain to be the
     only way. The text is empty if the new image can read the old files.
     """
-    old_image, image = get_image(change.old_spec or change.spec), get_image(change.spec)
-    old, new = change.served.database.version or parse_tag_version(old_image), parse_tag_version(image)
+    old_spec = change.old_spec or change.spec
+    old, new = change.served.database.version or read_tag_version(old_spec), read_tag_version(change.spec)
     is_known = bool(old and new)
-    is_same = old == new if is_known else old_image == image
+    is_same = old == new if is_known else get_image(old_spec) == get_image(change.spec)
     if change.served.database.content is not DirectoryContent.POSTGRESQL or is_same:
         return "", False
     reason = f"PostgreSQL {new} cannot read the files of {old}, so" if is_known else "for another major version,"
@@ -100,10 +100,17 @@ def _read_names(spec: ServiceSpec) -> tuple[str, str]:
     return user, env.get("POSTGRES_DB") or user
 
 
+def _format_dump_name(change: DatabaseChange) -> str:
+    """Return a file name that no other upgrade uses, because an existing dump is never replaced."""
+    return f"{change.served.record.service_name}-pg{change.served.database.version}.sql"
+
+
 def _format_dump(change: DatabaseChange) -> str:
     user = shlex.quote(_read_names(change.old_spec or change.spec)[0])
     # Repeated after the change, the command would replace the dump with that of an empty database.
-    return f"(set -C; swarm exec {change.served.record.service_name} -- pg_dumpall -U {user} >{DUMP_FILE})"
+    return (
+        f"(set -C; swarm exec {change.served.record.service_name} -- pg_dumpall -U {user} >{_format_dump_name(change)})"
+    )
 
 
 def _format_restore(change: DatabaseChange, name: str) -> str:
@@ -115,6 +122,6 @@ def _format_restore(change: DatabaseChange, name: str) -> str:
         f"psql -U {shlex.quote(user)} -d postgres -qo /dev/null -v ON_ERROR_STOP=1"
     )
     return (
-        f"sed -E '/^CREATE (ROLE {role};|DATABASE {db} WITH )/d' {DUMP_FILE} | "
+        f"sed -E '/^CREATE (ROLE {role};|DATABASE {db} WITH )/d' {_format_dump_name(change)} | "
         f"swarm exec -i {name} -- sh -c {shlex.quote(script)}"
     )

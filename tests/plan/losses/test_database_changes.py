@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 
 import pytest
@@ -14,7 +15,7 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.prefetch import PrefetchResult, PrefetchState
 from swarm.model.reports.host_checks import FindingKind, HostFinding
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount, Replicated, ServiceSpec, TaskSpec
-from swarm.model.stacks import ALL_SERVICES, ReleaseResult, StackDeclaration
+from swarm.model.stacks import ReleaseResult, StackDeclaration
 from swarm.model.states import MountType
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import SNAPSHOT_ONLY, DataMount, DataMountKind, ServedDatabase
@@ -29,7 +30,7 @@ PG, MYSQL, SQLITE = DirectoryContent.POSTGRESQL, DirectoryContent.MYSQL, Directo
 DATA, PARENT = "/var/lib/postgresql/data", "/var/lib/postgresql"
 NAMED, BACKUPS, BIND = Mount(DATA, "shop_data"), Mount("/backups", "shop_backups"), Mount(DATA, "/pg", MountType.BIND)
 APP_DATA = Mount("/data", "shop_data")
-YES = {"any_data_for": (ALL_SERVICES,)}
+YES = {"allows_any_data": True}
 
 
 def db(*mounts, key="db", image="postgres:17", env="", args="", replicas=1, **fields):
@@ -118,7 +119,6 @@ def test_loss_of_a_database_is_refused_unless_chosen(old, new, words):
     assert words in problem.text and "--yes" in problem.hint
     world.pass_time(10)
     assert world.running_ids() == before and world.release.number == 1
-    assert plan(world, new, any_data_for=("shop_other",)).problems
     assert problem.text in plan(world, new, **YES).warnings
     world.ship(declare(new), prune=True, **YES)
     later = evolve(new, task=evolve(new.task, runtime=evolve(new.task.runtime, hostname="later")))
@@ -243,6 +243,19 @@ def test_rollback_may_return_only_to_a_database_that_was_served():
     assert not rollback.problems and [loss.needs_confirmation for loss in rollback.losses] == [True]
 
 
+@pytest.mark.parametrize("case", ["removed mount", "PGDATA added", "major version"])
+def test_change_after_a_failed_update_is_compared_with_the_running_server(case):
+    old, new, _ = LOSSES[case]
+    world = serve(*old)
+    before = world.running_ids()
+    world.declare(db(Mount(DATA, "shop_new"), image="missing:1"))
+    answer_pulls(world, "", "no such image")
+    assert world.running_ids() == before and world.service("shop_db").spec.task.runtime.image == "missing:1"
+    (problem,) = plan(world, new).problems
+    assert "shop_data" in problem.text
+    assert not plan(world, *old).problems and not plan(world, db(Mount(DATA, "shop_new"))).problems
+
+
 DIRECTORIES = st.sampled_from([DATA, f"{DATA}/pg", "/data", "/data/pg", "/data/pg/x"])
 
 
@@ -254,7 +267,7 @@ def test_stated_directory_is_refused_exactly_if_it_is_another_one(path, target, 
 
 
 # --- major versions ------------------------------------------------------------------------------------------------
-@pytest.mark.parametrize("mounts", [(NAMED,), (BIND,), ()])
+@pytest.mark.parametrize("mounts", [(NAMED,), (BIND,), (Mount(DATA),), ()])
 def test_suggested_upgrade_is_allowed_and_gets_the_same_advice(mounts):
     world = serve(db(*mounts, env="POSTGRES_USER=shop"))
     (problem,) = plan(world, db(*mounts, image="postgres:18", env="POSTGRES_USER=shop")).problems
@@ -266,18 +279,32 @@ def test_suggested_upgrade_is_allowed_and_gets_the_same_advice(mounts):
     assert not result.problems and loss.text.split("`")[1::2] == [dump, restore] and "-U shop" in dump
 
 
+def test_dump_of_one_service_is_never_restored_into_another():
+    def list_files(key):
+        (problem,) = plan(serve(db(NAMED, key=key)), db(NAMED, key=key, image="postgres:18")).problems
+        return set(re.findall(r"[\w.-]+\.sql", problem.text))
+
+    assert (list_files("db"), list_files("staging")) == ({"shop_db-pg17.sql"}, {"shop_staging-pg17.sql"})
+
+
+def test_tag_of_a_built_image_is_not_taken_for_its_version():
+    (loss,) = plan(serve(app(NAMED, image="app:41")), app(Mount(DATA, "shop_new"), image="app:42")).losses
+    assert "cannot read" not in loss.text and "mount shop_data there" in loss.text
+
+
 def test_new_volume_with_an_image_of_unknown_version_gets_both_remedies():
     world, new = serve(db(NAMED)), Mount(DATA, "shop_new")
     (unknown,), (same,) = plan(world, db(new, image="postgres")).losses, plan(world, db(new)).losses
     assert unknown.text.startswith(same.text) and "pg_dumpall" in unknown.text and "pg_dumpall" not in same.text
 
 
-def answer_pulls(world, version):
+def answer_pulls(world, version, failure=""):
     """Run the planners, with nodes that find this major version in every image that they pull."""
 
     def answer(id, error=""):
         task = world.task(id)
-        result = PrefetchResult(task.prefetch.id, PrefetchState.PULLED, postgresql_version=version)
+        state = PrefetchState.FAILED if failure else PrefetchState.PULLED
+        result = PrefetchResult(task.prefetch.id, state, failure, postgresql_version=version)
         world.commit(Advance(task.id, status=evolve(task.status, applied_at=world.now, prefetch=result)))
 
     world.answer_prefetch = answer
@@ -295,10 +322,11 @@ def test_release_compares_the_pulled_image_before_any_step(version, options, fai
     assert (world.store.get_service_by_name("shop_migrate") is None) == fails
 
 
-def test_update_compares_the_pulled_image_before_the_old_server_stops():
+@pytest.mark.parametrize("mount", [NAMED, Mount(PARENT, "shop_data")])
+def test_update_compares_the_pulled_image_before_the_old_server_stops(mount):
     world = serve(db(NAMED))
     before = world.running_ids()
-    world.declare(db(NAMED, image="built:1"))
+    world.declare(db(mount, image="built:1"))
     answer_pulls(world, "18")
     assert world.running_ids() == before and world.service("shop_db").spec.task.runtime.image == "postgres:17"
     assert any("pg_dumpall" in task.status.error for task in world.tasks("shop_db"))

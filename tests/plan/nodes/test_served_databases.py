@@ -147,6 +147,13 @@ def test_database_that_another_task_uses_is_not_left_behind(slot):
     assert slot.start(DATA).judge(ports=[80], used_by_others=others) is PASSES
 
 
+def test_redis_need_not_reopen_the_snapshot_in_its_image_volume():
+    snapshot = DatabaseUse((UsedDatabase(DirectoryContent.REDIS, "/data"),))
+    slot = Slot().start(anonymous={"/data": "a1"})
+    slot.ledger.record_databases("db", 1, slot.task, snapshot)
+    assert slot.start(Mount("/data", type=MountType.TMPFS)).judge(age_s=OPEN_TIMEOUT_S, ports=[6379]) is PASSES
+
+
 def test_cache_holds_nothing():
     cache = evolve(DATA, options=(ANYWHERE_VOLUME_OPTION,))
     assert Slot().start(cache).serve("/pg/data").start(cache).judge("/layer") is PASSES
