@@ -29,8 +29,6 @@ BACKUP_STEP_KIND = "backup-policy"
 """The value of `ReleaseStep.kind` for a step that changes a volume's backup policy."""
 COPY_STEP_KIND = "copy"
 """The value of `ReleaseStep.kind` for a step that copies a host directory into a volume."""
-ALL_SERVICES = "*"
-"""The entry of `Release.any_data_for` that stands for every service."""
 
 
 # --- project paths -----------------------------------------------------------------------------------------------------
@@ -326,10 +324,10 @@ class Release:
     """The time at which the release entered its phase, or `NEVER` for the first one."""
     warnings: Redacted[tuple[str, ...]] = field(default=(), metadata=since(Feature.RELEASE_WARNINGS))
     """Warnings about the parts of its file that a successful deploy did not apply."""
-    any_data_for: Shown[tuple[str, ...]] = field(
-        default=(), metadata=ungated("no task is checked while an older manager is left")
+    allows_any_data: Shown[bool] = field(
+        default=False, metadata=ungated("no task is checked while an older manager is left")
     )
-    """The names of the services for which the author has chosen `DataChoice.ANY`, or `ALL_SERVICES`."""
+    """Whether the author has chosen `DataChoice.ANY`."""
 
     @property
     def id(self) -> str:
@@ -349,11 +347,11 @@ class Release:
         """The steps that the release is working through."""
         return self.rollback_steps if self.phase is ReleasePhase.ROLLBACK else self.changes
 
-    def get_data_choice(self, service_name: str) -> DataChoice:
-        """Return the choice for the revision that the current steps give a service."""
-        is_chosen = service_name in self.any_data_for or ALL_SERVICES in self.any_data_for
+    @property
+    def data_choice(self) -> DataChoice:
+        """The choice for the revisions that the current steps create."""
         # The author's choice was for the version that has failed.
-        if is_chosen and self.phase is not ReleasePhase.ROLLBACK:
+        if self.allows_any_data and self.phase is not ReleasePhase.ROLLBACK:
             return DataChoice.ANY
         return DataChoice.RETURN if self.is_restoring else DataChoice.KEEP
 

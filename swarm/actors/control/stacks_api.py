@@ -101,7 +101,7 @@ class StacksApi(OperatorApiActor):
             template.validate_templates,
             partial(self._restore_hidden_fields, author),
             partial(_authorize_step, author),
-            offers_choice=request.any_data_for is not None,
+            offers_choice=request.allows_any_data is not None,
         )
 
         def propose(scratch: Store, draft: Release) -> Slices[validation.Proposal]:
@@ -116,7 +116,7 @@ class StacksApi(OperatorApiActor):
     def roll_back(self, request: api.RollbackStack, turn: Turn[api.DeployResult]) -> None:
         author = self._get_author(turn)
         checks = validation.RequestChecks(
-            authorize_step=partial(_authorize_restoring_step, author), offers_choice=request.any_data_for is not None
+            authorize_step=partial(_authorize_restoring_step, author), offers_choice=request.allows_any_data is not None
         )
 
         def propose(scratch: Store, draft: Release) -> Slices[validation.Proposal]:
@@ -141,7 +141,7 @@ class StacksApi(OperatorApiActor):
             raise SwarmError(ErrorCode.INVALID, "the timeout must not be negative")
         name, ids = draft.stack, self._manager.entropy
         draft = evolve(draft, message=request.message, timeout_s=min(request.timeout_s, RELEASE_TIMEOUT_MAX_S))
-        draft = evolve(draft, any_data_for=request.any_data_for or ())
+        draft = evolve(draft, allows_any_data=bool(request.allows_any_data))
         deadline_s = trio.current_time() + HOST_CHECKS_TIMEOUT_S
         for _ in range(WRITE_ATTEMPTS_MAX):
             view, now = await self._read_latest_view(), self._clock.now()
@@ -183,7 +183,9 @@ class StacksApi(OperatorApiActor):
         facts = await fetch_source_facts(self._manager, specs) if may_ask else {}
         if request.on_blockers is not BlockerPolicy.IGNORE:
             result = await add_blockers(self._manager, scratch, request, result, facts)
-        if problems := validation.list_refusals(draft, result.losses, offers_choice=request.any_data_for is not None):
+        if problems := validation.list_refusals(
+            draft, result.losses, offers_choice=request.allows_any_data is not None
+        ):
             return validation.Proposal(evolve(result, problems=tuple(problems), release=0))
         if request.on_blockers is BlockerPolicy.REFUSE and any(blocker.stops_deploy for blocker in result.blockers):
             return validation.Proposal(evolve(result, release=0))

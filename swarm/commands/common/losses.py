@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 from typing import TypeVar
 
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, fail, is_unreachable
-from swarm.model.reports.losses import DataLoss, LossKind
+from swarm.model.reports.losses import DataLoss
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Request
 
@@ -36,11 +36,6 @@ def fetch_effects(context: Context, request: Request[tuple[DataLoss, ...]]) -> l
 def list_effects(losses: Iterable[DataLoss]) -> list[str]:
     """Describe the losses that need a confirmation."""
     return [loss.text for loss in losses if loss.needs_confirmation]
-
-
-def list_affected_services(losses: Iterable[DataLoss]) -> tuple[str, ...]:
-    """Return the names of the services whose data the user gives up by confirming these losses."""
-    return tuple(sorted({it.name for it in losses if it.needs_confirmation and it.kind is not LossKind.DELETED}))
 
 
 def omit_shown(warnings: Iterable[str], shown: Collection[str]) -> tuple[str, ...]:

@@ -41,7 +41,7 @@ def create_service(
     request = CreateService(spec, plan_only=True, allows_any_data=is_confirmed)
     effects = list_effects(context.ask(request).losses) if is_reviewed else []
     confirm(effects, f"Create {spec.name} anyway?")
-    written = context.ask(evolve(request, plan_only=plan_only, allows_any_data=is_confirmed or bool(effects)))
+    written = context.ask(evolve(request, plan_only=plan_only))
     written = evolve(written, warnings=omit_shown(written.warnings, effects))
     when = (
         f"tasks would start on the service's schedule: {format_schedule(spec.schedule)}"

@@ -10,7 +10,7 @@ from attrs import evolve
 
 from swarm.commands.common import output
 from swarm.commands.common.backup_coverage import fetch_covered_volumes, report_ended_backups
-from swarm.commands.common.confirmation import confirm, is_interactive, should_preview
+from swarm.commands.common.confirmation import confirm, should_preview
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, exit_with_usage_error, report_usage_errors
 from swarm.commands.common.losses import fetch_effects, fetch_preview, list_effects, omit_shown
 from swarm.commands.common.progress import WaitOptions
@@ -81,7 +81,7 @@ def update(
             effects = omit_shown(list_effects(plan.losses), shown)  # a retry does not repeat the question
             confirm(effects, f"Update {service.spec.name} anyway?")
             shown.extend(effects)
-        return evolve(request, allows_any_data=True) if shown else request
+        return request
 
     written = update_service_spec(context, name_or_id, change_spec, plan_only, review)
     written = evolve(written, warnings=omit_shown(written.warnings, shown))
@@ -135,8 +135,7 @@ def rollback(
     losses = [] if any(loss.is_refused for loss in previewed) and not is_confirmed else list_effects(previewed)
     effects = [*losses, *fetch_access_warnings(context, [spec])]
     confirm(effects, f"Roll back {name_or_id} anyway?", is_confirmed=is_confirmed)
-    is_chosen = is_confirmed or (bool(losses) and is_interactive())
-    written = context.ask(RollbackService(name_or_id, to_revision=revision, allows_any_data=is_chosen))
+    written = context.ask(RollbackService(name_or_id, to_revision=revision, allows_any_data=is_confirmed))
     written = evolve(written, warnings=omit_shown(written.warnings, effects))
     report_and_wait(context, written, False, wait, had_routes=had_routes)
 

@@ -11,7 +11,7 @@ from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.confirmation import ScriptPolicy, confirm, should_preview
 from swarm.commands.common.context import Context, ExitCode, exit_with_error
-from swarm.commands.common.losses import list_affected_services, list_effects, omit_shown
+from swarm.commands.common.losses import omit_shown
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.compose.blame import ServiceLocator
 from swarm.commands.stacks import blockers, releases
@@ -19,7 +19,7 @@ from swarm.commands.stacks.images import ResolveImagePolicy, build_images, pin_i
 from swarm.commands.stacks.sources import are_files_named, load_compose_files, load_environment, load_stack
 from swarm.commands.stacks.unresolved_tags import require_resolved_tags
 from swarm.model.specs import ServiceSpec
-from swarm.model.stacks import ALL_SERVICES, FailurePolicy, StackDeclaration, StackFile
+from swarm.model.stacks import FailurePolicy, StackDeclaration, StackFile
 from swarm.model.states import FileKind
 from swarm.model.volumes.project_paths import PATH_LABEL
 from swarm.wire.messages.control import ListServices
@@ -80,14 +80,13 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
         on_failure=options.on_failure,
         timeout_s=wait.timeout_s or 0.0,
         supports_routes=True,
-        any_data_for=(ALL_SERVICES,) if options.is_confirmed else (),
+        allows_any_data=options.is_confirmed,
     )
     locator = blockers.make_locator(name, sources, environment)
     shown: list[str] = []
     if should_preview(is_confirmed=options.is_confirmed, is_plan=options.plan):
         plan = releases.send_deploy(context, evolve(request, plan_only=True))
-        losses = releases.confirm_plan(plan, f"Deploy {name} anyway?")
-        request, shown = evolve(request, any_data_for=list_affected_services(losses)), list_effects(losses)
+        shown = releases.confirm_plan(plan, f"Deploy {name} anyway?")
     result = blockers.send_unless_blocked(context, blockers.request_blockers(request, stack.services, wait), locator)
     if isinstance(result, releases.ReleasesUnavailable):
         result = _deploy_stepwise(context, declaration, options, result, report)
@@ -169,7 +168,7 @@ def _deploy_stepwise(
     stepwise = StepwiseDeploy(context, declaration, is_confirmed=options.is_confirmed)
     result = stepwise.plan(options.prune)
     is_reviewed = should_preview(is_confirmed=options.is_confirmed, is_plan=options.plan)
-    confirmed = releases.confirm_plan(result, f"Deploy {declaration.name} anyway?") if is_reviewed else ()
+    shown = releases.confirm_plan(result, f"Deploy {declaration.name} anyway?") if is_reviewed else []
     if options.plan:  # otherwise each step's reply has these warnings
         result = evolve(result, warnings=(*result.warnings, *(loss.text for loss in result.losses)))
     _show_plan(context, declaration, result, report)
@@ -182,4 +181,4 @@ def _deploy_stepwise(
         )
     if options.plan:
         return result
-    return evolve(result, unfinished=(*stepwise.apply(result.steps, confirmed), *result.unfinished))
+    return evolve(result, unfinished=(*stepwise.apply(result.steps, shown), *result.unfinished))

@@ -12,7 +12,7 @@ from swarm.commands.common import listing, output
 from swarm.commands.common.confirmation import confirm, should_preview
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, ExitCode, exit_with_error, fail
 from swarm.commands.common.listing import Listing
-from swarm.commands.common.losses import list_affected_services, list_effects, omit_shown
+from swarm.commands.common.losses import list_effects, omit_shown
 from swarm.commands.common.progress import (
     Done,
     Goal,
@@ -38,9 +38,8 @@ from swarm.model.error_causes import ErrorCause, has_cause
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.reports.blockers import Blocker
-from swarm.model.reports.losses import DataLoss
 from swarm.model.stack_fragments import batch_declaration
-from swarm.model.stacks import ALL_SERVICES, Release, ReleaseKind, ReleasePhase, ReleaseResult, ReleaseStep, StepVerb
+from swarm.model.stacks import Release, ReleaseKind, ReleasePhase, ReleaseResult, ReleaseStep, StepVerb
 from swarm.model.text.quantities import pluralize
 from swarm.model.users import UserRole, is_in_stack
 from swarm.ports.clock import monotonic_seconds
@@ -207,11 +206,11 @@ def _build_plan_documents(result: DeployResult, locator: ServiceLocator | None) 
     return documents
 
 
-def confirm_plan(plan: DeployResult | ReleasesUnavailable, question: str) -> tuple[DataLoss, ...]:
-    """Have the user confirm the losses of a valid plan, and return them."""
-    losses = plan.losses if isinstance(plan, DeployResult) and not plan.problems else ()
-    confirm(list_effects(losses), question)
-    return losses
+def confirm_plan(plan: DeployResult | ReleasesUnavailable, question: str) -> list[str]:
+    """Have the user confirm the losses of a valid plan, and return the warnings that were printed."""
+    effects = list_effects(plan.losses) if isinstance(plan, DeployResult) and not plan.problems else []
+    confirm(effects, question)
+    return effects
 
 
 def _to_step_document(step: ReleaseStep) -> dict[str, str]:
@@ -225,11 +224,10 @@ def roll_back(
     services = [view.service for view in context.ask(ListServices())]
     specs = [service.spec for service in services if service.spec.labels.get(STACK_LABEL) == name]
     confirm(fetch_access_warnings(context, specs), f"Roll back {name} anyway?", is_confirmed=plan or is_confirmed)
-    chosen, shown = (ALL_SERVICES,) if is_confirmed else (), list[str]()
-    request = RollbackStack(name, number, plan, timeout_s=wait.timeout_s or 0.0, any_data_for=chosen)
+    request = RollbackStack(name, number, plan, timeout_s=wait.timeout_s or 0.0, allows_any_data=is_confirmed)
+    shown: list[str] = []
     if should_preview(is_confirmed=is_confirmed, is_plan=plan):
-        losses = confirm_plan(context.ask(evolve(request, plan_only=True)), f"Roll back {name} anyway?")
-        request, shown = evolve(request, any_data_for=list_affected_services(losses)), list_effects(losses)
+        shown = confirm_plan(context.ask(evolve(request, plan_only=True)), f"Roll back {name} anyway?")
     result = context.ask(request)
     result = evolve(result, warnings=omit_shown(result.warnings, shown))
     if not result.problems and not context.quiet:

@@ -13,7 +13,7 @@ from attrs import evolve
 
 from swarm.commands.common import output
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, fail, is_unreachable
-from swarm.commands.common.losses import list_affected_services, list_effects, omit_shown
+from swarm.commands.common.losses import omit_shown
 from swarm.commands.services.services import update_service_spec
 from swarm.commands.stacks.inventory import fetch_inventory
 from swarm.model.error_causes import ErrorCause, has_cause
@@ -133,12 +133,11 @@ class StepwiseDeploy:
         changed = inventory.changed_files | {key} if preview.is_new else inventory.changed_files
         self._inventory = evolve(inventory, changed_files=changed, stale=stale)
 
-    def apply(self, steps: Sequence[ReleaseStep], confirmed: Sequence[DataLoss] = ()) -> list[Service]:
-        """Send the steps in order, and return the services to wait for. The user has accepted the `confirmed` losses."""
-        chosen, shown = list_affected_services(confirmed), list_effects(confirmed)
+    def apply(self, steps: Sequence[ReleaseStep], shown: Sequence[str] = ()) -> list[Service]:
+        """Send the steps in order, and return the services to wait for. The `shown` warnings are not repeated."""
         written: dict[str, Service] = {}
         for step in steps:
-            match self._send_step(step, allows_any_data=self._is_confirmed or step.name in chosen):
+            match self._send_step(step):
                 case ServiceWriteResult() as result:
                     output.warn(omit_shown(result.warnings, shown))
                     written[result.service.id] = result.service
@@ -148,7 +147,7 @@ class StepwiseDeploy:
                     output.warn(warnings)
         return list(written.values())
 
-    def _send_step(self, step: ReleaseStep, *, allows_any_data: bool) -> object:
+    def _send_step(self, step: ReleaseStep) -> object:
         stored = next((service for service in self._inventory.services if service.spec.name == step.name), None)
         if step.kind == "service" and step.verb is StepVerb.UPDATE and stored is not None:
             desired = next(spec for spec in self._declaration.services if spec.name == step.name)
@@ -156,9 +155,9 @@ class StepwiseDeploy:
                 merge_with_stored_spec, desired=desired, stale_files=self._inventory.stale.get(step.name, ())
             )
             return update_service_spec(
-                self._context, stored.id, merge, False, lambda _, it: evolve(it, allows_any_data=allows_any_data)
+                self._context, stored.id, merge, False, lambda _, it: evolve(it, allows_any_data=self._is_confirmed)
             )
         request = self._file_updates.get((step.kind, step.name)) or build_step_request(step, self._declaration, stored)
         if isinstance(request, CreateService):
-            request = evolve(request, allows_any_data=allows_any_data)
+            request = evolve(request, allows_any_data=self._is_confirmed)
         return None if request is None else self._context.ask(request)

@@ -268,7 +268,7 @@ def _build_service_changes(view: StoreView, ctx: StepContext, step: ReleaseStep)
     )
     # The warnings of an automatic rollback become part of the release's error, so advice about the spec is left out.
     warnings = (*kept_rules, *(() if is_automatic_rollback else warnings))
-    author, message, choice = ctx.author, ctx.release.message, ctx.release.get_data_choice(step.name)
+    author, message, choice = ctx.author, ctx.release.message, ctx.release.data_choice
     if service is None:
         _, changes = service_requests.create_service(
             view, spec, author, ctx.now, ctx.ids, message, starts_run=not is_restoring, data_choice=choice

@@ -127,7 +127,7 @@ def _find_incompatible_service(
     view: StoreView, release: Release, declaration: StackDeclaration, image: str, version: str
 ) -> StepFailure | None:
     for spec in declaration.services:
-        is_checked = get_image(spec) == image and release.get_data_choice(spec.name) is DataChoice.KEEP
+        is_checked = get_image(spec) == image and release.data_choice is DataChoice.KEEP
         if is_checked and (conflict := find_version_conflict(view, spec, version)):
             return StepFailure(conflict, spec.name)
     return None

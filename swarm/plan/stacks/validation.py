@@ -169,7 +169,7 @@ def _read_release_inventory(
     view: StoreView, draft: Release, declaration: StackDeclaration, user: User | None
 ) -> Slices[Inventory]:
     inventory = yield from read_inventory(view, declaration, user, draft.created_at)
-    chosen = [it for it in inventory.services if draft.get_data_choice(it.spec.name) is DataChoice.ANY]
+    chosen = inventory.services if draft.data_choice is DataChoice.ANY else ()
     names = frozenset([service.spec.name for service in chosen if has_task_left_database(view, service)])
     return evolve(inventory, given_up_databases=names)
 
@@ -285,7 +285,7 @@ def list_refusals(draft: Release, losses: Iterable[DataLoss], *, offers_choice: 
     return [
         StackProblem(ErrorCode.PRECONDITION.value, loss.text, hint, loss.name)
         for loss in losses
-        if loss.is_refused and draft.get_data_choice(loss.name) is not DataChoice.ANY
+        if loss.is_refused and draft.data_choice is not DataChoice.ANY
     ]
 
 

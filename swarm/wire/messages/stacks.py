@@ -69,7 +69,7 @@ class DeployStack(Request[DeployResult]):
     on_blockers: Unrestricted[BlockerPolicy] = BlockerPolicy.IGNORE
     resolved_images: Unrestricted[tuple[str, ...]] = ()
     """The images that the client has just found or is going to upload, which no node needs to look for."""
-    any_data_for: Unrestricted[tuple[str, ...] | None] = field(
+    allows_any_data: Unrestricted[bool | None] = field(
         default=None, metadata=ungated("an older leader refuses no loss")
     )
     """See `Release`. It is None if the client offers no such choice."""
@@ -110,7 +110,7 @@ class RollbackStack(Request[DeployResult]):
     plan_only: Unrestricted[bool] = False
     message: Unrestricted[str] = ""
     timeout_s: Unrestricted[float] = 0.0
-    any_data_for: Unrestricted[tuple[str, ...] | None] = field(
+    allows_any_data: Unrestricted[bool | None] = field(
         default=None, metadata=ungated("an older leader refuses no loss")
     )
     """See `DeployStack`."""

@@ -21,7 +21,6 @@ from swarm.model.objects import NodeStatus, Service
 from swarm.model.reports.losses import DataLoss, LossKind
 from swarm.model.reports.views import FileView
 from swarm.model.specs import ContainerSpec, CsiVolumeSpec, Mount, NodeDescription, Route, ServiceSpec, TaskSpec
-from swarm.model.stacks import ALL_SERVICES
 from swarm.model.states import FileKind, NodeState
 from swarm.model.store.store import Store
 from swarm.model.volumes.csi import CsiVolume
@@ -152,23 +151,13 @@ def test_loss_is_shown_once_and_happens_only_if_allowed(line, change, words, scr
 WRITES = [it[:2] for it in COMMANDS if it[1] in REPLIES_WITH_WARNINGS]
 
 
-@pytest.mark.parametrize(
-    ("flag", "answer", "chosen"), [("", None, ()), ("", "y\n", ("x",)), ("--yes", None, (ALL_SERVICES,))]
-)
+@pytest.mark.parametrize(("flag", "answer"), [("", None), ("", "y\n"), ("--yes", None)])
 @pytest.mark.parametrize(("line", "change"), WRITES)
-def test_only_a_confirmation_gives_up_a_database(line, change, flag, answer, chosen, run):
+def test_only_the_flag_gives_up_a_database(line, change, flag, answer, run):
+    """A question may be about other data, and does not list what only a node can find out."""
     daemon = Daemon(change)
     run(f"{line} {flag}", daemon, answer)
-    if change in STACK_CHANGES:
-        assert daemon.request.any_data_for == chosen
-    else:
-        assert daemon.request.allows_any_data is bool(chosen)
-
-
-def test_confirming_the_deletion_of_backups_gives_up_no_database(run):
-    daemon = Daemon(stacks.DeployStack, values={(DataLoss, "kind"): LossKind.DELETED})
-    run(WRITES[0][0], daemon, "y\n")
-    assert daemon.request.any_data_for == ()
+    assert daemon.request.allows_any_data is bool(flag)
 
 
 @pytest.mark.parametrize("answer", [None, "y\n"])

@@ -148,7 +148,7 @@ def test_service_does_not_start_beside_a_restored_volume_whose_mount_point_is_un
     for spec in (DB, with_mount(Mount("/elsewhere"))):
         (problem,) = world.deploy(declare(spec, WEB), plan_only=True).problems
         assert name in problem.text and "shop_db would start" in problem.text
-    assert not world.deploy(declare(DB, WEB), plan_only=True, any_data_for=("shop_db",)).problems
+    assert not world.deploy(declare(DB, WEB), plan_only=True, allows_any_data=True).problems
     assert not world.deploy(declare(with_mount(Mount(target, name))), plan_only=True).problems
     assert [mount.source for mount in deploy_db(world, with_mount(Mount(target)))] == [name]
 
