@@ -52,7 +52,7 @@ def test_ambiguous_command_is_rejected_with_both_alternatives(
 def test_one_word_before_the_program_is_the_name(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, words: str) -> None:
     sent = []
     monkeypatch.setattr(
-        create, "create_service", lambda context, flags, command, *others: sent.append((flags, command))
+        create, "create_service", lambda context, flags, command, *others, **options: sent.append((flags, command))
     )
     done = invoke_cli(*words.split(), socket=tmp_path / "none")
     assert done.exit_code == 0, done.output
