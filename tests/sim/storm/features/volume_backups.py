@@ -106,7 +106,7 @@ class VolumeBackups(Feature):
     # --- operators -------------------------------------------------------------------------------------------------
     def actions(self) -> Sequence[Action]:
         return (
-            *[self.back_up_volume] * 4, *[self.restore_volume] * 3, self.restore_as_copy, self.cancel_restore,
+            *[self.back_up_volume] * 4, *[self.restore_volume] * 3, self.restore_as_copy, self.cancel_operation,
             self.set_backup_policy, self.maintain_target, self.update_target, self.use_spare_target,
             *[self._passwords.change_password] * 2,
             *[self.verify_backup] * 2,
@@ -159,8 +159,10 @@ class VolumeBackups(Feature):
             await trio.sleep(self.draw.uniform(0.0, 8.0))
             await self.story.ask(CancelVerification(name))
 
-    async def cancel_restore(self) -> None:
-        await self.story.ask(CancelRestore(self._volumes.pick_volume().name))
+    async def cancel_operation(self) -> None:
+        """Cancel a restore or a verification, which most volumes do not have."""
+        name = self._volumes.pick_volume().name
+        await self.story.ask(CancelVerification(name) if self.draw.one_in(3) else CancelRestore(name))
 
     async def maintain_target(self) -> None:
         kind = self.draw.pick(
