@@ -42,7 +42,7 @@ def test_exec_is_denied_if_the_name_resolves_to_a_task_of_another_stack(monkeypa
 
 
 def test_refusal_inside_an_exception_group_is_not_reported_as_a_bug(monkeypatch):
-    def refuse(*arguments):
+    def refuse(*arguments, **options):
         raise ExceptionGroup("nursery", [SwarmError(ErrorCode.DENIED, "not allowed")])
 
     async def story(world):
