@@ -425,7 +425,7 @@ class BackupOperator:
     def _mount_at(self, path: str) -> None:
         self._file = evolve(self._file, path=path)
         with self._replace_database(self._ledger.find_rows(self._production.name) if self._is_misplaced else ()):
-            self._deploy()
+            self._deploy(PATIENCE, "--yes")
 
     def _restore(self, id: str) -> None:
         with self._replace_database():
@@ -457,8 +457,8 @@ class BackupOperator:
     def _add_target(self, *flags: str) -> Output:
         return self._run("backup-target", "add", TARGET, self._site.url, "--password=-", *flags, stdin=self._password)
 
-    def _deploy(self, wait: str = PATIENCE) -> Output:
-        return self._run("stack", "deploy", STACK, *DEPLOY_FLAGS, wait, stdin=self._file.render())
+    def _deploy(self, wait: str = PATIENCE, *flags: str) -> Output:
+        return self._run("stack", "deploy", STACK, *DEPLOY_FLAGS, wait, *flags, stdin=self._file.render())
 
     def _run(self, *arguments: str, stdin: str = "") -> Output:
         return self._auditor.run(self._production, *arguments, stdin=stdin)

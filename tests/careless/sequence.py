@@ -48,7 +48,7 @@ class Output:
     @property
     def is_refusal(self) -> bool:
         """Whether a deploy failed before it had started a release."""
-        return self.code == 1 and not re.search(r"\brelease \d+", self.text)
+        return self.code == 1 and not re.search(r"\brelease \d+|\bundo the release", self.text)
 
 
 class Cluster(Protocol):

@@ -94,13 +94,13 @@ def test_project_keeps_its_data_and_image_through_a_failed_and_a_successful_impo
 
         assert "would wait" not in swarm("import", "compose", "shop", "--yes")
         assert describe_containers() == ["false no", "false no"]
-        # The copies have Compose's two starts and this one. The adopted volume also has that of the failed attempt.
-        assert (count_starts("/data"), count_starts("/cache"), count_starts("/media")) == (3, 3, 4)
+        # Each directory has Compose's two starts, the failed attempt's, which the undo has copied back, and this one.
+        assert (count_starts("/data"), count_starts("/cache"), count_starts("/media")) == (4, 4, 4)
         assert swarm("exec", "shop_db", "--", "sh", "-c", "cat /version; stat -c %u:%g /data").split() == ["1", "70:71"]
         assert "nested" in swarm("exec", "shop_db", "--", "cat", "/data/inner/note")
         assert "nested" in swarm("exec", "shop_web", "--", "cat", "/inner/note")
         assert hosts.run(LAPTOP, "busybox", "wget", "-qO-", f"http://{worker.address}/").stdout == "hello"
-        assert (on_worker / "db/starts").read_text().split() == ["one", "one"]
+        assert (on_worker / "db/starts").read_text().split() == ["one"] * 3
         for user in User:
             assert "nothing to change" in swarm("stack", "deploy", "shop", *file, user=user)
 
