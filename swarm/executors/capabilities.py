@@ -354,5 +354,5 @@ class SupportsSurvey(Protocol):
         ...
 
     async def observe_server(self) -> ServerObservation:
-        """Return what shows how far the task has come in opening a database."""
+        """Observe the task's progress in opening its database."""
         ...

@@ -1,6 +1,7 @@
-"""Keeps a starting task from becoming ready until `plan/nodes/served_databases.py` has passed it, and stops it if it fails.
+"""Keeps a starting task from becoming ready until it passes the check in `plan/nodes/served_databases.py`.
 
-The task is killed, not signaled: an entrypoint may ignore the signal, and go on to accept writes in the wrong database.
+A task that fails the check is killed at once. Its entrypoint might ignore a stop signal, and go on to accept writes in
+the wrong database.
 """
 
 from __future__ import annotations
@@ -53,7 +54,10 @@ class GuardedContainer(Protocol):
     """A container that has been started."""
 
     async def observe_databases(self, task: TaskData) -> DatabaseUse | Exit | None:
-        """Return what the container uses, its exit status, or None if that cannot be seen."""
+        """Return the databases that the container uses, or its exit status if it has exited.
+
+        Return None if its processes cannot be observed.
+        """
         ...
 
     def list_databases_of_others(self) -> Collection[PurePosixPath]:
@@ -83,7 +87,8 @@ def describe_task_data(
         mounts[it.target] = ContainerMount(
             it.target, it.source, it.subpath, not it.is_anonymous, it.is_read_only, it.id
         )
-    # The node knows its own directories better than the leader. Another node's matter only if the data has moved here.
+    # Prefer this node's own records, which are newer than the leader's. Records of other nodes matter only if the data
+    # has moved here.
     local = [*ledger.list_slot_records(spec.name, workload.slot), *ledger.list_records(it.id for it in check.records)]
     directories = sorted((mount.target, mount.source, mount.subpath) for mount in runtime.mounts)
     files = [(file.name, file.number) for file in spec.task.files]

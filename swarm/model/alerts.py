@@ -64,8 +64,11 @@ class Alert:
     resolution: Shown[str] = ""
     """A description of how the problem ended."""
     occurrence: Shown[int] = 0
-    """The number of the release that failed or of the reason why backups are at risk, the time at which data was left
-    behind, and otherwise 0. A problem with another number replaces the alert, so that each is reported.
+    """A number that distinguishes occurrences of the problem. An occurrence with another number replaces the alert, so
+    that each one is reported.
+
+    It is the number of the failed release, the number of the reason why backups are at risk, or the time at which data
+    was left behind. For other alerts it is 0.
     """
     version: Shown[Version] = Version(0)
     subject: Shown[str] = field(default="", metadata=since(Feature.CONDITIONS))

@@ -215,15 +215,15 @@ class ImportAction(StrEnum):
     RESTART = "restart"
     """Give the containers their recorded state back, and delete the record."""
     CHECK_COPY_BACK = "check-copy-back"
-    """Fail if a `COPY_BACK` would, as far as that is known while the stack runs. This changes nothing."""
+    """Check that `COPY_BACK` can work, as far as that can be known while the stack runs. This changes nothing."""
     COPY_BACK = "copy-back"
-    """Give the source of the volume `target` the volume's data, if that has changed. The result is the path of the source's
-    former content, or empty if there was nothing to copy.
+    """Copy the data of the volume `target` back to the directory that it came from, if the data has changed. The result
+    is the path to which the directory's former content was moved, or empty if there was nothing to copy.
     """
     CHECK_PATH = "check-path"
     """Check that `COPY_PATH` can work. The result is the reason why it never will, or empty."""
     COPY_PATH = "copy-path"
-    """Like `COPY`, for a stack's bind mount. There is no project, and `project` only tells such steps apart."""
+    """Like `COPY`, but for a stack's bind mount. No Compose project is involved, so `project` is only a unique key."""
 
 
 PHASES_BEFORE_ACTION: Mapping[ImportAction, tuple[ImportPhase, ...]] = {

@@ -40,7 +40,7 @@ def name_imported_volume(stack: str, service_key: str, target: str) -> str:
 
 
 def is_imported_volume_name(name: str, stack: str, service_key: str) -> bool:
-    """Return whether `name_imported_volume` gives this name for some mount point, which the name does not determine."""
+    """Return whether `name_imported_volume` could have returned this name for the service, for any mount point."""
     stem, prefix = name.rpartition("-")[0], f"{stack}_{service_key.lower()}_"
     if not stem.startswith(prefix):
         return False

@@ -285,7 +285,9 @@ class Task:
     lease: Shown[LeaseTerms | None] = field(default=None, metadata=since(Feature.LEASE_TERMS))
     """The terms of an at-most-one task's lease. Without them, the lease has the minimum duration."""
     data_check: Withheld[DataCheck | None] = field(default=None, metadata=ungated("the node then checks nothing"))
-    """The request that the node hold the task to its slot's database, or None if the slot cannot have one."""
+    """The information with which the node checks that the task keeps its slot's database, or None if the slot cannot
+    have a database.
+    """
 
     @property
     def is_live(self) -> bool:

@@ -17,7 +17,7 @@ from swarm.model.volumes.project_paths import PATH_LABEL, get_project_path
 
 
 def is_within(path: str, directory: str) -> bool:
-    """Return whether an absolute path is a directory, or lies in it."""
+    """Return whether the absolute `path` is `directory` itself or lies below it."""
     return f"{normpath(path)}/".startswith(normpath(directory).rstrip("/") + "/")
 
 
@@ -67,7 +67,7 @@ def build_volume_mount(record: PathRecord, stack: str, bind: Mount) -> Mount:
 
 
 def replace_origins(spec: ServiceSpec, records: Iterable[PathRecord]) -> ServiceSpec:
-    """Return the spec of a stack's service with each record's volume in place of the bind mounts of its origin."""
+    """Return the spec of a stack's service with each bind mount of a record's `origin` replaced by the record's volume."""
     by_origin = {(PathKind.BIND, record.origin, "", ""): record for record in records if record.origin}
     return _replace_mounts(
         spec, by_origin, lambda record, mount: build_volume_mount(record, spec.labels[STACK_LABEL], mount)
@@ -94,7 +94,11 @@ def _replace_mounts(
 
 
 def writes_to_source(spec: ServiceSpec, copy: PathCopy) -> bool:
-    """Return whether a spec may write to a copy's directory. A monitoring agent that mounts one of its parents does not."""
+    """Return whether a spec may write to the source directory of a copy.
+
+    A mount of a parent directory is ignored if the service is global or the parent is not a data path, as is typical of
+    a monitoring agent.
+    """
     is_global = isinstance(spec.mode, Global | GlobalJob)
     return any(
         is_within(it.source, copy.source)

@@ -42,12 +42,12 @@ class PathKind(StrEnum):
 
 
 Place: TypeAlias = tuple[PathKind, str, str, str]
-"""What a spec shows of a `PathRecord`: its kind, source, root and subpath."""
+"""The fields of a `PathRecord` that can be read from a service's spec: its kind, source, root and subpath."""
 
 
 @frozen
 class PathRecord:
-    """A meaning of a project path."""
+    """A record of what a project path was resolved to: a volume, a bind mount or shipped files."""
 
     key: Shown[str]
     """The path as every checkout spells it, such as `./data`."""
@@ -55,7 +55,7 @@ class PathRecord:
     source: Shown[str]
     """The volume's name, the host path, or the name of the shipped files."""
     root: Shown[str] = ""
-    """For a volume, the key that the whole volume stands for."""
+    """For a volume, the key of the project path that corresponds to the volume's root directory."""
     subpath: Shown[str] = ""
     creates_source: Shown[bool] = False
     """Whether the engine creates a bind mount's source although the file does not say so."""
@@ -79,9 +79,9 @@ class PathCopy:
     hostname: str
     release: int = 0
     started_at: Instant = NEVER
-    """The time since which the release has waited for the writers to stop."""
+    """The time at which the release began to wait for the directory's writers to stop."""
     attempt: str = ""
-    """A random ID, from the moment at which no task writes to the directory."""
+    """The random ID of the current attempt. It is set once no task writes to the directory."""
     is_staged: bool = False
     error: str = ""
 
@@ -170,7 +170,9 @@ class StackDeclaration:
     """The stack's CSI volumes."""
     backups: tuple[VolumeBackup, ...] = field(default=(), metadata=since(Feature.BACKUPS))
     paths: tuple[PathRecord, ...] | None = field(default=None, metadata=ungated("the choices are then not recorded"))
-    """The meanings of the project paths, followed by those that they replace. None if the client keeps no records."""
+    """The records that this deploy has chosen for its project paths, followed by the earlier records. None if the
+    client keeps no records.
+    """
     path_copies: tuple[PathCopy, ...] = field(default=(), metadata=since(Feature.PATH_RECORDS))
 
 
@@ -413,13 +415,13 @@ class Stack:
 @union_tag("StackPaths")
 @frozen(weakref_slot=False)
 class StackPaths:
-    """What the project paths of a stack mean. It outlives the stack, and unlike `Stack`, does not claim its name."""
+    """The records of a stack's project paths. This object outlives the stack, and unlike `Stack`, does not reserve its name."""
 
     name: str
     records: tuple[PathRecord, ...] = ()
-    """The meanings that services have used, latest first. See `plan/stacks/path_records.py`."""
+    """The records that the stack's services have used, latest first. See `plan/stacks/path_records.py`."""
     proposed: tuple[PathRecord, ...] = ()
-    """The meanings that the running release declares."""
+    """The records that the running release declares."""
     copies: tuple[PathCopy, ...] = ()
     """The unfinished copies of the running release. See `plan/stacks/path_copies.py`."""
     version: Version = Version(0)

@@ -66,7 +66,11 @@ class OneOffPlanner:
         return OneOffMemory(frozenset(quarantined_ids)), keys
 
     def dirty(self, event: Event, memory: OneOffMemory) -> Iterable[str]:
-        """Return a changed one-off task, or all of them if a service was removed, or a node or a stack's paths changed."""
+        """Return the ID of the one-off task that the event changed.
+
+        Return the IDs of all one-off tasks in `memory.leases` if a service was removed, or if a node or a stack's path
+        records changed.
+        """
         if event.kind is Kind.TASK:
             task = event.object
             return (task.id,) if isinstance(task, Task) and task.one_off is not None else ()

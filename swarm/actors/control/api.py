@@ -139,11 +139,14 @@ def _get_data_choice(request: _ServiceWrite) -> DataChoice:
 def _check_losses(
     view: StoreView, request: _ServiceWrite, spec: ServiceSpec, changes: Transaction, author: NodeId
 ) -> tuple[DataLoss, ...]:
-    """Return the losses of a request that stores `spec`. Raise PRECONDITION if one needs a choice that it lacks."""
+    """Return the data losses that storing `spec` would cause.
+
+    Raises PRECONDITION if a loss is refused and the request does not set `allows_any_data`.
+    """
     is_rollback = isinstance(request, api.RollbackService)
     losses = list_mount_losses(view, [spec], user=find_user(view, author), is_rollback=is_rollback)
     if not request.allows_any_data and (refused := [loss.text for loss in losses if loss.is_refused]):
-        authorize_changes(view, changes, author)  # the texts describe directories that may not be the author's
+        authorize_changes(view, changes, author)  # the error may name directories that the author must not see
         hint = describe_override(offers_choice=request.allows_any_data is not None)
         raise SwarmError(ErrorCode.PRECONDITION, refused[0], {"hint": hint, **ErrorCause.DATABASE_LOSS.details})
     return losses

@@ -1,7 +1,8 @@
-"""Has nodes check and make the copies with which bind mounts become volumes. `plan/stacks/path_copies.py` decides.
+"""Asks nodes to check and make the copies that turn bind mounts into volumes. The logic is in `plan/stacks/path_copies.py`.
 
-A node runs a copy like a step of `swarm import compose`, apart from the request. A new leader asks about the same
-attempt, so the copy goes on. After a restart of the node's daemon, it begins again, up to a limit.
+A node runs a copy like a step of `swarm import compose`, so the copy outlives the request that started it. A new leader
+polls the same attempt, and the copy continues. If the node's daemon restarts, the copy starts over, at most
+`RESTARTS_MAX` times.
 """
 
 from __future__ import annotations
@@ -36,7 +37,9 @@ RETRY_DELAY_S = 1.0
 SILENCE_S_MAX = 900.0
 """Seconds without a reply from its node after which a copy fails. A reboot takes less."""
 RESTARTS_MAX = 2
-"""The number of times that a copy begins again. The services are down meanwhile, and the cause may be the copy itself."""
+"""The maximum number of times that an interrupted copy starts over. The services are down during a copy, and the copy
+itself may be the cause of the interruptions.
+"""
 ERROR_LENGTH_MAX = 500
 
 

@@ -33,7 +33,10 @@ class ScriptPolicy(Enum):
 
 @contextmanager
 def fail_on_questions(*, is_strict: bool, is_confirmed: bool = False) -> Iterator[None]:
-    """Apply `--strict` to the block: every question fails the command, even in a plan. With `--yes`, there are none."""
+    """Apply `--strict` within the block: the command fails wherever it would ask for confirmation, even with `--plan`.
+
+    `--yes` overrides `--strict`.
+    """
     token = _is_strict.set(is_strict and not is_confirmed)
     try:
         yield

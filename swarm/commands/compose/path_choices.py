@@ -1,7 +1,7 @@
 """Decides what each project path of a stack becomes: a bind mount, shipped files, or a volume. Pure.
 
-**A path keeps the meaning that it got first, unless the file names another kind under `x-paths`.** `path_records.py` has
-that meaning.
+**A path stays what it first became, unless the Compose file names another kind under `x-paths`.** `path_records.py`
+finds the recorded choice.
 
     recorded     the file names no kind             volume                  bind or files
     nothing      the first choice, below            a volume                as named
@@ -10,7 +10,8 @@ that meaning.
     files        stays                              a volume                as named
 
 1. Local content is shipped instead if the volume can only be empty: the path is a file, or nothing writes to it.
-2. Its host path follows the checkout only if it cannot hold data: no service has ever written to it, or it is gone.
+2. The mount moves to the current checkout only if the old host path cannot hold data: no service has ever written to
+   it, or it no longer exists.
 3. If that is impossible, the deploy needs `--yes`.
 
 The first choice is the first of these that applies:
@@ -63,7 +64,7 @@ class VolumeChoice:
     root: str
     subpath: str = ""
     origin: str = field(default="", eq=False)
-    """The bind mount's source whose data this place takes over with this deploy."""
+    """The host path of the bind mount whose data this volume takes over in this deploy, or empty."""
     copy: PathCopy | None = field(default=None, eq=False)
 
     def describe(self) -> str:
@@ -111,7 +112,10 @@ def choose_paths(
 
 
 def find_stored_volumes(stack: Stack, facts: ClusterFacts) -> dict[str, str]:
-    """Return the names of the volumes that the stack's paths have to themselves, by key, including former paths."""
+    """Return the name of the volume of each project path that has its own volume, by the path's key.
+
+    This includes paths that are no longer in the Compose file.
+    """
     return {key: record.source for key, record in find_records(stack, facts).items() if record.root == key}
 
 
@@ -202,7 +206,10 @@ class _Chooser:
 
     # --- volumes ---------------------------------------------------------------------------------------------------
     def _find_volume(self, path: ProjectPath) -> VolumeChoice:
-        """Return the place that has the path's data, or that it must share with an enclosing path, or else a new one."""
+        """Return the volume and subpath for a project path.
+
+        The volume is the one that already has the path's data, or the volume of an enclosing path, or else a new one.
+        """
         record, enclosing = self.records.get(path.key), self._find_enclosing(path)
         if record is not None and record.kind is PathKind.VOLUME and not path.volume:
             parent = self.choices.get(record.root)  # the file may have given it another volume
@@ -228,9 +235,10 @@ class _Chooser:
         return self._ship(path) if self._was_only_missing(path, volume) else self._check_volume(path, volume)
 
     def _was_only_missing(self, path: ProjectPath, volume: VolumeChoice) -> bool:
-        """Return whether a path has content to ship, and its volume can only have stood in for that content."""
+        """Return whether the path has local content to ship, and became a volume only because that content was missing."""
         record = self.records.get(path.key)
-        # A mounted directory leaves no file in its own place. A recorded subpath may be a file itself.
+        # A volume that was mounted as a directory has no data for a path that is now a file. A subpath, however, may be
+        # a file.
         if self._read(path).kind is SourceKind.FILE and not (record is not None and record.subpath):
             return True
         related = [
@@ -293,7 +301,7 @@ class _Chooser:
         )
 
     def _find_copied_part(self, path: ProjectPath, record: PathRecord) -> Choice | None:
-        """Return the place of a bind mount whose data enters a volume as a part of an enclosing path."""
+        """Return the choice for a bind-mounted path whose data is copied into the volume of an enclosing path, or None."""
         if path.kind is PathKind.BIND or path.volume or not isinstance(self._find_enclosing(path), VolumeChoice):
             return None
         part = find_copied_part(self.choices, record)
@@ -317,7 +325,10 @@ class _Chooser:
         return BindChoice(path.path if may_move and is_in_checkout else record.source, creates_source)
 
     def _shows_written_files(self, path: ProjectPath) -> bool:
-        """Return whether a service has written to a path, or to an inner one that a service sees only through it."""
+        """Return whether the path's bind mount may contain files that a service has written.
+
+        Writes to a nested path count too, unless every service that mounts this path also mounts the nested one.
+        """
         for key, record in self.records.items():
             if record.kind is PathKind.BIND and record.is_written and find_subpath(path.key, key) is not None:
                 users = {use.service for it in self.stack.paths if it.key == key for use in it.uses}

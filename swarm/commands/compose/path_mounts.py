@@ -60,7 +60,7 @@ def apply_choices(
 def add_records(stack: Stack, choices: Mapping[str, Choice], earlier: Mapping[str, PathRecord]) -> Stack:
     """Return the stack with the records of its choices, and with its copies. `earlier` is the result of `find_records`."""
     chosen = [_build_record(key, choice) for key, choice in choices.items()]
-    # A path that only an inactive profile mounts must not keep a directory whose data has moved.
+    # Also update the records of paths that only an inactive profile mounts, if their data moves into a volume.
     for key, record in earlier.items():
         if key not in choices and record.kind is PathKind.BIND and (part := find_copied_part(choices, record)):
             chosen.append(_build_record(key, part))

@@ -40,7 +40,9 @@ class ClusterFacts:
     has_held_nodes: bool = False
     """Whether a node counts as too old only because an upgrade has not been finalized."""
     records: tuple[PathRecord, ...] = ()
-    """The current record of each path that has one, and the directories of removed services, keyed by mount point."""
+    """The current record of each project path, followed by records of the host directories that removed services wrote
+    to. The key of a host directory's record is its mount point.
+    """
     filled_volumes: frozenset[str] = frozenset()
     """The names of the volumes that have data, or may have."""
 
@@ -48,7 +50,8 @@ class ClusterFacts:
 def find_records(stack: Stack, facts: ClusterFacts) -> dict[str, PathRecord]:
     """Return the record of each path by key, including paths that the file no longer has.
 
-    A volume that no service mounts for its path counts only while it exists, and has not been put to another use.
+    A record of a volume that no service mounts for that path is ignored if the volume was removed or now has another
+    use.
     """
     used = map_used_places(facts.services)
     by_name = {source for kind, source, root, _ in used if kind is PathKind.VOLUME and not root}
@@ -61,11 +64,11 @@ def find_records(stack: Stack, facts: ClusterFacts) -> dict[str, PathRecord]:
 
 
 def _derive_records(stack: Stack, facts: ClusterFacts) -> Iterator[PathRecord]:
-    """Yield what the deployed specs and the volumes show of the paths, the likeliest meaning of each path first."""
+    """Yield the records that can be inferred from the deployed specs and the volumes, each path's likeliest record first."""
     used = map_used_places(facts.services)
     for path in stack.paths:
         names = [name_path(stack.name, path.key, with_digest=with_digest) for with_digest in (False, True)]
-        # A service that has left the file may still have an earlier meaning.
+        # Search the path's current users first. A service that was removed from the file may still use an earlier choice.
         users = {use.service for use in path.uses}
         for specs in ([spec for spec in facts.services if spec.name in users], facts.services):
             for mount in (mount for spec in specs for mount in get_mounts(spec)):
@@ -82,7 +85,7 @@ def _derive_records(stack: Stack, facts: ClusterFacts) -> Iterator[PathRecord]:
         for name, key in facts.volumes.items():
             if key and name == name_path(stack.name, key, with_digest=with_digest):
                 yield PathRecord(key, PathKind.VOLUME, name, key)
-    # A path whose recorded volume was removed must not return to the directory that it had before.
+    # Skip paths that have a record. If a path's volume was removed, the path must not return to its old host directory.
     recorded = {record.key for record in facts.records}
     left = [("", Mount(it.key, it.source, MountType.BIND)) for it in facts.records if isabs(it.key)]
     for path in (path for path in stack.paths if path.key not in recorded):
@@ -91,10 +94,10 @@ def _derive_records(stack: Stack, facts: ClusterFacts) -> Iterator[PathRecord]:
 
 
 def _match_binds(stack: Stack, path: ProjectPath, binds: Sequence[tuple[str, Mount]]) -> list[tuple[str, bool]]:
-    """Return the sources of the bind mounts that may stand for a path, each with whether the engine creates it.
+    """Return the sources of the bind mounts that may belong to a project path, each with whether the engine creates it.
 
-    `binds` has each mount with its service's name. The checkout is unknown, so such a source ends like the path, and is
-    at the path's mount point or in its service.
+    `binds` pairs each mount with its service's name. The directory of the earlier checkout is unknown, so a source also
+    matches if it ends like the path, and either has the same mount point or belongs to a service that uses the path.
     """
     ending, in_file = get_ending(path.key), {mount.source for spec in stack.services for mount in get_mounts(spec)}
     others = tuple(it for other in stack.paths if other is not path if len(it := get_ending(other.key)) >= len(ending))

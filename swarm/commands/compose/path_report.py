@@ -221,7 +221,7 @@ def _warn_about_unused_data(
     source: LocalSource | None,
     locate: LocatePath,
 ) -> Iterator[str]:
-    """Yield a warning if a path is a bind mount, although the file may mean data in another place."""
+    """Yield a warning if a path stays a bind mount, although the user may expect a volume's data or the checkout's files."""
     start, volume = (
         f"{path.key} stays a bind mount of {choice.host_path}, and does not use",
         name_volume(stack, facts, path.key),

@@ -54,7 +54,7 @@ def run_drill(
     name = names[target.id]
     request = RunWhatIf(lost=(target.id,))
     foreseen = context.ask(request, timeout_s=what_if.PREDICTION_TIMEOUT_S)
-    # By default, the node returns before a replica gives up its files.
+    # The default duration ignores replicas that wait for the node's files, so that the drill ends before they move.
     moving = [task for task in foreseen.tasks if task.to and not (task.left_behind and task.after_s >= FILE_HOLD_S)]
     last = max((task.after_s for task in moving), default=0.0)
     seconds = (

@@ -131,7 +131,7 @@ def rollback(
     spec = context.ask(GetService(name_or_id)).service.spec
     had_routes = not wait.detach and bool(spec.routes)
     previewed = fetch_preview(context, PreviewServiceRollback(name_or_id, revision)) or ()
-    # No answer to a question overrides a refusal, which the request itself reports.
+    # Do not ask about the losses if the rollback will be refused anyway. The request below reports the refusal.
     losses = [] if any(loss.is_refused for loss in previewed) and not is_confirmed else list_effects(previewed)
     effects = [*losses, *fetch_access_warnings(context, [spec])]
     confirm(effects, f"Roll back {name_or_id} anyway?", is_confirmed=is_confirmed)

@@ -56,7 +56,7 @@ from swarm.wire.messages.stacks import CheckPathCopy, ListPathRecords
 from swarm.wire.messages.volumes import ListVolumes
 
 COPY_CHECK_TIMEOUT_S = 45.0
-"""Seconds for the leader to ask all nodes for a path, and then to have one of them measure it."""
+"""Seconds to wait while the leader asks all nodes whether they have a host path, and one node then measures its size."""
 
 
 @frozen
@@ -79,8 +79,8 @@ def resolve_paths(
 ) -> ResolvedStack:
     """Decide what the stack's project paths become. If any cannot be deployed, print all reasons and exit.
 
-    `directory` is the project's. `read_source` replaces the reading of paths on this machine, for an import, which
-    brings its own data and so owes nothing to the records of a removed stack.
+    `directory` is the project directory. An import passes `read_source`, which is called instead of reading the paths
+    on this machine. An import brings its own data, so the path records of a removed stack are then ignored.
     """
     if not stack.paths:
         return ResolvedStack(stack)

@@ -78,7 +78,11 @@ class StepwiseDeploy:
     def _preview_services(
         self, resolved: StackDeclaration, steps: Sequence[ReleaseStep]
     ) -> tuple[list[DataLoss], list[StackProblem]]:
-        """Return the losses of the steps, and their refusals, which must not come after other steps have been applied."""
+        """Preview the service steps, and return their data losses and the problems for which they would be refused.
+
+        The refusals are collected in advance, so that a deploy is not refused after some of its steps have been
+        applied.
+        """
         losses, problems = list[DataLoss](), list[StackProblem]()
         stored = {service.spec.name: service for service in self._inventory.services}
         for step in (it for it in steps if it.kind == "service"):
@@ -88,7 +92,7 @@ class StepwiseDeploy:
             try:
                 preview = evolve(request, plan_only=True, allows_any_data=self._is_confirmed)
                 losses += self._context.ask_or_raise(preview, DAEMON_REQUEST_TIMEOUT_S).losses
-            except SwarmError as error:  # any other refusal may end once the earlier steps are applied
+            except SwarmError as error:  # other errors may disappear once the earlier steps are applied
                 if is_unreachable(error):
                     fail(error)
                 if has_cause(error, ErrorCause.DATABASE_LOSS):
@@ -96,7 +100,10 @@ class StepwiseDeploy:
         return losses, problems
 
     def _fetch_given_up_databases(self) -> frozenset[str]:
-        """Return the names of the services whose tasks fail for lack of a database that `--yes` gives up."""
+        """Return the names of the declared services that have a task which failed its database check.
+
+        `--yes` gives up the databases of these services. Without `--yes`, the result is empty.
+        """
         declared = {spec.name for spec in self._declaration.services} if self._is_confirmed else set()
         failing = [it.service for it in self._listed.services if it.running < it.desired]
         return frozenset(

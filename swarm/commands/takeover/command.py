@@ -48,7 +48,9 @@ PROMOTION_TIMEOUT_S = 300.0
 """Seconds to wait for the node to mark the volumes, which takes a moment unless the node has failed."""
 
 Measurements: TypeAlias = Mapping[str, DirectoryView | None]
-"""Each copy as it was before the deploy, by its volume. They stand in for the fingerprints that an older node lacks."""
+"""The size and last write time of each copied volume before the deploy, by the volume's name. They reveal the stack's
+writes on an older node, which computes no fingerprints.
+"""
 
 
 def import_project(context: Context, name: str, options: ImportOptions, wait: WaitOptions) -> None:
@@ -156,12 +158,15 @@ def _describe_copy(copy: DirectoryCopy, progress: str) -> str:
 
 
 def _measure_copy(node: ProjectNode, volume: str) -> DirectoryView | None:
-    """Return the node's directory of a volume with its size and last write, or None if those would not reveal a write."""
+    """Return the volume's primary directory on the project's node, including its size and the time of its last write.
+
+    Return None if the directory was not measured, or if a later write could not be detected from the measurement.
+    """
     directories = fetch_preview(node.context, ListVolumeDirectories(volume)) or ()
     found = next((it for it in directories if (it.node_id, it.role) == (node.project.node_id, "primary")), None)
     if found is None or found.size_bytes is None:
         return None
-    # A file from the future hides the times of later writes.
+    # A modification time in the future would hide later writes.
     return None if (found.written_at or 0) > SystemClock().now() else found
 
 
@@ -350,7 +355,7 @@ def _list_deployed_copies(project: ComposeProject, record: ImportRecord) -> list
 
 
 def _require_volumes_on_node(node: ProjectNode, names: Collection[str]) -> None:
-    """Exit with an error if one of the volumes has moved, because the project would get what the move left behind."""
+    """Exit with an error if one of the volumes has moved to another node, because the project would get outdated data."""
     project = node.project
     for view in node.context.ask(ListVolumes()):
         name, nodes = view.volume.name, view.volume.nodes

@@ -84,11 +84,14 @@ def choose_kinds(
 def describe_shipped_paths(
     stack: Stack, project: ComposeProject, found: Mapping[str, HostPath], choices: Mapping[str, KindChoice]
 ) -> str:
-    """Return one remark on all paths that stop following the node's files although the file did not ask for that."""
+    """Return a remark that lists the paths which become shipped files by default, or an empty string if there are none.
+
+    Later changes to these paths on the node no longer reach the containers.
+    """
     keys = [path.key for path in stack.paths if path.kind is None and choices[path.key].kind is PathKind.FILES]
     if not keys:
         return ""
-    # What another program keeps up to date is usually a directory, so those are named first.
+    # List directories first, because they are more likely than single files to be updated by another program.
     keys.sort(key=lambda key: found[key].kind is not HostPathKind.DIRECTORY)
     return (
         f"the release has its own copy of {format_list(keys)}, so changes on {project.hostname}, such as a renewed "

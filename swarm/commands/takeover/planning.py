@@ -55,7 +55,7 @@ class ImportOptions:
     undo: bool = False
     is_confirmed: bool = False
     copies_back: bool = True
-    """Whether an undo gives the project's directories what the stack has written to their copies."""
+    """Whether an undo copies the stack's writes from the volumes back to the project's directories."""
 
 
 @frozen

@@ -110,7 +110,7 @@ probes emit no events, and a container that was paused stays unhealthy until a p
 KILL_WAIT_TIMEOUT_S = 30.0
 """Seconds to wait for the engine to report the exit of a killed container."""
 LAST_OBSERVATION_TIMEOUT_S = 1.0
-"""Seconds for which a stop may wait for a last look at the container's databases."""
+"""The maximum number of seconds by which the final observation of a container's databases may delay its stop."""
 
 
 @frozen

@@ -16,7 +16,7 @@ from swarm.plan.nodes.served_databases import DatabaseUse, TaskData
 
 @frozen
 class StartedContainer:
-    """The `GuardedContainer` of one task. The functions are those of its controller."""
+    """Implements `GuardedContainer` for a task's Docker container. The task's controller supplies the callbacks."""
 
     task_id: TaskId
     observer: DatabaseObserver

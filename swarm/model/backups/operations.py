@@ -107,8 +107,8 @@ class BackupOperation:
     verification: Shown[Verification | None] = field(default=None, metadata=since(Feature.VERIFICATION))
     """Set for a restore into temporary copies, which stays DOWNLOADED while a task runs on them."""
     damaged_snapshots: Shown[tuple[str, ...]] = field(default=(), metadata=ungated("an older leader trusts the marks"))
-    """Those of `expired_snapshots` that were marked as damaged when a user named them. Each is removed only if a repair
-    leaves it damaged, and is otherwise dropped from `expired_snapshots`.
+    """The snapshots in `expired_snapshots` that were marked as damaged when a user asked to remove them. Each is
+    removed only if it is still damaged after a repair, and is otherwise dropped from `expired_snapshots`.
     """
 
     @property

@@ -50,7 +50,10 @@ class PromotionPreview:
 
 
 def describe_override(*, offers_choice: bool) -> str:
-    """Return the hint for a refused loss. Neither Docker's API nor an older command can pass on the user's choice."""
+    """Return the hint that tells the user how to override a refused loss.
+
+    `offers_choice` is False for Docker's API and for older `swarm` commands, which cannot pass on `--yes`.
+    """
     if offers_choice:
         return "to go ahead anyway, even without that data, repeat the command with --yes"
     return "to go ahead anyway, even without that data, make the change with a current `swarm` command, and add --yes"

@@ -65,7 +65,10 @@ def recognize_database(names: Set[str], path: str = "") -> DirectoryContent | No
 
 
 def has_redis_file(names: Set[str]) -> bool:
-    """Return True if Redis would find data among these names. Only a directory that it is known to use proves more."""
+    """Return True if one of these file names is that of a Redis data file.
+
+    This alone does not prove that the directory is a Redis database, unless Redis is known to use it.
+    """
     return not names.isdisjoint(_REDIS_DATA_FILES)
 
 

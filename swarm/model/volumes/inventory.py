@@ -55,7 +55,7 @@ class ServedDatabase:
     version: str = ""
     """The major version of a PostgreSQL database, as in its file `PG_VERSION`. For Redis, `SNAPSHOT_ONLY` or empty."""
     other_mounts: tuple[int, ...] = ()
-    """A checksum of each of the task's other mounts. It tells a mount that a later spec adds from one that was there."""
+    """A checksum of each of the task's other mounts, from which a node can tell whether a later spec has added a mount."""
     is_given_up: bool = False
     """Whether the user has chosen to run the slot without this database."""
     spec_checksum: int = 0
@@ -203,7 +203,10 @@ class DataMount:
 
 
 class DataChoice(StrEnum):
-    """What the author of a revision allows its tasks to serve. Naming another volume or path needs no such choice."""
+    """The databases that a revision's author allows its tasks to serve.
+
+    A database in a volume or host path that the spec newly names is always allowed.
+    """
 
     KEEP = "keep"
     """Only the slot's database."""
@@ -219,8 +222,8 @@ class DataCheck:
 
     choice: DataChoice = DataChoice.KEEP
     records: tuple[DataMount, ...] = ()
-    """The slot's records that have databases, and those that removed services have left on the task's sources. The task's
-    node may lack them, because a named volume can move.
+    """The slot's records that have databases, and the records of removed services for the volumes and host paths that
+    the task mounts. The task's node may not have these records, because a named volume can move between nodes.
     """
 
 

@@ -1,4 +1,4 @@
-"""Defines the rule for data, and finds the databases that it holds a slot to. Pure.
+"""Defines the rule for data, and finds the databases that a slot must keep under that rule. Pure.
 
 **A slot that has served a database never serves another one, or none, unless the user chose that.**
 
@@ -36,7 +36,7 @@ class SlotDatabase:
 
     @property
     def kind(self) -> str:
-        """What a database has in common with one that takes its place: its server, or the name of a SQLite file."""
+        """The database's type, or for SQLite, its file name. Databases of the same kind can take each other's place."""
         return f"/{basename(self.container_path)}" if self.database.is_sqlite else self.database.content.value
 
 
@@ -46,9 +46,10 @@ def list_served_databases(records: Iterable[DataMount]) -> list[SlotDatabase]:
 
 
 def list_current_databases(records: Iterable[DataMount], service_id: ServiceId) -> list[SlotDatabase]:
-    """Return the databases that a slot is held to: of each kind, those that it served last, unless it gave them up.
+    """Return the databases that a slot must keep: the most recently served ones of each kind, unless they were given up.
 
-    `records` are the slot's. They may also come from removed services, whose databases rank below those of `service_id`.
+    `records` are the slot's records. They may include records of removed services, whose databases rank below the
+    databases of `service_id`.
     """
 
     def rank(served: SlotDatabase) -> tuple[bool, float, int, bool]:

@@ -67,7 +67,7 @@ _BITNAMI_SETTINGS = {
 }
 """The settings of the start scripts in Bitnami's images, by the name of the image."""
 _RELATIVE_DIRECTORIES = {"POSTGRESQL_VOLUME_DIR": "data", "MSSQL_MASTER_DATA_FILE": ".."}
-"""The way to the database's directory, for the variables that name another path."""
+"""For each variable that does not name the database's directory itself, the relative path from its value to that directory."""
 _WORKING_DIRECTORIES = {
     **dict.fromkeys(("redis", "valkey", "keydb"), "/data"),
     "prometheus": "/prometheus",

@@ -61,7 +61,8 @@ def assess_server(seen: ServerObservation, expected: DirectoryContent | None, *,
     if opened := [database for database in seen.opened if database.content in kinds]:
         is_ready = all(_is_ready(database, seen, is_healthy) for database in opened)
         return ServerState.SETTLED if is_ready else ServerState.RECOVERING
-    # A task that is up without its database will not open it, unless it is a server that has yet to write its stamp.
+    # A task that is healthy or listening is not expected to open the database later. The exception is a known server
+    # that has not written its stamp yet.
     must_stamp = expected in kinds and expected in STAMPED_DATABASES
     return ServerState.SETTLED if (is_healthy or seen.is_listening) and not must_stamp else ServerState.UNOPENED
 

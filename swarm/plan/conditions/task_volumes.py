@@ -119,7 +119,10 @@ def _describe_left_data(view: StoreView, service: Service, record: DataMount) ->
 
 
 def _format_return_advice(view: StoreView, service: Service, record: DataMount) -> str:
-    """Return a command that moves the service back only if it would work. Otherwise it could stop the service for good."""
+    """Return advice on how to move the service back to the record's node.
+
+    The advice includes a constraint only if the task can run there. Otherwise the constraint would stop the service.
+    """
     node, name = view.node(record.node_id), format_node_name(view, record.node_id)
     # A sidecar only follows the service whose network it shares.
     owner = view.get_service_by_name(get_network_owner(service.spec)) or service
@@ -137,7 +140,10 @@ def _format_return_advice(view: StoreView, service: Service, record: DataMount) 
 
 
 def _is_kept_away(view: StoreView, service: Service, slot: Slot, node: Node) -> bool:
-    """Return whether other replicas, or other data of the slot or its sidecars, rule out a constraint for the node."""
+    """Return whether the service cannot be constrained to the node.
+
+    That is the case if it is not a single replica, or if other data of the slot or its sidecars keeps it elsewhere.
+    """
     spec = service.spec
     affinities = (
         compute_volume_affinity(view, service, spec, slot, {}),

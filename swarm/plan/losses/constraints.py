@@ -33,8 +33,9 @@ def find_excluded_databases(
     """Yield a loss for each bind-mounted database whose node a new or changed service's constraints exclude.
 
     If a server in the same stack still uses the database, the service is assumed to be a standby and nothing is
-    reported. If a server in another stack does, the loss is reported but needs no confirmation. It is refused if the
-    service takes the place of the database's server. `old_names` has the former names of renamed services.
+    reported. If a server in another stack does, the loss is reported but needs no confirmation. If no server does, and
+    the service replaces the database's server, the change is refused. `old_names` has the former names of renamed
+    services.
     """
     changed = {*obsolete_names, *(spec.name for spec in specs)}
     for spec in specs:
@@ -97,7 +98,7 @@ def _is_primary(view: StoreView, spec: ServiceSpec, record: DataMount, standby: 
     roles = {find_database_role(view, spec, it) for it in paths if normpath(it.path.mount.target) == record.target}
     if roles & {DatabaseRole.SERVER, DatabaseRole.BYSTANDER}:
         return DatabaseRole.SERVER in roles
-    # Nothing is observed, as for a primary that is deployed together with its standby.
+    # The role has not been observed, for example because the primary is deployed together with its standby.
     program = parse_service_program(spec)
     is_likely = program.server is not None or program.is_image_default or writers == {spec.name}
     return is_likely or is_same_server(program, parse_service_program(standby))

@@ -190,15 +190,15 @@ def _match_renamed_services(
     obsolete: Sequence[_Predecessor],
     group_orphans: Callable[[], Mapping[str, Sequence[DataMount]]],
 ) -> dict[str, _Predecessor]:
-    """Return the service whose place each new one takes, by the new name. The most alike are paired first.
+    """Return the predecessor of each renamed service, by the new name. The most similar services are paired first.
 
-    The candidates are the obsolete services of the stack, and the services with the same key in stacks that are gone.
+    The candidates are the stack's obsolete services, and services with the same Compose key in removed stacks.
     """
     pairs: list[tuple[_Likeness, str, _Predecessor]] = []
     for spec in created:
         for old in (*obsolete, *_list_namesakes(view, spec, group_orphans)):
             likeness = _measure_likeness(view, old, spec)
-            # Many stacks have a service named `db`, so another stack's counts only with the same mounts.
+            # Many stacks have a service named `db`, so a service of another stack matches only if it has the same mounts.
             if likeness.same_mounts or (old.spec is not None and any(likeness)):
                 pairs.append((likeness, spec.name, old))
     matched: dict[str, _Predecessor] = {}
@@ -352,7 +352,10 @@ def _is_same_service(old: _Predecessor, spec: ServiceSpec) -> bool:
 def _revise_loss(
     view: StoreView, change: DatabaseChange, specs: Sequence[ServiceSpec], loss: DataLoss | None
 ) -> DataLoss | None:
-    """Return the loss for a mount with a database. `loss` is what the comparison of the mounts has found."""
+    """Return the loss for a mount that holds a database, given what the change does to that database.
+
+    `loss` is the loss that was found by comparing only the old and new mounts, if any.
+    """
     name, served = change.spec.name, change.served
     match foresee_fate(view, change, specs):
         case Fate.INCOMPATIBLE:

@@ -10,8 +10,9 @@
     uses any other one of that kind                                 fails
     uses none                                                       waits
 
-An update that changes a server waits for `OPEN_TIMEOUT_S`, and then fails. Every other task passes once it has finished
-starting: failing it would bring no old version back, and applications open SQLite files on demand.
+If an update has changed a server, its task fails after waiting for `OPEN_TIMEOUT_S`, but not while its health check has
+yet to pass. Every other waiting task passes once it has finished starting, because failing it would bring no old
+version back, and applications open SQLite files on demand.
 """
 
 from __future__ import annotations
@@ -39,9 +40,9 @@ from swarm.model.volumes.inventory import (
 from swarm.model.volumes.served import SlotDatabase, list_current_databases, list_served_databases
 
 OPEN_TIMEOUT_S = 60.0
-"""Seconds within which a server must open its database. Crash recovery begins with that, and so does not count."""
+"""Seconds within which a server must open its database. Crash recovery happens afterward, and so does not count."""
 SETTLE_S = 5.0
-"""Seconds that a task gets to create another database, if nothing shows when it has finished starting."""
+"""Seconds after which a task is assumed to have finished starting, if neither a health check nor a port shows that."""
 SSH_PORT = 22
 """A port that says nothing about the application, because some images start an SSH server before it."""
 _SERIES_PATTERN = re.compile(r"[0-9]{4}")
@@ -94,7 +95,7 @@ class DatabaseUse:
 
     used: tuple[UsedDatabase, ...] = ()
     missing: frozenset[str] = frozenset()
-    """Those of the requested paths at which there is no database."""
+    """The requested paths at which there is no database."""
     age_s: float = 0.0
     """Seconds since the container started."""
     ports: frozenset[int] | None = None
@@ -122,7 +123,7 @@ class TaskData:
         return sorted(mounts, key=lambda mount: -len(mount.target))
 
     def identify(self, path: str) -> PurePosixPath | None:
-        """Return the identity of a path in the container, or None if it ends with the container."""
+        """Return the mount's source joined with the rest of a container path, or None if the path is not stored persistently."""
         mount = next(iter(self.list_mounts_above(path)), None)
         return mount.directory / PurePosixPath(path).relative_to(mount.target) if mount and mount.source else None
 
@@ -152,7 +153,7 @@ class Outcome(Enum):
 class Verdict:
     outcome: Outcome
     reason: str = ""
-    """For a failure, the task's error. While a task waits for a database that it must open, that database."""
+    """If the task fails, its error message. If it is waiting to open a required database, a description of that database."""
 
 
 def identify_database(served: SlotDatabase) -> PurePosixPath:
@@ -166,7 +167,8 @@ def list_held_databases(task: TaskData) -> list[SlotDatabase]:
         served
         for served in list_current_databases(task.records, task.service_id)
         if not _is_released(task, served) and _is_inherited(task, served)
-        # Only a change moves an application's files. After a restart, a new file is its own doing.
+        # Check SQLite files only after a change to the spec. After a mere restart, the application itself chose any new
+        # file.
         if task.differs_from_server_of(served) or not served.database.is_sqlite
     ]
 
@@ -178,9 +180,9 @@ def _is_inherited(task: TaskData, served: SlotDatabase) -> bool:
 
 
 def _is_released(task: TaskData, served: SlotDatabase) -> bool:
-    """Return True if the user has allowed any database, or has named other storage where this one was."""
+    """Return True if the user has allowed any database, or has mounted another volume or host path in this database's place."""
     mounts = task.list_mounts_above(served.container_path)
-    # A mount above the one that still provides the database hides nothing.
+    # If the database is still mounted, only the innermost mount at its old path can replace it.
     replacing = mounts[:1] if task.locate(served) else mounts
     return task.choice is DataChoice.ANY or any(is_newly_named(mount, served) for mount in replacing)
 
@@ -197,7 +199,7 @@ def judge_start(
 ) -> Verdict:
     """Return the verdict on a running task. `is_healthy` is None if it has no health check.
 
-    `used_by_others` identifies the databases that the node's other tasks use. Those are not left behind.
+    `used_by_others` identifies the databases that the node's other tasks use. This task need not open those databases.
     """
     held = [it for it in list_held_databases(task) if task.locate(it) not in use.missing]
     used = {task.identify(it.path) for it in use.used}
@@ -207,7 +209,8 @@ def judge_start(
     verdict = Verdict(Outcome.PASSES)
     for served in (it for it in held if it.kind not in opened_kinds):
         is_settled = _has_finished_starting(task, served, use, is_healthy=is_healthy)
-        # A file with another name counts only if the application used to keep its own open, and now opens none of them.
+        # A SQLite file with another name is a substitute only if the old task kept its file open, and the new task has
+        # opened none of the slot's SQLite files.
         any_name = served.database.is_open and task.is_update and is_settled and not has_opened_sqlite
         others = list(_list_substitutes(task, served, use, any_name=any_name))
         if any(_is_chosen(task, served, other) for other in others):
@@ -224,7 +227,7 @@ def judge_start(
 
 
 def _has_finished_starting(task: TaskData, served: SlotDatabase, use: DatabaseUse, *, is_healthy: bool | None) -> bool:
-    """Return True once a task would have created another database, by the best sign that it gives."""
+    """Return True if the task appears to have finished starting, so that it would have created any new database by now."""
     if use.age_s >= OPEN_TIMEOUT_S:
         return True
     if is_healthy is not None:
@@ -238,9 +241,10 @@ def _has_finished_starting(task: TaskData, served: SlotDatabase, use: DatabaseUs
 
 
 def must_open(task: TaskData, served: SlotDatabase) -> bool:
-    """Return True if the task may not become ready without using the database.
+    """Return True if the task must use the database before it may become ready.
 
-    A spec that no longer mounts a named source has been judged by the leader, which knows whether another service takes over.
+    Return False if the spec no longer mounts the database's named volume or host path. The leader has already checked
+    that change, because it knows whether another service takes over the database.
     """
     database = served.database
     was_server = database.is_open and not database.is_sqlite and database.service_id == task.service_id
@@ -330,7 +334,7 @@ def _list_remaining(task: TaskData, record: DataMount, use: DatabaseUse) -> Iter
         is_passed_over = not is_own and not database.is_given_up
         if is_passed_over and use.age_s >= OPEN_TIMEOUT_S and _is_released(task, served):
             yield evolve(database, service_id=task.service_id, revision=task.revision, is_given_up=True)
-        else:  # a task that has never used the database says nothing about its server
+        else:  # only the revision that used the database can show that it is now closed
             yield evolve(database, is_open=False) if is_own else database
 
 

@@ -93,7 +93,10 @@ def compute_tie_affinity(
 
 
 def _is_impaired(view: StoreView, spec: ServiceSpec, node: Node, others: Sequence[Task]) -> bool:
-    """Return whether the node has lost something that the slot used there. An update's new needs do not count."""
+    """Return whether the node no longer offers something that the slot's last task there needed, such as its engine.
+
+    Requirements that an update has added since are ignored.
+    """
     last = next((it for it in reversed(others) if it.node_id == node.id and has_task_ever_run(it)), None)
     used = (last and view.spec_of(last)) or spec
     return find_static_failure(_build_demand(view, used).need, node) in _IMPAIRMENTS

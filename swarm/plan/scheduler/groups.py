@@ -49,7 +49,7 @@ def place_group(scheduler_run: SchedulerRun, key: str, group: PendingGroup) -> b
     if has_node_affinity(view, revision.spec) or group.scan or _has_tied_task(scheduler_run, group, revision.spec):
         return _place_with_affinity(scheduler_run, key, group, revision.spec)
     if describe_replica_wait(view, service) or describe_copy_wait(view, service, revision.spec):
-        return _place_with_affinity(scheduler_run, key, group, revision.spec)  # which then allows no node
+        return _place_with_affinity(scheduler_run, key, group, revision.spec)  # no node is allowed meanwhile
     if service.update_status is not None and place_on_prefetching_nodes(scheduler_run, group, revision.spec):
         return False
     demand = memory.get_demand(revision.spec, view)

@@ -1,4 +1,4 @@
-"""Gives a new task what its node needs to hold it to its slot's database, and finds the way back if it fails. Pure.
+"""Builds `Task.data_check` for new tasks, and finds the revision to roll back to if a task fails the check. Pure.
 
 See `model/volumes/served.py`.
 """
@@ -20,7 +20,7 @@ from swarm.plan.services.keys import get_slot_id, list_slot_tasks
 from swarm.plan.services.slots import Slot
 
 RECORDS_MAX = 16
-"""The number of records in a task, the most recently used first."""
+"""The maximum number of records in a task's `DataCheck`. The most recently used records are kept."""
 
 
 def build_data_check(ctx: ServiceContext, slot: Slot, revision: RevisionNumber, spec: ServiceSpec) -> DataCheck | None:
@@ -46,7 +46,10 @@ def build_data_check(ctx: ServiceContext, slot: Slot, revision: RevisionNumber, 
 
 
 def _list_orphaned_records(ctx: ServiceContext, spec: ServiceSpec, slot: SlotNumber) -> list[DataMount]:
-    """Return the records that removed services have left on the slot's sources. The service may be one of them, renamed."""
+    """Return the records that removed services have for the volumes and host paths that the slot mounts.
+
+    This service may be one of the removed services under a new name.
+    """
     assert isinstance(spec.task.runtime, ContainerSpec)
     mounts = filter(is_writable_data_mount, spec.task.runtime.mounts)
     sources = {expand_slot_source(mount.source, spec, ctx.service.id, slot) for mount in mounts}
@@ -65,9 +68,10 @@ def find_last_ready_task(ctx: ServiceContext, task: Task) -> Task | None:
 
 
 def find_serving_revision(ctx: ServiceContext, failed: Task) -> RevisionNumber | None:
-    """Return the revision to roll back to after a task has left its slot's database.
+    """Return the revision to roll back to after a task has failed its database check.
 
-    That is normally the previous one, but it may never have run, if a second deploy has overtaken the first.
+    This is normally the previous revision. If a second deploy has overtaken the first, that revision may never have
+    run, and the revision of the slot's last ready task is returned instead.
     """
     view, previous = ctx.view, ctx.service.previous
     last = find_last_ready_task(ctx, failed)

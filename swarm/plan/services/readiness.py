@@ -11,8 +11,8 @@ The successor is created only afterward. Creating it first and holding it in REA
 its predecessor if the service has a host port, fills its node, or has a volume or a limit of replicas per node.
 
 If the pull fails, the step is recorded as a rejected task. It counts as a failure of the update and appears in the
-slot's history like any other, while the old task keeps running. So is an image that cannot read the slot's database
-(`plan/volumes/major_versions.py`), which also rolls the update back.
+slot's history like any other, while the old task keeps running. An image that cannot read the slot's database
+(`plan/volumes/major_versions.py`) is recorded in the same way, and also rolls the update back.
 """
 
 from __future__ import annotations

@@ -60,7 +60,7 @@ def revise_service(
     state = service.update_status.state if service.update_status else UpdateState.UNKNOWN
     if starts_run is None:
         starts_run = does_update_start_run(service.spec, spec, is_dormant=_is_awaiting_manual_run(service))
-    # A service whose tasks fail for lack of its database has the right spec already, and needs only the choice.
+    # If the tasks fail their database check, `--yes` must create a new revision even though the spec is unchanged.
     is_new_choice = data_choice is DataChoice.ANY and has_task_left_database(view, service)
     is_unchanged = spec == service.spec and not is_new_choice
     if is_unchanged and not (starts_run and is_job(spec)) and state not in PAUSED_UPDATE_STATES:

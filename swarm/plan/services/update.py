@@ -319,10 +319,10 @@ def _find_update_task(ctx: ServiceContext, slot: Slot) -> Task | None:
 
 
 def fails_update_late(ctx: ServiceContext, task: Task) -> bool:
-    """Return True if a task that has ended fails an update that is no longer under way.
+    """Return True if an ended task must cause the rollback of an update that has already paused or completed.
 
-    An update pauses or completes without a verdict on a slot whose node is cut off. If the slot's first task of the new
-    spec then leaves its database, the old version must still return.
+    An update can pause or complete while a slot's node is unreachable. If that slot's first task with the new spec
+    later fails its database check, the old version must still be restored.
     """
     if not _has_left_database(ctx, task):
         return False

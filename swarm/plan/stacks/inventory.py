@@ -56,9 +56,9 @@ class Inventory:
     overdue_handovers: tuple[Handover, ...] = ()
     """The pairs of services that run a server on the same data directory, where only one is still in the Compose file."""
     imported_mounts: Mapping[str, tuple[Mount, ...]] = field(factory=dict)
-    """For each declared service that does not exist, the mounts that an import gave to a former one of its name."""
+    """For each declared service that does not exist, the mounts that an import added to a removed service of the same name."""
     given_up_databases: frozenset[str] = frozenset()
-    """The names of the services whose tasks fail for lack of a database that the release's author now gives up."""
+    """The names of the services whose tasks fail their database check, if the release's author allows any data (`--yes`)."""
     stack_names: frozenset[str] = frozenset()
     """The names of the stacks that have services, if `volumes` are listed."""
 

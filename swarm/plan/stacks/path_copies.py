@@ -84,9 +84,9 @@ def check_copy(view: StoreView, stack: str, source: str, volume: str, facts: dic
 
 
 def _find_data_nodes(view: StoreView, stack: str, source: str) -> set[NodeId]:
-    """Return the nodes on which the stack uses the directory, or else those on which it has left data there.
+    """Return the nodes on which the stack's tasks mount the host directory, or else the nodes on which it has data there.
 
-    A task that only reads it does not show where a stopped writer has its data.
+    If no task writes to the directory now, the nodes of earlier writers take precedence over the nodes of readers.
     """
     uses = [
         (task.node_id, it) for task, spec in _iter_tasks(view, stack) for it in list_binds(spec) if it.source == source
@@ -105,7 +105,8 @@ def _find_permanent_obstacle(view: StoreView, node: Node, volume: str) -> CopyCh
         return CopyCheck(obstacle=reason, remedy="complete the upgrade first", is_permanent=True)
     if reason := explain_unsearchable_node(node):
         return CopyCheck(obstacle=f"it is on {name}, and {reason}", is_permanent=True)
-    # An imported copy is older than the directory, and is set aside. What a service has written may be newer.
+    # A volume that only an import has filled is older than the directory, so it can be set aside. Data that a service
+    # has written to the volume may be newer.
     if any(it.has_data and not it.is_read_only for it in view.data_mounts.list_for_source(volume)):
         remedy = "to copy the directory into a new volume, set another `name` for the path"
         return CopyCheck(obstacle="a service has written its own data to that volume", remedy=remedy, is_permanent=True)
@@ -125,7 +126,10 @@ def check_requester(view: StoreView, user: User | None) -> CopyCheck | None:
 
 
 def undo_copies(declaration: StackDeclaration) -> StackDeclaration:
-    """Return the declaration with the copied directories in place of their volumes. Its services have the same data."""
+    """Return the declaration with a bind mount of each directory to be copied in place of its new volume.
+
+    The services have the same data in both declarations.
+    """
     copied = {copy.volume for copy in declaration.path_copies}
     records = [record for record in declaration.paths or () if record.source in copied]
     return evolve(declaration, services=tuple([restore_origins(spec, records) for spec in declaration.services]))
@@ -179,7 +183,10 @@ def start_copy(
 def _list_later_specs(
     view: StoreView, copy: PathCopy, declaration: StackDeclaration, records: Sequence[PathRecord]
 ) -> list[ServiceSpec]:
-    """Return the specs after the release of the stack's services, and of all others that use the node, even idle ones."""
+    """Return the specs that the stack's services, and all other services that use the copy's node, have after the release.
+
+    This includes services that have used a directory on the node but have no task there now.
+    """
     earlier = (view.get_service_by_name(it.service_name) for it in view.data_mounts.list_for_node(copy.node_id))
     specs = [
         *(service.spec for service in earlier if service is not None),
@@ -204,7 +211,7 @@ def _check_volume(view: StoreView, copy: PathCopy) -> None:
 def _find_problems(
     view: StoreView, copy: PathCopy, paths: StackPaths, specs: Sequence[ServiceSpec], records: Sequence[PathRecord]
 ) -> Iterator[tuple[str, str]]:
-    """Yield the text and the remedy of each reason why the services could not simply go on with the copy."""
+    """Yield a description and a remedy for each reason why the services cannot switch from the directory to its copy."""
     node = view.node(copy.node_id)
     if any(it.origin == copy.source for it in list_current_records(paths.records)):
         yield "another release has just done that", "deploy again"

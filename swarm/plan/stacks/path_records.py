@@ -1,8 +1,8 @@
-"""Maintains the record of what each project path of a stack means. Pure.
+"""Maintains the records of what each project path of a stack was resolved to. Pure.
 
-**A path's first record is the meaning with which the stack's services used it last.** A deploy only proposes records. One
-counts from the moment a service's spec has it, so a refused or failed deploy records nothing that never ran, a rollback
-returns to the earlier record, and a record grants nothing that a spec was not authorized to have.
+**A path's first record is the one that the stack's services used last.** A deploy only proposes records. A proposed
+record takes effect once a service's spec uses it. As a result, a refused or failed deploy records nothing that never
+ran, a rollback returns to the earlier record, and a record grants nothing that a spec was not authorized to have.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from swarm.model.volumes.inventory import DataMountKind
 from swarm.plan.nodes.host_paths import may_bind
 
 RECORDS_PER_PATH_MAX = 4
-"""The number of meanings that are kept for a path, so that a rollback finds the earlier ones."""
+"""The number of records that are kept for a path, so that a rollback finds the earlier ones."""
 RECORDS_MAX = 256
 RECORD_LENGTH_MAX = 1024
 """The maximum number of characters in a record. With `RECORDS_MAX`, a stack's records fit in one Raft entry. The meaning
@@ -64,9 +64,10 @@ def read_paths(view: StoreView, name: str) -> StackPaths:
 
 
 def list_client_records(view: StoreView, name: str) -> tuple[PathRecord, ...]:
-    """Return the current record of each path, and then one for each directory that a removed service wrote to last.
+    """Return the current record of each path, followed by a record for each host directory that a removed service last wrote to.
 
-    The latter have their mount points as keys. They stand in for the specs of a stack that was removed without records.
+    The key of a host directory's record is its mount point. A client uses these records to resolve the paths of a stack
+    that was removed before path records existed.
     """
     mounts = [it for it in view.data_mounts.all() if it.stack == name and not view.get_service_by_name(it.service_name)]
     latest = {(it.service_name, it.target): it for it in sorted(mounts, key=lambda it: it.recency)}
@@ -103,14 +104,15 @@ def propose_records(
         return write_paths(view, evolve(paths, records=records, proposed=())) if starts_release else ()
     proposed = limit_records(declaration.paths)
     if user is not None and not may_bind(user):
-        # An admin's deploy would mount a record's host path, and a rollback would put a volume in place of its origin.
+        # Drop host paths that this user may not mount. Otherwise an admin's later deploy would mount the recorded host
+        # path, and a rollback would replace a bind mount of `origin` with the volume.
         proposed = tuple([evolve(it, origin="") for it in proposed if it.kind is not PathKind.BIND])
     paths = evolve(paths, records=rank_records(paths.records, proposed, specs))
     return write_paths(view, evolve(paths, proposed=proposed) if starts_release else paths)
 
 
 def maintain_paths(view: StoreView, name: str) -> Transaction:
-    """Return the transaction that brings a stack's records up to date, and drops what only an ended release needed."""
+    """Return the transaction that updates a stack's records, and drops the proposed records and copies of ended releases."""
     if view.stacks.get_paths(name) is None:
         return ()
     paths, release = read_paths(view, name), view.stacks.get_running_release(name)
@@ -122,7 +124,10 @@ def maintain_paths(view: StoreView, name: str) -> Transaction:
 
 
 def _forget_removed_stacks(view: StoreView) -> Transaction:
-    """Delete the oldest records beyond the limit, and last those that lead to data in a host directory."""
+    """Delete the path records of removed stacks beyond `REMOVED_STACKS_MAX`, oldest first.
+
+    Stacks that have written to a host directory are deleted last.
+    """
     removed = [it for it in view.stacks.list_paths() if view.stacks.get(it.name) is None]
     removed.sort(key=lambda it: (any(one.kind is PathKind.BIND and one.is_written for one in it.records), it.version))
     return tuple([Delete(Kind.STACK_PATHS, it.id, it.version) for it in removed[:-REMOVED_STACKS_MAX]])

@@ -257,7 +257,7 @@ def _advance_release(
     if status.failure is not None and not (status.ready and only_creates_services(release.steps)):
         return _Outcome(_fail(view, stack, ctx, status.failure))
     if (paths := view.stacks.get_paths(stack.name)) is not None and paths.copies:
-        # All copies share one stop, and no other step may begin before they have ended.
+        # The services are stopped once for all copies, and no other step may begin until every copy has ended.
         status.ready = [index for index in status.ready if release.steps[index].kind == COPY_STEP_KIND]
         if not status.ready:
             return _advance_copies(view, stack, ctx, paths)

@@ -153,7 +153,10 @@ def _plan_resource_steps(
 def _plan_copy_steps(
     declaration: StackDeclaration, specs: Collection[ServiceSpec], earlier_steps: int
 ) -> Iterator[ReleaseStep]:
-    """Yield a step for each copy. They follow the steps that stop nothing. `specs` are those of the deployed services."""
+    """Yield a step for each copy of a host directory. `specs` are the specs of the deployed services.
+
+    A copy stops the directory's writers, so it runs after the first `earlier_steps` steps, which stop no tasks.
+    """
     for copy in declaration.path_copies:
         writers = ", ".join(sorted(spec.name for spec in specs if writes_to_source(spec, copy)))
         text = f"of {copy.source} on {copy.hostname}" + (f"; stops {writers} meanwhile" if writers else "")

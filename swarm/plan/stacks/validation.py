@@ -280,7 +280,7 @@ def _list_release_losses(
 
 
 def list_refusals(draft: Release, losses: Iterable[DataLoss], *, offers_choice: bool) -> list[StackProblem]:
-    """Return a problem for each loss that needs a choice which the release's author has not made."""
+    """Return a problem for each refused loss, unless the release's author has chosen `DataChoice.ANY`."""
     hint = describe_override(offers_choice=offers_choice)
     return [
         StackProblem(ErrorCode.PRECONDITION.value, loss.text, hint, loss.name)

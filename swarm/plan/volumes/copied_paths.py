@@ -36,7 +36,10 @@ def _has_outdated_mount(view: StoreView, service: Service, spec: ServiceSpec) ->
 
 
 def is_stranded_by_copy(view: StoreView, task: Task) -> bool:
-    """Return True if a task has waited for a copy, and can now never be placed. Only an update would replace it."""
+    """Return True if a pending task of an earlier revision mounts a directory that has since been copied into a volume.
+
+    The task can never be placed, and would otherwise stay until an update replaces it.
+    """
     service = view.service(task.service_id)
     if task.node_id or not task.is_live or service is None or task.revision == service.revision:
         return False

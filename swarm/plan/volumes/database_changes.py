@@ -102,7 +102,8 @@ def list_database_changes(
         assumed = (_assume_database(view, record, get_old_spec(record) or spec) for record in records)
         for served in current if any(it.databases for it in records) else filter(None, assumed):
             old_spec = get_old_spec(served.record)
-            # A spec that lacks the database already has been confirmed, or its tasks fail and the node says why.
+            # Skip a database that the old spec already lacks. Either the user has confirmed that, or the tasks fail and
+            # their node reports the reason.
             if old_spec is None or _is_in_place(_describe_task(view, old_spec, served.record), served):
                 task = evolve(_describe_task(view, spec, served.record), records=known, choice=choice)
                 yield DatabaseChange(served, old_spec, spec, task, bool(tasks) and served.record.is_in_use)
@@ -268,7 +269,10 @@ def is_incompatible(change: DatabaseChange, image_version: str) -> bool:
 
 
 def _read_new_tag_version(change: DatabaseChange) -> str:
-    """Return the major version that the new image's tag names, if the old image shows that such tags can be trusted."""
+    """Return the major version in the new image's tag, or an empty string.
+
+    The tag is trusted only if the old image's tag matches the database's version.
+    """
     old_spec = change.old_spec
     is_trusted = old_spec is not None and parse_tag_version(get_image(old_spec)) == change.served.database.version
     return read_tag_version(change.spec) if is_trusted else ""

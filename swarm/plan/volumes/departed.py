@@ -4,8 +4,9 @@ A restore, `swarm leave` and `swarm node rm` without `--force` keep the record, 
 rejoins as a new node, without its ledger:
 
 - It reports its anonymous volumes again, from the notes beside them. That report replaces the kept record.
-- Nothing marks any other directory, so the slot goes to the host of that name. That may be a new machine, so it starts
-  the task only if it has the database (`find_expected_database`). The slot's next use replaces the record.
+- Other directories have no such notes, so the slot goes to the node with the same hostname. That node may be a new
+  machine, so it starts the task only if it has the database (`find_expected_database`). The slot's next use replaces
+  the record.
 """
 
 from __future__ import annotations
@@ -42,9 +43,10 @@ def locate_departed_data(view: StoreView, record: DataMount, spec: ServiceSpec) 
 def find_expected_database(
     check: DataCheck | None, mount: DataMount, hostname: str, *, is_update: bool
 ) -> DataMount | None:
-    """Return the record of the database that a departed host with this name had in a task's host path, or None.
+    """Return the record of a database that a departed host with this hostname had at the mount's host path, or None.
 
-    A revision keeps its `DataChoice` for good, so only the update that makes the choice gives the database up.
+    `DataChoice.ANY` gives the database up only during the update that made the choice. The revision keeps the choice
+    afterward, so it is ignored for later tasks.
     """
     if check is None or mount.is_read_only or (is_update and check.choice is DataChoice.ANY):
         return None

@@ -3,10 +3,10 @@
 Reports can lag or be missing, so safety rests on each node's start gate. The leader uses these answers to avoid plans
 that the gate would block, and to refuse mistakes early.
 
-A node observes which databases a slot's processes use (`DataMount.databases`). That is a fact about the slot's *program*,
-so it also holds for a renamed service and for a one-off task, and not after the command has changed. Where nothing is
-observed, the spec's description decides (`model/volumes/server_directories.py`). The nodes of release 0.3 observe
-nothing, so a service is never a bystander merely because it has not been seen.
+A node observes which databases a slot's processes use (`DataMount.databases`). An observation describes the slot's
+*program*, so it also applies to a renamed service and to a one-off task, but no longer applies once the command has
+changed. Without an observation, the role is inferred from the spec (`model/volumes/server_directories.py`). The nodes
+of release 0.3 observe nothing, so a service is never a bystander merely because it has not been seen.
 """
 
 from __future__ import annotations
@@ -166,7 +166,7 @@ def _match_records(path: DataPath, records: Iterable[DataMount]) -> ReportedPath
 
 # --- who serves the database ------------------------------------------------------------------------------------------
 class DatabaseRole(Enum):
-    """What a service is to the database in a directory that it writes to."""
+    """The role of a service with respect to the database in a directory that it writes to."""
 
     SERVER = auto()
     UNKNOWN = auto()

@@ -24,8 +24,10 @@ FILE_HOLD_S = 300.0
 
 
 def can_hold(view: StoreView, tie: NodeTie, task: Task) -> bool:
-    """Return whether the tie would hold the task's slot if its node were lost. A service opts out by setting a shorter
-    `--replace-after`. The cluster's setting says nothing about one service's files.
+    """Return whether the tie would make the task's slot wait for its node if the node were lost.
+
+    A service opts out by setting `--replace-after` to less than `FILE_HOLD_S`. The cluster-wide setting is ignored,
+    because it says nothing about the importance of one service's files.
     """
     service = view.service(task.service_id)
     delay_s = None if service is None else service.spec.replace_after_s
@@ -50,6 +52,7 @@ def compute_hold_end(
     if node.status.state is not NodeState.READY:
         return Instant(node.status.since + FILE_HOLD_S)
     if is_impaired:
-        # The store lacks the time at which that began. After a boot, an engine or driver may start later than the daemon.
+        # The store does not record when the node became impaired, so estimate that time. After a boot, an engine or
+        # driver may start later than the daemon.
         return Instant(max(node.status.since, task.created_at) + FILE_HOLD_S)
     return None

@@ -1,6 +1,7 @@
-"""Gives a service that is created again the volumes that `swarm import compose` made of its anonymous volumes. Pure.
+"""Restores the mounts of imported volumes when a removed service is created again. Pure.
 
-No Compose file mentions such a volume, so its mount would end with the service. Two facts outlast the service:
+`swarm import compose` replaces a service's anonymous volumes with named ones. No Compose file mentions these volumes,
+so their mounts would be lost when the service is removed. Two facts outlast the service:
 
 - The volume's `imported_mounts`, which the `volumes` planner copies from the specs. They survive a recovery.
 - The volume's name, which is derived from the service and the mount point. It covers the services that an earlier release
@@ -36,7 +37,7 @@ IMPORTED_MOUNTS_MAX = 32
 
 
 def record_imported_mounts(view: StoreView, volume: Volume) -> Volume:
-    """Return the volume with the imported mounts of its current services, besides those of its former ones."""
+    """Return the volume with `imported_mounts` updated from its current services. The entries of former services are kept."""
     specs = [it.spec for it in map(view.service, view.volumes.list_consumer_services(volume.name)) if it is not None]
     current = [
         ImportedMount(spec.labels[STACK_LABEL], spec.name, normpath(mount.target), mount.read_only)
@@ -64,7 +65,10 @@ def find_former_mounts(view: StoreView, stack: str, specs: Sequence[ServiceSpec]
 
 
 def find_unplaced_volumes(view: StoreView, stack: str, specs: Sequence[ServiceSpec]) -> Iterator[tuple[str, str]]:
-    """Yield the name of each imported volume that this cluster has never mounted, with that of the new service that lacks it."""
+    """Yield the name of each imported volume whose mount point is unknown, with the name of the new service that lacks it.
+
+    The mount point is unknown if this cluster has never mounted the volume.
+    """
     mounted = {name for spec in specs for name in find_local_volumes(spec)}
     keys = sorted((spec.name.removeprefix(f"{stack}_") for spec in specs), key=len, reverse=True)
     for volume in view.volumes.all():
@@ -98,7 +102,7 @@ def _derive_mounts(view: StoreView, stack: str, spec: ServiceSpec) -> Iterator[t
 
 
 def _select_current_mounts(view: StoreView, candidates: Iterable[tuple[str, ImportedMount]]) -> tuple[Mount, ...]:
-    """Return the mounts whose volume the cluster has, and still holds the service's newest data at that mount point."""
+    """Return the candidate mounts whose volume still exists, and is what the service last used at that mount point."""
     mounts = {}
     for name, mount in candidates:
         volume = view.volumes.get_by_name(name)

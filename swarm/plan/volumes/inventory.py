@@ -31,9 +31,9 @@ TIMESTAMP_MAX = 1e11
 def apply_mount_report(
     view: StoreView, node_id: NodeId, mounts: Sequence[DataMount], now: Instant = NEVER
 ) -> tuple[Transaction, bool]:
-    """Return the changes for a node's complete report, and whether they are all of them. Raises `SwarmError`.
+    """Return the changes for a node's complete report, and True unless they were truncated to `CHANGES_PER_REPORT_MAX`.
 
-    `now` becomes the `left_at` of the directories that the report shows a slot to have left.
+    If the report shows that a slot has left a directory, the record's `left_at` is set to `now`. Raises `SwarmError`.
     """
     if len(mounts) > MOUNTS_PER_NODE_MAX:
         raise SwarmError(ErrorCode.INVALID, f"a node can report at most {MOUNTS_PER_NODE_MAX} data mounts")
@@ -47,7 +47,8 @@ def apply_mount_report(
         updated = evolve(mount, version=old.version if old else Version(0), left_at=old.left_at if old else NEVER)
         if updated != old:
             changed[id] = updated
-    # A mark follows from a difference, so it must be committed no later than the records that cause it.
+    # `left_at` is derived by comparing the report with the stored records. The marked records therefore come first, so
+    # that they are committed even if the list of changes is truncated.
     marked = {record.id: record for record in _mark_switches(view, node_id, changed, reported.keys(), now)}
     changes: list[Change] = [
         Create(record) if view.data_mounts.find(id) is None else Update(record)
@@ -91,7 +92,7 @@ def keep_required_records(view: StoreView, node: Node, now: Instant) -> Transact
 
 
 def _update_data_checks(view: StoreView, kept: Sequence[DataMount]) -> Iterator[Update]:
-    """Give the kept records to the tasks that already wait for them. Later tasks get them when they are created."""
+    """Add the kept records to the `data_check` of the pending tasks that need them. Later tasks get them at creation."""
     for task in view.pending_tasks() if kept else ():
         spec, check = view.spec_of(task), task.data_check
         if spec is None or check is None or task.node_id:

@@ -115,8 +115,9 @@ class DataLedger:
         if content is DirectoryContent.UNKNOWN and entry.mount.has_data:
             content, is_shared = entry.mount.content, is_shared or entry.mount.is_shared
             has_sqlite_file = entry.mount.has_sqlite_file
-        # A scan may not go deep enough to find a served database. Only one that it has found before can have vanished.
-        # Redis's file is no longer recognized once it has a neighbor, such as a copy of itself.
+        # A scan may not go deep enough to find a served database. So the database has vanished only if the directory is
+        # empty, or if an earlier scan recognized it. Redis is exempt from the second case, because a scan no longer
+        # recognizes its file once there is another file beside it, such as a copy.
         was_recognized = entry.mount.is_database and entry.mount.content is not DirectoryContent.REDIS
         has_vanished = content is DirectoryContent.EMPTY or (was_recognized and not content.is_database)
         databases = () if has_vanished else entry.mount.databases

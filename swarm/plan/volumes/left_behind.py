@@ -64,7 +64,10 @@ def list_leave_warnings(view: StoreView, node_id: NodeId) -> tuple[str, ...]:
 
 
 def list_node_update_losses(view: StoreView, node: Node, spec: NodeSpec) -> tuple[DataLoss, ...]:
-    """Return the files that services would start without if the node had this spec, because of a drain or its labels."""
+    """Return a loss for the files that each service would leave on the node if the node had this spec.
+
+    A service leaves the node if the new spec drains it, or if its labels no longer satisfy the service's constraints.
+    """
     names = sorted({record.service_name for record in view.data_mounts.list_for_node(node.id)})
     return limit_losses(
         _describe_file_loss(view, service.spec, tie)
@@ -94,7 +97,7 @@ def may_stay_on(node: Node, spec: ServiceSpec) -> bool:
 
 
 def _list_movable_files(view: StoreView, service: Service, spec: ServiceSpec) -> Iterator[NodeTie]:
-    """Yield the ties of the service's only replica to files that it would give up for another node."""
+    """Yield the ties of a single-replica service to files that it would leave behind by moving to another eligible node."""
     finder = TieFinder(view, spec, service.id)
     for slot, tasks in view.slots_of_service(service.id).items() if spec.mode == Replicated(1) else ():
         for tie in finder.list_ties(slot, follows_others=False) if any(task.is_live for task in tasks) else ():

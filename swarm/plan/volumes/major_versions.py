@@ -76,8 +76,9 @@ def describe_version_conflict(change: DatabaseChange, image_version: str) -> str
 
 
 def advise_dump(change: DatabaseChange) -> tuple[str, bool]:
-    """Return how to bring the data into the new storage that the change names, and whether that is certain to be the
-    only way. The text is empty if the new image can read the old files.
+    """Return advice on dumping the database and restoring it into the new storage, and whether a dump is certainly needed.
+
+    The advice is empty if the new image can read the old files.
     """
     old_spec = change.old_spec or change.spec
     old, new = change.served.database.version or read_tag_version(old_spec), read_tag_version(change.spec)
@@ -107,7 +108,8 @@ def _format_dump_name(change: DatabaseChange) -> str:
 
 def _format_dump(change: DatabaseChange) -> str:
     user = shlex.quote(_read_names(change.old_spec or change.spec)[0])
-    # Repeated after the change, the command would replace the dump with that of an empty database.
+    # `set -C` refuses to overwrite the file. Otherwise, repeating the command after the change would replace the dump
+    # with a dump of an empty database.
     return (
         f"(set -C; swarm exec {change.served.record.service_name} -- pg_dumpall -U {user} >{_format_dump_name(change)})"
     )

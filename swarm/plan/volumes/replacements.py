@@ -21,8 +21,9 @@ REPLACEMENTS_MAX = 8
 
 
 def record_replacement(view: StoreView, before: Volume, after: Volume, replacement: DataReplacement) -> Volume:
-    """Return `after` with a record of the primary that it has replaced, whose token is filled in here. A restore or an
-    import is also recorded if it creates the volume.
+    """Return `after` with `replacement` added to its history, including the token of the primary that was replaced.
+
+    A restore or an import is recorded even if it creates the volume, and so replaces no primary.
     """
     old = next((primary for primary in before.homes if primary not in after.homes), None)
     if (old is None and not replacement.is_restore) or not view.versions.supports(Feature.DATA_SAFETY):

@@ -9,7 +9,8 @@ A directory that the new task lacks is marked, unless:
 - The slot has changed nodes, is one of several replicas, and has no database there.
 - The spec names other storage, and the user has confirmed that or has filled a new volume with an import or a restore.
 
-A mark ends when the slot uses the directory again. Content is judged only later, because a lost node's report is stale.
+A mark is cleared when the slot uses the directory again. Whether a marked directory has data is decided only when it is
+reported, because a lost node's records may be stale.
 """
 
 from __future__ import annotations
@@ -35,8 +36,9 @@ LEFT_DATA_REPORT_S = 3 * 86_400.0
 def plan_marks(
     view: StoreView, before: Collection[DataMount], after: Collection[DataMount], now: Instant
 ) -> Iterator[tuple[DataMount, Instant]]:
-    """Yield the records in `after` whose `left_at` changes, each with the new value. `before` and `after` are the records
-    of one slot without and with a report.
+    """Yield the records in `after` whose `left_at` changes, each with the new value.
+
+    `before` and `after` are the records of one slot before and after a node's report is applied.
     """
     old, new = _list_latest(view, before), _list_latest(view, after)
     old_keys, new_keys = ({_identify(view, record) for record in records} for records in (old, new))
@@ -96,7 +98,7 @@ def find_mount(service: Service, record: DataMount, slot_records: Iterable[DataM
         return min(same, key=lambda mount: mount.read_only, default=None)
     if declared := next((it for it in mounts if normpath(it.target) == record.target), None):
         return declared if declared.type is MountType.VOLUME and not declared.source else None
-    # Only another node's record shows that the image still declares the volume.
+    # The spec does not show an image's volumes. A record on another node shows that the image still declares this one.
     twins = (
         it for it in slot_records if it.is_anonymous and it.target == record.target and it.node_id != record.node_id
     )
@@ -117,7 +119,7 @@ def list_left_data(view: StoreView, service: Service, now: Instant) -> list[Data
 
 
 def _is_missed(view: StoreView, service: Service, record: DataMount) -> bool:
-    """Return whether a marked directory has data that matters, and that no task uses in the slot's place."""
+    """Return whether a marked directory has data worth reporting, and no task has taken over writing to it."""
     volume = view.volumes.get_by_name(record.source)
     is_removed = volume is not None and volume.is_unlisted and bool(volume.removed_id)
     if not record.has_own_data or record.is_read_only or record.is_disposable or is_removed:

@@ -42,8 +42,8 @@ class TieStrength(IntEnum):
     PREFERRED = 1
     """The slot stays if the node can run its task."""
     WHILE_AVAILABLE = 2
-    """The only replica of a service has files there. It also waits for resources and ports, and for a while if the node
-    is lost (`file_holds.py`), but leaves a node that the user has excluded.
+    """The node has files of the service's only replica. The slot waits for resources and ports on the node, and waits
+    for a limited time if the node is lost (`file_holds.py`). It moves if the user has excluded the node.
     """
     REQUIRED = 3
     """The node has a database, or data inside a named volume's mount. The slot runs nowhere else."""
@@ -303,8 +303,9 @@ def rank_recency(view: StoreView, record: DataMount) -> tuple[bool, Instant]:
 def has_slot_database(view: StoreView, record: DataMount, *, runs_alone: bool) -> bool:
     """Return whether the directory has a database that the record's slot must stay with.
 
-    A node can miss the use of a SQLite file that is open only during a request, so finding one may have to suffice. It
-    does where the file is probably the slot's: not in a host path that replicas share, or inside another service's mount.
+    A node can miss the use of a SQLite file that is open only during a request. A file that was only found by a scan
+    therefore counts too, if it probably belongs to the slot. It does not count if replicas share the host path, or if
+    another service mounts a subdirectory that has a database.
     """
     if record.is_database or not record.has_any_database:
         return record.is_database

@@ -155,7 +155,8 @@ def _allows_one_replica(view: StoreView, spec: ServiceSpec, data: ReportedPath) 
     role = find_database_role(view, spec, data)
     is_host_path = data.path.mount.type is MountType.BIND and not data.is_on_network
     if is_host_path and data.path.writers is Writers.AUTO and role in (DatabaseRole.UNKNOWN, DatabaseRole.COMPANION):
-        # No gate sees a replica that starts empty on another node. But another program's database cannot be forked so.
+        # No start gate detects a replica that starts on an empty directory on another node, so allow only one replica.
+        # That risk does not exist if every database in the directory belongs to another program.
         return not {it for it in data.records if it.is_database}.issubset(list_foreign_records(view, spec, data))
     return role.may_serve
 
@@ -180,7 +181,7 @@ def _find_layout(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> _Lay
 
 
 def _can_stay_apart(view: StoreView, spec: ServiceSpec, path: DataPath) -> bool:
-    """Return True if no two replicas need to meet on one node's instance of the directory."""
+    """Return True if the replicas can be placed so that no two of them share the directory on one node."""
     is_apart = not path.source or spec.task.placement.max_replicas == 1 or bool(list_host_ports(spec))
     return is_apart or count_allowed_nodes(view, spec) >= count_concurrent_tasks(spec)
 
@@ -294,7 +295,7 @@ def _list_other_writers(view: StoreView, spec: ServiceSpec, data: ReportedPath) 
 def _find_exclusive_writers(
     view: StoreView, spec: ServiceSpec, data: ReportedPath, slot: Slot = FIRST_SLOT
 ) -> Iterator[tuple[ServiceId, DirectoryUser]]:
-    """Yield each service that writes to the directory, if the two may not both run a server there."""
+    """Yield each service that writes to the directory, if the directory allows only one server when it and `spec` share it."""
     path = data.path
     if path.is_private:
         return

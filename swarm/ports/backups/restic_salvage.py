@@ -47,7 +47,7 @@ Blob: TypeAlias = Mapping[str, Any]
 Packs: TypeAlias = dict[str, list[Blob]]
 """The index entries of each pack, by the pack's ID."""
 FindDamaged: TypeAlias = Callable[[Sequence[str]], Awaitable[list[str]]]
-"""A function that returns those of the given snapshots that need data which the index does not list."""
+"""A function that takes snapshot IDs, and returns the IDs of the snapshots that need data missing from the index."""
 
 
 async def record_packs(runner: ResticRunner, access: RepositoryAccess, packs: Collection[str]) -> None:
@@ -86,7 +86,11 @@ async def salvage_recorded_packs(runner: ResticRunner, access: RepositoryAccess,
 
 
 async def _list_snapshots(runner: ResticRunner, access: RepositoryAccess) -> tuple[dict[str, bool], dict[str, str]]:
-    """Return whether each snapshot of a salvage is a record, and the root tree of each other snapshot."""
+    """Return two maps by snapshot ID.
+
+    The first has the snapshots that a salvage created, each with whether it is a record of packs. The second has the
+    root tree of every other snapshot.
+    """
     output = await runner.read(access, "snapshots", "--json")
     with _report_invalid("the list of snapshots"):
         snapshots = json.loads(output) or ()
@@ -116,7 +120,7 @@ async def _download_packs(
 
 
 async def _copy_tree(runner: ResticRunner, access: RepositoryAccess, tree: str, source: _LocalRepository) -> None:
-    """Upload what `source` has of a tree. restic skips the files' blobs that it lacks, but fails if it lacks a subtree."""
+    """Upload the blobs of a tree that `source` has. restic skips missing file blobs, but fails if a subtree is missing."""
     snapshot = await threads.run_sync(source.add_snapshot, tree)
     arguments = ["copy", f"--from-repo={source.root}", "--from-password-file=/dev/stdin", snapshot]
     with _skip_lost_data():
@@ -161,7 +165,7 @@ def _has_trees(blobs: Sequence[Blob]) -> bool:
 
 
 class _LocalRepository:
-    """A repository in an empty directory, with another one's master key, so that it can hold that one's packs as they are.
+    """A temporary repository that shares the damaged repository's master key, so that it can hold the same packs unchanged.
 
     All methods block.
     """
@@ -213,7 +217,10 @@ class _LocalRepository:
 
 
 def _encrypt(key: bytes, plaintext: bytes) -> bytes:
-    """Encrypt with AES-256-CTR and Poly1305-AES. `key` has 32 bytes for the former, and twice 16 for the latter."""
+    """Encrypt with AES-256-CTR and authenticate with Poly1305-AES.
+
+    `key` is the 32-byte encryption key, followed by the two 16-byte keys of the MAC.
+    """
     nonce = os.urandom(_NONCE_BYTES)
     ciphertext = Cipher(algorithms.AES(key[:32]), modes.CTR(nonce)).encryptor().update(plaintext)
     return nonce + ciphertext + _compute_mac(key, nonce, ciphertext)

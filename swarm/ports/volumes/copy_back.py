@@ -11,8 +11,9 @@ The work happens in a private directory. The name of its entry tells how far the
     installing   the copy's entries move into the directory                continues
     former       only the final rename is left                             continues
 
-That directory, and so the former content, is beside the project's directory. It is inside if no file can be renamed to
-there, as for a mount point. Every function blocks, and raises `OSError` or `TreeCopyError`.
+The private directory and the former content are placed beside the project's directory. They are placed inside it if
+files cannot be renamed into its parent, as when it is a mount point. Every function blocks, and raises `OSError` or
+`TreeCopyError`.
 """
 
 from __future__ import annotations
@@ -44,7 +45,10 @@ def compute_fingerprint(data: Path) -> str:
 
 
 def compute_source_fingerprint(source: str) -> str:
-    """Return a digest of a project's directory. A copy has the same one, so it survives the undo of an outer directory."""
+    """Return a digest of a project's directory, from its files' sizes and modification times.
+
+    A copy of the directory has the same digest, so copying back an enclosing directory does not change it.
+    """
     return _digest_metadata(Path(source), lambda info: (info.st_size, info.st_mtime_ns))
 
 
@@ -82,7 +86,10 @@ def check_copy_back(copies: Iterable[tuple[RecordedCopy, Path]]) -> None:
 
 
 def find_former_content(copy: RecordedCopy, fingerprint: str) -> str:
-    """Return the path of the content that the data with this fingerprint has replaced, or an empty string."""
+    """Return the path to which `copy_back` moved the directory's former content, or an empty string if there is none.
+
+    `fingerprint` identifies the volume data that replaced the content.
+    """
     directory = Path(copy.source).resolve()
     paths = (place / _name_former_content(directory, fingerprint) for place in (directory.parent, directory))
     return next((str(path) for path in paths if path.is_dir()), "")
@@ -101,7 +108,7 @@ def copy_back(copy: RecordedCopy, data: Path, fingerprint: str, on_progress: Cal
     directory = Path(copy.source).resolve()
     work = directory / f"{_get_work_prefix(copy)}{fingerprint}"
     work.mkdir(0o700)
-    with suppress(OSError):  # if this works, so do the renames between the two directories
+    with suppress(OSError):  # if this rename works, so will later renames to and from the parent
         work = work.rename(directory.parent / work.name)
     try:
         host_paths.copy_tree(data, work / _COPYING, on_progress)

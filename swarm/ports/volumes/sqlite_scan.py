@@ -20,7 +20,7 @@ from swarm.ports.volumes.directory_probe import SQLITE_HEADER
 FILES_MAX = 200
 """The number of files that one search examines. Those with a usual name come first."""
 PAGE_BYTES_MIN = 512
-"""The size of which that of every SQLite file is a multiple."""
+"""SQLite's smallest page size. The size of every SQLite file is a multiple of it."""
 OWN_FILE_NAMES = frozenset({"log.db", "tasks.db"})
 """The daemon's own databases, which a container may mount. Closing any descriptor of a file would release the process's
 locks on it (see fcntl_locking(2)), so they are never opened.
@@ -64,7 +64,7 @@ def has_changed_since(root: str, path: str, since: float) -> bool:
 
 
 def read_file_start(root: str, path: str, size: int) -> bytes:
-    """Return the first bytes of a regular file below `root`, or nothing if it is no such file."""
+    """Return the first bytes of a regular file below `root`, or no bytes if the path is not a readable regular file."""
     directory, name = split(path)
     with suppress(OSError), open_directory(root, directory) as parent:
         # Opening a device can have effects, so the file is opened for reading only once its type is known.

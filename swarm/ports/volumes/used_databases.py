@@ -84,7 +84,7 @@ def read_database_use(
     ]
     missing = frozenset(path for resolved, path in links.items() if _is_missing(root, resolved))
     try:
-        os.stat(root)  # last, because a process that has exited meanwhile seems to have nothing
+        os.stat(root)  # checked last: if the process has exited meanwhile, the results are incomplete
     except OSError:
         return None
     return DatabaseUse(tuple(used), missing)

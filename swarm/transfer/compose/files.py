@@ -72,7 +72,7 @@ class DiskProjectFiles:
 
 
 def _locate_data(storage: VolumeStorage, volume: str) -> Path:
-    """Return the directory of a volume's data. Raises `VolumeError` unless its marker says that it is the primary."""
+    """Return the directory of a volume's data. Raises `VolumeError` unless the directory's marker shows it to be the primary."""
     directories = procedures.scan(storage, volumes=[volume])
     if not any(it.is_mounted_path and it.marker.role is DirectoryRole.PRIMARY for it in directories):
         raise VolumeError(f"the project's node does not have the newest data of volume {volume}")

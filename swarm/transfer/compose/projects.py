@@ -104,7 +104,7 @@ class ProjectFiles(Protocol):
         ...
 
     async def find_former_content(self, copy: RecordedCopy, fingerprint: str) -> str:
-        """Return the path of the content that the data with this fingerprint has replaced, or an empty string."""
+        """Return the path to which `copy_back` set the former content aside for this fingerprint, or an empty string."""
         ...
 
     async def is_copy_back_unfinished(self, copy: RecordedCopy) -> bool:
@@ -399,7 +399,10 @@ def _save_container(container: ProjectContainer) -> SavedContainer:
 
 
 def _add_copy(record: ImportRecord, copy: RecordedCopy) -> ImportRecord:
-    """Return the record with this entry for the copy's volume. An earlier release's record stays without entries."""
+    """Return the record with `copy` added, replacing any entry for the same volume.
+
+    A record that an earlier release wrote has no list of copies, and is returned unchanged.
+    """
     if record.copies is None:
         return record
     return evolve(record, copies=(*(it for it in record.copies if it.volume != copy.volume), copy))

@@ -33,7 +33,7 @@ UNCHECKED_RUN_S = 10.0
 CHECKED_RUN_S = 1.0
 """The same for a task with a health check. `Controller.start` also returns for a task that has exited with code 0."""
 OPEN_TIMEOUT_S = 300.0
-"""Seconds for a task to open its database. The recovery itself has only the leader's limit."""
+"""Seconds within which a task must open its database. The recovery that follows is limited only by the leader's timeout."""
 POLL_INTERVAL_S = 1.0
 OUTPUT_TIMEOUT_S = 10.0
 
@@ -64,7 +64,10 @@ class _ServerWatch:
                 self.state = assess_server(seen, self._expected, is_healthy=False) if seen.opened else self.state
 
     async def wait_until_settled(self, *, is_healthy: bool) -> None:
-        """Return once the task has run long enough with nothing to wait for. Raises `ExecutorError` after a timeout."""
+        """Return once the task has been running for long enough, and its database server, if any, is ready.
+
+        Raises `ExecutorError` if the server does not open its database within `OPEN_TIMEOUT_S`.
+        """
         while True:
             await trio.sleep(CHECKED_RUN_S if is_healthy else UNCHECKED_RUN_S)
             if await self._is_settled(is_healthy):

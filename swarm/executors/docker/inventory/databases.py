@@ -50,7 +50,7 @@ class DatabaseObserver:
         return describe_task_data(workload, map_volumes(container), self._ledger, container.get("Image", ""))
 
     def watch(self, container: dict[str, Any], workload: Workload) -> None:
-        """Record from now on what a running container uses, if it has a directory in which that could be."""
+        """Start recording which databases a running container uses. Do nothing unless it has a writable data mount."""
         task = self.describe(container, workload) if container.get("Mounts") else None
         if task is not None and any(mount.record_id and not mount.is_read_only for mount in task.mounts):
             self._watched[workload.task_id] = _WatchedTask(workload, container)
@@ -80,10 +80,10 @@ class DatabaseObserver:
             self._ledger.record_databases(watched.workload.spec.name, watched.workload.slot, task, use)
 
     async def observe_start(self, container: dict[str, Any], task: TaskData) -> DatabaseUse | None:
-        """Return what a container uses that has not passed its check yet. Nothing of that is recorded."""
+        """Return the databases that a container uses before it has passed its check. The result is not recorded."""
         has_sqlite = any(it.database.is_sqlite for it in list_held_databases(task))
         searched = [it.target for it in task.mounts if has_sqlite and it.record_id and not it.is_read_only]
-        # The ports are read first: once one is open, the databases that the program has opened before must be in the result.
+        # Read the ports first, so that if a port is open, the result includes every database that was opened before it.
         ports = read_open_ports(container)
         use = await self._read(container, task, searched)
         return use and evolve(use, ports=ports)

@@ -68,7 +68,7 @@ class DockerInventory:
         self._fingerprints: dict[str, str] = {}
         """The fingerprints of the new volumes whose containers have not started yet."""
         self._touched: set[str] = set()
-        """The IDs of the records whose fingerprints have changed. That is final, so their files are not listed again."""
+        """The IDs of the records whose volumes have changed since creation. They are not fingerprinted again."""
 
     async def find_slot_volumes(
         self, workload: Workload, service_containers: Collection[Mapping[str, Any]]
@@ -87,8 +87,9 @@ class DockerInventory:
         return found
 
     async def check_disks(self, workload: Workload) -> None:
-        """Raise `TemporaryError` if a bind mount's database is on a disk that is not mounted, or on an earlier host
-        with this one's name, so that it would look empty.
+        """Raise `TemporaryError` if a bind mount's database is missing, so that the task would start on an empty directory.
+
+        This detects a disk that is not mounted, and a new host with the name of the former host that had the database.
         """
         for seen in describe_data_mounts(workload, {}):
             await self._check_rejoined_host(workload, seen.mount)

@@ -66,7 +66,7 @@ class DirectoryScanner:
         return scan
 
     async def is_on_unmounted_disk(self, mount: DataMount, disk: str) -> bool:
-        """Return True if a bind mount has lost its database, and nothing is mounted where its disk was."""
+        """Return True if a bind mount's database is missing, and nothing is mounted at `disk`, its former disk's mount point."""
         if not disk or not await self._probe(directory_probe.is_unmounted, disk):
             return False
         scan = await self._scan_host_path(mount.source, "")
