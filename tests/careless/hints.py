@@ -20,7 +20,7 @@ _GIVES_UP = re.compile(
 )
 _CONCERNS_DATA = re.compile(r"\b(keep|copy|move|include|upgrade|data|database)\b")
 _PLACEHOLDER = re.compile(r"\b(NAME|NODE|DIRECTORY|FILE|TARGET|USER)\b")
-_COMMAND = re.compile(r"(sudo tar|tar|sed|\(set -C; swarm|swarm) .*")
+_COMMAND = re.compile(r"(sudo tar|tar|\(set -C; swarm|swarm) .*")
 _COPY_COMMAND = re.compile(r"volume import |pg_dumpall ")
 _DATA_COMMAND = re.compile(
     r"swarm (volume (import|move|promote|restore|update)|svc (update|scale|rollback)|stack rollback) "

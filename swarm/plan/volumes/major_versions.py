@@ -48,11 +48,13 @@ def find_version_conflict(view: StoreView, spec: ServiceSpec, image_version: str
 def describe_version_conflict(change: DatabaseChange, image_version: str) -> str:
     """Return the text that refuses the change, with the commands for a dump and restore into a new volume."""
     record, name = change.served.record, change.served.record.service_name
-    has_setting = change.server is not None and bool(change.server.setting)
+    # The commands change only the image and the mount, so the other settings are still those of the running server.
+    old_spec = change.old_spec or change.spec
+    has_setting = change.old_server is not None and bool(change.old_server.setting)
     has_new_layout = record.target == _OLD_MOUNT_POINT and image_version in _NEW_LAYOUT_VERSIONS
     target = _NEW_MOUNT_POINT if has_new_layout and not has_setting else record.target
     volume = f"{name}_pg{image_version}"
-    mounts = get_container(change.old_spec or change.spec).mounts
+    mounts = get_container(old_spec).mounts
     removal = [word for it in mounts if normpath(it.target) == record.target for word in ("--mount-rm", it.target)]
     image = format_image_name(get_image(change.spec))
     update = [
@@ -66,12 +68,13 @@ def describe_version_conflict(change: DatabaseChange, image_version: str) -> str
         "--mount-add",
         f"source={volume},target={target}",
     ]
+    commands = " && ".join([_format_dump(change), shlex.join(update), _format_restore(change, old_spec)])
     place = "an anonymous volume" if record.is_anonymous else record.source
     in_file = f"; then put that image and volume into the Compose file, with `name: {volume}`" if record.stack else ""
     return (
         f"service {change.spec.name} has a PostgreSQL {change.served.database.version} database in "
         f"{place}, which version {image_version} cannot read; to upgrade, stop the services that write "
-        f"to it, run `{_format_dump(change)}`, `{shlex.join(update)}` and `{_format_restore(change, name)}`{in_file}"
+        f'to it, and run `{commands}`, which must print "restored"{in_file}'
     )
 
 
@@ -88,9 +91,12 @@ def advise_dump(change: DatabaseChange) -> tuple[str, bool]:
         return "", False
     reason = f"PostgreSQL {new} cannot read the files of {old}, so" if is_known else "for another major version,"
     text = (
-        f"{reason} run `{_format_dump(change)}` before this change (roll it back if it has been made), and "
-        f"`{_format_restore(change, change.spec.name)}` after it"
+        f"{reason} stop the services that write to it and run `{_format_dump(change)}` before this change (roll it "
+        f"back if it has been made), and run `{_format_restore(change, change.spec)}` after it, before any writer or "
+        "migration starts"
     )
+    if change.served.record.stack:
+        text += " (a deploy starts them, so make the change with `swarm svc update` first)"
     return text, is_known
 
 
@@ -115,15 +121,18 @@ def _format_dump(change: DatabaseChange) -> str:
     )
 
 
-def _format_restore(change: DatabaseChange, name: str) -> str:
-    user, database = _read_names(change.spec)
+def _format_restore(change: DatabaseChange, spec: ServiceSpec) -> str:
+    """Return the command that restores the dump into the service of `spec`."""
+    file, (user, database) = _format_dump_name(change), _read_names(spec)
     role, db = (it if re.fullmatch(r"[a-z_]+", it) else '"?' + re.sub(r"\W", ".", it) + '"?' for it in (user, database))
     # The image has created the role and the database. While it does so, its server accepts no TCP connections.
     script = (
         "until pg_isready -qh 127.0.0.1; do sleep 1; done; "
         f"psql -U {shlex.quote(user)} -d postgres -qo /dev/null -v ON_ERROR_STOP=1"
     )
+    # `psql` succeeds on a missing or truncated dump, so the command first looks for the comment that ends a dump.
     return (
-        f"sed -E '/^CREATE (ROLE {role};|DATABASE {db} WITH )/d' {_format_dump_name(change)} | "
-        f"swarm exec -i {name} -- sh -c {shlex.quote(script)}"
+        f"grep -q '^-- PostgreSQL database cluster dump complete' {file} && "
+        f"sed -E '/^CREATE (ROLE {role};|DATABASE {db} WITH )/d' {file} | "
+        f"swarm exec -i {spec.name} -- sh -c {shlex.quote(script)} && echo restored"
     )

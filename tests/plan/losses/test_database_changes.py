@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import subprocess
 
 import pytest
 from attrs import evolve
@@ -271,12 +272,44 @@ def test_stated_directory_is_refused_exactly_if_it_is_another_one(path, target, 
 def test_suggested_upgrade_is_allowed_and_gets_the_same_advice(mounts):
     world = serve(db(*mounts, env="POSTGRES_USER=shop"))
     (problem,) = plan(world, db(*mounts, image="postgres:18", env="POSTGRES_USER=shop")).problems
-    dump, update, restore = problem.text.split("`")[1:6:2]
+    dump, update, restore = problem.text.split("`")[1].split(" && ", 2)
     removal = f"--mount-rm {DATA} " if mounts else ""
     assert update.endswith(f"--image postgres:18 {removal}--mount-add source=shop_db_pg18,target={PARENT}")
     result = plan(world, db(Mount(PARENT, "shop_db_pg18"), image="postgres:18", env="POSTGRES_USER=shop"))
     (loss,) = result.losses
-    assert not result.problems and loss.text.split("`")[1::2] == [dump, restore] and "-U shop" in dump
+    assert not result.problems and loss.text.split("`")[1:4:2] == [dump, restore] and "-U shop" in dump
+    assert "stop the services that write" in loss.text and "a deploy starts" in loss.text
+
+
+def test_suggested_upgrade_suits_the_settings_that_the_service_runs_with():
+    changed = db(NAMED, image="postgres:18", env=f"PGDATA={DATA} POSTGRES_USER=shop")
+    (problem,) = plan(serve(db(NAMED)), changed).problems
+    assert f"target={PARENT} " in problem.text and "-U shop" not in problem.text
+
+
+COMPLETE_DUMP = "-- PostgreSQL database cluster dump complete"
+
+
+@pytest.mark.parametrize(
+    ("dump", "has_old_file", "calls"),
+    [
+        (f"echo {COMPLETE_DUMP}", False, ["exec", "svc", "exec"]),
+        (f"echo {COMPLETE_DUMP}", True, []),
+        ("false", False, ["exec"]),
+        ("echo COPY orders", False, ["exec", "svc"]),
+    ],
+    ids=["complete", "earlier dump", "failed", "truncated"],
+)
+def test_suggested_upgrade_restores_only_a_new_and_complete_dump(dump, has_old_file, calls, tmp_path):
+    (problem,) = plan(serve(db(NAMED)), db(NAMED, image="postgres:18")).problems
+    (tmp_path / "calls").touch()
+    if has_old_file:
+        (tmp_path / "shop_db-pg17.sql").write_text(COMPLETE_DUMP)
+    swarm = f"swarm() {{ echo $1 >>calls; case $* in *pg_dumpall*) {dump};; *psql*) cat >/dev/null;; esac; }}"
+    script = f"{swarm}; {problem.text.split('`')[1]}"
+    done = subprocess.run(["sh", "-c", script], cwd=tmp_path, capture_output=True, text=True, timeout=60)
+    assert (tmp_path / "calls").read_text().split() == calls
+    assert (done.returncode == 0) == (done.stdout == "restored\n") == (len(calls) == 3)
 
 
 def test_dump_of_one_service_is_never_restored_into_another():
