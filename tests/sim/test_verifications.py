@@ -218,8 +218,9 @@ def test_download_error_fails_the_backup_unless_the_node_is_at_fault(
         (TaskScript(runs_s=45, exit_code=1, listens_s=40), True, VerificationOutcome.FAILED, "exited with code 1"),
         (TaskScript(listens_s=400), False, INCONCLUSIVE, "did not open the backup's database in 5 minutes"),
         (TaskScript(listens_s=400, healthy_s=30), True, INCONCLUSIVE, "still recovering"),
+        (TaskScript(listens_s=10, healthy_s=30), True, VerificationOutcome.FAILED, "health check did not pass"),
     ],
-    ids=["slow", "fails late", "fails afterward", "never opened", "health check times out"],
+    ids=["slow", "fails late", "fails afterward", "never opened", "health check times out", "unhealthy afterward"],
 )
 def test_verdict_waits_for_the_recovery_of_the_database(
     script: TaskScript, is_opened: bool, outcome: VerificationOutcome, text: str, monkeypatch: pytest.MonkeyPatch
@@ -237,16 +238,19 @@ def test_verdict_waits_for_the_recovery_of_the_database(
         assert outcome is not STARTED or trio.current_time() - began_at > script.listens_s
 
     async def observe_server(self: SimulatedContainerController) -> ServerObservation:
-        is_ready = (await observe(self)).is_listening
+        is_ready = (await observe(self)).is_listening and self not in stopping
         opened = (OpenedDatabase(DirectoryContent.MYSQL, is_ready),) * is_opened
         return ServerObservation(frozenset({DirectoryContent.MYSQL}), opened, is_ready)
 
     async def start(self: SimulatedContainerController) -> Running:
         running = await start_until_healthy(self)
         if script.healthy_s and self._workload.verification is not None:
+            stopping.add(self)
+            await trio.sleep(3)
             raise HealthCheckFailed("the health check did not pass", await self.shutdown(), FailedProbe(""))
         return running
 
+    stopping = set()
     observe, start_until_healthy = SimulatedContainerController.observe_server, SimulatedContainerController.start
     monkeypatch.setattr(SimulatedContainerController, "start", start)
     monkeypatch.setattr(SimulatedContainerController, "observe_server", observe_server)

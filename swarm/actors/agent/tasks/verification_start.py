@@ -57,11 +57,13 @@ class _ServerWatch:
 
     async def follow(self) -> NoReturn:
         """Keep `state` up to date while the task waits for its health check."""
-        while True:
+        while self.state is not ServerState.SETTLED:
             await trio.sleep(POLL_INTERVAL_S)
             with suppress(ExecutorError):
                 seen = await self._controller.observe_server()
                 self.state = assess_server(seen, self._expected, is_healthy=False) if seen.opened else self.state
+        # A server that is stopped for failing its health check would look as if it were recovering again.
+        await trio.sleep_forever()
 
     async def wait_until_settled(self, *, is_healthy: bool) -> None:
         """Return once the task has been running for long enough, and its database server, if any, is ready.
