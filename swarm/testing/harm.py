@@ -167,8 +167,8 @@ class HarmRules:
             checkers.probe("stopped after a failure")
         elif facts.has_substitute or self._can_run_elsewhere(facts, min(stopped_at, facts.given_up_at)):
             checkers.probe("stopped for a replacement")
-        elif run.script.database_directory and facts.task.status.state < TaskState.RUNNING:
-            checkers.probe("stopped for its database")  # the story checks that the database was wrong
+        elif run.script.moves_database and facts.task.status.state < TaskState.RUNNING:
+            checkers.probe("stopped for its database")
         elif self._is_known_limit(run, facts, stopped_at):
             checkers.probe("stopped within a known limit")
         else:

@@ -48,6 +48,8 @@ class TaskScript:
     """The directory in which the image makes a server keep its database, whatever the spec says."""
     database_content: DirectoryContent | None = field(default=None, kw_only=True)
     """The kind of that database, if the spec does not show it. With FILES, `database_directory` is a SQLite file."""
+    moves_database: bool = field(default=False, kw_only=True)
+    """Whether `database_directory` is not where the slot's database is, so that the node is right to stop the task."""
 
 
 @define

@@ -233,7 +233,8 @@ class SimulatedCluster:
             return TaskScript(prepare_s=0.05, start_s=0.05, runs_s=0.1, exit_code=1)
         script = TaskScript(prepare_s=0.05, start_s=0.05, stop_s=self._stop_s)
         if (found := _find_database(workload)) and (found[0] is SQLITE or _is_trial(workload)):
-            return evolve(script, database_content=_CONTENTS[found[0]], database_directory=found[1])
+            script = evolve(script, database_content=_CONTENTS[found[0]], database_directory=found[1])
+            return evolve(script, moves_database=found[1] != self._location)
         return script
 
     def _connect_client(self, machine: SimMachine, task: SimulatedTask) -> None:

@@ -26,8 +26,8 @@ DIRECTORY = "/var/lib/postgresql/data"
 VOLUME, BIND = Mount(DIRECTORY, "data"), Mount(DIRECTORY, "/srv/db", MountType.BIND)
 GOOD, MOVES, MOVES_OUT, CRASHES = "postgres:good", "postgres:moves", "postgres:moves-out", "postgres:crashes"
 SCRIPTS = {
-    MOVES: TaskScript(database_directory=f"{DIRECTORY}/new"),
-    MOVES_OUT: TaskScript(database_directory="/elsewhere"),
+    MOVES: TaskScript(database_directory=f"{DIRECTORY}/new", moves_database=True),
+    MOVES_OUT: TaskScript(database_directory="/elsewhere", moves_database=True),
     CRASHES: TaskScript(runs_s=0.1, exit_code=1, database_directory="/elsewhere"),
 }
 """The images that leave the database, which nothing in a spec shows."""
