@@ -267,6 +267,19 @@ def test_stated_directory_is_refused_exactly_if_it_is_another_one(path, target, 
     assert bool(result.problems) == (directory != f"{target}/{path}".rstrip("/"))
 
 
+@pytest.mark.parametrize(
+    ("mounts", "is_pinned", "warns"),
+    [((), False, True), ((BIND,), False, True), ((BIND,), True, False), ((NAMED,), False, False)],
+    ids=["image's volume", "bind mount", "bind mount on one node", "named volume"],
+)
+def test_replica_that_can_start_without_the_sqlite_file_gets_a_warning(mounts, is_pinned, warns):
+    one, two = (pin(app(*mounts, replicas=it), "a") if is_pinned else app(*mounts, replicas=it) for it in (1, 2))
+    world = serve(one, SQLITE, "app.db")
+    result = plan(world, two)
+    assert not result.problems and any("splits the data" in it for it in result.warnings) == warns
+    assert not plan(world, one).warnings
+
+
 # --- major versions ------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("mounts", [(NAMED,), (BIND,), (Mount(DATA),), ()])
 def test_suggested_upgrade_is_allowed_and_gets_the_same_advice(mounts):
