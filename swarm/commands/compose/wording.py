@@ -61,7 +61,8 @@ _PHRASES = {
 }
 """The translations of the uses of a flag that do not have the form `KEY: VALUE`."""
 _FLAG_PATTERN = re.compile(
-    r"`(?:swarm|docker) [^`]*`|(?<!\w)'[^']*'|\"[^\"]*\""  # commands and the user's input, which stay as they are
+    # Command lines and the user's input stay as they are.
+    r"(?<![^\s(])`(?:[^`]*[ (])?(?:swarm|docker) [^`]*`|(?<!\w)'[^']*'|\"[^\"]*\""
     rf"|(?P<phrase>{'|'.join(map(re.escape, _PHRASES))})"
     r"|(?<![\w-])(?P<flag>--[a-z][a-z-]*)(?: \((?P<key>[a-z_-]+)\)|(?P<value> (?=[^ `]+`|[a-z]+-(?:first|job)\b|dnsrr\b)))?"
 )

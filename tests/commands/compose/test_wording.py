@@ -149,3 +149,11 @@ def test_an_ipv6_subnet_is_no_error_if_the_file_switches_ipv6_off() -> None:
             "{services: {web: {image: x}}, networks: {default: {ipam: {config: [{subnet: 172.22.1.0/24}]}}}}"
         ).networks
     )
+
+
+@pytest.mark.parametrize(
+    "command", ["(set -C; swarm exec db -- dump >a) && swarm svc update db --image b", "tar -c . | swarm x --image b"]
+)
+def test_command_line_keeps_its_flags_wherever_the_program_is_named(command):
+    assert replace_flags_with_keys(f"run `{command}`") == f"run `{command}`"
+    assert replace_flags_with_keys("set `a`, or swarm needs --image or `b`") == "set `a`, or swarm needs image or `b`"
