@@ -109,30 +109,16 @@ def describe_replica_limit(view: StoreView, spec: ServiceSpec) -> str:
 def _check_replicas(
     view: StoreView, spec: ServiceSpec, old_spec: ServiceSpec | None, data: ReportedPath
 ) -> Iterator[str]:
-    if not data.is_exclusive and not _has_local_sqlite_file(view, spec, data):
+    if not data.is_exclusive:
         return
     counts = _count_tasks(view, spec)
     allowed = _count_tasks(view, old_spec) if old_spec and _had_path(old_spec, data.path) else (1, 1)
     count = max((new for new, old in zip(counts, allowed, strict=True) if new > max(1, old)), default=0)
-    if count and not data.is_exclusive and _find_layout(view, spec, data) is _Layout.SINGLE:
-        # SQLite allows several writers, and the file may be a cache, so this is no reason to refuse.
-        yield (
-            f"{data.path} holds a SQLite database, and a new replica of {spec.name} can start without it, which splits "
-            "the data; run one replica, or keep the database in a named volume"
-        )
     if count and _allows_one_replica(view, spec, data):
         text = f"service {spec.name} cannot run {count} tasks at once: {data.describe_exclusivity()}"
         hint = f"run one task; for separate data per replica, mount a volume with {{{{.Task.Slot}}}} in its name; {_SHARING_HINT}"
         raise SwarmError(ErrorCode.PRECONDITION, f"{text}, which a second server would corrupt or fork", {"hint": hint})
     yield from _warn_about_fork(view, spec, data)
-
-
-def _has_local_sqlite_file(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> bool:
-    """Return True if the service has a SQLite file in a directory that another replica might not get."""
-    if not any(it.service_name == spec.name and it.has_any_database and it.holds_sqlite for it in data.records):
-        return False
-    is_host_path = data.path.mount.type is MountType.BIND and not data.is_on_network
-    return not data.path.source or (is_host_path and count_allowed_nodes(view, spec) > 1)
 
 
 def describe_forked_data(view: StoreView, spec: ServiceSpec) -> str:
