@@ -68,13 +68,13 @@ def describe_version_conflict(change: DatabaseChange, image_version: str) -> str
         "--mount-add",
         f"source={volume},target={target}",
     ]
-    commands = " && ".join([_format_dump(change), shlex.join(update), _format_restore(change, old_spec)])
+    steps = [_format_dump(change), _format_dump_check(change), shlex.join(update), _format_restore(change, old_spec)]
     place = "an anonymous volume" if record.is_anonymous else record.source
     in_file = f"; then put that image and volume into the Compose file, with `name: {volume}`" if record.stack else ""
     return (
         f"service {change.spec.name} has a PostgreSQL {change.served.database.version} database in "
         f"{place}, which version {image_version} cannot read; to upgrade, stop the services that write "
-        f'to it, and run `{commands}`, which must print "restored"{in_file}'
+        f'to it, and run `{" && ".join(steps)}`, which must print "done"{in_file}'
     )
 
 
@@ -92,8 +92,8 @@ def advise_dump(change: DatabaseChange) -> tuple[str, bool]:
     reason = f"PostgreSQL {new} cannot read the files of {old}, so" if is_known else "for another major version,"
     text = (
         f"{reason} stop the services that write to it and run `{_format_dump(change)}` before this change (roll it "
-        f"back if it has been made), and run `{_format_restore(change, change.spec)}` after it, before any writer or "
-        "migration starts"
+        f"back if it has been made), and run `{_format_dump_check(change)} && {_format_restore(change, change.spec)}` "
+        'after it, which must print "done" before any writer or migration starts'
     )
     if change.served.record.stack:
         text += " (a deploy starts them, so make the change with `swarm svc update` first)"
@@ -121,6 +121,11 @@ def _format_dump(change: DatabaseChange) -> str:
     )
 
 
+def _format_dump_check(change: DatabaseChange) -> str:
+    """Return a command that looks for the comment that ends a dump. `psql` succeeds on a missing or truncated one."""
+    return f"grep -q '^-- PostgreSQL database cluster dump complete' {_format_dump_name(change)}"
+
+
 def _format_restore(change: DatabaseChange, spec: ServiceSpec) -> str:
     """Return the command that restores the dump into the service of `spec`."""
     file, (user, database) = _format_dump_name(change), _read_names(spec)
@@ -130,9 +135,7 @@ def _format_restore(change: DatabaseChange, spec: ServiceSpec) -> str:
         "until pg_isready -qh 127.0.0.1; do sleep 1; done; "
         f"psql -U {shlex.quote(user)} -d postgres -qo /dev/null -v ON_ERROR_STOP=1"
     )
-    # `psql` succeeds on a missing or truncated dump, so the command first looks for the comment that ends a dump.
     return (
-        f"grep -q '^-- PostgreSQL database cluster dump complete' {file} && "
         f"sed -E '/^CREATE (ROLE {role};|DATABASE {db} WITH )/d' {file} | "
-        f"swarm exec -i {spec.name} -- sh -c {shlex.quote(script)} && echo restored"
+        f"swarm exec -i {spec.name} -- sh -c {shlex.quote(script)} && echo done"
     )
