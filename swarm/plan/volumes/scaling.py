@@ -64,10 +64,16 @@ def find_scale_up_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
     service = view.get_service_by_name(spec.name)
     yield from _warn_about_common_volumes(view, spec, service.spec if service else None)
     # A service that already has several replicas evidently does not depend on a single instance of this state.
-    if service is not None and service.spec.mode == Replicated(1) and count_concurrent_tasks(spec) > 1:
+    if service is not None and service.spec.mode == Replicated(1) and _adds_replicas(service.spec, spec):
         tasks = [task for task in view.tasks_of_service(service.id) if task.is_live]
         if states := sorted({str(state) for task in tasks for state in list_untracked_state(view, task)}):
             yield f"new replicas of {spec.name} may start without the existing replica's data: {format_list(states)}"
+
+
+def _adds_replicas(old_spec: ServiceSpec, spec: ServiceSpec) -> bool:
+    """Return True if the change gives a single replica others, or first allows the autoscaler to do so."""
+    allows_more = count_concurrent_tasks_max(spec) > 1 >= count_concurrent_tasks_max(old_spec)
+    return count_concurrent_tasks(spec) > 1 or allows_more
 
 
 def _warn_about_common_volumes(view: StoreView, spec: ServiceSpec, old_spec: ServiceSpec | None) -> Iterator[str]:

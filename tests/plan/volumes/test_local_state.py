@@ -16,10 +16,12 @@ from swarm.model.specs import (
     ServiceSpec,
     TaskSpec,
 )
+from swarm.model.specs.autoscale import Autoscale, MetricKind, ScaleMetric
 from swarm.model.states import Availability, MountType, NodeState, TaskState
 from swarm.plan.rebalance import REBALANCE_MOVES_MAX, TaskMove, find_rebalance_moves
 from swarm.plan.slices import run_to_completion
 from swarm.plan.volumes.local_state import list_local_state
+from swarm.plan.volumes.scaling import find_scale_up_warnings
 from tests.plan.requests.world import check_spec
 from tests.plan.volumes.world import World, database, spread
 from tests.plan.world import FAST, spec
@@ -177,6 +179,22 @@ def test_scale_up_warns_of_empty_volumes() -> None:
     assert get_scaling_warnings(make_container_spec(Mount("/d")), 2) == (
         "new replicas of db may start without the existing replica's data: anonymous volume at /d",
     )
+
+
+@pytest.mark.parametrize(
+    ("old_max", "new_max", "replicas", "warns"),
+    [(0, 3, 1, True), (1, 3, 1, True), (3, 3, 2, True), (0, 1, 1, False), (3, 3, 1, False), (3, 5, 1, False)],
+)
+def test_autoscaling_rule_warns_when_it_first_allows_a_second_replica(old_max, new_max, replicas, warns):
+    single = make_container_spec(Mount("/d"))
+    metrics = (ScaleMetric(MetricKind.MEMORY, 80),)
+    old = evolve(single, autoscale=Autoscale(1, old_max, metrics) if old_max else None)
+    world = World("w1")
+    world.checks.clear()
+    world.create(old)
+    world.run()
+    new = evolve(single, mode=Replicated(replicas), autoscale=Autoscale(1, new_max, metrics))
+    assert any("anonymous volume at /d" in it for it in find_scale_up_warnings(world.store, new)) == warns
 
 
 @pytest.mark.parametrize(
