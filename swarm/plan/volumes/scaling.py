@@ -71,7 +71,7 @@ def find_scale_up_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
 
 
 def _adds_replicas(old_spec: ServiceSpec, spec: ServiceSpec) -> bool:
-    """Return True if the change gives a single replica others, or first allows the autoscaler to do so."""
+    """Return True if the new spec has several replicas, or raises the autoscaling maximum above one for the first time."""
     allows_more = count_concurrent_tasks_max(spec) > 1 >= count_concurrent_tasks_max(old_spec)
     return count_concurrent_tasks(spec) > 1 or allows_more
 
