@@ -39,6 +39,8 @@ class DeployOptions:
     env_files: tuple[str, ...] = ()
     on_failure: FailurePolicy = FailurePolicy.AUTO
     is_confirmed: bool = False
+    build_flags: tuple[str, ...] = ()
+    """Further options for `docker compose build`."""
 
 
 def deploy_stack(context: Context, name: str, files: Sequence[str], options: DeployOptions, wait: WaitOptions) -> None:
@@ -60,7 +62,7 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
         stack, report = resolved.stack, resolved.report
         _confirm_paths(name, report, is_confirmed=options.plan or options.is_confirmed)
     if options.build and should_build(context, plan=options.plan):
-        build_images(stack, ["-" if file.is_stdin else file.name for file in sources], environment)
+        build_images(stack, ["-" if file.is_stdin else file.name for file in sources], environment, options.build_flags)
     views = context.ask(ListServices())
     services = [view.service for view in views]
     declaration = pin_images(

@@ -235,10 +235,13 @@ def _has_registry_login(context: Context, service: Service, login: str) -> bool:
         return False  # Sending the login again is harmless, and the update reports any lasting error.
 
 
-def build_images(stack: Stack, files: Sequence[str], environment: Mapping[str, str] | None = None) -> None:
+def build_images(
+    stack: Stack, files: Sequence[str], environment: Mapping[str, str] | None = None, flags: Sequence[str] = ()
+) -> None:
     """Build the stack's images under the names that the stack expects. Exit with an error if that fails.
 
-    `environment` holds the variables that the files were read with, if env files have replaced `.env`.
+    `environment` holds the variables that the files were read with, if env files have replaced `.env`. `flags` are
+    passed to `docker compose build`.
     """
     if "-" in files:
         exit_with_error("--build needs a file: standard input has already been read")
@@ -256,7 +259,7 @@ def build_images(stack: Stack, files: Sequence[str], environment: Mapping[str, s
         nullcontext(()) if environment is None else _hide_dotenv(compose) as env_options,
     ):
         file_options = (word for file in (*files, *overrides) for word in ("-f", file))
-        command = [*compose, "-p", stack.name.lower(), *file_options, *env_options, "build"]
+        command = [*compose, "-p", stack.name.lower(), *file_options, *env_options, "build", *flags]
         output.note(f"$ {' '.join(command)}")
         done = subprocess.run(command, check=False, env=variables, stdout=STDERR_FD)
     if done.returncode:

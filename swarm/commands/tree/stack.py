@@ -97,10 +97,14 @@ def deploy(
         ),
     ] = False,
     build: Annotated[bool, typer.Option("--build", help="Build images with docker compose before deploying")] = False,
+    no_cache: Annotated[bool, typer.Option("--no-cache", help="With --build, run every step again")] = False,
+    pull: Annotated[bool, typer.Option("--pull", help="With --build, pull newer versions of the base images")] = False,
     yes: YesToLosses = False,
     strict: Strict = False,
 ) -> None:
     """Deploy or update a stack from a Compose file and wait until it is running."""
+    from attrs import evolve
+
     from swarm.commands.common.confirmation import fail_on_questions
     from swarm.commands.common.context import exit_with_usage_error, parse_choice_flag
     from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
@@ -112,6 +116,10 @@ def deploy(
     resolve = parse_choice_flag("--resolve-image", ResolveImagePolicy, resolve_image)
     policy = parse_choice_flag("--on-failure", FailurePolicy, on_failure)
     options = DeployOptions(prune, plan, resolve, with_registry_auth, build, tuple(env_file or ()), policy, yes)
+    if build_flags := tuple([flag for flag, is_set in (("--no-cache", no_cache), ("--pull", pull)) if is_set]):
+        if not build:
+            exit_with_usage_error(f"{build_flags[0]} applies only to a build: add --build")
+        options = evolve(options, build_flags=build_flags)
     with fail_on_questions(is_strict=strict, is_confirmed=yes):
         deploy_stack(context.copy_with_message(message), name, file or (), options, wait)
 
