@@ -137,10 +137,12 @@ class SshLab:
         self.power_on(name)
         return node
 
-    def add_workstation(self, name: str, *, files: Mapping[str, str] = {}, number: int = 0) -> Node:
+    def add_workstation(
+        self, name: str, tree: Tree = Tree.WORKSTATION, *, files: Mapping[str, str] = {}, number: int = 0
+    ) -> Node:
         """Boot a machine whose user `alice` can use Docker, and SSH to the machines so far. Port 4242 is closed to it."""
         keys = {f"/home/alice/.ssh/{path.name}": path.read_text() for path in self.home.glob(".ssh/*")}
-        node = self.add(name, Tree.WORKSTATION, files={**keys, **files}, number=number)
+        node = self.add(name, tree, files={**keys, **files}, number=number)
         node.run("usermod --append --groups docker alice && chown -R alice: ~alice && chmod -R go= ~alice/.ssh")
         node.space.run("nft", _FIREWALL)
         return node

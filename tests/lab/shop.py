@@ -18,6 +18,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager
 from http.client import HTTPException
+from pathlib import Path
 
 from attrs import frozen
 
@@ -206,13 +207,14 @@ def build_images() -> list[Image]:
 
 
 @contextmanager
-def open_shop(name: str, driver: type[System], servers: int) -> Iterator[Shop]:
-    """Boot the servers m1, m2, ..., and yield the shop once it takes orders."""
+def open_shop(name: str, driver: type[System], servers: int, source: Path = ROOT) -> Iterator[Shop]:
+    """Boot the servers m1, m2, ... with the swarm in `source`, and yield the shop once it takes orders."""
     images, ca = build_images(), PrivateCa()
     build_tree(Tree.NODE)
     with open_servers(name) as lab:
         with ThreadPoolExecutor() as threads:
-            list(threads.map(lambda number: _add_server(lab, number).load_images(*images), range(1, servers + 1)))
+            numbers = range(1, servers + 1)
+            list(threads.map(lambda number: _add_server(lab, number, source).load_images(*images), numbers))
         system = driver(lab)
         (lab.hardware.shared / "site.pem").write_text("".join(ca.issue(HOST)))
         shutil.copytree(EXAMPLE, system.project, ignore=shutil.ignore_patterns(".env"))
@@ -229,12 +231,12 @@ def open_shop(name: str, driver: type[System], servers: int) -> Iterator[Shop]:
                 _save_logs(shop)
 
 
-def _add_server(lab: SshLab, number: int) -> Node:
+def _add_server(lab: SshLab, number: int, source: Path) -> Node:
     name = f"m{number}"
     run("mkfs.ext4", "-q", "-m0", "-E", "lazy_journal_init=1", f"{lab.hardware.shared}/{name}.disk", "8G")
     folder = lab.folder / "nodes" / name
     folder.mkdir(parents=True)
-    (folder / "source").symlink_to(ROOT)
+    (folder / "source").symlink_to(source)
     node = lab.add(name, Tree.NODE, files={"/etc/rc.local": _MOUNT_DISK}, number=number)
     # Real visitors are not on the server's link, so no failed ARP request tells them that it is gone.
     mac = node.run("cat /sys/class/net/eth0/address")
