@@ -66,7 +66,8 @@ def _follow_service(context: Context, service: Service, wait: WaitOptions, is_re
     name, request = service.spec.name, WatchService(service.id)
     if not is_removal:
         patience_s = wait.patience_s if wait.timeout_s is None else 0.0
-        request = WatchService(service.id, compute_stable_period_s(service.spec, wait.timeout_s), patience_s)
+        hold_s = compute_stable_period_s(service.spec, wait.timeout_s)
+        request = WatchService(service.id, hold_s, patience_s, service.revision)
 
     def describe(progress: ServiceProgress) -> Status:
         text = format_service_progress(name, progress, is_removal)
@@ -148,7 +149,8 @@ def _iter_regressed_services(
     """
     for service in converged_services:
         goal = _build_goal(service.spec.name, is_removal=False)
-        result = try_wait_for(stream(context, WatchService(service.id)), lambda _: Done(), wait, goal)
+        request = WatchService(service.id, revision=service.revision)
+        result = try_wait_for(stream(context, request), lambda _: Done(), wait, goal)
         if result.has_timed_out:
             return
         if not result.get_or_exit().converged:

@@ -8,6 +8,7 @@ action by the user can change it. Tasks on unreachable nodes are never waited fo
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 from collections.abc import Collection, Generator
 from itertools import chain
@@ -54,6 +55,8 @@ SERVICES_PER_SLICE = 50
 """The number of dependencies examined before yielding to the event loop."""
 BLOCKED_REASONS_MAX = 5
 """The maximum number of distinct reasons to report. More would not fit on a screen."""
+ANY_REVISION = sys.maxsize
+"""The `wanted_revision` of a caller that accepts whichever revision the service has."""
 _MODE_NAMES = {
     Replicated: "replicated",
     Global: "global",
@@ -70,16 +73,19 @@ cycle.
 """
 
 
-def compute_service_progress(view: StoreView, service_id: ServiceId, now: Instant) -> Slices[ServiceProgress]:
+def compute_service_progress(
+    view: StoreView, service_id: ServiceId, now: Instant, wanted_revision: int = 0
+) -> Slices[ServiceProgress]:
     """Compute the service's progress, in slices of a few milliseconds. A removed service is reported until its last
     task is deleted.
 
-    If the service changes while its tasks are being listed, it is reported as neither converged nor failed.
+    If the service changes while its tasks are being listed, it is reported as neither converged nor failed. See
+    `was_rolled_back_since` for `wanted_revision`.
     """
     # A waiting service needs the progress of its dependencies. Users control the depth of that chain, so use an
     # explicit stack instead of recursion.
     progress_cache: ProgressingServices = {}
-    stack = [_examine_service(view, service_id, now, progress_cache)]
+    stack = [_examine_service(view, service_id, now, progress_cache, wanted_revision)]
     while True:
         try:
             dependency = next(stack[-1])
@@ -93,13 +99,14 @@ def compute_service_progress(view: StoreView, service_id: ServiceId, now: Instan
             progress_cache[finished.service_id] = not (finished.converged or finished.failed or finished.hopeless)
             continue
         if dependency is not None:
-            stack.append(_examine_service(view, dependency, now, progress_cache))
+            # A dependency only has to run, whichever version that is.
+            stack.append(_examine_service(view, dependency, now, progress_cache, ANY_REVISION))
         if dependency is None or len(progress_cache) % SERVICES_PER_SLICE == 0:
             yield
 
 
 def _examine_service(
-    view: StoreView, service_id: ServiceId, now: Instant, progress_cache: ProgressingServices
+    view: StoreView, service_id: ServiceId, now: Instant, progress_cache: ProgressingServices, wanted_revision: int
 ) -> Generator[ServiceId | None, None, ServiceProgress]:
     """Compute and return the progress of one service, as a generator.
 
@@ -133,7 +140,7 @@ def _examine_service(
             count.prospects.coming += 1
         if update_wait and blocker.failure and _rolls_back_on_failure(ctx):
             blocker = NO_START_BLOCKER  # the outcome is reported once the rollback has finished
-    verdict = _describe_final_failure(view, service, count, blocker) if is_steady else ""
+    verdict = _describe_final_failure(view, service, count, blocker, wanted_revision) if is_steady else ""
     is_complete = count.served + count.stranded == count.desired and not count.surplus and not count.stopping
     hopeless = [] if count.stopping else count.prospects.list_stalled_tasks(_is_updating(service))
     if is_complete and count.stranded:
@@ -286,12 +293,22 @@ def _is_updating(service: Service) -> bool:
     return status is not None and (status.state in ACTIVE_UPDATE_STATES or bool(status.dependency_failure))
 
 
-def _describe_final_failure(view: StoreView, service: Service, counts: SlotCounts, blocker: StartBlocker) -> str:
+def was_rolled_back_since(service: Service, wanted_revision: int) -> bool:
+    """Return True if an automatic rollback has replaced the revision that the caller is waiting for.
+
+    A caller that waits for the rollback's own revision has asked for the restored spec, so nothing of its own has failed.
+    Unlike a rollback that a user has requested, an automatic one keeps no previous revision.
+    """
+    status = service.update_status
+    is_rollback = status is not None and status.state in (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED)
+    return is_rollback and service.previous is None and service.revision > wanted_revision
+
+
+def _describe_final_failure(
+    view: StoreView, service: Service, counts: SlotCounts, blocker: StartBlocker, wanted_revision: int
+) -> str:
     """Explain why the service has failed permanently. Return an empty string if it has not failed, or if the outcome of
     some slots is not known yet.
-
-    An automatic rollback is distinguished from a user-requested rollback by the fact that it keeps no previous
-    revision.
     """
     status = service.update_status
     if status is not None and status.state in PAUSED_UPDATE_STATES and not status.dependency_failure:
@@ -299,7 +316,7 @@ def _describe_final_failure(view: StoreView, service: Service, counts: SlotCount
         done = "rolled back" if status.state is UpdateState.ROLLBACK_PAUSED else "updated"
         notes = format_rollback_warnings(view, service) + _describe_site(service, counts)
         return f"{counts.served} of {counts.desired} {done}; {status.message}{notes}"
-    if status is not None and status.state is UpdateState.ROLLBACK_COMPLETED and service.previous is None:
+    if was_rolled_back_since(service, wanted_revision) and not _is_updating(service):
         # A failed job leaves no failed task in this service, so only the revision records the cause.
         revision = view.revision(service.id, service.revision)
         failure = get_dependency_failure(revision) if revision else ""

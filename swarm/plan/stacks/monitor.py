@@ -9,15 +9,15 @@ from __future__ import annotations
 
 from attrs import define, evolve, field
 
-from swarm.model.ids import Instant, ServiceId, TaskId
+from swarm.model.ids import Instant, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import Service
 from swarm.model.reports.progress import ServiceProgress, compute_stable_period_s
 from swarm.model.specs import UpdateConfig
-from swarm.model.stacks import BACKUP_STEP_KIND, Release, ReleaseStep, Stack, StepStage, StepVerb
-from swarm.model.states import FailureAction, UpdateState
+from swarm.model.stacks import BACKUP_STEP_KIND, Release, ReleasePhase, ReleaseStep, Stack, StepStage, StepVerb
+from swarm.model.states import FailureAction
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.filters import StableConvergenceFilter, StallGracePeriod
-from swarm.plan.progress.progress import compute_service_progress, format_rollback_warnings
+from swarm.plan.progress.progress import compute_service_progress, format_rollback_warnings, was_rolled_back_since
 from swarm.plan.slices import Slices
 from swarm.plan.stacks.steps import list_ready_steps, only_creates_services
 
@@ -49,8 +49,9 @@ class StepFailure:
 class _ServiceMonitor:
     """The cached progress of one service."""
 
-    def __init__(self, service: Service, timeout_s: float) -> None:
+    def __init__(self, service: Service, timeout_s: float, wanted_revision: int) -> None:
         self.id = service.id
+        self.wanted_revision = wanted_revision
         self.progress: ServiceProgress | None = None
         self.is_outdated = True
         """Whether the service has changed since its last examination began."""
@@ -79,7 +80,8 @@ class _ServiceMonitor:
     def examine(self, view: StoreView, now: Instant) -> bool:
         """Do one slice of an examination. Return True if it has finished."""
         if self._work is None:
-            self._work, self._slices, self.is_outdated = compute_service_progress(view, self.id, now), 0, False
+            self._work = compute_service_progress(view, self.id, now, self.wanted_revision)
+            self._slices, self.is_outdated = 0, False
         try:
             next(self._work)
         except StopIteration as end:
@@ -143,7 +145,8 @@ class ReleaseMonitor:
                     status.failure = StepFailure(f"{step.name} was removed in the meantime", step.name)
                 continue
             if service.id not in self._monitors:
-                self._monitors[service.id] = _ServiceMonitor(service, release.timeout_s)
+                wanted_revision = _find_wanted_revision(view, release, step, service)
+                self._monitors[service.id] = _ServiceMonitor(service, release.timeout_s, wanted_revision)
             monitor = self._monitors[service.id]
             watched.append((index, service, monitor))
             is_examined = not monitor.is_due(now)
@@ -167,6 +170,20 @@ class ReleaseMonitor:
             # The tasks that the failed rollback has left running may still need the services that would be removed last.
             status.ready = [index for index in status.ready if not _is_final_removal(steps[index])]
         return status
+
+
+def _find_wanted_revision(view: StoreView, release: Release, step: ReleaseStep, service: Service) -> int:
+    """Return the service's revision if the step has got what it asked for even if that revision is an automatic
+    rollback. Otherwise return 0, so that any such rollback fails the step.
+    """
+    if release.phase is ReleasePhase.ROLLBACK:
+        # The service may have undone the failed release by itself, before the step was applied.
+        replaced = view.revision(service.id, RevisionNumber(service.revision - 1))
+        is_wanted = replaced is not None and replaced.created_at <= release.phase_at
+    else:
+        current = view.revision(service.id, service.revision)
+        is_wanted = step.verb is StepVerb.WAIT and current is not None and current.created_at <= release.created_at
+    return service.revision if is_wanted else 0
 
 
 def _may_lose_backups(step: ReleaseStep) -> bool:
@@ -200,25 +217,23 @@ def _judge_step(
     advanced within the stall grace period.
     """
     step = release.steps[index]
-    progress, name, update = monitor.progress, service.spec.name, service.update_status
+    progress, name = monitor.progress, service.spec.name
     if progress is not None:
         status.progress[name] = progress
     if progress is None or not monitor.is_current:
         status.is_busy = True
         return
-    # Only a rollback that the service started by itself has no previous revision.
-    rollback_states = (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED)
-    has_rolled_back = update is not None and update.state in rollback_states and service.previous is None
+    has_rolled_back = was_rolled_back_since(service, monitor.wanted_revision)
     action = (service.spec.update or UpdateConfig()).failure_action
     failure = StepFailure("", name, progress.failed_task, has_rolled_back or action is FailureAction.ROLLBACK)
-    if update is not None and has_rolled_back and step.verb is not StepVerb.WAIT:
+    if has_rolled_back:
         reason = progress.last_error and f"; the last task {progress.last_error}"
         failure.text = (
             f"{name} failed: the update failed and was rolled back{reason}{format_rollback_warnings(view, service)}"
         )
     elif progress.converged and not progress.desired and _was_stopped_during_takeover(view, release, service):
         failure.text = f"{name} was scaled to 0 before it had taken its routes over"
-    elif progress.converged or (has_rolled_back and progress.failed):
+    elif progress.converged:
         status.finished.add(index)
     elif progress.failed:
         reason = "" if progress.last_error in progress.text else f"; the last task {progress.last_error}"

@@ -266,6 +266,8 @@ class WatchService(Subscribe[ServiceProgress]):
     id: ServiceId
     hold_s: float = 0.0
     patience_s: float = 0.0
+    revision: int = 0
+    """The revision that the caller is waiting for. Only a later automatic rollback is reported as a failure."""
 
 
 # --- tasks ---------------------------------------------------------------------------------------------------------

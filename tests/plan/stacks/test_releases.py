@@ -488,3 +488,15 @@ def test_login_cutoff_from_a_clock_that_was_ahead_does_not_stop_a_release() -> N
     world = StackWorld()
     world.set_users(evolve(ANNA, since=world.now + 3600))
     assert world.ship(shop(1), author="@anna").error == ""
+
+
+def test_release_fails_if_the_update_that_it_waits_for_is_rolled_back() -> None:
+    world, update = StackWorld(), UpdateConfig(failure_action=FailureAction.ROLLBACK)
+    world.ship(declare(service("web", "web:1", update=update)))
+    world.hanging.add("web:2")
+    world.deploy(declare(service("web", "web:2", update=update)))
+    world.pass_time(5)
+    world.deploy(declare(service("web", "web:2", update=update), service("api", "api:1")), FailurePolicy.PAUSE)
+    world.pass_time(5)
+    world.broken.add("web:2")
+    assert world.finish().result is ReleaseResult.FAILED

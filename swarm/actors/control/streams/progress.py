@@ -71,7 +71,7 @@ async def follow_service(
 
     async def describe(view: StoreView) -> ServiceProgress:
         now = clock.now()
-        progress = await run_in_slices(compute_service_progress(view, id, now))
+        progress = await run_in_slices(compute_service_progress(view, id, now, request.revision))
         if (reason := get_quarantine_reason(id)) and not progress.converged:
             return evolve(progress, failed=True, text=reason)
         now_s, service = clock.monotonic(), view.service(id)
