@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import chain
 
+from attrs import evolve
+
 from swarm.model.codec.plain import dumps
 from swarm.model.specs import Labels
 from swarm.model.stacks import BACKUP_STEP_KIND, COPY_STEP_KIND, StackDeclaration
 
 
 def split_declaration(declaration: StackDeclaration) -> Iterator[StackDeclaration]:
-    """Yield one fragment for each object, and a last one for the references if there are any."""
+    """Yield one fragment for each object, and a last one for everything else, if there is more."""
     name = declaration.name
     yield from (StackDeclaration(name, networks=(network,)) for network in declaration.networks)
     yield from (StackDeclaration(name, files=(file,)) for file in declaration.files)
@@ -20,8 +22,9 @@ def split_declaration(declaration: StackDeclaration) -> Iterator[StackDeclaratio
     yield from (StackDeclaration(name, volumes=(volume,)) for volume in declaration.volumes)
     yield from (StackDeclaration(name, backups=(rule,)) for rule in declaration.backups)
     yield from (StackDeclaration(name, path_copies=(copy,)) for copy in declaration.path_copies)
-    if declaration.needs or declaration.left_out or declaration.paths is not None:
-        yield StackDeclaration(name, needs=declaration.needs, left_out=declaration.left_out, paths=declaration.paths)
+    rest = evolve(declaration, networks=(), files=(), services=(), copies=(), volumes=(), backups=(), path_copies=())
+    if rest != StackDeclaration(name):
+        yield rest
 
 
 def join_fragments(name: str, fragments: Sequence[StackDeclaration]) -> StackDeclaration:
@@ -38,6 +41,8 @@ def join_fragments(name: str, fragments: Sequence[StackDeclaration]) -> StackDec
         tuple(chain.from_iterable(fragment.backups for fragment in fragments)),
         next((fragment.paths for fragment in fragments if fragment.paths is not None), None),
         tuple(chain.from_iterable(fragment.path_copies for fragment in fragments)),
+        next((fragment.env_files for fragment in fragments if fragment.env_files is not None), None),
+        any(fragment.is_partial for fragment in fragments),
     )
 
 

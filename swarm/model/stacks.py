@@ -155,6 +155,16 @@ class VolumeBackup:
 
 
 @frozen
+class EnvFile:
+    """An env file that a deploy has read."""
+
+    name: Shown[str]
+    """The path in the project, or only the file's name if it is outside."""
+    variables: Shown[tuple[str, ...]] = ()
+    """The names of the variables that the deploy took from it."""
+
+
+@frozen
 class StackDeclaration:
     """The desired state of a stack, or a fragment of it, with every object under its name in the cluster."""
 
@@ -164,7 +174,7 @@ class StackDeclaration:
     services: tuple[ServiceSpec, ...] = ()
     needs: tuple[ExternalObject, ...] = ()
     left_out: tuple[str, ...] = ()
-    """The services whose profiles are not active. They are not created, updated or removed."""
+    """The services that were not selected, or whose profiles are not active. They are not created, updated or removed."""
     copies: tuple[VolumeCopies, ...] = ()
     volumes: tuple[CsiVolumeSpec, ...] = ()
     """The stack's CSI volumes."""
@@ -174,6 +184,10 @@ class StackDeclaration:
     client keeps no records.
     """
     path_copies: tuple[PathCopy, ...] = field(default=(), metadata=since(Feature.PATH_RECORDS))
+    env_files: tuple[EnvFile, ...] | None = field(default=None, metadata=ungated("they are then not recorded"))
+    """See `Release`."""
+    is_partial: bool = field(default=False, metadata=ungated("`left_out` keeps the other services as they are"))
+    """Whether the user has selected only some of the file's services."""
 
 
 @class_since(Feature.RELEASES)
@@ -330,6 +344,10 @@ class Release:
         default=False, metadata=ungated("no task is checked while an older manager is left")
     )
     """Whether the author has chosen `DataChoice.ANY`."""
+    env_files: Shown[tuple[EnvFile, ...] | None] = field(default=None, metadata=ungated("they are then unknown"))
+    """The env files that a deploy took variables from, or None if they are unknown."""
+    selected: Shown[tuple[str, ...]] = field(default=(), metadata=ungated("it then counts as a whole deploy"))
+    """The names of a partial deploy's services. Any other release has none."""
 
     @property
     def id(self) -> str:

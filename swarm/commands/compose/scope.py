@@ -9,6 +9,7 @@ from attrs import field
 from swarm.classes import frozen
 from swarm.commands.common.input import describe_read_error
 from swarm.commands.compose.project_paths import ProjectPath
+from swarm.commands.compose.source.env_files import VariableSources
 from swarm.commands.compose.source.paths import FileReader, make_absolute
 from swarm.commands.compose.values import ComposeValue
 from swarm.model.specs import Mount
@@ -54,6 +55,7 @@ class ComposeScope:
     """The keys of the absolute paths that stand for project paths."""
     paths: dict[str, ProjectPath] = field(factory=dict)
     """The project paths that the parser has seen so far, by key."""
+    variables: VariableSources = field(factory=VariableSources)
 
     def resolve_path(self, text: str) -> str:
         """Return the absolute form of a path in the file."""

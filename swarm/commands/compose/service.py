@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 
 from attrs import evolve
@@ -136,7 +136,7 @@ def _parse_container(fields: ComposeSection, key: str, scope: ComposeScope) -> C
         command=_parse_command(fields["entrypoint"])
         or (NO_ENTRYPOINT if fields["entrypoint"].value is not None else ()),
         args=_parse_command(fields["command"]),
-        env=_parse_environment(fields, scope),
+        env=_parse_environment(fields, key, scope),
         pid=PidMode(fields["pid"].read_keyword("host", default="default")),
         labels={
             **_read_label_files(fields["label_file"], scope),
@@ -204,17 +204,19 @@ def _parse_command(element: ComposeValue) -> tuple[str, ...]:
     return words
 
 
-def _parse_environment(fields: ComposeSection, scope: ComposeScope) -> tuple[str, ...]:
+def _parse_environment(fields: ComposeSection, key: str, scope: ComposeScope) -> tuple[str, ...]:
     """Return the service's environment as `NAME=VALUE` entries. Entries under `environment` override entries from env
     files.
 
     A name without a value takes its value from the user's environment. If it is not set there either, it stays a bare
     name, which unsets the variable in the container even if the image sets it.
     """
+    entries = fields["environment"].read_pairs()
     inline = {
         name: scope.environment.get(name) if entry.value is None else entry.read_literal()
-        for name, entry in fields["environment"].read_pairs().items()
+        for name, entry in entries.items()
     }
+    scope.variables.referenced.update(name for name, entry in entries.items() if entry.value is None)
     variables = {**{name: value for name, value in inline.items() if value is not None}, **scope.environment}
     files: dict[str, str] = {}
     for item in fields["env_file"].items():
@@ -223,7 +225,14 @@ def _parse_environment(fields: ComposeSection, scope: ComposeScope) -> tuple[str
             entry = item.fields(f"{_SERVICE_SECTION}.env_file[]")
             path, is_required = entry["path"], entry["required"].read_bool(True)
             is_raw = entry["format"].read_keyword("raw", default="") == "raw"
-        files |= _read_env_file(path, is_required, is_raw, scope, variables, files)
+        location = scope.resolve_path(path.text())
+        if not is_required and _is_missing(location, scope):
+            scope.variables.missing_files.setdefault(location, set()).add(qualify_name(scope.stack, key))
+            continue
+        values = _read_env_file(path, is_raw, scope, variables, files)
+        if not is_required:
+            scope.variables.optional_files.setdefault(location, set()).update(values.keys() - inline.keys())
+        files |= values
     merged: dict[str, str | None] = {**files, **inline}
     for name in [name for name, value in merged.items() if value is None]:
         fields.place.findings.warn_about_name(fields["environment"], VARIABLES_WITHOUT_VALUE, name)
@@ -236,13 +245,20 @@ def _read_label_files(element: ComposeValue, scope: ComposeScope) -> dict[str, s
     """Return the labels in a service's label files, which have the syntax of env files. Later files take precedence."""
     labels: dict[str, str] = {}
     for item in element.items():
-        labels |= _read_env_file(item, True, False, scope, {}, labels)
+        labels |= _read_env_file(item, False, scope, {}, labels)
     return labels
+
+
+def _is_missing(path: str, scope: ComposeScope) -> bool:
+    try:
+        scope.read(path)
+    except OSError as error:  # Any other error is reported when the file is parsed.
+        return isinstance(error, FileNotFoundError)
+    return False
 
 
 def _read_env_file(
     element: ComposeValue,
-    is_required: bool,
     is_raw: bool,
     scope: ComposeScope,
     variables: Mapping[str, str],
@@ -254,19 +270,17 @@ def _read_env_file(
     earlier files.
     """
     name = scope.resolve_path(element.text())
-    if not is_required:
-        try:
-            scope.read(name)
-        except FileNotFoundError:
-            return {}
-        except OSError:
-            pass  # The file exists; the error is reported below.
+
+    def report_unset(variable: str) -> None:
+        element.findings.warn_about_name(element, UNSET_VARIABLES_IN_ENV_FILE, variable)
+        scope.variables.unset.add(variable)
+
     try:
         text = read_file_content(element, name, scope.read).decode(errors="surrogateescape")
         if is_raw:
             return parse_raw_env_file(text, name, scope.environment)
-        warn = partial(element.findings.warn_about_name, element, UNSET_VARIABLES_IN_ENV_FILE)
-        return parse_env_file(text, name, variables, warn, earlier_variables)
+        scope.variables.note_references(text)
+        return parse_env_file(text, name, variables, report_unset, earlier_variables)
     except ValueError as error:
         element.refuse(str(error))
         return {}
@@ -365,9 +379,16 @@ def _parse_log_driver(element: ComposeValue) -> LogDriver | None:
     return None if element.value is None else LogDriver(fields["driver"].text(), fields["options"].read_mapping())
 
 
-def is_excluded_by_profiles(element: ComposeValue, environment: Mapping[str, str]) -> bool:
-    """Return True if the service has profiles and none of them is active."""
+def read_profiles(element: ComposeValue) -> tuple[str, ...]:
+    """Return the profiles of a service."""
     value = element.value.get(SourceText("profiles")) if isinstance(element.value, dict) else None
-    profiles = element.make_child("profiles", value).read_texts()
-    active = {name.strip() for name in environment.get("COMPOSE_PROFILES", "").split(",")}
+    return element.make_child("profiles", value).read_texts()
+
+
+def is_excluded_by_profiles(
+    element: ComposeValue, environment: Mapping[str, str], also_active: Iterable[str] = ()
+) -> bool:
+    """Return True if the service has profiles and none of them is active."""
+    profiles = read_profiles(element)
+    active = {*also_active, *(name.strip() for name in environment.get("COMPOSE_PROFILES", "").split(","))}
     return bool(profiles) and "*" not in active and active.isdisjoint(profiles)

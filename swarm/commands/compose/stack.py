@@ -5,7 +5,7 @@ Files are read through a function that the caller provides. All problems are rep
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Interface
 
@@ -18,7 +18,8 @@ from swarm.commands.compose.backups import BACKUP_KEY, parse_backup
 from swarm.commands.compose.network_mode import find_undeclared_network, get_container_name
 from swarm.commands.compose.project_paths import PATHS_KEY, ProjectPath, collect_paths, read_path_aliases
 from swarm.commands.compose.scope import BRIDGE_NETWORK, HOST_NETWORK, ComposeScope, qualify_name, read_file_content
-from swarm.commands.compose.service import build_service_spec, is_excluded_by_profiles
+from swarm.commands.compose.service import build_service_spec, is_excluded_by_profiles, read_profiles
+from swarm.commands.compose.source.env_files import VariableSources
 from swarm.commands.compose.source.files import ComposeFile, load_compose_files
 from swarm.commands.compose.source.paths import FileReader, make_absolute
 from swarm.commands.compose.source.text import ComposeError
@@ -80,6 +81,12 @@ class Stack:
     path_records: tuple[PathRecord, ...] = ()
     """What the project paths have been resolved to. See `StackDeclaration.paths`."""
     path_copies: tuple[PathCopy, ...] = ()
+    dotted_keys: Mapping[str, str] = field(factory=dict)
+    """The keys that a service's name cannot spell, by that name."""
+
+    def get_service_key(self, name: str) -> str:
+        """Return the key that a service has in the Compose file."""
+        return self.dotted_keys.get(name) or name.removeprefix(f"{self.name}_")
 
     def to_declaration(self) -> StackDeclaration:
         """Return the part of the stack that is sent to the cluster."""
@@ -106,17 +113,30 @@ def read_stack(
     read_file: FileReader,
     *,
     reads_dotenv: bool = True,
+    named: Collection[str] = (),
+    variables: VariableSources | None = None,
 ) -> Stack:
-    """Return the stack that the files describe. Raises `ComposeError` with all errors found."""
+    """Return the stack that the files describe. Raises `ComposeError` with all errors found.
+
+    As in Docker Compose, the profiles of the services that the user has `named` are active. Facts about the variables
+    are added to `variables`.
+    """
     wrong_name = find_name_problem(name, "stack")
     if wrong_name:
         raise ComposeError([wrong_name])
-    tree, environment, unset = load_compose_files(name, sources, environment, read_file, reads_dotenv=reads_dotenv)
+    variables = variables or VariableSources()
+    tree, environment, unset = load_compose_files(
+        name, sources, environment, read_file, reads_dotenv=reads_dotenv, variables=variables
+    )
     findings = ComposeDiagnostics()
     top = ComposeValue(tree, "", "", findings).fields("")
     parts = _TopLevelParser(name, sources[0].directory, environment, read_file)
     described = top["services"].entries()
-    services = {key: element for key, element in described.items() if not is_excluded_by_profiles(element, environment)}
+    keys = {qualify_name(name, key): key for key in described}
+    profiles = [
+        it for full, key in keys.items() if key in named or full in named for it in read_profiles(described[key])
+    ]
+    services = {key: it for key, it in described.items() if not is_excluded_by_profiles(it, environment, profiles)}
     left_out = [key for key in described if key not in services]
     if not services:
         profiles_note = ", except those with profiles, none of which is listed in COMPOSE_PROFILES" if described else ""
@@ -147,6 +167,7 @@ def read_stack(
         },
         completed=order.find_awaited_jobs(services),
         path_aliases=read_path_aliases(top[PATHS_KEY], sources[0].directory, environment),
+        variables=variables,
     )
     ordered = order.drop_stopped_dependencies(
         inherit_volumes(services, [build_service_spec(element, key, scope) for key, element in services.items()])
@@ -204,6 +225,7 @@ def read_stack(
         built=tuple(
             [spec.name for spec, element in zip(specs, services.values(), strict=True) if "build" in element.entries()]
         ),
+        dotted_keys={full: str(key) for full, key in keys.items() if "." in key},
     )
 
 

@@ -16,7 +16,7 @@ from swarm.commands.common.progress import WaitOptions
 from swarm.commands.compose.blame import ServiceLocator
 from swarm.commands.stacks import blockers, releases
 from swarm.commands.stacks.images import ResolveImagePolicy, build_images, pin_images, should_build
-from swarm.commands.stacks.sources import are_files_named, load_compose_files, load_environment, load_stack
+from swarm.commands.stacks.sources import are_files_named, load_project
 from swarm.commands.stacks.unresolved_tags import require_resolved_tags
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import FailurePolicy, StackDeclaration, StackFile
@@ -45,9 +45,13 @@ class DeployOptions:
 
 def deploy_stack(context: Context, name: str, files: Sequence[str], options: DeployOptions, wait: WaitOptions) -> None:
     """Deploy a stack from Compose files: have the leader validate it, show the changes, and follow the release."""
-    environment = load_environment(options.env_files) if options.env_files else None
-    sources = load_compose_files(files, environment)
-    stack = load_stack(name, sources, environment)
+    project = load_project(name, files, options.env_files)
+    sources, environment, stack = project.sources, project.environment, project.stack
+    if project.absent_variables or project.variables.missing_files:
+        from swarm.commands.stacks.variables import confirm_lost_variables
+
+        names = {spec.name for spec in stack.services}
+        confirm_lost_variables(context, project, names, is_confirmed=options.plan or options.is_confirmed)
     if len(sources) > 1 and not are_files_named(files, environment):
         from swarm.commands.stacks.overrides import describe_override
 
@@ -75,6 +79,7 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
         plan=options.plan,
         databases={view.service.spec.name for view in views if view.has_exclusive_data},
     ).to_declaration()
+    declaration = evolve(declaration, env_files=project.variables.list_env_files(project.directory))
     request = DeployStack(
         declaration,
         options.prune,

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import cached_property
 
 from swarm.classes import frozen
-from swarm.commands.common.context import Context
+from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, fail
+from swarm.model.error_causes import ErrorCause, has_cause
 from swarm.model.labels import STACK_LABEL
-from swarm.model.specs import Labels
+from swarm.model.specs import Labels, ServiceSpec
+from swarm.model.stacks import Release
 from swarm.model.states import FileKind
+from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import ListServices, ServiceView
 from swarm.wire.messages.networks import ListNetworks, NetworkView
 from swarm.wire.messages.secrets import FileView, ListFiles
+from swarm.wire.messages.stacks import ListReleases
 
 
 @frozen
@@ -49,6 +54,29 @@ def fetch_inventory(context: Context) -> ClusterInventory:
     """List the cluster's services, networks, secrets and configs."""
     files = [view for kind in FileKind for view in context.ask(ListFiles(kind))]
     return ClusterInventory(context.ask(ListServices()), context.ask(ListNetworks()), tuple(files))
+
+
+class DeployedStack:
+    """What the cluster has of a stack before a deploy. Each part is fetched when it is first needed."""
+
+    def __init__(self, context: Context, name: str) -> None:
+        self._context, self._name = context, name
+
+    @cached_property
+    def specs(self) -> list[ServiceSpec]:
+        """The specs of the stack's services."""
+        specs = [view.service.spec for view in self._context.ask(ListServices())]
+        return [spec for spec in specs if spec.labels.get(STACK_LABEL) == self._name]
+
+    @cached_property
+    def releases(self) -> list[Release]:
+        """The stack's history, newest first. It is empty if the cluster keeps none."""
+        try:
+            views = self._context.ask_or_raise(ListReleases(self._name), DAEMON_REQUEST_TIMEOUT_S)
+        except SwarmError as error:
+            has_none = error.code is ErrorCode.NOT_FOUND or has_cause(error, ErrorCause.UNKNOWN_MESSAGE)
+            return [] if has_none else fail(error)
+        return [view.release for view in views]
 
 
 @frozen

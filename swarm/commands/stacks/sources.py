@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import cache
 from pathlib import Path
 from typing import NoReturn
 
+from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import ExitCode, exit_with_usage_error
 from swarm.commands.common.input import describe_read_error, read_at_most
-from swarm.commands.compose.source.env_files import parse_env_file
+from swarm.commands.compose.source.env_files import VariableSources, parse_env_file
+from swarm.commands.compose.source.files import COMPOSE_FILE_VARIABLE as COMPOSE_FILE_VARIABLE
 from swarm.commands.compose.source.files import ENVIRONMENT_FILE, ComposeFile
 from swarm.commands.compose.source.paths import FileReader
 from swarm.commands.compose.source.text import TOTAL_CHARACTERS_MAX, ComposeError, decode_compose_file
@@ -25,8 +28,6 @@ OVERRIDE_FILES = (
     "docker-compose.override.yaml",
 )
 """The override files. The first one that exists is merged into the default file."""
-COMPOSE_FILE_VARIABLE = "COMPOSE_FILE"
-"""The environment variable that overrides the default files. It may also be set in `.env`."""
 COMPOSE_SEPARATOR_VARIABLE = "COMPOSE_PATH_SEPARATOR"
 
 
@@ -38,20 +39,25 @@ def read_process_environment() -> dict[str, str]:
         return dict(os.environ)
 
 
-def load_environment(env_files: Sequence[str], read: FileReader | None = None) -> dict[str, str]:
+def load_environment(
+    env_files: Sequence[str], read: FileReader | None = None, sources: VariableSources | None = None
+) -> dict[str, str]:
     """Return the process's environment plus the variables of these env files. As in Docker Compose, a later file
     overrides an earlier one, and the environment overrides all. Exit with a usage error if a file cannot be used.
 
-    `read` replaces this machine's files.
+    `read` replaces this machine's files. Facts about the variables are added to `sources`.
     """
     variables: dict[str, str] = {}
     unset: list[str] = []
+    sources = sources or VariableSources()
     for path in env_files:
         try:
             text = (read or read_file)(path).decode(errors="surrogateescape")
-            variables |= parse_env_file(text, path, {**variables, **read_process_environment()}, unset.append)
+            values = parse_env_file(text, path, {**variables, **read_process_environment()}, unset.append)
         except (OSError, ValueError) as error:
             exit_with_usage_error(f"--env-file {path}: {describe_read_error(error)}")
+        variables |= values
+        sources.supplied[os.path.abspath(path)] = values.keys() - read_process_environment().keys()
     output.warn(f"variable {name} is not set; defaulting to an empty string" for name in dict.fromkeys(unset))
     return {**variables, **read_process_environment()}
 
@@ -135,3 +141,50 @@ def load_stack(name: str, files: Sequence[ComposeFile], environment: Mapping[str
         exit_with_compose_errors(error)
     output.warn(stack.warnings)
     return stack
+
+
+@frozen
+class Project:
+    """The files of a deploy, and the stack that they describe."""
+
+    sources: Sequence[ComposeFile]
+    environment: Mapping[str, str] | None
+    """The variables, if env files replace `.env`."""
+    stack: Stack
+    variables: VariableSources
+    read_again: Callable[[Mapping[str, str]], Stack]
+    """A function that reads the files again with additional variables. It raises `ComposeError`."""
+
+    @property
+    def directory(self) -> str:
+        return self.sources[0].directory
+
+    @property
+    def absent_variables(self) -> set[str]:
+        """The variables that the files refer to, and that are not set."""
+        return self.variables.list_absent(self.environment or read_process_environment())
+
+
+def load_project(name: str, files: Sequence[str], env_files: Sequence[str], named: Collection[str] = ()) -> Project:
+    """Read the files of a deploy, and print their warnings. Exit with a usage error if they have errors.
+
+    `named` are the services that the user has selected.
+    """
+    noted = VariableSources()
+    environment = load_environment(env_files, sources=noted) if env_files else None
+    sources = load_compose_files(files, environment)
+    read = cache(read_file)  # a pipe cannot be read twice
+
+    def read_with(additional: Mapping[str, str], variables: VariableSources | None = None) -> Stack:
+        values, reads_dotenv = {**(environment or read_process_environment()), **additional}, environment is None
+        return read_stack(name, sources, values, read, reads_dotenv=reads_dotenv, named=named, variables=variables)
+
+    try:
+        stack = read_with({}, noted)
+    except ComposeError as error:
+        exit_with_compose_errors(error)
+    output.warn(stack.warnings)
+    supplied = noted.supplied.values()
+    if not files and (not supplied or any(COMPOSE_FILE_VARIABLE in names for names in supplied)):
+        noted.referenced.add(COMPOSE_FILE_VARIABLE)
+    return Project(sources, environment, stack, noted, read_with)

@@ -60,11 +60,11 @@ def _strip_container_name(spec: ServiceSpec) -> ServiceSpec:
 def _list_changed_fields(before: attrs.AttrsInstance, after: attrs.AttrsInstance) -> list[str]:
     names = attrs.fields(type(before)) if type(before) is type(after) else ()
     return [
-        _format_field_name(field.name) for field in names if getattr(before, field.name) != getattr(after, field.name)
+        format_field_name(field.name) for field in names if getattr(before, field.name) != getattr(after, field.name)
     ]
 
 
-def _format_field_name(field: str) -> str:
+def format_field_name(field: str) -> str:
     """Return a field's display name, based on its flag: "stop grace" for `stop_grace_s`, "forced" for `force_update`."""
     if field in ("update", "rollback"):  # the bare names would suggest that an update or rollback happened
         return f"{field} rules"

@@ -155,7 +155,9 @@ def propose_deploy(
         if text := describe_rename_conflict(scratch, spec, orphans):
             conflicts.append(Conflict("service", spec.name, text))
         yield
-    draft = evolve(draft, changes=plan_steps(resolved, inventory, prune=prune))
+    selected = tuple([spec.name for spec in declaration.services if declaration.is_partial])
+    steps = plan_steps(resolved, inventory, prune=prune)
+    draft = evolve(draft, changes=steps, env_files=declaration.env_files, selected=selected)
     proposal = yield from _validate(scratch, draft, resolved, inventory, conflicts, checks, ids)
     if not any(loss.needs_confirmation for loss in proposal.result.losses):
         # No node has a record of a stack that an earlier release removed, so only the volumes' names hint at a rename.

@@ -24,7 +24,7 @@ def seen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.mark.parametrize("flags", ["", " --no-cache", " --pull", " --no-cache --pull"])
 def test_build_flags_reach_compose(seen: Path, flags: str) -> None:
-    CliRunner().invoke(app, f"stack deploy shop --socket missing.sock --build{flags}".split())
+    CliRunner().invoke(app, f"stack deploy shop -f compose.yaml --socket missing.sock --build{flags}".split())
     assert seen.read_text() == f"[] -p shop -f compose.yaml build{flags}\n"
 
 

@@ -1,4 +1,4 @@
-"""Parses env files (`.env` and those listed in `env_file`) the way Docker Compose does.
+"""Parses env files (`.env` and those listed in `env_file`) the way Docker Compose does, and notes what they supply.
 
 Errors are raised as `ValueError`. They name the line but never show a value, which may be a password.
 """
@@ -7,11 +7,16 @@ from __future__ import annotations
 
 import re
 from collections import ChainMap
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from posixpath import basename, relpath
+
+from attrs import define, field
 
 from swarm.commands.compose.source.text import TOO_LARGE_MESSAGE, TOTAL_CHARACTERS_MAX
 from swarm.commands.compose.source.variables import UnsetVariableCallback, interpolate
+from swarm.model.stacks import EnvFile
 
+_REFERENCE_PATTERN = re.compile(r"\$\{?([A-Za-z_]\w*)", re.ASCII)
 _BLANK_PATTERN = "[ \\t\\v\\f\\r\\x85\\xa0]"
 _ENTRY_PATTERN = re.compile(
     rf"(?:export{_BLANK_PATTERN}+)?(?P<name>[\w.\-\[\]]+){_BLANK_PATTERN}*(?:(?P<sign>[=:]){_BLANK_PATTERN}*|(?=\n|\Z))"
@@ -26,6 +31,44 @@ _CHARACTERS_BY_ESCAPE = {
 _TOO_LARGE_MESSAGE = (
     f"{TOO_LARGE_MESSAGE} after variable interpolation: at most {TOTAL_CHARACTERS_MAX} characters are allowed"
 )
+
+
+@define
+class VariableSources:
+    """The facts about variables that are noted while a stack's files are read. Files are keyed by their paths."""
+
+    supplied: dict[str, set[str]] = field(factory=dict)
+    """For each env file that was read for interpolation, the variables that have their values from it."""
+    optional_files: dict[str, set[str]] = field(factory=dict)
+    """The variables of each optional `env_file` that exists."""
+    missing_files: dict[str, set[str]] = field(factory=dict)
+    """For each optional `env_file` that does not exist, the services that name it."""
+    referenced: set[str] = field(factory=set)
+    """The variables that the files may refer to. A reference in a comment counts too."""
+    unset: set[str] = field(factory=set)
+    """The variables that are not set, and that a reference without a default has replaced with an empty string."""
+
+    def note_references(self, text: str) -> None:
+        """Note the variables that a file's text refers to."""
+        self.referenced.update(_REFERENCE_PATTERN.findall(text))
+
+    def list_absent(self, environment: Iterable[str]) -> set[str]:
+        """Return the referenced variables that neither `environment` nor an env file sets."""
+        return self.referenced.difference(environment, *self.supplied.values())
+
+    def list_env_files(self, directory: str) -> tuple[EnvFile, ...]:
+        """Return the record of the env files that a release keeps. `directory` is the project directory."""
+        used = [(path, names & self.referenced) for path, names in self.supplied.items()]
+        files: dict[str, set[str]] = {}
+        for path, names in (*used, *self.optional_files.items()):
+            files.setdefault(name_env_file(path, directory), set()).update(map(str, names))
+        return tuple([EnvFile(name, tuple(sorted(names))) for name, names in sorted(files.items()) if names])
+
+
+def name_env_file(path: str, directory: str) -> str:
+    """Return the name that the env file at an absolute path has in every checkout."""
+    name = relpath(path, directory)
+    return basename(name) if name.startswith("../") else name
 
 
 def parse_env_file(

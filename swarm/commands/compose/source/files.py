@@ -13,7 +13,7 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.commands.common.input import describe_read_error
-from swarm.commands.compose.source.env_files import parse_env_file
+from swarm.commands.compose.source.env_files import VariableSources, parse_env_file
 from swarm.commands.compose.source.merge import apply_merge_tags, finalize_merge, merge_values
 from swarm.commands.compose.source.paths import FileReader, make_absolute, resolve_paths
 from swarm.commands.compose.source.syntax import parse_documents
@@ -23,6 +23,8 @@ from swarm.commands.compose.wording import UNSET_VARIABLES
 
 ENVIRONMENT_FILE = ".env"
 """The default env file, next to the first Compose file. Variables in the user's environment take precedence."""
+COMPOSE_FILE_VARIABLE = "COMPOSE_FILE"
+"""The environment variable that overrides the default files. It may also be set in `.env`."""
 PROJECT_NAME_VARIABLE = "COMPOSE_PROJECT_NAME"
 """The variable that holds the stack's name."""
 INCLUDED_FILES_MAX = 200
@@ -48,15 +50,17 @@ def load_compose_files(
     read_file: FileReader,
     *,
     reads_dotenv: bool = True,
+    variables: VariableSources | None = None,
 ) -> tuple[Value, Mapping[str, str], list[str]]:
     """Load the files of the stack `name`, and return the merged tree, the variables and the warnings. Raises
     `ComposeError`.
 
-    `reads_dotenv` is false if `environment` already includes env files that replace the default one.
+    `reads_dotenv` is false if `environment` already includes env files that replace the default one. Facts about
+    the variables are added to `variables`.
     """
     problems: list[str] = []
     unset: dict[str, None] = {}
-    loader = _ComposeLoader(read_file, problems, unset)
+    loader = _ComposeLoader(read_file, problems, unset, variables or VariableSources())
     environment = {**environment, PROJECT_NAME_VARIABLE: name}
     if reads_dotenv:
         environment = loader.load_env_file(environment, join(sources[0].directory, ENVIRONMENT_FILE), is_required=False)
@@ -77,13 +81,17 @@ class _ComposeLoader:
     problems: list[str]
     unset: dict[str, None]
     """The referenced variables that are not set, in the order in which they were found."""
+    variables: VariableSources
     _opened: list[str] = field(factory=list)
 
     def load_env_file(self, environment: Mapping[str, str], path: str, is_required: bool = True) -> Mapping[str, str]:
         """Return `environment` plus the variables of an env file. Variables that are already set take precedence."""
         try:
             text = self.read(path).decode(errors="surrogateescape")
-            return {**parse_env_file(text, path, environment, self._record_unset_variable), **environment}
+            values = parse_env_file(text, path, environment, self._record_unset_variable)
+            self.variables.note_references(text)
+            self.variables.supplied.setdefault(path, set()).update(values.keys() - environment.keys())
+            return {**values, **environment}
         except (FileNotFoundError, IsADirectoryError) as error:
             if is_required:
                 self.problems.append(f"{path} cannot be read: {error.strerror}")
@@ -102,6 +110,7 @@ class _ComposeLoader:
         return tree
 
     def _parse_documents(self, source: ComposeFile, environment: Mapping[str, str]) -> list[Value]:
+        self.variables.note_references(source.text)
         try:
             documents = parse_documents(source.text, source.name)
         except ComposeError as error:
@@ -114,6 +123,7 @@ class _ComposeLoader:
 
     def _record_unset_variable(self, name: str) -> None:
         self.unset.setdefault(name)
+        self.variables.unset.add(name)
 
     def _open_file(self, path: str, reference: Value) -> ComposeFile | None:
         """Read the file that `reference` refers to. If that fails, record an error and return None."""
@@ -185,7 +195,7 @@ class _ComposeLoader:
             opened = self._open_file(path, entry.get(SourceText("path")))
             if opened is not None:
                 tree = self.merge_file(tree, ComposeFile(path, opened.text, directory), variables, include_chain)
-        return _resolve_bare_variables(resolve_paths(tree, directory, environment), variables)
+        return _resolve_bare_variables(resolve_paths(tree, directory, environment), variables, self.variables)
 
     # --- extends ---------------------------------------------------------------------------------------------------
     def _resolve_extends(self, tree: Value, source: ComposeFile, environment: Mapping[str, str]) -> Value:
@@ -273,7 +283,7 @@ def _list_source_texts(value: Value) -> list[SourceText]:
     return [item for item in (value if isinstance(value, list) else [value]) if isinstance(item, SourceText) and item]
 
 
-def _resolve_bare_variables(tree: Value, variables: Mapping[str, str]) -> Value:
+def _resolve_bare_variables(tree: Value, variables: Mapping[str, str], sources: VariableSources) -> Value:
     """Fill in an included file's valueless `environment` entries from that file's variables."""
     services = tree.get(SourceText("services")) if isinstance(tree, dict) else None
     if not isinstance(tree, dict) or not isinstance(services, dict):
@@ -282,6 +292,7 @@ def _resolve_bare_variables(tree: Value, variables: Mapping[str, str]) -> Value:
     for name, service in services.items():
         given = service.get(SourceText("environment")) if isinstance(service, dict) else None
         if isinstance(service, dict) and isinstance(given, list):
+            sources.referenced.update(item for item in _list_source_texts(given) if item in variables)
             given = [
                 item.replace_text(f"{item}={variables[item]}")
                 if isinstance(item, SourceText) and item in variables
