@@ -16,7 +16,7 @@ from swarm.commands.common.progress import WaitOptions
 from swarm.commands.compose.blame import ServiceLocator
 from swarm.commands.stacks import blockers, releases
 from swarm.commands.stacks.images import ResolveImagePolicy, build_images, pin_images, should_build
-from swarm.commands.stacks.sources import are_files_named, load_project
+from swarm.commands.stacks.sources import Project, are_files_named, load_project
 from swarm.commands.stacks.unresolved_tags import require_resolved_tags
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import FailurePolicy, StackDeclaration, StackFile
@@ -27,6 +27,7 @@ from swarm.wire.messages.stacks import DeployResult, DeployStack
 
 if TYPE_CHECKING:
     from swarm.commands.compose.path_report import PathReport
+    from swarm.commands.compose.stack import Stack
 
 
 @frozen
@@ -41,32 +42,23 @@ class DeployOptions:
     is_confirmed: bool = False
     build_flags: tuple[str, ...] = ()
     """Further options for `docker compose build`."""
+    services: tuple[str, ...] = ()
+    """The services to deploy, as the user has named them. By default, all are deployed."""
+    with_dependencies: bool = True
 
 
 def deploy_stack(context: Context, name: str, files: Sequence[str], options: DeployOptions, wait: WaitOptions) -> None:
     """Deploy a stack from Compose files: have the leader validate it, show the changes, and follow the release."""
-    project = load_project(name, files, options.env_files)
-    sources, environment, stack = project.sources, project.environment, project.stack
-    if project.absent_variables or project.variables.missing_files:
-        from swarm.commands.stacks.variables import confirm_lost_variables
-
-        names = {spec.name for spec in stack.services}
-        confirm_lost_variables(context, project, names, is_confirmed=options.plan or options.is_confirmed)
-    if len(sources) > 1 and not are_files_named(files, environment):
-        from swarm.commands.stacks.overrides import describe_override
-
-        deployed = [view.service.spec for view in context.ask(ListServices())]
-        effects = describe_override(stack, sources, environment, deployed)
-        confirm(effects, f"Deploy {name} with {sources[1].name}?", is_confirmed=options.plan or options.is_confirmed)
-    report = None
-    if stack.paths:
-        from swarm.commands.stacks.paths import resolve_paths
-
-        resolved = resolve_paths(context, stack, sources[0].directory, is_confirmed=options.is_confirmed)
-        stack, report = resolved.stack, resolved.report
-        _confirm_paths(name, report, is_confirmed=options.plan or options.is_confirmed)
+    project = load_project(name, files, options.env_files, options.services)
+    sources, environment = project.sources, project.environment
+    stack, builders, report = _prepare_stack(context, project, files, options)
+    if options.services:
+        keys = tuple(map(stack.get_service_key, builders.built))
+        options = evolve(options, build=options.build and bool(keys), build_flags=(*options.build_flags, *keys))
     if options.build and should_build(context, plan=options.plan):
-        build_images(stack, ["-" if file.is_stdin else file.name for file in sources], environment, options.build_flags)
+        build_images(
+            builders, ["-" if file.is_stdin else file.name for file in sources], environment, options.build_flags
+        )
     views = context.ask(ListServices())
     services = [view.service for view in views]
     declaration = pin_images(
@@ -79,7 +71,8 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
         plan=options.plan,
         databases={view.service.spec.name for view in views if view.has_exclusive_data},
     ).to_declaration()
-    declaration = evolve(declaration, env_files=project.variables.list_env_files(project.directory))
+    env_files = project.variables.list_env_files(project.directory)
+    declaration = evolve(declaration, env_files=env_files, is_partial=bool(options.services))
     request = DeployStack(
         declaration,
         options.prune,
@@ -107,6 +100,41 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
         require_resolved_tags(declaration.services, services, plan=options.plan)
     if not options.plan:
         releases.wait_for_deploy(context, name, result, services, wait)
+
+
+def _prepare_stack(
+    context: Context, project: Project, files: Sequence[str], options: DeployOptions
+) -> tuple[Stack, Stack, PathReport | None]:
+    """Return what to deploy, with its paths resolved, what to build, and the report on the paths. Exit unless the user
+    accepts what this checkout would change.
+    """
+    stack, selection, report = project.stack, None, None
+    is_confirmed = options.plan or options.is_confirmed
+    if options.services:
+        from swarm.commands.stacks.partial import PartialDeploy
+
+        selection = PartialDeploy(context, stack, options.services, with_dependencies=options.with_dependencies)
+        stack = selection.limit_paths(stack)
+    specs = tuple([spec for spec in stack.services if selection is None or spec.name in selection.names])
+    if project.absent_variables or project.variables.missing_files:
+        from swarm.commands.stacks.variables import confirm_lost_variables
+
+        confirm_lost_variables(context, project, {spec.name for spec in specs}, is_confirmed=is_confirmed)
+    if len(project.sources) > 1 and not are_files_named(files, project.environment):
+        from swarm.commands.stacks.overrides import describe_override
+
+        deployed = [view.service.spec for view in context.ask(ListServices())]
+        effects = describe_override(evolve(stack, services=specs), project.sources, project.environment, deployed)
+        confirm(effects, f"Deploy {stack.name} with {project.sources[1].name}?", is_confirmed=is_confirmed)
+    if stack.paths:
+        from swarm.commands.stacks.paths import resolve_paths
+
+        resolved = resolve_paths(context, stack, project.directory, is_confirmed=options.is_confirmed)
+        stack, report = resolved.stack, resolved.report
+        _confirm_paths(stack.name, report, is_confirmed=is_confirmed)
+    return (
+        (stack, stack, report) if selection is None else (selection.select_objects(stack), selection.builders, report)
+    )
 
 
 def _confirm_paths(name: str, report: PathReport, *, is_confirmed: bool) -> None:

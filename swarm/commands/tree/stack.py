@@ -61,6 +61,10 @@ EnvFiles = Annotated[
 ReleaseMessage = Annotated[
     str, typer.Option("--message", "-m", metavar="TEXT", help="Reason for the change, shown in the history")
 ]
+SelectedServices = Annotated[
+    list[str] | None, typer.Argument(metavar="[SERVICE...]", help="Services of the file to deploy (default: all)")
+]
+NoDeps = Annotated[bool, typer.Option("--no-deps", help="Deploy only the named services, without their dependencies")]
 PlanOnly = Annotated[bool, typer.Option("--plan", help="Show what would change, without changing anything")]
 
 
@@ -71,6 +75,7 @@ def deploy(
     context: Context,
     wait: WaitOptions,
     name: StackName,
+    services: SelectedServices = None,
     file: ComposeFiles = None,
     env_file: EnvFiles = None,
     plan: PlanOnly = False,
@@ -83,6 +88,7 @@ def deploy(
         ),
     ] = "auto",
     prune: Annotated[bool, typer.Option("--prune", help="Remove services that are no longer in the file")] = False,
+    no_deps: NoDeps = False,
     resolve_image: Annotated[
         str,
         typer.Option(
@@ -102,7 +108,11 @@ def deploy(
     yes: YesToLosses = False,
     strict: Strict = False,
 ) -> None:
-    """Deploy or update a stack from a Compose file and wait until it is running."""
+    """Deploy or update a stack from a Compose file and wait until it is running.
+
+    If you name services, only those are built and deployed, with the jobs that they wait for and the dependencies that
+    do not exist yet. The other services stay as they are.
+    """
     from attrs import evolve
 
     from swarm.commands.common.confirmation import fail_on_questions
@@ -116,6 +126,11 @@ def deploy(
     resolve = parse_choice_flag("--resolve-image", ResolveImagePolicy, resolve_image)
     policy = parse_choice_flag("--on-failure", FailurePolicy, on_failure)
     options = DeployOptions(prune, plan, resolve, with_registry_auth, build, tuple(env_file or ()), policy, yes)
+    if services and prune:
+        exit_with_usage_error("--prune applies to the whole stack: leave it out, or name no service")
+    if no_deps and not services:
+        exit_with_usage_error(f"--no-deps needs services, as in `swarm stack deploy {shlex.quote(name)} web --no-deps`")
+    options = evolve(options, services=tuple(services or ()), with_dependencies=not no_deps)
     if build_flags := tuple([flag for flag, is_set in (("--no-cache", no_cache), ("--pull", pull)) if is_set]):
         if not build:
             exit_with_usage_error(f"{build_flags[0]} applies only to a build: add --build")

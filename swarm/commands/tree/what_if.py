@@ -9,7 +9,7 @@ import typer
 from swarm.commands.common import completion
 from swarm.commands.tree.decorators import pass_context
 from swarm.commands.tree.options import GROUP_SETTINGS, Yes, build_wait_options, make_names_argument
-from swarm.commands.tree.stack import ComposeFiles, EnvFiles, StackName
+from swarm.commands.tree.stack import ComposeFiles, EnvFiles, SelectedServices, StackName
 
 if TYPE_CHECKING:
     from swarm.commands.common.context import Context
@@ -62,7 +62,13 @@ def add(
 
 @foresee.command("deploy")
 @pass_context
-def deploy(context: Context, name: StackName, file: ComposeFiles = None, env_file: EnvFiles = None) -> None:
+def deploy(
+    context: Context,
+    name: StackName,
+    services: SelectedServices = None,
+    file: ComposeFiles = None,
+    env_file: EnvFiles = None,
+) -> None:
     """Show what a stack's Compose file would change. Same as stack deploy --plan."""
     from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
 
@@ -70,7 +76,7 @@ def deploy(context: Context, name: StackName, file: ComposeFiles = None, env_fil
         context,
         name,
         file or (),
-        DeployOptions(plan=True, env_files=tuple(env_file or ())),
+        DeployOptions(plan=True, env_files=tuple(env_file or ()), services=tuple(services or ())),
         build_wait_options(True, None, context.quiet),
     )
 

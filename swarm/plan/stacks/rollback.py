@@ -26,7 +26,7 @@ from swarm.model.stacks import (
     StepStage,
     StepVerb,
 )
-from swarm.model.states import FileKind
+from swarm.model.states import PAUSED_UPDATE_STATES, FileKind
 from swarm.model.store.view import StoreView
 from swarm.plan.images.needs import extract_digest, find_image_replicas
 from swarm.plan.stacks.access_rules import restore_follower_rules, undo_grants
@@ -48,6 +48,16 @@ def find_previous_release(view: StoreView, name: str, number: int) -> Release | 
     """Return the newest restorable entry before the entry `number`, or None."""
     earlier = [release for release in view.stacks.list_releases(name) if release.number < number]
     return next(filter(is_restorable, reversed(earlier)), None)
+
+
+def has_failed_bystander(view: StoreView, release: Release) -> bool:
+    """Return True if a service that a partial deploy has left out is stuck in a failed update.
+
+    The stack's state must then not become a rollback target, although the deploy itself has succeeded.
+    """
+    others = [it for it in view.stacks.list_services(release.stack) if it.spec.name not in release.selected]
+    states = [it.update_status.state for it in others if it.update_status is not None]
+    return bool(release.selected) and any(state in PAUSED_UPDATE_STATES for state in states)
 
 
 def choose_rollback_target(view: StoreView, name: str, number: int | None) -> Release:
@@ -117,6 +127,7 @@ def build_automatic_rollback(view: StoreView, stack: Stack, release: Release, ta
       failed release added may have been in use for weeks.
     - It does not recreate a service that an operator has removed, except for a job that services wait for. Removing
       that job is how a hanging migration is stopped, and without it they could start no task.
+    - After a partial deploy, it changes only the selected services.
     """
     restored = undo_grants(view, release, build_restored_declaration(view, target))
     applied = [release.changes[index] for index in stack.applied]
@@ -135,7 +146,8 @@ def build_automatic_rollback(view: StoreView, stack: Stack, release: Release, ta
     left_out -= find_awaited_names(restored.services) & _collect_service_names(attempted)
     left_out |= existing - declared - _collect_service_names([*applied, *superseded], StepVerb.CREATE)
     left_out |= existing - _collect_service_names(attempted if release.phase is ReleasePhase.ROLLOUT else applied)
-    changed = {(step.kind, step.name) for step in attempted}
+    left_out |= (existing | declared).difference(release.selected) if release.selected else set()
+    changed = {(step.kind, step.name) for step in (applied if release.selected else attempted)}
     services = [spec for spec in restored.services if spec.name not in left_out]
     since = target.number + 1 if release.phase is ReleasePhase.ROLLOUT else release.number
     for service in view.stacks.list_services(stack.name):
