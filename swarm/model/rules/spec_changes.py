@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import attrs
 
@@ -12,15 +12,19 @@ from swarm.model.image import abbreviate_image
 from swarm.model.ingress.access import get_scope
 from swarm.model.specs import ContainerSpec, Route, ServiceSpec, TaskSpec
 from swarm.model.text.durations import format_exact_duration
+from swarm.model.text.quote import truncate_text
 
 _ITEMIZED_FIELDS = ("runtime", "files", "networks")
 """The fields of a task spec whose changes are described individually."""
 ITEMIZED_ROUTES_MAX = 5
 """The maximum number of changed routes that are described individually. A service may have thousands."""
+ITEMIZED_VARIABLES_MAX = 5
+"""The maximum number of names in each list of added, removed and changed variables. The others are counted."""
+VARIABLE_NAME_LENGTH_MAX = 40
 
 
 def describe_spec_changes(before: ServiceSpec, after: ServiceSpec) -> list[str]:
-    """Describe the differences between two specs, as in `image nginx:1 to nginx:2`, `replicas 2 to 5` or `env`.
+    """Describe the differences between two specs, as in `image nginx:1 to nginx:2`, `replicas 2 to 5` or `user`.
 
     Two values with the same canonical form do not count as different.
     """
@@ -35,7 +39,8 @@ def describe_spec_changes(before: ServiceSpec, after: ServiceSpec) -> list[str]:
     old, new = before.task.runtime, after.task.runtime
     if isinstance(old, ContainerSpec) and isinstance(new, ContainerSpec) and "image" in runtime:
         changes.append(f"image {abbreviate_image(old.image)} to {abbreviate_image(new.image)}")
-    changes += [name for name in runtime if name != "image"]
+    for name in (it for it in runtime if it != "image"):
+        changes += describe_env_changes(getattr(old, "env", ()), getattr(new, "env", ())) if name == "env" else [name]
     changes += describe_file_changes(before.task, after.task) + describe_network_changes(before.task, after.task)
     changes += [
         name
@@ -73,6 +78,21 @@ def format_field_name(field: str) -> str:
     if field == "after":
         return "start order"
     return "forced" if field == "force_update" else field.removesuffix("_s").replace("_", " ")
+
+
+def describe_env_changes(before: Iterable[str], after: Iterable[str]) -> list[str]:
+    """Describe the differences in variables, as in `env CURRENCY added` or `env DEBUG, PORT changed`.
+
+    Values are never shown, because plans end up in the logs of CI jobs.
+    """
+    old, new = ({entry.partition("=")[0]: entry for entry in env} for env in (before, after))
+    changed = {name for name in old.keys() & new.keys() if old[name] != new[name]}
+    changes: list[str] = []
+    for verb, names in (("changed", changed), ("removed", old.keys() - new.keys()), ("added", new.keys() - old.keys())):
+        shown = [truncate_text(name, VARIABLE_NAME_LENGTH_MAX) for name in sorted(names)[:ITEMIZED_VARIABLES_MAX]]
+        rest = f" and {len(names) - len(shown)} more" if len(names) > len(shown) else ""
+        changes += [f"env {', '.join(shown)}{rest} {verb}"] if names else []
+    return changes
 
 
 def describe_file_changes(before: TaskSpec, after: TaskSpec) -> list[str]:
