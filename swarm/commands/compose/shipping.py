@@ -64,7 +64,7 @@ def ship_source(source: LocalSource, stack: str, name: str) -> Shipment:
 
     The first config and the first secret are called `name`, and any further ones `name.part2` and so on.
     """
-    assert source.entries, "only a source that was read can be shipped"
+    assert source.entries and not source.dropped_bytes, "only a source that was read can be shipped"
     labels = {STACK_LABEL: stack, SHIPPED_LABEL: "true"}
     if _is_plain_config(source):
         file = StackFile(FileKind.CONFIG, name, source.public[0].data, labels)
@@ -106,4 +106,4 @@ def find_shipping_problems(shipments: Mapping[str, Sequence[Shipment]]) -> Itera
     sizes = {(file.kind, file.name): len(file.data) for each in shipments.values() for it in each for file in it.files}
     if sum(sizes.values()) > STACK_STORED_BYTES_MAX:
         amount, limit = format_size(sum(sizes.values())), f"{STACK_STORED_BYTES_MAX >> 20} MiB"
-        yield "", f"the stack's local paths take {amount} when compressed, but the limit is {limit}: {remedy}"
+        yield "", f"the stack's local paths take at least {amount} when compressed, but the limit is {limit}: {remedy}"

@@ -9,7 +9,7 @@ import os
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cache, partial
 
-from attrs import evolve, field
+from attrs import define, evolve, field
 
 from swarm.classes import frozen
 from swarm.commands.common import output
@@ -57,6 +57,8 @@ from swarm.wire.messages.volumes import ListVolumes
 
 COPY_CHECK_TIMEOUT_S = 45.0
 """Seconds to wait while the leader asks all nodes whether they have a host path, and one node then measures its size."""
+HELD_BYTES_MAX = 64 << 20
+"""The size of the files that stay in memory until they are packed. Any further path is read again in its turn."""
 
 
 @frozen
@@ -67,6 +69,30 @@ class ResolvedStack:
     choices: Mapping[str, Choice] = field(factory=dict)
     """The choices by the paths' keys. None is a refusal."""
     report: PathReport = PathReport()
+
+
+@define
+class SourceReader:
+    """Reads a stack's project paths, and keeps no more of their data in memory than `HELD_BYTES_MAX`."""
+
+    _read: ExamineSource
+    sources: dict[str, LocalSource] = field(factory=dict)
+    """The paths that were examined, by key."""
+    _left_out: dict[str, Collection[str]] = field(factory=dict)
+    _held_bytes: int = 0
+
+    def examine(self, path: ProjectPath, left_out: Collection[str]) -> LocalSource:
+        """Return the description of a path, which may lack its data."""
+        if path.key not in self.sources:
+            source, self._left_out[path.key] = self._read(path, left_out), left_out
+            self._held_bytes += source.size_bytes
+            self.sources[path.key] = source if self._held_bytes <= HELD_BYTES_MAX else source.drop_data()
+        return self.sources[path.key]
+
+    def load(self, path: ProjectPath) -> LocalSource:
+        """Return an examined path with its data."""
+        source = self.sources[path.key]
+        return self._read(path, self._left_out[path.key]) if source.dropped_bytes else source
 
 
 def resolve_paths(
@@ -84,14 +110,9 @@ def resolve_paths(
     """
     if not stack.paths:
         return ResolvedStack(stack)
-    facts, contents = _fetch_facts(context, stack), dict[str, LocalSource]()
+    facts, reader = _fetch_facts(context, stack), SourceReader(read_source or partial(_read_local_source, directory))
     if read_source is None:
         facts = evolve(facts, records=_fetch_records(context, stack.name))
-
-    def examine(path: ProjectPath, left_out: Collection[str]) -> LocalSource:
-        if path.key not in contents:
-            contents[path.key] = (read_source or partial(_read_local_source, directory))(path, left_out)
-        return contents[path.key]
 
     @cache
     def fetch_locations(paths: tuple[str, ...]) -> dict[str, PathLocation]:
@@ -106,13 +127,13 @@ def resolve_paths(
     ]
     host_paths = tuple(dict.fromkeys([*(it.path for it in stack.paths), *bound]))
     check_copy, is_confirmed = partial(_check_copy, context, stack.name), is_confirmed or read_source is not None
-    choices = choose_paths(stack, facts, examine, locate, check_copy, is_confirmed=is_confirmed)
-    choices, shipments = _pack(stack, facts, choices)
+    choices = choose_paths(stack, facts, reader.examine, locate, check_copy, is_confirmed=is_confirmed)
+    choices, shipments = _pack(stack, facts, choices, reader)
     _exit_if_refused(list(_list_problems(stack, choices, shipments)))
     resolved = add_records(
         apply_choices(stack, choices, shipments, find_stored_volumes(stack, facts)), choices, records
     )
-    return ResolvedStack(resolved, choices, build_report(stack, facts, choices, shipments, contents, locate))
+    return ResolvedStack(resolved, choices, build_report(stack, facts, choices, shipments, reader.sources, locate))
 
 
 def _read_local_source(directory: str, path: ProjectPath, left_out: Collection[str]) -> LocalSource:
@@ -167,39 +188,56 @@ def _fetch_facts(context: Context, stack: Stack) -> ClusterFacts:
 
 
 def _pack(
-    stack: Stack, facts: ClusterFacts, choices: Mapping[str, Choice]
+    stack: Stack, facts: ClusterFacts, choices: Mapping[str, Choice], reader: SourceReader
 ) -> tuple[dict[str, Choice], dict[str, Shipment]]:
-    """Return the shipments, and the choices with a refusal for each source that is too large when it is packed."""
-    result, shipments = dict(choices), {}
-    for path in stack.paths:
-        if isinstance(choice := choices[path.key], FilesChoice):
-            try:
-                shipment = ship_source(hide_declared_secrets(choice.source, stack.files), stack.name, choice.name)
-            except SourceTooLargeError as error:
-                result[path.key] = Refusal(str(error), describe_import(stack, facts, path, choice.source))
-            else:  # `stack export` prints the path
-                files = [evolve(file, labels={**file.labels, PATH_LABEL: path.key}) for file in shipment.files]
-                shipments[path.key] = evolve(shipment, files=tuple(files))
+    """Return the shipments, and the choices with a refusal for each source that cannot be packed.
+
+    Packing is slow, so it ends as soon as a limit of a service or of the stack is exceeded. The remaining shipments are
+    then empty, and `find_shipping_problems` reports the limit.
+    """
+    result = dict(choices)
+    shipped = [(path, choice) for path in stack.paths if isinstance(choice := choices[path.key], FilesChoice)]
+    shipments = {path.key: Shipment(choice.source, (), ()) for path, choice in shipped}
+    for path, choice in shipped:
+        if any(find_shipping_problems(_map_mounted(stack, shipments))):
+            break
+        try:
+            result[path.key], shipments[path.key] = _pack_path(stack, path, choice, reader.load(path))
+        except SourceTooLargeError as error:
+            result[path.key] = Refusal(str(error), describe_import(stack, facts, path, choice.source))
     return result, shipments
+
+
+def _pack_path(stack: Stack, path: ProjectPath, choice: FilesChoice, source: LocalSource) -> tuple[Choice, Shipment]:
+    if (source.kind, source.size_bytes) != (choice.source.kind, choice.source.size_bytes):
+        return Refusal("changed while it was being read", "deploy again"), Shipment(choice.source, (), ())
+    shipment = ship_source(hide_declared_secrets(source, stack.files), stack.name, choice.name)
+    files = [evolve(it, labels={**it.labels, PATH_LABEL: path.key}) for it in shipment.files]  # for `stack export`
+    return choice, evolve(shipment, source=choice.source, files=tuple(files))
+
+
+def _map_mounted(stack: Stack, shipments: Mapping[str, Shipment]) -> dict[str, list[Shipment]]:
+    """Return, for each service, the shipment of each of its mounts."""
+    mounted: dict[str, list[Shipment]] = {}
+    for path in (it for it in stack.paths if it.key in shipments):
+        for use in path.uses:
+            mounted.setdefault(use.service, []).append(shipments[path.key])
+    return mounted
 
 
 def _list_problems(
     stack: Stack, choices: Mapping[str, Choice], shipments: Mapping[str, Shipment]
 ) -> Iterator[tuple[str, str]]:
     """Yield the message and the remedy, if any, of each problem."""
-    mounted: dict[str, list[Shipment]] = {}
     configured: dict[str, str] = {}
     for path in stack.paths:
         match choices[path.key]:
             case Refusal(reason, remedy):
                 yield f"{path.where}: {path.key} {reason}", remedy
-            case FilesChoice():
-                for use in path.uses:
-                    mounted.setdefault(use.service, []).append(shipments[path.key])
             case VolumeChoice(volume) if path.copies or path.backups:
                 if (other := configured.setdefault(volume, path.key)) != path.key:
                     yield f"{other} and {path.key} share volume {volume}", "give only one of them x-backup or x-copies"
-    for service, text in find_shipping_problems(mounted):
+    for service, text in find_shipping_problems(_map_mounted(stack, shipments)):
         yield f"service {service}: {text}" if service else text, ""
 
 

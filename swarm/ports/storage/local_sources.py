@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager
 from enum import Enum, auto
 from itertools import islice
 
-from attrs import define, field
+from attrs import define, evolve, field
 
 from swarm.classes import frozen
 from swarm.model.shipped_files import (
@@ -82,6 +82,8 @@ class LocalSource:
     """Whether `problem` is about something other than a directory."""
     is_denied: bool = False
     """Whether `problem` is that this user may not read everything, as is usual for a database's directory."""
+    dropped_bytes: int = 0
+    """The size of the data that `drop_data` has removed from the entries."""
 
     @property
     def is_directory(self) -> bool:
@@ -97,12 +99,17 @@ class LocalSource:
 
     @property
     def size_bytes(self) -> int:
-        return sum(len(entry.data) for entry in self.entries)
+        return self.dropped_bytes + sum(len(entry.data) for entry in self.entries)
 
     @property
     def summary(self) -> str:
         """A phrase such as `6 files, 14 KiB`."""
         return f"{pluralize(self.file_count, 'file')}, {format_size(self.size_bytes)}"
+
+    def drop_data(self) -> LocalSource:
+        """Return a source that has the same description and little memory, but must be read again to be shipped."""
+        public, private = (tuple([evolve(it, data=b"") for it in entries]) for entries in (self.public, self.private))
+        return evolve(self, public=public, private=private, dropped_bytes=self.size_bytes)
 
 
 class _UnshippableError(Exception):
