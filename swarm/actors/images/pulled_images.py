@@ -47,7 +47,7 @@ class PulledImageCleaner:
 
     @property
     def is_disk_full(self) -> bool:
-        return is_disk_full(self._executor.data_directory)
+        return is_disk_full(*self._executor.image_directories)
 
     def describe(self, base: NodeDescription) -> NodeDescription:
         """Return `base` with as many pulled images as fit. Those that a prune would delete first come first."""

@@ -74,7 +74,7 @@ class ImageTransfer:
         engine's push has ended.
         """
         self._push_lock = trio.Lock()
-        self._engine_directory = ""
+        self._image_directories: tuple[str, ...] = ()
 
     @property
     def has_work(self) -> bool:
@@ -438,11 +438,11 @@ class ImageTransfer:
         """Return all local images that no container uses and that are not being pushed."""
         return await self._engine.list_unused_images(self._login.address)
 
-    async def get_engine_directory(self) -> str:
-        """Return the directory in which the engine stores its images. The answer is cached."""
-        if not self._engine_directory:
-            self._engine_directory = await self._engine.get_root_directory()
-        return self._engine_directory
+    async def find_image_directories(self) -> tuple[str, ...]:
+        """Return the directories in which the engine stores its images. The answer is cached."""
+        if not self._image_directories:
+            self._image_directories = await self._engine.find_image_directories()
+        return self._image_directories
 
 
 def map_blob_sizes(manifests: Mapping[str, str]) -> dict[str, int]:
