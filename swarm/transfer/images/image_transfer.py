@@ -16,7 +16,13 @@ import trio
 from attrs import evolve
 
 from swarm.http.docker_client import EngineError
-from swarm.model.image import add_default_tag, is_imported_name, is_locally_built, list_registry_digests
+from swarm.model.image import (
+    add_default_tag,
+    is_imported_name,
+    is_locally_built,
+    is_no_space_error,
+    list_registry_digests,
+)
 from swarm.model.specs import Platform, SharedName
 from swarm.model.text.quantities import format_size
 from swarm.ports.clock import Clock
@@ -313,8 +319,10 @@ class ImageTransfer:
                 async with aclosing(self._engine.pull(self._repository, digest, self._login)) as messages:
                     async for message in messages:
                         _report_progress(message, progress, on_progress, "fetching")
-            except EngineError:
+            except EngineError as error:
                 self._raise_download_error(layers)
+                if is_no_space_error(str(error)) and self._blobs.make_room():
+                    return await self._pull_image(digest, layers, on_progress)  # the cache is empty the next time
                 raise
             # An image that lacks blobs still runs, so a failure to add them must not keep a task from starting.
             with suppress(EngineError, BlobError):

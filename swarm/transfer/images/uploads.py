@@ -177,14 +177,21 @@ class ImageUploads:
         """Raise `BlobDiskFull` unless all uploads in progress could be imported without using the reserved space."""
         pending = sum(upload.size_bytes for upload in self._uploads.values())
         needed = UPLOAD_RESERVED_DISK_BYTES + IMPORT_SPACE_FACTOR * pending + chunk_bytes
-        free = self._get_free_bytes(self._blobs.folder)
-        for directory in image_directories:
-            with suppress(OSError):  # the engine's directories may be invisible to this process
-                free = min(free, self._get_free_bytes(Path(directory)))
+        free = self._measure_free_bytes(image_directories)
+        if free < needed and self._blobs.make_room():
+            free = self._measure_free_bytes(image_directories)
         if free < needed:
             raise BlobDiskFull(
                 f"the upload needs at least {format_size(needed)} of disk space, but only {format_size(free)} is free"
             )
+
+    def _measure_free_bytes(self, image_directories: Sequence[str]) -> int:
+        """Return the free space of the fullest disk that an upload passes through."""
+        free = self._get_free_bytes(self._blobs.folder)
+        for directory in image_directories:
+            with suppress(OSError):  # the engine's directories may be invisible to this process
+                free = min(free, self._get_free_bytes(Path(directory)))
+        return free
 
     async def finish(self, request: FinishUpload) -> CatalogEntry:
         """Import the uploaded image into the engine, and make it available to other nodes."""
@@ -216,8 +223,9 @@ class ImageUploads:
         for layer in sizes:
             self._blobs.adopt(upload.files.pop(layer), layer)
         try:
-            self._blobs.add(config)
-            return await self._images.import_image(self._blobs.add(manifest).digest, tag)
+            with self._blobs.pin(sizes):
+                self._blobs.add(config)
+                return await self._images.import_image(self._blobs.add(manifest).digest, tag)
         finally:
             # Without the uncompressed layers in the cache, the engine pushes its own blobs when the image is shared.
             # It can then regenerate the same blobs for other nodes at any time.

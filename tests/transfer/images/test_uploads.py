@@ -22,7 +22,7 @@ from swarm.executors.docker.connection.engine import Engine
 from swarm.model.image import UPLOAD_CHUNK_BYTES_MAX
 from swarm.model.specs import Platform, SharedName
 from swarm.ports.network.free_ports import free_port
-from swarm.ports.storage.image_blobs import BlobDiskFull, BlobStore
+from swarm.ports.storage.image_blobs import EVICTED_BLOB_BYTES_MIN, BlobDiskFull, BlobStore
 from swarm.transfer import messages as transfer
 from swarm.transfer.client import TransferProcess
 from swarm.transfer.images import uploads
@@ -202,3 +202,25 @@ async def test_upload_needs_room_on_every_disk_of_the_image_store(tmp_path: Path
     await receiver.begin(BEGIN)
     with pytest.raises(BlobDiskFull):
         await receiver.write(transfer.WriteUpload("u", LAYER, zlib.compress(DATA)))
+
+
+async def test_layer_cache_gives_way_to_an_upload_and_to_a_download(tmp_path: Path) -> None:
+    async def find_image_directories() -> tuple[str, ...]:
+        return ()
+
+    def measure_free_bytes(directory: Path) -> int:
+        return 0 if cached.exists() else 2**40
+
+    images: Any = SimpleNamespace(find_image_directories=find_image_directories)
+    layer = bytes(EVICTED_BLOB_BYTES_MIN)
+    cached = tmp_path / "layers" / hashlib.sha256(layer).hexdigest()
+    blobs = BlobStore(tmp_path / "layers", measure_free_bytes)
+    manifest = blobs.add(b"{}")
+    blobs.add(layer)
+    receiver = ImageUploads(images, images, blobs, ImageCatalog(tmp_path / "images.json"), images, measure_free_bytes)
+    await receiver.begin(BEGIN)
+    await receiver.write(transfer.WriteUpload("u", LAYER, zlib.compress(DATA), is_last=True))
+    assert not cached.exists() and blobs.find(manifest.digest) is manifest
+    with blobs.pin([blobs.add(layer).digest]), pytest.raises(BlobDiskFull):
+        blobs.add(b"download")
+    assert blobs.add(b"another download").is_whole and not cached.exists()
