@@ -12,7 +12,7 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.durations import format_exact_duration
 from swarm.plan.cron.due import find_next_due, load_time_zone
-from swarm.plan.cron.planner import get_handled_until
+from swarm.plan.cron.planner import find_awaited_release, get_handled_until
 from swarm.plan.formatting import format_list
 from swarm.plan.rehearsals import is_rehearsal
 
@@ -31,7 +31,7 @@ def describe_job_runs(view: StoreView, job: Service, now: Instant) -> Iterator[s
     if job.spec.schedule is not None and is_rehearsal(view):
         yield f"next run: none, a rehearsal pauses all schedules; start one with `swarm svc run {job.spec.name}`"
     else:
-        yield from _describe_next_run(job, now)
+        yield from _describe_next_run(view, job, now)
 
 
 def _describe_open_run(view: StoreView, job: Service, run: JobRun) -> Iterator[str]:
@@ -43,7 +43,7 @@ def _describe_open_run(view: StoreView, job: Service, run: JobRun) -> Iterator[s
         yield f"run {run.number} reaches the time limit of {format_exact_duration(limit_s)} at {deadline}"
 
 
-def _describe_next_run(job: Service, now: Instant) -> Iterator[str]:
+def _describe_next_run(view: StoreView, job: Service, now: Instant) -> Iterator[str]:
     schedule, name = job.spec.schedule, job.spec.name
     if schedule is None:
         if job.is_dormant:
@@ -51,6 +51,9 @@ def _describe_next_run(job: Service, now: Instant) -> Iterator[str]:
         return
     if schedule.is_paused:
         yield f"next run: none, the schedule is paused; resume it with `swarm svc update {name} --schedule-resume`"
+        return
+    if (release := find_awaited_release(view, job)) is not None:
+        yield f"next run: the schedule starts when release {release.number} of {release.stack} has ended"
         return
     handled_until = get_handled_until(job, now)
     due_at = find_next_due(schedule, name, max(handled_until, now))

@@ -3,6 +3,10 @@
 The `jobs` planner creates a run's tasks; this planner only writes services. A scheduled time and the run it starts are
 stored in one change, which is conditional on the version that the planner saw. Two leaders therefore never start the
 same run twice, and a leader that finds missed times starts only the latest of them, once.
+
+A job's first scheduled run waits for its stack's release, because the database or the migration that it needs may not be
+ready. The schedule starts even if the release fails: the cluster keeps trying its services, and a schedule that stayed off
+would go unnoticed.
 """
 
 from __future__ import annotations
@@ -15,9 +19,11 @@ from swarm.model.changes import Update
 from swarm.model.cron.runs import JobRun, RunState
 from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant, NodeId, ServiceId
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import NEVER, Node, Service, Task
 from swarm.model.specs import CronSchedule, GlobalJob, OverlapPolicy
 from swarm.model.specs.services import is_job
+from swarm.model.stacks import Release
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
@@ -47,6 +53,8 @@ class RunsMemory:
     """The IDs of the jobs that are quarantined because the planner crashed while processing them."""
     on_nodes: set[ServiceId] = field(factory=set)
     """The global jobs that have a run in progress. Such a run may finish when a node is lost or paused."""
+    awaiting_release: set[ServiceId] = field(factory=set)
+    """The jobs whose schedules start when a release ends."""
 
 
 class RunsPlanner:
@@ -70,6 +78,8 @@ class RunsPlanner:
         if isinstance(event.object, Node):
             old, new = (node if isinstance(node, Node) else None for node in (event.before, after))
             return sorted(memory.on_nodes) if memory.on_nodes and affects_eligibility(old, new) else ()
+        if isinstance(event.object, Release):
+            return sorted(memory.awaiting_release)
         if isinstance(after, Task):
             if after.job_iteration is None or after.status.state < TaskState.COMPLETE:
                 return ()
@@ -94,6 +104,7 @@ class RunsPlanner:
             service = view.service(key)
             memory.left.pop(key, None)
             memory.on_nodes.discard(key)
+            memory.awaiting_release.discard(key)
             if service is None or key in memory.aside or not is_job(service.spec):
                 continue
             with working_on(key):
@@ -107,7 +118,9 @@ class RunsPlanner:
                 if schedule is None or schedule.is_paused:
                     changed = history.cancel_queued_scheduled_run(changed)
                 changed = history.start_queued_run(changed, now)
-                if schedule is not None and not schedule.is_paused:
+                if find_awaited_release(view, service) is not None:
+                    memory.awaiting_release.add(key)
+                elif schedule is not None and not schedule.is_paused:
                     changed, next_at = _start_due_run(view, changed, schedule, now)
                     if next_at is not None:
                         wake[key] = next_at
@@ -161,6 +174,12 @@ def _describe_unavailable_nodes(view: StoreView, nodes: Collection[NodeId]) -> s
     names = ", ".join([format_node_name(view, id) for id in nodes])
     is_lost = any(node.status.state is NodeState.DOWN for node in map(view.node, nodes) if node)
     return f"node {names} was {'lost' if is_lost else 'paused'} during the run"
+
+
+def find_awaited_release(view: StoreView, job: Service) -> Release | None:
+    """Return the running release of the job's stack, if the job's schedule has never been due."""
+    is_new = job.spec.schedule is not None and not any(run.due_at for run in job.runs)
+    return view.stacks.get_running_release(job.spec.labels.get(STACK_LABEL, "")) if is_new else None
 
 
 def get_handled_until(job: Service, now: Instant) -> Instant:
