@@ -150,7 +150,7 @@ class HasDataDirectory(Protocol):
 
     @property
     def data_directory(self) -> str:
-        """The directory of the runtime's containers and volumes, or empty until the runtime has responded."""
+        """The directory of the runtime's images, containers and volumes, or empty until the runtime has responded."""
         ...
 
 
@@ -281,8 +281,8 @@ class RecordsPulledImages(Protocol):
     def pulled_images(self) -> PulledImages: ...
 
     @property
-    def image_directories(self) -> tuple[str, ...]:
-        """The directories in which the runtime stores its images, or none until the runtime has responded."""
+    def data_directory(self) -> str:
+        """The directory in which the runtime stores its images."""
         ...
 
 
@@ -337,6 +337,18 @@ class Networking(Protocol):
     async def connected(self) -> frozenset[int]:
         """Return the numbers of the networks that this node is connected to. The agent disconnects the node from any
         network that no local task uses.
+        """
+        ...
+
+
+@runtime_checkable
+class ReportsDatabaseWrites(Protocol):
+    """A controller that can tell whether its task's predecessor would find its databases as it left them."""
+
+    async def has_written_database(self) -> bool | None:
+        """Return whether a database in the exited task's writable mounts may have changed since the task started.
+
+        Return None if the mounts cannot be read. Raises `ExecutorError`.
         """
         ...
 

@@ -202,16 +202,14 @@ class Feature(IntEnum):
     """A verification waits for its database's recovery. An older node reports after ten seconds."""
     LEASE_TERMS = 14
     """Leases that last longer than 15 seconds. An older leader would replace such a task while it still runs."""
+    OUTAGE_ROLLBACKS = 14
+    """The rollback of a failed update that has left a route without a task. An older leader would roll back its stack."""
     LEFT_DATA = 14
     """The alert `data-left-behind`, which an older leader would never resolve."""
     SERVED_DATABASES = 14
     """The rule that a slot keeps its database. An older manager would drop the user's choice to give one up."""
     PATH_RECORDS = 14
     """The records of a stack's project paths, and the copy with which a bind mount becomes a volume."""
-    ROLLBACK_PRUNING = 14
-    """Pruning the images of old rollback targets. An older leader or node would keep them."""
-    CREATED_DIRECTORIES = 14
-    """A deploy creates the missing source of a bind mount. An older node does not know the request."""
 
 
 VERSION = int(max(Feature))

@@ -161,6 +161,10 @@ class TaskStatus:
     """Whether the task has reached `ProbeStage.OVERDUE` while it was starting."""
     has_left_database: Shown[bool] = field(default=False, metadata=ungated("the update then fails like any other"))
     """Whether the node has stopped the task because it did not serve its slot's database."""
+    has_written_database: Shown[bool | None] = field(default=None, metadata=ungated("the node's records then decide"))
+    """For a routed task of an update that has exited, whether a database in its mounts has changed since it started.
+    None if its node has not looked, or could not tell.
+    """
 
     @property
     def is_unhealthy(self) -> bool:
@@ -460,6 +464,8 @@ class RollbackDetails:
     """The failure of a dependency that caused the rollback. Read it with `get_dependency_failure`."""
     warnings: Redacted[tuple[str, ...]] = ()
     """The routes and access rules that were not restored."""
+    outage: Redacted[str] = field(default="", metadata=since(Feature.OUTAGE_ROLLBACKS))
+    """The update's failure, if the service was rolled back only because that had left its routes without a task."""
 
     def format_warnings(self) -> str:
         """Return the warnings as a clause to append to a message, or an empty string."""

@@ -10,7 +10,7 @@ from attrs import evolve
 
 from swarm.model.published_ports import list_host_ports
 from swarm.model.readiness import list_routed_ports
-from swarm.model.specs import ContainerSpec, ServiceSpec, UpdateConfig
+from swarm.model.specs import ContainerSpec, Mount, ServiceSpec, UpdateConfig
 from swarm.model.specs.services import is_job
 from swarm.model.states import MountType, UpdateOrder
 
@@ -61,8 +61,27 @@ def is_order_open(config: UpdateConfig | None) -> bool:
     return config is None or config.is_order_automatic
 
 
+def may_start_first(spec: ServiceSpec, config: UpdateConfig | None) -> bool:
+    """Return True if an update with these settings may run two tasks in a slot. `plan/services/order.py` decides whether
+    it does. An automatic `stop-first` that is due only to mounts depends on what the nodes report about them.
+    """
+    if config is None:
+        return False
+    return config.order is UpdateOrder.START_FIRST or (config.is_order_automatic and _shares_only_mounts(spec))
+
+
 def can_overlap(spec: ServiceSpec) -> bool:
     """Return True if the spec is that of a routed container, and gives two tasks of one slot nothing to compete for."""
+    return _shares_only_mounts(spec) and not list_writable_mounts(spec)
+
+
+def list_writable_mounts(spec: ServiceSpec) -> list[Mount]:
+    """Return the mounts to which two tasks of a slot would both write."""
+    mounts = spec.task.runtime.mounts if isinstance(spec.task.runtime, ContainerSpec) else ()
+    return [mount for mount in mounts if not mount.read_only and mount.type is not MountType.TMPFS]
+
+
+def _shares_only_mounts(spec: ServiceSpec) -> bool:
     runtime = spec.task.runtime
     return (
         isinstance(runtime, ContainerSpec)
@@ -71,7 +90,6 @@ def can_overlap(spec: ServiceSpec) -> bool:
         and not list_host_ports(spec)
         and not (runtime.devices or runtime.isolation.gpus or runtime.isolation.network_of)
         and not spec.task.resources.reservations.generic
-        and all(mount.read_only or mount.type is MountType.TMPFS for mount in runtime.mounts)
     )
 
 

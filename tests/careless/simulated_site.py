@@ -1,4 +1,4 @@
-"""Runs the careless operator's releases in the simulator: `python -m tests.sim --story releases`.
+"""Runs the careless operator's releases in the simulator: `python -m tests.sim --story releases`, or `uploads`.
 
 The operator types real commands. A simulated request follows what the daemons have given the hosts: the proxy's routes,
 then the packet tables, then the task that listens at the resulting address. It never consults the store.
@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from itertools import count
 from math import inf
 from random import Random
@@ -17,6 +18,7 @@ from random import Random
 import trio
 from attrs import evolve, frozen
 
+from swarm.actors.agent.tasks.routed_ports import SOLE_TASK_DRAIN_S
 from swarm.executors.base import Workload
 from swarm.model.addresses.published_ports import BACKEND_MARK_BASE, get_mesh_address
 from swarm.model.readiness import Listener
@@ -27,7 +29,7 @@ from swarm.testing.sim.machine import SimMachine
 from swarm.testing.tasks import SimulatedTask, TaskScript
 from swarm.testing.world import World
 from tests.careless.sequence import Output
-from tests.careless.site_file import BRIEF_LIFE_S, OTHER_PORT, PORT, SLOW_START_S, Behavior, SiteFile
+from tests.careless.site_file import BRIEF_LIFE_S, HELD_BEHAVIORS, OTHER_PORT, PORT, SLOW_START_S, Behavior, SiteFile
 from tests.careless.site_sequence import NODES, SiteOperator
 from tests.careless.visits import PATIENCE_S, Request, Visits
 from tests.sim.command_line import CommandLine
@@ -67,19 +69,37 @@ class ReleasesStory:
         shell = CommandLine(world)
         cluster = SimulatedSite(world, shell)
         await world.boot(managers=1, workers=len(NODES) - 1)
-        visits = Visits(self._write_log)
-        operator = SiteOperator(world.seed, SiteFile("shop"), cluster, visits, self._write_log)
+        operator, visits, run = self._plan(world.seed, cluster)
         with trio.move_on_after(STORY_S_MAX) as limit:
-            await shell.host(lambda: operator.run_releases(self.releases) if self.releases else operator.run_mistakes())
+            await shell.host(run)
         if limit.cancelled_caught:
             visits.fail(f"a command has not ended after {STORY_S_MAX:g} s")
         world.faults.update(operator.actions)
         for violation in visits.violations[:1]:
             world.checkers.fail(violation)
 
+    def _plan(self, seed: str, cluster: SimulatedSite) -> tuple[SiteOperator, Visits, Callable[[], None]]:
+        visits = Visits(self._write_log)
+        operator = SiteOperator(seed, SiteFile("shop"), cluster, visits, self._write_log)
+        return (
+            operator,
+            visits,
+            partial(operator.run_releases, self.releases) if self.releases else operator.run_mistakes,
+        )
+
     def _write_log(self, text: str) -> None:
         if self.log:
             print(text, file=sys.__stderr__)  # `sys.stderr` is the output of the command that runs
+
+
+@frozen
+class UploadsStory(ReleasesStory):
+    """The scenario of a site with a volume. Its requests are short, because a sole task gets little time for them."""
+
+    def _plan(self, seed: str, cluster: SimulatedSite) -> tuple[SiteOperator, Visits, Callable[[], None]]:
+        visits, file = Visits(self._write_log, SOLE_TASK_DRAIN_S), SiteFile("shop", has_uploads=True)
+        operator = SiteOperator(seed, file, cluster, visits, self._write_log, HELD_BEHAVIORS)
+        return operator, visits, operator.run_stop_first_releases
 
 
 def _parse_tag(workload: Workload) -> tuple[int, Behavior]:

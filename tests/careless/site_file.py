@@ -1,4 +1,4 @@
-"""Defines the versions of a stateless web application, good and bad, and the Compose file that routes to it."""
+"""Defines the versions of a web application, good and bad, and the Compose file that routes to it."""
 
 from __future__ import annotations
 
@@ -46,6 +46,10 @@ class Behavior(StrEnum):
         return self in (Behavior.HANG, Behavior.DEADLOCK, Behavior.WRONG_PORT, Behavior.WRONG_ROUTE)
 
 
+HELD_BEHAVIORS = (Behavior.GOOD, Behavior.SLOW, Behavior.CRASH, Behavior.UNHEALTHY, Behavior.NO_IMAGE)
+"""The versions that cost no request even if the old task stops first: each serves or fails while requests are held."""
+
+
 @frozen
 class SiteFile:
     """One version of the application and its Compose file, with the name of the stack that it is deployed as."""
@@ -57,6 +61,8 @@ class SiteFile:
     has_health_check: bool = False
     """Whether the version has a check that connects to its port on loopback. An unhealthy version always has a check."""
     replicas: int | None = None
+    has_uploads: bool = False
+    """Whether the service writes to a volume, so that each release stops the old task first."""
 
     @property
     def host(self) -> str:
@@ -72,4 +78,8 @@ class SiteFile:
         service = {**source, "x-routes": [f"{self.host}:{port}"]}
         if self.replicas is not None:
             service["deploy"] = {"replicas": self.replicas}
-        return json.dumps({"services": {self.service: service}})
+        if self.has_uploads:
+            service["volumes"] = ["uploads:/uploads"]
+        return json.dumps(
+            {"services": {self.service: service}, **({"volumes": {"uploads": {}}} if self.has_uploads else {})}
+        )

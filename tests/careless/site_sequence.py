@@ -96,6 +96,25 @@ class SiteOperator:
             # An earlier release may have to time out first.
             self._release(evolve(self._first, version=self._file.version + 1), "--prune", "--timeout=10m")
 
+    def run_stop_first_releases(self) -> None:
+        """Mix releases of a single replica with rollbacks and restarts. Each command begins once the site serves."""
+        self._ship(self._first, FULL_WAIT)
+        with self._cluster.visit(self._first, self._visits):
+            for _ in range(self._draw.randint(*MISTAKES_RANGE)):
+                flags = ["--on-failure=rollback"] * (self._draw.random() < 0.3)
+                match self._draw.choice(("release", "release", "restart", "svc", "stack")):
+                    case "release":
+                        self._release(self._draw_version(), *flags, FULL_WAIT)
+                    case "restart":
+                        self._deploy(self._draw_version(), *flags, "--detach")
+                        self._cluster.sleep(self._draw.uniform(0, 6))
+                        self._restart_daemon()
+                        self._cluster.sleep(AFTERMATH_S)
+                    case group:
+                        name = self._file.service_name if group == "svc" else self._file.stack
+                        self._run(group, "rollback", name, FULL_WAIT)
+            self._release(evolve(self._first, version=self._file.version + 1), FULL_WAIT)
+
     def _draw_version(self, good_share: float = 0.4) -> SiteFile:
         if self._draw.random() < good_share:
             behavior = Behavior.GOOD

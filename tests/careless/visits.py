@@ -32,7 +32,8 @@ class Request:
 class Visits:
     """The record of all requests to one site. Safe to call from any thread."""
 
-    def __init__(self, log: Callable[[str], None]) -> None:
+    def __init__(self, log: Callable[[str], None], request_s_max: float = REQUEST_S_MAX) -> None:
+        self._request_s_max = request_s_max
         self.violations: list[str] = []
         self.sent = self.lost = self.repeated = 0
         self._versions: dict[int, int] = {}
@@ -42,8 +43,8 @@ class Visits:
         self._lock = RLock()
 
     def draw_request(self, draw: Random, method: str) -> Request:
-        """Return the next request. Most take no time, and some take up to `REQUEST_S_MAX`."""
-        (limit_s,) = draw.choices((0.0, 3.0, REQUEST_S_MAX), (75, 20, 5))
+        """Return the next request. Most take no time, and some take up to `request_s_max`."""
+        (limit_s,) = draw.choices((0.0, 3.0, self._request_s_max), (75, 20, 5))
         with self._lock:
             self.sent += 1
             return Request(self.sent, method, round(draw.uniform(0, limit_s), 1))

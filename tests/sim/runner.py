@@ -17,16 +17,22 @@ from swarm.testing.sim.machine import WireLevel
 from swarm.testing.world import SimulationResult, World, run_world
 from tests.careless.simulated import CarelessStory, MovesStory
 from tests.careless.simulated_backups import BackupsStory
-from tests.careless.simulated_site import ReleasesStory
+from tests.careless.simulated_site import ReleasesStory, UploadsStory
 from tests.sim.storm.blip_storm import BlipStorm
 from tests.sim.storm.features.catalog import NONE, select_features
 from tests.sim.storm.storm import Storm
 from tests.sim.storm.volume_storm import VolumeStorm, select_optional_features, select_volume_features
 
 GENERAL, VOLUMES, BLIPS, CARELESS, RELEASES, BACKUPS = "general", "volumes", "blips", "careless", "releases", "backups"
-MOVES = "moves"
+MOVES, UPLOADS = "moves", "uploads"
 """The kinds of random scenarios."""
-CARELESS_STORIES = {CARELESS: CarelessStory, MOVES: MovesStory, RELEASES: ReleasesStory, BACKUPS: BackupsStory}
+CARELESS_STORIES = {
+    CARELESS: CarelessStory,
+    MOVES: MovesStory,
+    RELEASES: ReleasesStory,
+    UPLOADS: UploadsStory,
+    BACKUPS: BackupsStory,
+}
 """The scenarios of the careless operator, in which the seed chooses the nodes and the duration."""
 TWICE_ONE_IN = 20
 """One in this many seeds is run twice, and both runs must produce the same hash."""

@@ -5,13 +5,18 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 
+import pytest
 import trio
 
 from swarm.testing.sim.images import EngineHooks, make_sharing_executors
 from swarm.testing.tasks import TaskScript
 from swarm.testing.world import World
 from tests.sim.command_line import CommandLine
-from tests.sim.scenario_helpers import assert_no_violations
+from tests.sim.scenario_helpers import assert_no_violations, get_leader_name
+from tests.sim.test_safe_releases import BAD_VERSIONS
+
+SITE = {"x-routes": ["shop.test:80,tls=off"], "volumes": ["uploads:/uploads"]}
+RETURNED = "the previous version was started again, and serves"
 
 
 class Operator:
@@ -19,7 +24,7 @@ class Operator:
 
     def __init__(self, world: World, shell: CommandLine) -> None:
         self.world, self.shell = world, shell
-        self.scripts = {"crash": TaskScript(runs_s=0.3, exit_code=1, listens_s=None)}
+        self.scripts = {**BAD_VERSIONS, "crash": TaskScript(runs_s=0.3, exit_code=1, listens_s=None)}
 
     def run(self, line: str, code: int = 0, stdin: str = "") -> str:
         result, text = self.shell.run(line.split(), stdin)
@@ -58,5 +63,162 @@ def test_unchanged_file_waits_for_a_service_that_was_once_rolled_back() -> None:
         operator.scripts["1"] = TaskScript(start_s=10)
         operator.run("node activate m1")
         assert "1 of 1 running and stable" in operator.deploy("1", **settings)
+
+    operate(story)
+
+
+@pytest.mark.parametrize("version", BAD_VERSIONS)
+def test_site_with_a_volume_returns_to_its_previous_version(version: str) -> None:
+    def story(operator: Operator) -> None:
+        operator.deploy("1", **SITE)
+        text = operator.deploy(version, "--timeout=5m", code=1, **SITE)
+        assert operator.list_images() == ["web:1"] and RETURNED in text
+        operator.deploy("2", **SITE)
+        assert operator.list_images() == ["web:2"]
+
+    operate(story)
+
+
+def test_only_the_site_returns_and_a_rollback_then_restores_the_rest() -> None:
+    def story(operator: Operator) -> None:
+        for tag in "12":
+            operator.deploy(tag, others={"worker": {"image": f"worker:{tag}"}}, **SITE)
+        operator.deploy("crash", code=1, others={"worker": {"image": "worker:3"}}, **SITE)
+        assert operator.list_images() == ["web:2", "worker:3"]
+        operator.run("stack rollback shop")
+        assert operator.list_images() == ["web:2", "worker:2"]
+
+    operate(story)
+
+
+@pytest.mark.parametrize("first_to_fail", ["web", "worker"])
+def test_rollback_of_the_stack_on_failure_includes_a_site_that_has_returned(first_to_fail: str) -> None:
+    def story(operator: Operator) -> None:
+        operator.scripts["late"] = TaskScript(runs_s=3, exit_code=1, listens_s=None)
+        operator.deploy("1", others={"worker": {"image": "worker:1"}}, **SITE)
+        web, worker = ("crash", "late") if first_to_fail == "web" else ("late", "crash")
+        others = {"worker": {"image": f"worker:{worker}"}}
+        assert "runs release 1 again" in operator.deploy(web, "--on-failure=rollback", 1, others, **SITE)
+        assert operator.list_images() == ["web:1", "worker:1"]
+
+    operate(story)
+
+
+def test_rollback_after_a_failed_update_of_a_service_ends_on_the_previous_version() -> None:
+    def story(operator: Operator) -> None:
+        for tag in "12":
+            operator.deploy(tag, **SITE)
+        assert RETURNED in operator.run("svc update shop_web --image web:crash --no-resolve-image", 1)
+        operator.run("svc rollback shop_web")
+        assert operator.list_images() == ["web:2"]
+
+    operate(story)
+
+
+def test_release_that_overtakes_another_returns_to_the_version_that_served() -> None:
+    def story(operator: Operator) -> None:
+        operator.deploy("1", **SITE)
+        operator.deploy("never-listens", "--detach", **SITE)
+        operator.sleep(10)
+        operator.deploy("crash", code=1, **SITE)
+        assert operator.list_images() == ["web:1"]
+
+    operate(story)
+
+
+def test_site_returns_across_a_change_of_leader() -> None:
+    def story(operator: Operator) -> None:
+        operator.deploy("1", **SITE)
+        operator.deploy("never-listens", "--detach", **SITE)
+        operator.sleep(30)
+        leader = get_leader_name(operator.world)
+        operator.shell.call(operator.world.crash, leader)
+        operator.sleep(3)
+        operator.shell.evaluate(lambda: operator.world.start(leader))
+        operator.sleep(180)
+        assert operator.list_images() == ["web:1"] and "failed" in operator.run("stack history shop")
+
+    operate(story, managers=3)
+
+
+def test_site_stays_down_if_the_user_asks_to_pause() -> None:
+    def story(operator: Operator) -> None:
+        operator.deploy("1", **SITE)
+        assert "shop.test is down" in operator.deploy("crash", "--on-failure=pause", 1, **SITE)
+        operator.sleep(60)
+        assert "web:1" not in operator.list_images()
+
+    operate(story)
+
+
+def test_site_that_was_down_before_the_release_is_not_rolled_back() -> None:
+    def story(operator: Operator) -> None:
+        operator.scripts["1"] = TaskScript(runs_s=30, exit_code=1)
+        operator.deploy("1", **SITE)
+        operator.scripts["1"] = operator.scripts["crash"]
+        operator.sleep(35)
+        assert "update paused" in operator.deploy("crash", code=1, **SITE)
+
+    operate(story)
+
+
+@pytest.mark.parametrize("version", ["crashes-soon", "never-listens"])
+def test_previous_version_does_not_return_to_a_database_that_the_new_one_has_opened(version: str) -> None:
+    def story(operator: Operator) -> None:
+        operator.deploy("1", **SITE, command="postgres")
+        text = operator.deploy(version, "--timeout=5m", 1, **SITE, command="postgres")
+        assert "may have changed a database" in text and "swarm stack rollback shop" in text
+        operator.sleep(60)
+        assert "web:1" not in operator.list_images()
+        operator.run("stack rollback shop")
+        assert operator.list_images() == ["web:1"]
+
+    operate(story)
+
+
+@pytest.mark.parametrize(
+    "site",
+    [SITE, {"x-routes": SITE["x-routes"], "ports": [{"target": 22, "published": 2222, "mode": "host"}]}],
+    ids=["volume", "host port"],
+)
+@pytest.mark.parametrize(
+    ("tag", "keys"),
+    [
+        ("2", {"deploy": {"resources": {"reservations": {"memory": "9000G"}}}}),
+        ("2", {"deploy": {"placement": {"constraints": ["node.labels.zone==nowhere"]}}}),
+        ("missing", {}),
+    ],
+    ids=["no room", "no node", "no image"],
+)
+def test_release_whose_task_cannot_start_leaves_the_previous_version_serving(site: dict, tag: str, keys: dict) -> None:
+    def story(operator: Operator) -> None:
+        operator.scripts["missing"] = TaskScript(prepare_error="no such image")
+        operator.deploy("1", **site)
+        operator.deploy(tag, code=1, **site, **keys)
+        operator.sleep(15)
+        assert operator.list_images() == ["web:1"]
+
+    operate(story)
+
+
+@pytest.mark.parametrize("command", ["svc rollback shop_web", "stack rollback shop"])
+def test_rollback_to_a_version_that_no_longer_starts_is_undone(command: str) -> None:
+    def story(operator: Operator) -> None:
+        for tag in "12":
+            operator.deploy(tag, **SITE)
+        operator.scripts["1"] = operator.scripts["crash"]
+        assert RETURNED in operator.run(command, 1)
+        assert operator.list_images() == ["web:2"]
+
+    operate(story)
+
+
+def test_update_pauses_if_the_previous_version_does_not_start_either() -> None:
+    def story(operator: Operator) -> None:
+        operator.deploy("1", **SITE)
+        operator.scripts["1"] = operator.scripts["crash"]
+        assert "shop.test is down" in operator.deploy("crash", code=1, **SITE)
+        operator.sleep(120)
+        assert len(operator.run("svc history shop_web --quiet").split()) == 3
 
     operate(story)

@@ -357,14 +357,14 @@ def test_port_that_closes_later_is_an_outage():
     run(story)
 
 
-def test_failed_stop_first_update_says_that_the_site_is_down():
+def test_failed_stop_first_update_is_an_outage_until_the_previous_version_returns():
     async def story(site):
         await site.create(evolve(SITE, update=UpdateConfig()))
         await site.release("never-listens")
         await trio.sleep(20)
         assert any("has no task that accepts connections" in text for text in await site.list_errors())
         await trio.sleep(120)
-        assert "shop.test is down" in (await site.get_progress()).text
+        assert site.list_versions() == ["v1"] and "serves shop.test" in (await site.get_progress()).text
 
     run(story)
 

@@ -12,7 +12,7 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.faults import heal
 from swarm.testing.sim.machine import WireLevel
 from swarm.testing.world import World, run_world
-from tests.sim.runner import BACKUPS, BLIPS, CARELESS, MOVES, RELEASES, VOLUMES, Setting, Totals
+from tests.sim.runner import BACKUPS, BLIPS, CARELESS, MOVES, RELEASES, UPLOADS, VOLUMES, Setting, Totals
 from tests.sim.storm.features.catalog import RANDOM
 from tests.sim.storm.limits import LIMITS
 from tests.sim.storm.storm import Storm
@@ -30,6 +30,7 @@ STORIES = {
     # In these, the seed chooses the nodes and the duration.
     "careless": (Setting(0, 0, 0.0, story=CARELESS), 120),
     "moves": (Setting(0, 0, 0.0, story=MOVES), 60),
+    "uploads": (Setting(0, 0, 0.0, story=UPLOADS), 30),
     "releases": (Setting(0, 0, 0.0, story=RELEASES), 50),
     "backups": (Setting(0, 0, 0.0, story=BACKUPS), 60),
 }

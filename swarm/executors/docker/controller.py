@@ -95,6 +95,7 @@ from swarm.model.one_off import EXEC_FAILURE_EXIT_CODES
 from swarm.model.specs import ContainerSpec
 from swarm.model.states import NetworkMode
 from swarm.model.volumes.network_shares import assign_share_names
+from swarm.model.volumes.served import list_served_databases
 from swarm.model.volumes.server_state import ServerObservation
 from swarm.plan.nodes.served_databases import list_held_databases
 from swarm.ports.clock import SystemClock
@@ -174,6 +175,8 @@ class DockerController:
         """The Trio time since which the starting container has had an open port."""
         self._directories = DirectoryReader(self._engine)
         self._is_database = False
+        self._started_after = 0.0
+        """The Unix time just before this controller first started the container, or 0 if an earlier daemon did."""
         self.health_monitor = HealthMonitor(workload, self._has_database)
 
     # --- starting --------------------------------------------------------------------------------------------------
@@ -281,6 +284,7 @@ class DockerController:
             await self._engine.call(lambda api: api.put_archive(container, "/", archive))
         self._last_observation = None
         self._services.history.record(self._workload, container)
+        self._started_after = self._started_after or self._services.inventory.clock.now()
         try:
             await self._own.start(container)
         except EngineRefused as error:
@@ -349,6 +353,17 @@ class DockerController:
             if container_info["State"]["Status"] in (*EXITED_STATES, CREATED_STATE):
                 return self._get_exit_status(container_info)
             await seen.changed.wait()
+
+    @_redact_errors
+    async def has_written_database(self) -> bool | None:
+        """See `ReportsDatabaseWrites`."""
+        if (found := await self._inspect_cached()) is None:
+            return None
+        if found["State"]["Status"] == CREATED_STATE:
+            return False
+        task = self._services.inventory.databases.describe(found, self._workload)
+        known = list_served_databases(task.records) if task else []
+        return await self._directories.has_changed_database(found, self._started_after, known)
 
     # --- stopping --------------------------------------------------------------------------------------------------
     @_redact_errors

@@ -6,7 +6,7 @@ a volume, or as a share under two names. `MountedDirectory.path` is the same for
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -26,10 +26,12 @@ from swarm.executors.docker.connection.engine import CALL_TIMEOUT_S, Engine
 from swarm.model.backups.verification import VolumeSurvey
 from swarm.model.baseline import SANDBOX_RUNTIMES
 from swarm.model.volumes.contents import DATABASE_MARKERS, DirectoryContent, recognize_database
+from swarm.model.volumes.served import SlotDatabase
 from swarm.model.volumes.server_state import ServerObservation
 from swarm.ports import threads
 from swarm.ports.system.processes import read_cgroup_paths
 from swarm.ports.volumes.content_scan import ContentScanner
+from swarm.ports.volumes.sqlite_scan import has_changed_sqlite_file
 from swarm.ports.volumes.survey import observe_server, survey_directory
 
 PROBED_SUBDIRECTORIES = ("", "data", "pgdata")
@@ -103,6 +105,29 @@ class DirectoryReader:
                     content = await self.probe(container["Id"], directory.target)
             if content.is_database:
                 return True
+        return False
+
+    async def has_changed_database(
+        self, container: Mapping[str, Any], since: float, known: Collection[SlotDatabase]
+    ) -> bool | None:
+        """Return whether a database that an inspected container can write to may have changed since a Unix time, or None
+        if that cannot be seen. A server's database always counts. `known` adds the files that a search would miss.
+        """
+        # The engine may record the start only after a quick program has written, so its time is of no use.
+        since = max(since, datetime.fromisoformat(container["Created"]).timestamp())
+        for directory in await self.list_directories(container):
+            content = await self.scan(directory, directory.path)
+            if content is DirectoryContent.UNKNOWN or content.is_database:
+                return content.is_database or None
+            files = [
+                join(it.record.subpath, it.database.path)
+                for it in known
+                if it.database.is_sqlite and it.record.source == directory.source
+            ]
+            root = directory.local_path
+            has_changed = await self._scanner.run(root, partial(has_changed_sqlite_file, root, files, since), None)
+            if has_changed is not False:
+                return has_changed
         return False
 
     async def survey_volumes(self, container: Mapping[str, Any]) -> tuple[VolumeSurvey, ...]:

@@ -41,7 +41,7 @@ from swarm.plan.progress.stall_detection import describe_stall, has_failed_to_st
 from swarm.plan.progress.waits import collect_wait_reasons, describe_stalled_node, format_slot_name
 from swarm.plan.services.context import ServiceContext, make_read_only_context
 from swarm.plan.services.restart import describe_termination
-from swarm.plan.services.revise import can_roll_back, has_failed_since_update
+from swarm.plan.services.revise import can_roll_back, describe_ended_outage, has_failed_since_update
 from swarm.plan.services.update import DEPENDENCY_FAILURE_PREFIX, can_fail
 from swarm.plan.slices import Slices
 from swarm.plan.start_order.waits import NO_START_BLOCKER, DependencyChecker, StartBlocker
@@ -317,6 +317,9 @@ def _describe_final_failure(
         notes = format_rollback_warnings(view, service) + _describe_site(service, counts)
         return f"{counts.served} of {counts.desired} {done}; {status.message}{notes}"
     if was_rolled_back_since(service, wanted_revision) and not _is_updating(service):
+        if outage := describe_ended_outage(view, service):
+            site = f"the previous version was started again, and serves {_get_site_address(service)}"
+            return f"{outage}; {site}{format_rollback_warnings(view, service)}"
         # A failed job leaves no failed task in this service, so only the revision records the cause.
         revision = view.revision(service.id, service.revision)
         failure = get_dependency_failure(revision) if revision else ""
@@ -334,10 +337,14 @@ def _describe_final_failure(
 
 def _describe_site(service: Service, counts: SlotCounts) -> str:
     """Return a clause that says whether a routed service still serves after its update has failed."""
-    address = next((route.address for route in service.spec.routes if route.port), "")
+    address = _get_site_address(service)
     if not address or counts.served or not counts.desired:
         return ""
     return f"; the previous version keeps serving {address}" if counts.outdated else f"; {address} is down"
+
+
+def _get_site_address(service: Service) -> str:
+    return next((route.address for route in service.spec.routes if route.port), "")
 
 
 def format_rollback_warnings(view: StoreView, service: Service) -> str:

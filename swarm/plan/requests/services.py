@@ -14,7 +14,7 @@ from attrs import evolve
 from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
 from swarm.model.canonical_form import normalize_spread_label
-from swarm.model.changes import Create, Delete, Kind, Transaction
+from swarm.model.changes import Create, Delete, Kind, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.gpus import NVIDIA, format_gpu_kind
@@ -52,7 +52,7 @@ from swarm.plan.scheduler.filters import find_static_failure, has_required_gpus
 from swarm.plan.scheduler.requirements import build_requirements
 from swarm.plan.services.job_triggers import does_rollback_start_run
 from swarm.plan.services.operational_state import is_operational_change, restore_settings
-from swarm.plan.services.revise import build_next_revision, build_rollback_spec, revise_service
+from swarm.plan.services.revise import build_next_revision, build_rollback_spec, describe_ended_outage, revise_service
 from swarm.plan.services.volume_failover import (
     describe_failover_conflict,
     find_newly_unprotected_volume,
@@ -346,6 +346,9 @@ def rollback_service(
     """
     service = find_service(view, name_or_id)
     number = service.previous if target_revision is None else target_revision
+    if number is None and describe_ended_outage(view, service):
+        # The user has not asked for that rollback, so a script may run `svc update || svc rollback`.
+        return service.id, (Update(evolve(service, updated_at=now)),)
     if number is None:
         name = service.spec.name
         hint = (

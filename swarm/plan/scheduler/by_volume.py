@@ -10,9 +10,10 @@ from attrs import evolve
 from swarm.model.ids import Instant, NodeId, TaskId
 from swarm.model.objects import Service, Task
 from swarm.model.specs import ServiceSpec
-from swarm.model.states import TaskOrigin, TaskState, UpdateOrder, UpdateState
+from swarm.model.states import TaskOrigin, TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.update_order import may_start_first
 from swarm.model.volumes.csi import make_volume_owner
 from swarm.model.volumes.mounts import find_csi_mounts
 from swarm.plan.scheduler.by_tie import NodeFit, compute_tie_affinity
@@ -119,8 +120,8 @@ def _find_nodes_used_by_slot(view: StoreView, service: Service, task: Task) -> f
     There are two exceptions. A task with the desired state READY may use such a node, because it starts later. A task
     created by a start-first update is meant to overlap with the outdated task, and so is any task that replaces it.
     """
-    orders = [config.order for config in (service.spec.update, service.spec.rollback) if config is not None]
-    if task.desired is TaskState.READY or (task.origin is TaskOrigin.UPDATE and UpdateOrder.START_FIRST in orders):
+    may_overlap = any(may_start_first(service.spec, it) for it in (service.spec.update, service.spec.rollback))
+    if task.desired is TaskState.READY or (task.origin is TaskOrigin.UPDATE and may_overlap):
         return frozenset()
     others: Iterable[Task] = view.slots_of_service(task.service_id).get(task.slot, ())
     if task.origin in (TaskOrigin.RESTART, TaskOrigin.LOSS) and _uses_start_first_order(service):
@@ -141,8 +142,7 @@ def _has_same_task_spec(view: StoreView, task: Task, other_task: Task) -> bool:
 def _uses_start_first_order(service: Service) -> bool:
     """Return whether the service's most recent update or rollback uses start-first order."""
     is_rollback = service.update_status is not None and service.update_status.state in _ROLLBACK_STATES
-    config = service.spec.rollback if is_rollback else service.spec.update
-    return config is not None and config.order is UpdateOrder.START_FIRST
+    return may_start_first(service.spec, service.spec.rollback if is_rollback else service.spec.update)
 
 
 def record_volume_claims(

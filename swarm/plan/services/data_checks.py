@@ -73,9 +73,12 @@ def find_serving_revision(ctx: ServiceContext, failed: Task) -> RevisionNumber |
     This is normally the previous revision. If a second deploy has overtaken the first, that revision may never have
     run, and the revision of the slot's last ready task is returned instead.
     """
-    view, previous = ctx.view, ctx.service.previous
     last = find_last_ready_task(ctx, failed)
-    stored = None if previous is None else view.revision(ctx.service.id, previous)
-    if last is None or ctx.is_clean(last) or (stored and can_keep_tasks(ctx.spec_of(last), stored.spec)):
-        return previous
-    return last.revision
+    return ctx.service.previous if last is None or ctx.is_clean(last) else choose_revision_of(ctx, last)
+
+
+def choose_revision_of(ctx: ServiceContext, task: Task) -> RevisionNumber:
+    """Return the revision that brings an outdated task back. The previous one is preferred, as it has the later settings."""
+    previous = ctx.service.previous
+    stored = None if previous is None else ctx.view.revision(ctx.service.id, previous)
+    return stored.number if stored and can_keep_tasks(ctx.spec_of(task), stored.spec) else task.revision

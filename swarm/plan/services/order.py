@@ -2,23 +2,39 @@
 
 The spec's order is a wish. At-most-one tasks and tasks with exclusive data always stop first. The answer can change
 while a successor exists, when a node reports a database or its start gate holds the successor back.
+
+If the order is automatic, two versions write to one directory only if the user has set `writers=many`, or if it holds no
+database and two tasks of the application write there already. An unrecognized store may not survive a second writer.
+A writer with another image proves nothing, because it may be a backup tool that only reads.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
+from attrs import evolve
+
 from swarm.model.ids import Instant
+from swarm.model.image import get_repository
 from swarm.model.objects import Task
 from swarm.model.placement_reasons import ReasonCode
-from swarm.model.states import TaskOrigin, TaskState, UpdateOrder
+from swarm.model.specs import Mount
+from swarm.model.specs.services import get_image, is_job
+from swarm.model.states import MountType, TaskOrigin, TaskState, UpdateOrder, Writers
+from swarm.model.update_order import list_writable_mounts, may_start_first
 from swarm.model.volumes.data_paths import list_written_paths
 from swarm.model.volumes.writers import WriterConflictKind
 from swarm.plan.scheduler.by_tie import fits_only_instead_of
 from swarm.plan.services.context import NodeCondition, ServiceContext
 from swarm.plan.services.keys import get_slot_id, make_slot_key
 from swarm.plan.services.slots import must_wait_for_stop
-from swarm.plan.volumes.exclusive import DatabaseRole, ReportedPath, find_database_role, list_slot_paths
+from swarm.plan.volumes.exclusive import (
+    DatabaseRole,
+    ReportedPath,
+    find_database_role,
+    is_known_to_hold_no_database,
+    list_slot_paths,
+)
 
 ROOM_RECHECK_S = 2.0
 """Seconds between checks of whether an update's task has to wait for room."""
@@ -35,16 +51,46 @@ def describe_overlap_ban(ctx: ServiceContext, task: Task, successor: Task | None
 
 def may_update_start_first(ctx: ServiceContext, task: Task) -> bool:
     """Return True if the current update or rollback keeps this outdated task until its successor runs."""
-    return ctx.update_config.order is UpdateOrder.START_FIRST and not _explain_stop_first(ctx, task)
+    return may_start_first(ctx.spec, ctx.update_config) and not explain_stop_first(ctx, task)
 
 
-def _explain_stop_first(ctx: ServiceContext, task: Task, successor: Task | None = None) -> str:
-    """Return why a start-first update stops this task first, or an empty string."""
+def explain_stop_first(ctx: ServiceContext, task: Task, successor: Task | None = None) -> str:
+    """Return why an update that may start first stops this task first, or an empty string."""
     if ban := describe_overlap_ban(ctx, task, successor):
         return ban
     if ctx.update_config.is_order_automatic and task.status.image_volumes:  # the spec does not show this mount
         return f"its image declares the volume {task.status.image_volumes[0]}"
+    if ctx.update_config.order is UpdateOrder.STOP_FIRST and (mount := _find_unshared_mount(ctx, task)):
+        return f"it writes to {mount.source or mount.target}"
     return "no node has room for both" if successor is not None and needs_room_of(ctx, successor, task) else ""
+
+
+def _find_unshared_mount(ctx: ServiceContext, task: Task) -> Mount | None:
+    """Return a mount of the current spec that is not known to allow a second writer beside `task`, or None."""
+    paths = list_slot_paths(ctx.view, ctx.spec, task.slot, task.node_id)
+    shared = [data.path.mount for data in paths if _allows_second_writer(ctx, task, data)]
+    return next((mount for mount in list_writable_mounts(ctx.spec) if mount not in shared), None)
+
+
+def _allows_second_writer(ctx: ServiceContext, task: Task, data: ReportedPath) -> bool:
+    if not data.path.source or data.path.mount.type is MountType.CLUSTER:
+        return False
+    if data.path.writers is not Writers.AUTO:
+        return data.path.writers is Writers.MANY
+    own = [record for record in data.records if record.is_in_use and record.node_id == task.node_id]
+    if not is_known_to_hold_no_database(ctx.view, evolve(data, records=tuple(own))):
+        return False
+    repository = get_repository(get_image(ctx.spec_of(task)))
+    return any(
+        (other.node_id, other.subpath) == (own[0].node_id, own[0].subpath)
+        and (other.service_name, other.slot) != (own[0].service_name, own[0].slot)
+        and other.is_in_use
+        and not other.is_read_only
+        and (service := ctx.view.service(other.service_id)) is not None
+        and not is_job(service.spec)
+        and get_repository(get_image(service.spec)) == repository
+        for other in ctx.view.data_mounts.list_for_source(own[0].source)
+    )
 
 
 def needs_room_of(ctx: ServiceContext, successor: Task, task: Task) -> bool:
@@ -66,7 +112,7 @@ def _has_overlapping_slot(ctx: ServiceContext) -> bool:
 
 def format_order_note(ctx: ServiceContext, task: Task, successor: Task | None = None) -> str:
     """Return the text to append to a task's reason if the update departs from start-first, or an empty string."""
-    ban = _explain_stop_first(ctx, task, successor) if ctx.update_config.order is UpdateOrder.START_FIRST else ""
+    ban = explain_stop_first(ctx, task, successor) if ctx.update_config.order is UpdateOrder.START_FIRST else ""
     return ban and f"; stop-first, because {ban}"
 
 

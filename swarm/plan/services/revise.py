@@ -230,6 +230,12 @@ def build_rollback_spec(view: StoreView, service: Service, target: Revision) -> 
     return spec if begun is None else keep_later_route_changes(spec, begun.spec, service.spec)
 
 
+def describe_ended_outage(view: StoreView, service: Service) -> str:
+    """Return the failure of the last update if the current revision is its outage rollback, or else an empty string."""
+    revision = view.revision(service.id, service.revision)
+    return revision.rollback.outage if revision and revision.rollback else ""
+
+
 def can_roll_back(view: StoreView, service: Service) -> bool:
     """Return True if a paused update can be rolled back: the previous revision and everything it needs still exist."""
     status, previous = service.update_status, service.previous

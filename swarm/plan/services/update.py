@@ -30,11 +30,11 @@ from swarm.model.states import (
     FailureAction,
     TaskOrigin,
     TaskState,
-    UpdateOrder,
     UpdateState,
 )
 from swarm.model.store.references import find_missing_references
 from swarm.model.store.route_checks import find_route_port_conflicts
+from swarm.model.update_order import may_start_first
 from swarm.model.volumes.inventory import DataChoice
 from swarm.plan.access.requirements import find_revoked_option
 from swarm.plan.ingress.claims import record_route_claims
@@ -50,6 +50,7 @@ from swarm.plan.services.order import (
     format_order_note,
     may_update_start_first,
 )
+from swarm.plan.services.outage_rollback import find_outage
 from swarm.plan.services.readiness import await_image, find_failed_prefetch
 from swarm.plan.services.repair import FAILURE_STATES, find_steady_task, is_update_attempted, select_task_to_keep
 from swarm.plan.services.restart import compute_old_task_timeout_s, describe_termination, get_end_time
@@ -134,7 +135,7 @@ def _find_overlap_deadline(ctx: ServiceContext, tasks: Collection[Task]) -> Inst
     The wait begins once the new task is ready. It makes `parallelism` also limit the number of extra tasks, which use
     the nodes' memory. As in a stop-first update, a task that is lost or does not stop in time is not waited for.
     """
-    if len(tasks) < 2 or ctx.update_config.order is not UpdateOrder.START_FIRST:
+    if len(tasks) < 2 or not may_start_first(ctx.spec, ctx.update_config):
         return NEVER
     new = next((task for task in tasks if task.is_ready and ctx.is_clean(task)), None)
     if new is None:
@@ -246,9 +247,8 @@ def plan_update(
     # An unreachable task does not end, so it could not be counted just once. It fails the update whatever the ratio.
     causes = failures if after.failed / max(after.total, 1) > config.max_failure_ratio else []
     if causes := causes or (unreachable if under_way and can_fail(config) else []):
-        text = f"task {shorten_id(causes[0].id)} {describe_termination(causes[0])}"
         after = evolve(after, waits_for="", dependency_failure="")  # only the user may resume the update
-        return UpdateStep(changes=_apply_failure_action(ctx, after, text, config.failure_action))
+        return UpdateStep(changes=_fail_update(ctx, after, causes[0]))
     if dirty and after.dependency_failure and after.checked_revision == ctx.service.revision and can_fail(config):
         due = Instant(ctx.correct_for_skew(after.started_at, DEPENDENCY_FAILURE_GRACE_S) + DEPENDENCY_FAILURE_GRACE_S)
         if due <= ctx.now:
@@ -386,16 +386,34 @@ def _make_completed_status(ctx: ServiceContext, status: UpdateStatus) -> UpdateS
     )
 
 
+def _fail_update(ctx: ServiceContext, status: UpdateStatus, failed: Task) -> Transaction:
+    """Apply the update's failure action because of this task. A route is not left without a task, if that can be helped."""
+    text, action = f"task {shorten_id(failed.id)} {describe_termination(failed)}", ctx.update_config.failure_action
+    outage = find_outage(ctx, failed) if action is FailureAction.PAUSE else None
+    if outage is None:
+        return _apply_failure_action(ctx, status, text, action)
+    if outage.has_changed_data:
+        text += (
+            "; the previous version was not started again, because this one may have changed a database in its mounts"
+        )
+        return _apply_failure_action(ctx, status, text, action)
+    return _apply_failure_action(ctx, status, text, FailureAction.ROLLBACK, outage.revision, ends_outage=True)
+
+
 def _apply_failure_action(
     ctx: ServiceContext,
     status: UpdateStatus,
     failure_text: str,
     action: FailureAction,
     to: RevisionNumber | None = None,
+    *,
+    ends_outage: bool = False,
 ) -> Transaction:
-    """Pause a failed update, or roll it back, by default to the previous revision. A failing rollback is always paused."""
+    """Pause a failed update, or roll it back, by default to the previous revision. A failing rollback is paused, unless
+    undoing it ends an outage.
+    """
     back = status.state is UpdateState.ROLLBACK_STARTED
-    if action is FailureAction.ROLLBACK and not back:
+    if action is FailureAction.ROLLBACK and (ends_outage or not back):
         previous = to or ctx.service.previous
         target = ctx.view.revision(ctx.service.id, previous) if previous is not None else None
         missing = [] if target is None else find_missing_references(ctx.view, target.spec)
@@ -417,7 +435,8 @@ def _apply_failure_action(
         ):
             failure_text += f"; cannot roll back to revision {target.number}: {conflict}"
         else:
-            return _roll_back(ctx, target, failure_text, status.dependency_failure)
+            details = RollbackDetails(status.dependency_failure, outage=failure_text if ends_outage else "")
+            return _roll_back(ctx, target, failure_text, details)
     paused = evolve(
         status,
         state=UpdateState.ROLLBACK_PAUSED if back else UpdateState.PAUSED,
@@ -426,14 +445,14 @@ def _apply_failure_action(
     return (Update(evolve(ctx.service, update_status=paused, updated_at=ctx.now)),)
 
 
-def _roll_back(ctx: ServiceContext, target: Revision, failure_text: str, dependency_failure: str) -> Transaction:
+def _roll_back(ctx: ServiceContext, target: Revision, failure_text: str, details: RollbackDetails) -> Transaction:
     """Restore an earlier revision's spec as a new revision. The failed revision does not become the rollback target."""
     spec, warnings = keep_revocations(ctx.view, build_rollback_spec(ctx.view, ctx.service, target))
     spec, hosts = keep_contested_hosts(ctx.view, ctx.service, spec)
     if hosts:
         more = f" and {len(hosts) - 1} more" if len(hosts) > 1 else ""
         warnings.append(f"the routes of {hosts[0]}{more} were not restored, because that would affect other services")
-    rollback = RollbackDetails(dependency_failure, tuple(warnings))
+    rollback = evolve(details, warnings=tuple(warnings))
     failure_text += rollback.format_warnings()
     transaction = build_next_revision(
         ctx.view,

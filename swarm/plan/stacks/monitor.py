@@ -18,6 +18,7 @@ from swarm.model.states import FailureAction
 from swarm.model.store.view import StoreView
 from swarm.plan.progress.filters import StableConvergenceFilter, StallGracePeriod
 from swarm.plan.progress.progress import compute_service_progress, format_rollback_warnings, was_rolled_back_since
+from swarm.plan.services.revise import describe_ended_outage
 from swarm.plan.slices import Slices
 from swarm.plan.stacks.steps import list_ready_steps, only_creates_services
 
@@ -108,6 +109,8 @@ class ReleaseStatus:
     is_busy: bool = False
     """Whether an applied step may still finish."""
     failure: StepFailure | None = None
+    is_failing: bool = False
+    """Whether a step has failed, but its previous version has yet to serve again. The result is reported afterward."""
     tolerated: StepFailure | None = None
     """A failure that holds back no other step. It fails the release once all other steps have finished."""
     progress: dict[str, ServiceProgress] = field(factory=dict)
@@ -161,6 +164,8 @@ class ReleaseMonitor:
         for index, service, monitor in watched:
             _judge_step(view, status, release, index, service, monitor, has_recent_progress)
         status.recheck_at = min(filter(None, [monitor.recheck_at for _, _, monitor in watched]), default=None)
+        if status.is_failing:
+            return status
         status.ready = list_ready_steps(steps, applied, status.finished)
         if only_creates_services(steps):
             # Steps need not wait for new services to become healthy, unless they could stop or delete backups.
@@ -225,8 +230,12 @@ def _judge_step(
         return
     has_rolled_back = was_rolled_back_since(service, monitor.wanted_revision)
     action = (service.spec.update or UpdateConfig()).failure_action
-    failure = StepFailure("", name, progress.failed_task, has_rolled_back or action is FailureAction.ROLLBACK)
-    if has_rolled_back:
+    outage = describe_ended_outage(view, service) if has_rolled_back else ""
+    wants_rollback = not outage and (has_rolled_back or action is FailureAction.ROLLBACK)
+    failure = StepFailure("", name, progress.failed_task, wants_rollback)
+    if outage and not (progress.failed or progress.hopeless):
+        status.is_busy = status.is_failing = True
+    elif has_rolled_back and not outage:
         reason = progress.last_error and f"; the last task {progress.last_error}"
         failure.text = (
             f"{name} failed: the update failed and was rolled back{reason}{format_rollback_warnings(view, service)}"

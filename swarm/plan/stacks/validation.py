@@ -51,6 +51,7 @@ from swarm.plan.stacks.conflicts import (
     list_notes,
 )
 from swarm.plan.stacks.declarations import find_declaration_problem
+from swarm.plan.stacks.downtime import describe_downtime
 from swarm.plan.stacks.inventory import Inventory, find_obsolete_services, read_inventory
 from swarm.plan.stacks.path_copies import find_outdated_choices, undo_copies
 from swarm.plan.stacks.path_records import propose_records
@@ -163,7 +164,7 @@ def propose_deploy(
         # No node has a record of a stack that an earlier release removed, so only the volumes' names hint at a rename.
         warnings += find_empty_volume_warnings(undo_copies(declaration), inventory)
     warnings += proposal.result.warnings
-    notes = tuple(list_notes(declaration, inventory, prune))
+    notes = (*list_notes(declaration, inventory, prune), *proposal.result.notes)
     return evolve(proposal, result=evolve(proposal.result, warnings=tuple(warnings), notes=notes))
 
 
@@ -239,6 +240,7 @@ def _validate(
         losses = ()  # any problem can keep a spec from being authorized, so its mounts may be another stack's
     problems += list_refusals(draft, losses, offers_choice=checks.offers_choice)
     new_coverage = yield from read_backup_coverage(scratch, ctx.now)
+    downtime = yield from describe_downtime(scratch, draft.stack, steps, ctx.now)
     warnings += [*(loss.text for loss in losses), *describe_coverage_loss(coverage, new_coverage, steps)]
 
     # A running release is joined if it has nothing left to apply. Otherwise it would go on to deploy another version.
@@ -252,6 +254,7 @@ def _validate(
         tuple([step for step in steps if step.is_listed]),
         tuple(problems[:PROBLEMS_LISTED_MAX]),
         tuple(dict.fromkeys(warnings)),
+        notes=tuple(downtime),
         restores=draft.restores,
         unfinished=tuple([service for service in inventory.services if service.spec.name in unwatched]),
         losses=(*losses, *list_backup_losses(coverage.expired, new_coverage.expired)),

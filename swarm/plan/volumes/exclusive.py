@@ -20,6 +20,7 @@ from attrs import evolve
 
 from swarm.classes import frozen
 from swarm.model.canonical_form import normalize_path
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId, ServiceId, Slot
 from swarm.model.placement.constraints import satisfies_constraints
 from swarm.model.specs import ContainerSpec, Mount, Replicated, ServiceSpec
@@ -80,6 +81,17 @@ def list_slot_paths(view: StoreView, spec: ServiceSpec, slot: Slot, node_id: Nod
     records = table.list_for_slot(spec.name, slot) if slot else table.list_for_slot_on_node(spec.name, slot, node_id)
     paths = [*list_written_paths(spec, slot), *_list_image_paths(spec, [it for it in records if it.is_in_use])]
     return [_match_records(path, records) for path in paths]
+
+
+def is_known_to_hold_no_database(view: StoreView, data: ReportedPath) -> bool:
+    """Return True if the nodes have read the directory, and have found neither a server's database nor a SQLite file."""
+    return bool(data.records) and all(
+        record.content in (DirectoryContent.EMPTY, DirectoryContent.FILES)
+        and not record.holds_sqlite
+        and (node := view.node(record.node_id)) is not None
+        and node.description.version >= Feature.SERVED_DATABASES  # an older node does not look for SQLite
+        for record in data.records
+    )
 
 
 def list_service_paths(view: StoreView, spec: ServiceSpec, slot: Slot = FIRST_SLOT) -> list[ReportedPath]:

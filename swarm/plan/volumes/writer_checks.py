@@ -320,11 +320,6 @@ def _warn_about_order(
     is_new = old_spec is None or not _asks_to_start_first(old_spec) or not _had_path(old_spec, data.path)
     if data.is_exclusive and (is_new or (old_spec and not can_keep_tasks(old_spec, spec))):
         yield f"service {spec.name} uses stop-first instead of start-first, because {data.describe_exclusivity()}"
-    elif is_new and data.path.writers is Writers.AUTO and not data.path.is_private:
-        yield (
-            f"with start-first, the old and the new task of {spec.name} both write to {data.path}, unless it holds a "
-            "well-known database; set `writers=one` or `writers=many` on the mount (Compose: `x-writers`) to decide"
-        )
 
 
 def _asks_to_start_first(spec: ServiceSpec) -> bool:

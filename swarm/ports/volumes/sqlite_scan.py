@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import stat
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from itertools import islice
 from posixpath import join, split
@@ -61,6 +61,17 @@ def is_sqlite_file(root: str, path: str) -> bool:
 def has_changed_since(root: str, path: str, since: float) -> bool:
     """Return True if a SQLite file, or its write-ahead log, was modified after this time on the wall clock."""
     return any(info.st_mtime >= since for name in (path, f"{path}-wal") if (info := _stat(root, name)))
+
+
+def has_changed_sqlite_file(root: str, known: Collection[str], since: float) -> bool:
+    """Return True if a mount's source has a SQLite file, or is one, that was modified after this time on the wall clock.
+
+    `known` are paths below `root` at which such files were, and at which a missing file counts as modified.
+    """
+    if is_sqlite_file(*split(root)):
+        return has_changed_since(*split(root), since)
+    is_missing = any(not is_sqlite_file(root, path) for path in known)
+    return is_missing or any(has_changed_since(root, path, since) for path in (*known, *find_sqlite_files(root)))
 
 
 def read_file_start(root: str, path: str, size: int) -> bytes:

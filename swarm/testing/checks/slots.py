@@ -18,8 +18,9 @@ from attrs import define, field
 from swarm.model.ids import NodeId, ServiceId, TaskId
 from swarm.model.objects import Node, NodeStatus, Service, Task
 from swarm.model.specs import Global, GlobalJob, ServiceSpec
-from swarm.model.states import Availability, NodeState, TaskState, UpdateOrder
+from swarm.model.states import Availability, NodeState, TaskState, UpdateOrder, Writers
 from swarm.model.store.store import Store
+from swarm.model.volumes.data_paths import count_concurrent_tasks_max, list_written_paths
 from swarm.plan.nodes.liveness import MISSED_HEARTBEATS_MAX
 from swarm.plan.services.moves import is_marked_for_rebalance
 from swarm.plan.services.restart import compute_old_task_timeout_s
@@ -167,6 +168,8 @@ class SlotRules:
         orders = [spec.update for spec in (store.spec_of(task), service.spec) if spec is not None]
         if any(update is not None and update.order is UpdateOrder.START_FIRST for update in orders):
             return True
+        if _has_only_shared_mounts(store, service):
+            return True
         # A new task waits only a limited time for the old one to stop.
         return self.latest_clock() - task.created_at >= compute_old_task_timeout_s(store.spec_of(other_task))
 
@@ -204,3 +207,18 @@ class SlotRules:
         # A node is marked DOWN only after its heartbeat grace period, which counts toward the wait.
         silent_s = MISSED_HEARTBEATS_MAX * settings.heartbeat_period_s if is_down else 0.0
         return max(0.0, self.latest_clock() - status.since) + silent_s >= after_s
+
+
+def _has_only_shared_mounts(store: Store, service: Service) -> bool:
+    """Return True if the cluster chooses the service's update order, and each directory that the service writes to is
+    declared to have several writers.
+    """
+    paths = list_written_paths(service.spec)
+    if not paths or service.spec.update is None or not service.spec.update.is_order_automatic:
+        return False
+    writers = [
+        path.source
+        for other in store.services()
+        for path in list_written_paths(other.spec) * min(2, count_concurrent_tasks_max(other.spec))
+    ]
+    return all(path.writers is Writers.MANY or (path.source and writers.count(path.source) > 1) for path in paths)

@@ -31,6 +31,7 @@ from swarm.testing.sim.containers import CONTAINER_RUNTIME_KIND as CONTAINER_RUN
 from swarm.testing.sim.containers import SimulatedContainerController, SimulatedContainers
 from swarm.testing.sim.inventory import SimGuardedContainer, SimInventory
 from swarm.testing.sim.machine import SimMachine, simulated_executors
+from swarm.testing.sim.writers import describe_writer, read_content
 from swarm.transfer import messages as transfer
 from swarm.transfer.messages import Failure, FailureKind, ImageSummary, TransferRequest
 from swarm.transfer.service import OnProgress, ignore_progress
@@ -233,24 +234,20 @@ class SimImageMover:
 
     async def _delete_image(self, digest: str) -> bool:
         # A deletion that the engine has started cannot be stopped, even if an operator deploys the image in the meantime.
-        was_needed = self._is_needed(digest)
+        was_needed = digest in find_image_consumers(self._world.checkers.store)
         await trio.sleep(self._world.entropy.uniform(*DELETION_TIME_RANGE_S))
         if any(
             _get_image_digest(workload.spec.task.runtime) == digest for workload in self._machine.tasks.list_running()
         ):
             return False
         self._machine.images.pop(digest, None)
+        store = self._world.checkers.store
         others = [node for node in self._world.nodes.values() if digest in node.machine.images]
-        if not others and was_needed and self._is_needed(digest):
+        if not others and was_needed and digest in find_image_consumers(store):
             self._world.checkers.fail(
                 f"{self._machine.name} deleted the last replica of image {digest}, which a service still needs"
             )
         return True
-
-    def _is_needed(self, digest: str) -> bool:
-        checkers = self._world.checkers
-        consumers = find_image_consumers(checkers.store).get(digest, ())
-        return any(consumer.is_recent or not checkers.has_pruned_rollbacks for consumer in consumers)
 
 
 def _get_image_digest(runtime: object) -> str:
@@ -292,6 +289,14 @@ class ImageSharingController(SimulatedContainerController):
     async def wait(self) -> Exit:
         self._executor.inventory.watch(self._workload)
         return await super().wait()
+
+    async def has_written_database(self) -> bool | None:
+        """Return True if the task can write to a database. Simulated volumes have no SQLite files."""
+        await trio.lowlevel.checkpoint()
+        writer = (task := self._find_task()) and describe_writer(task)
+        return any(
+            read_content(self._machine, str(it.path)).is_database for it in (writer.directories if writer else ())
+        )
 
     async def shutdown(self) -> Exit:
         self._executor.inventory.record_databases(self._workload.task_id)

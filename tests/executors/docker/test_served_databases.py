@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,7 @@ import trio
 from attrs import evolve
 
 from swarm.executors import database_guard
-from swarm.executors.base import TemporaryError
+from swarm.executors.base import TaskExited, TemporaryError
 from swarm.executors.database_guard import LeftDatabase
 from swarm.executors.docker import DockerExecutor
 from swarm.model.specs import HealthCheck, Mount
@@ -171,3 +172,33 @@ async def test_task_waits_while_the_disk_with_its_database_is_unmounted(service:
     with pytest.raises(TemporaryError, match="not mounted"):
         await service.run(run_postgresql("/data"))
     assert not list(service.directory.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("old", "crash", "has_written"),
+    [
+        (IDLE, "echo photo >/data/a.jpg", False),
+        (IDLE, run_sqlite("/data/new.db").removesuffix(f"; {IDLE}"), True),
+        (run_sqlite("/data/app.db"), "cat /data/app.db >/dev/null", False),
+        (run_sqlite("/data/app.db"), "touch /data/app.db", True),
+        (run_sqlite("/data/app.db"), "touch /data/app.db-wal", True),
+        (run_sqlite("/data/app.db"), "rm /data/app.db", True),
+        (run_postgresql("/data"), "true", True),
+    ],
+    ids=["files", "new database", "read", "written", "log", "deleted", "server"],
+)
+async def test_exited_task_reports_whether_it_has_changed_a_database(service: Service, old, crash, has_written) -> None:
+    await service.run(old)
+    task = service.harness.container(sh(service.harness, f"{crash}; exit 1", mounts=(service.mount,)))
+    async with running_executor(service.harness.executor()) as executor:
+        controller = executor.controller(evolve(task, service_id="service", revision=2))
+        await controller.prepare()
+        assert await controller.has_written_database() is False
+        for path in service.directory.glob("app.db"):  # as when the old task stops after the new one was prepared
+            path.touch()
+        await trio.sleep(0.05)
+        with suppress(TaskExited):
+            await controller.start()
+        await controller.wait()
+        assert await controller.has_written_database() is has_written
+        await controller.remove()

@@ -6,7 +6,7 @@ import pytest
 
 from swarm.model.specs import Dependency, ReplicatedJob, StartCondition, UpdateConfig
 from swarm.model.stacks import FailurePolicy
-from swarm.model.states import UpdateState
+from swarm.model.states import UpdateOrder, UpdateState
 from swarm.plan.ingress.logins import hash_login
 from swarm.plan.requests.route_inheritance import warn_about_shared_rules
 from swarm.plan.requests.services import remove_service, rollback_service
@@ -76,7 +76,7 @@ def test_inheriting_rules_does_not_resume_a_paused_update(world: RouteWorld) -> 
     world.converge("shop_web", f"a.test:80,{RULES}")
     world.converge("shop_api", "a.test/api:80")
     world.broken.add("app:2")
-    world.converge("shop_api", "a.test/api:80", image="app:2", update=UpdateConfig())
+    world.converge("shop_api", "a.test/api:80", image="app:2", update=UpdateConfig(order=UpdateOrder.START_FIRST))
     remove(world, "shop_web")
     status = world.service("shop_api").update_status
     assert status is not None and status.state is UpdateState.PAUSED

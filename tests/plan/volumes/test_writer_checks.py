@@ -313,9 +313,9 @@ def test_start_first_gets_a_note(mount: Mount | None, field: Any) -> None:
     assert "uses stop-first" in request(run(server(mount)), evolve(server(mount), **{field: START_FIRST}))
 
 
-def test_start_first_on_unrecognized_data_is_mentioned_once() -> None:
+def test_start_first_on_unrecognized_data_earns_no_warning() -> None:
     spec = evolve(server(), update=START_FIRST)
-    assert "both write" in request(World("a"), spec)
+    assert request(World("a"), spec) == ""
     assert request(run(spec, DirectoryContent.FILES), evolve(server(image="db:2"), update=START_FIRST)) == ""
 
 

@@ -18,7 +18,7 @@ from attrs import evolve
 
 from swarm.testing.world import SimulationResult
 from tests.careless.simulated_backups import BackupsStory
-from tests.careless.simulated_site import ReleasesStory
+from tests.careless.simulated_site import ReleasesStory, UploadsStory
 from tests.sim.elections import elect_with_stale_follower, elections, kill_leader_after_commit, read_from_deposed_leader
 from tests.sim.intruder import admits_anybody, believes_whoever_forwards, intruder
 from tests.sim.never_twice import never_twice
@@ -134,6 +134,7 @@ STORIES = {
     ),
     **dict.fromkeys((it.__name__.replace("_", "-") for it in releases.PLANTS), ReleasesStory()),
     "new-version-skips-its-trial": ReleasesStory(releases=16),  # ships every kind of version
+    "failed-release-leaves-the-site-down": UploadsStory(),
     **{bug.__name__.replace("_", "-"): BackupsStory(steps=steps) for bug, steps in careless_backups.PLANTS.items()},
     **{
         bug.__name__.replace("_", "-"): story

@@ -42,7 +42,13 @@ def old_task_is_not_counted() -> list[Patch]:
     return [(update, "_find_overlap_deadline", lambda ctx, tasks: 0.0)]
 
 
+def failed_release_leaves_the_site_down() -> list[Patch]:
+    """An update pauses although it has stopped the route's only task."""
+    return [(update, "find_outage", lambda ctx, failed: None)]
+
+
 PLANTS = (
+    failed_release_leaves_the_site_down,
     running_is_taken_for_serving,
     new_version_skips_its_trial,
     open_requests_are_not_awaited,

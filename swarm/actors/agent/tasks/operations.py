@@ -37,6 +37,7 @@ from swarm.executors.base import (
     TemporaryError,
     Workload,
 )
+from swarm.executors.capabilities import ReportsDatabaseWrites
 from swarm.executors.database_guard import LeftDatabase
 from swarm.executors.guarded import force_stop_task
 from swarm.executors.health import (
@@ -77,6 +78,8 @@ MAY_STILL_RUN_MESSAGE = "the task may still be running on this node"
 CLIENT_GONE_MESSAGE = "the client of this one-off task has disconnected"
 WITHDRAWAL_REPORT_TIMEOUT_S = 10.0
 SESSION_POLL_INTERVAL_S = 0.25
+DATABASE_CHECK_TIMEOUT_S = 3.0
+"""The longest time by which the search for changed databases delays the report of a task's exit."""
 
 OperationOutcome: TypeAlias = Running | Exit | ExecutorError | None
 """The result of a task operation. None means that the operation succeeded with nothing to report."""
@@ -192,6 +195,15 @@ class TaskOperations:
         """Return True if the task is running, and its executor could restart it. Raises `TemporaryError`."""
         controller: object = self._controller
         return isinstance(controller, SupportsRestart) and await controller.is_running()
+
+    async def has_written_database(self) -> bool | None:
+        """Return `TaskStatus.has_written_database` for a task that has exited."""
+        controller = self._controller
+        inner: object = controller.inner if isinstance(controller, LeasedController) else controller
+        if isinstance(inner, ReportsDatabaseWrites):
+            with suppress(ExecutorError), trio.move_on_after(DATABASE_CHECK_TIMEOUT_S):
+                return await inner.has_written_database()
+        return None
 
     async def _restart(self, controller: Controller, last_error: str, addresses: Sequence[TaskAddress]) -> Running:
         controller = await self._provide_resources(controller, last_error)

@@ -32,7 +32,7 @@ from swarm.actors.agent.tasks.prefetch import prefetch_image
 from swarm.actors.agent.tasks.volume_gate import NotAdmitted, VolumeNotReady
 from swarm.backoff import compute_backoff_delay_s
 from swarm.classes import frozen
-from swarm.executors.base import ExecutorError, Running, TemporaryError, Workload
+from swarm.executors.base import ExecutorError, Exit, Running, TemporaryError, Workload
 from swarm.executors.writer_waits import WaitsForWriter
 from swarm.model.health import FailedProbe
 from swarm.model.ids import TaskId
@@ -146,6 +146,8 @@ class _ActiveOperation:
     cancel: trio.CancelScope | None = None
     is_farewell: bool = False
     """Whether this operation stops a task that receives traffic, and so must first wait until no node routes to it."""
+    has_written_database: bool | None = None
+    """The value for the task's status, if the task has exited during this operation."""
 
 
 class TaskActor(Actor):
@@ -333,6 +335,8 @@ class TaskActor(Actor):
             if operation.step.operation is TaskOperation.END:
                 self.status = mark_failed(self.status, self._fatal_error, self._ports.clock.now())
             else:
+                if operation.has_written_database is not None:
+                    self.status = evolve(self.status, has_written_database=operation.has_written_database)
                 self.status = self._apply_outcome(operation.step, outcome)
             if self._ports.shutdown_begun.is_set():
                 self.status = excuse_failure(self.status)
@@ -504,6 +508,8 @@ class TaskActor(Actor):
             await self._routed.wait_for_open_requests(self.status)
         async with self._operation_lock:
             outcome = await self._perform_step(operation.step)
+            if self._routed is not None and self.workload.is_update and _has_exited(operation.step, outcome):
+                operation.has_written_database = await self._operations.has_written_database()
         await self.call_in_turn(self._finish_operation, operation, outcome)
 
     async def _perform_step(self, step: TaskStep | None) -> OperationOutcome:
@@ -515,3 +521,9 @@ class TaskActor(Actor):
             except TemporaryError as error:
                 return error
         return await self._operations.run(step, self.status.error, self._fatal_error)
+
+
+def _has_exited(step: TaskStep | None, outcome: OperationOutcome) -> bool:
+    """Return True if the outcome ends a task that was not asked to stop."""
+    is_run = step is not None and step.operation in (TaskOperation.START, TaskOperation.WAIT, TaskOperation.RESTART)
+    return is_run and isinstance(outcome, Exit | ExecutorError) and not isinstance(outcome, TemporaryError)
