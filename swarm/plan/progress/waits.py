@@ -12,6 +12,7 @@ from swarm.model.specs import ContainerSpec, ProcessSpec, ServiceSpec
 from swarm.model.states import NodeState, TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.text.durations import format_exact_duration
 from swarm.plan.nodes.fencing import describe_needed_fence
 from swarm.plan.progress.serving import SlotCounts
 from swarm.plan.services.completion import has_succeeded
@@ -23,6 +24,8 @@ from swarm.plan.services.slots import is_still_stopping
 _ROLLBACK_STATES = (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_COMPLETED)
 SLOW_STARTUP_STEP_S = 3.0
 """Seconds after which a task's current startup step is included in the progress report."""
+LONG_GRACE_PERIOD_S = 20.0
+"""The shortest grace period that the progress report names. The default of ten seconds needs no explanation."""
 
 
 def format_slot_name(ctx: ServiceContext, task: Task) -> str:
@@ -93,6 +96,18 @@ def describe_startup_step(task: Task, spec: ServiceSpec) -> str:
     return ""
 
 
+def _describe_long_grace_period(ctx: ServiceContext, task: Task) -> str:
+    """Explain why a service whose new tasks all run still waits for an old one, if the user has given that one long.
+
+    The wait is deliberate: a script may go on to remove what only the old version needs.
+    """
+    runtime = ctx.spec_of(task).task.runtime
+    grace_s = runtime.stop_grace_s if isinstance(runtime, ContainerSpec | ProcessSpec) else None
+    if not grace_s or grace_s < LONG_GRACE_PERIOD_S:
+        return ""
+    return f"the old task has a grace period of {format_exact_duration(grace_s)} to finish its work"
+
+
 def _has_failed(ctx: ServiceContext, task: Task) -> bool:
     """Return True if the task has failed, or has exited with code 0 although it is meant to keep running."""
     if task.status.state is TaskState.COMPLETE:
@@ -113,6 +128,8 @@ def collect_wait_reasons(ctx: ServiceContext, counts: SlotCounts) -> Iterator[No
                 counts.waits[f"stopping on {stall}"] = None
             if fence := describe_needed_fence(ctx.view, task):
                 counts.waits[fence] = None
+            if counts.served == counts.desired and (grace := _describe_long_grace_period(ctx, task)):
+                counts.waits[grace] = None
         _record_wait_reason(ctx, task, counts.waits)
         is_overdue = task.status.readiness is not None and task.status.readiness.is_overdue
         failed = task.revision >= since and (_has_failed(ctx, task) or is_overdue)

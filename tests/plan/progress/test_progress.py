@@ -72,6 +72,18 @@ def test_service_scaled_to_zero_is_reported_as_stopped() -> None:
     assert (get_progress(world).converged, get_progress(world).text) == (True, "stopped, none running")
 
 
+@pytest.mark.parametrize("grace_s", [None, 600.0])
+def test_wait_for_an_old_task_names_its_long_grace_period(grace_s: float | None) -> None:
+    world, web = World("a"), spec(replicas=2)
+    world.create(evolve(web, task=evolve(web.task, runtime=evolve(web.task.runtime, stop_grace_s=grace_s))))
+    world.run()
+    world.stubborn = {task.id for task in world.tasks()}
+    world.scale(1)
+    world.run()
+    found = get_progress(world)
+    assert not found.converged and any("grace period of 10m" in it for it in found.blocked) == bool(grace_s)
+
+
 def test_scale_down_converges_only_when_the_surplus_has_stopped() -> None:
     world = World("a")
     world.create(spec(replicas=3))
