@@ -457,6 +457,14 @@ class Service:
 
 
 @frozen
+class RestartDetails:
+    """The mark of a revision that `svc restart` has created. See `plan/services/restart_revisions.py`."""
+
+    previous: Shown[RevisionNumber | None] = None
+    """The service's rollback target before the restart."""
+
+
+@frozen
 class RollbackDetails:
     """The circumstances of a service's rollback. They are empty if a user requested it."""
 
@@ -496,6 +504,7 @@ class Revision:
         default=DataChoice.KEEP, metadata=ungated("no task is checked while an older manager is left")
     )
     """The databases that the revision's tasks may serve."""
+    restart: Shown[RestartDetails | None] = field(default=None, metadata=ungated("it then counts as a forced update"))
 
     @property
     def id(self) -> str:

@@ -45,6 +45,7 @@ from swarm.plan.services.keys import (
     make_slot_key,
     parse_plan_key,
 )
+from swarm.plan.services.restart_revisions import find_lasting_target
 from swarm.plan.services.revise import equals_ignoring_registry_auth
 from swarm.plan.start_order.planner import StartOrderPlanner
 from swarm.plan.volumes.failover import delays_automatic_failover
@@ -315,9 +316,9 @@ def _reap_revisions(draft: _ReapDraft, service_id: ServiceId) -> None:
         surplus = len(revisions) - limit
         if surplus <= 0:
             return
-        retained = {service.revision, service.previous}
-        if service.previous is not None:  # a rollback needs it to detect later scaling
-            retained.add(RevisionNumber(service.previous + 1))
+        targets = [it for it in (service.previous, find_lasting_target(view, service)) if it is not None]
+        # A rollback needs the revision after its target to detect later scaling.
+        retained = {service.revision, *targets, *(RevisionNumber(target + 1) for target in targets)}
         retained.update(task.revision for task in view.tasks_of_service(service_id) if task.id not in deletions)
         retained.update(task.revision for task in one_offs if task.id not in deletions)
         droppable = [revision for revision in revisions if revision.number not in retained]
@@ -329,6 +330,7 @@ def _reap_revisions(draft: _ReapDraft, service_id: ServiceId) -> None:
             if equals_ignoring_registry_auth(revision.spec, next.spec)
         }
         repeated |= {revision.number for revision in revisions if revision.author in (SCALING, StartOrderPlanner.name)}
+        repeated |= {revision.number for revision in revisions if revision.restart is not None}
         droppable.sort(key=lambda revision: revision.number not in repeated)
         droppable = droppable[:surplus]
     changes = draft.changes.setdefault(service_id, {})

@@ -159,7 +159,7 @@ def test_file_given_as_stack_name_suggests_the_file_flag() -> None:
         ("init", "swarm up"),
         ("join-token", "swarm token worker"),
         ("inspect", "swarm svc inspect NAME"),
-        ("svc restart", "swarm svc update NAME --force"),
+        ("stack restart", "swarm svc restart NAME"),
         ("service stop", "swarm svc scale NAME=0"),
         ("node cordon", "swarm node pause NAME"),
     ],

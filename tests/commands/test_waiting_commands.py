@@ -124,6 +124,7 @@ WAITS = {
     "stack rollback x": RELEASE,
     "svc create --name x -- true": SERVICE,
     "svc create --name routed -- true": Wait("WatchRoutes", "the proxy", override(RouteProgress("the proxy")), {}),
+    "svc restart x": SERVICE,
     "svc rm x": REMOVAL,
     "svc rollback x": SERVICE,
     "svc run x": Wait(

@@ -57,6 +57,7 @@ COMMANDS = {
     "svc history": "ListRevisions",
     "svc create": "CreateService WatchService LookUpImage",
     "svc update": "UpdateService",
+    "svc restart": "UpdateService",
     "svc scale": "UpdateService",
     "svc rollback": "RollbackService PreviewServiceRollback",
     "svc run": "StartJobRun",

@@ -156,6 +156,7 @@ svc logs x
 svc ls
 svc ps x
 svc rm x --detach
+svc restart x --detach
 svc rollback x --detach
 svc run x --detach
 svc runs x
@@ -224,6 +225,7 @@ VALUES: dict[str, dict[Any, Any]] = {
     },
     "svc runs": {(ServiceSpec, "mode"): ReplicatedJob()},
     "recover": {(RecoveryItem, "state"): RecoveryState.RESTORED},
+    "svc restart": {GetService: [_PLAIN_SERVICE] * 2},
     "svc scale": {(ServiceSpec, "mode"): Replicated()},
     "svc update": {GetService: [_PLAIN_SERVICE]},
     "volume backup": {(BackupOperation, "phase"): OperationPhase.DONE},

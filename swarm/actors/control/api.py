@@ -62,6 +62,7 @@ from swarm.plan.requests.route_inheritance import warn_about_shared_rules
 from swarm.plan.requests.routes import restore_route_options, warn_about_routes
 from swarm.plan.requests.secrets import build_version_guards
 from swarm.plan.requests.service_specs import normalize_service_spec
+from swarm.plan.services.restart_revisions import mark_restart
 from swarm.plan.what_if.service_preview import preview_service_change
 from swarm.runtime.actor import handles
 from swarm.runtime.turn import StreamTurn, Turn
@@ -228,6 +229,9 @@ class ControlApi(
             group = service_requests.update_service(
                 view, request.id, request.version, spec, author, now, request.message, data_choice=choice
             )
+            if request.is_restart:
+                note = service_requests.format_revision_note("restarted", request.message)
+                group = mark_restart(view, find_service(view, request.id), group, note)
             group = (*build_version_guards(view, request.spec), *group)
             losses = _check_losses(view, request, spec, group, author)
             return group, _prepare_revision_reply(view, request.id, losses, warnings)

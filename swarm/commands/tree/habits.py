@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-_RESTART_HINT = "To restart a service's tasks: swarm svc update NAME --force"
+_RESTART_HINT = "To restart a service's tasks: swarm svc restart NAME"
 _START_HINT = "To start a service that was scaled to 0: swarm svc scale NAME=1"
 _STOP_HINT = "To stop a service's tasks and keep the service: swarm svc scale NAME=0"
 _EXEC_HINT = "To run a program in a task: swarm exec NAME COMMAND"
@@ -40,7 +40,6 @@ _TOP_LEVEL_HINTS = {
     "info": "For this machine's node: swarm status; for all machines: swarm node ls",
 }
 _SERVICE_HINTS = {
-    "restart": _RESTART_HINT,
     "start": _START_HINT,
     "stop": _STOP_HINT,
     "pause": _STOP_HINT,
@@ -65,7 +64,10 @@ _NODE_HINTS = {
     "status": "For this machine's node: swarm status; for all machines: swarm node ls",
     "describe": "For all details: swarm node inspect NAME",
 }
-_STACK_HINTS = {"diff": "To see what a Compose file would change: swarm stack deploy --plan -f FILE NAME"}
+_STACK_HINTS = {
+    "restart": _RESTART_HINT,
+    "diff": "To see what a Compose file would change: swarm stack deploy --plan -f FILE NAME",
+}
 HINTS_BY_COMMAND_GROUP: Mapping[str, Mapping[str, str]] = {
     "": _TOP_LEVEL_HINTS,
     "svc": _SERVICE_HINTS,

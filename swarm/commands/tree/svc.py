@@ -137,6 +137,23 @@ def svc_scale(
         services.scale(context.copy_with_message(message), targets, wait)
 
 
+@app.command("restart")
+@pass_context
+def svc_restart(
+    context: Context, wait: WaitOptions, names: Names, message: Message = "", yes: Yes = False, strict: Strict = False
+) -> None:
+    """Replace the tasks of services as a rolling update does, with the same image and settings.
+
+    The services are restarted in the given order, or all at once with --detach. A service that has completed runs
+    again. To run a job, use `swarm svc run`.
+    """
+    from swarm.commands.common.confirmation import fail_on_questions
+    from swarm.commands.services.restart import restart
+
+    with fail_on_questions(is_strict=strict, is_confirmed=yes):
+        restart(context.copy_with_message(message), names, wait, is_confirmed=yes)
+
+
 @app.command("rollback")
 @pass_context
 def svc_rollback(

@@ -52,9 +52,9 @@ def _is_admin_forced_update(revision: Revision, previous_spec: ServiceSpec) -> b
     """Return True if the revision is a forced update made by an admin.
 
     Planners also force updates. An admin is recognized by the revision's author, which is a user or a node ID rather
-    than a planner's name.
+    than a planner's name. A restart approves nothing.
     """
-    is_forced = revision.spec.task.force_update > previous_spec.task.force_update
+    is_forced = revision.spec.task.force_update > previous_spec.task.force_update and revision.restart is None
     return is_forced and (USER_PREFIX in revision.author or is_id(revision.author))
 
 

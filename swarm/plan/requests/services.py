@@ -13,7 +13,7 @@ from attrs import evolve
 
 from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.addresses.subnets import NETWORK_PLUGIN
-from swarm.model.canonical_form import normalize_spread_label
+from swarm.model.canonical_form import is_only_forced, normalize_spread_label
 from swarm.model.changes import Create, Delete, Kind, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
@@ -356,7 +356,9 @@ def rollback_service(
         )
         # An automatic rollback clears `previous`, because the revision that it replaced has failed.
         was_rolled_back = any(
-            revision.spec != service.spec and not is_operational_change(revision.spec, service.spec)
+            revision.spec != service.spec
+            and not is_operational_change(revision.spec, service.spec)
+            and not is_only_forced(revision.spec, service.spec)
             for revision in view.revisions_of(service.id)
         )
         reason = (

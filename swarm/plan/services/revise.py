@@ -227,6 +227,8 @@ def build_rollback_spec(view: StoreView, service: Service, target: Revision) -> 
     scaled = begun is not None and begun.spec.mode != service.spec.mode
     spec = restore_settings(evolve(target.spec, mode=service.spec.mode) if scaled else target.spec, service.spec)
     spec = keep_copied_paths(view, spec)
+    if begun is not None and not is_job(spec) and begun.spec.task.force_update == spec.task.force_update:
+        spec = evolve(spec, task=evolve(spec.task, force_update=service.spec.task.force_update))  # a later restart
     return spec if begun is None else keep_later_route_changes(spec, begun.spec, service.spec)
 
 

@@ -54,6 +54,7 @@ from swarm.plan.services.outage_rollback import find_outage
 from swarm.plan.services.readiness import await_image, find_failed_prefetch
 from swarm.plan.services.repair import FAILURE_STATES, find_steady_task, is_update_attempted, select_task_to_keep
 from swarm.plan.services.restart import compute_old_task_timeout_s, describe_termination, get_end_time
+from swarm.plan.services.restart_revisions import find_lasting_target
 from swarm.plan.services.revise import build_next_revision, build_rollback_spec
 from swarm.plan.services.slots import Slot, find_finished_task, make_stop_change, must_wait_for_stop
 from swarm.plan.services.successor import make_task_creation_change
@@ -272,7 +273,9 @@ def plan_update(
         else:
             step.is_done = True
     if after != status:
-        step.changes = (Update(evolve(ctx.service, update_status=after, updated_at=ctx.now)),)
+        is_completed = after.state is UpdateState.COMPLETED
+        previous = find_lasting_target(ctx.view, ctx.service) if is_completed else ctx.service.previous
+        step.changes = (Update(evolve(ctx.service, update_status=after, previous=previous, updated_at=ctx.now)),)
     return step
 
 

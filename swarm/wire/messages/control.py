@@ -180,6 +180,8 @@ class UpdateService(Request[ServiceWriteResult]):
         default=None, metadata=ungated("an older leader refuses no loss")
     )
     """See `CreateService`."""
+    is_restart: Unrestricted[bool] = field(default=False, metadata=ungated("it then counts as a forced update"))
+    """Whether a later rollback is to skip this update. It applies only if the spec changes nothing but `force_update`."""
 
 
 @wire_message("control.service.rollback", to="control", at=At.LEADER, roles=OPERATORS)

@@ -502,15 +502,19 @@ class Storm:
         services = await world.ask(pick_manager(world), ListServices())
         if not services:
             return
-        service = services[world.entropy.integer(0, len(services) - 1)].service
+        service, is_restart = services[world.entropy.integer(0, len(services) - 1)].service, False
         if scale:
             if not isinstance(service.spec.mode, Replicated):
                 return
             spec = evolve(service.spec, mode=Replicated(world.entropy.integer(0, REPLICAS_MAX)))
         else:
-            runtime = evolve(service.spec.task.runtime, command=("work", world.entropy.new()[:6]))
-            spec = evolve(service.spec, task=evolve(service.spec.task, runtime=runtime))
-        await self.story.ask(UpdateService(service.id, service.version, spec))
+            task, word = service.spec.task, world.entropy.new()[:6]
+            is_restart = isinstance(service.spec.mode, Replicated) and ord(word[-1]) % 5 == 0
+            if is_restart:
+                spec = evolve(service.spec, task=evolve(task, force_update=task.force_update + 1))
+            else:
+                spec = evolve(service.spec, task=evolve(task, runtime=evolve(task.runtime, command=("work", word))))
+        await self.story.ask(UpdateService(service.id, service.version, spec, is_restart=is_restart))
 
     async def _remove(self, world: World) -> None:
         services = await world.ask(pick_manager(world), ListServices())
