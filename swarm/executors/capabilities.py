@@ -150,7 +150,7 @@ class HasDataDirectory(Protocol):
 
     @property
     def data_directory(self) -> str:
-        """The directory of the runtime's images, containers and volumes, or empty until the runtime has responded."""
+        """The directory of the runtime's containers and volumes, or empty until the runtime has responded."""
         ...
 
 
@@ -281,8 +281,8 @@ class RecordsPulledImages(Protocol):
     def pulled_images(self) -> PulledImages: ...
 
     @property
-    def data_directory(self) -> str:
-        """The directory in which the runtime stores its images."""
+    def image_directories(self) -> tuple[str, ...]:
+        """The directories in which the runtime stores its images, or none until the runtime has responded."""
         ...
 
 

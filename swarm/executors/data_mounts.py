@@ -8,6 +8,7 @@ from posixpath import normpath
 from typing import Protocol, runtime_checkable
 
 from swarm.executors.base import Workload
+from swarm.model.ids import TaskId
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, GlobalJob, Mount, ReplicatedJob
 from swarm.model.states import MountType
 from swarm.model.volumes.inventory import DataMount, DataMountKind
@@ -32,6 +33,10 @@ class DataInventory(Protocol):
 
     async def delete_volume(self, name: str) -> None:
         """Delete a recorded anonymous volume, unless it is in use."""
+        ...
+
+    async def remove_finished_tasks(self, task_ids: Collection[TaskId]) -> None:
+        """Remove the exited containers of these tasks before the tasks leave the history. Their data is kept."""
         ...
 
 

@@ -210,6 +210,10 @@ class Feature(IntEnum):
     """The rule that a slot keeps its database. An older manager would drop the user's choice to give one up."""
     PATH_RECORDS = 14
     """The records of a stack's project paths, and the copy with which a bind mount becomes a volume."""
+    ROLLBACK_PRUNING = 14
+    """Pruning the images of old rollback targets. An older leader or node would keep them."""
+    CREATED_DIRECTORIES = 14
+    """A deploy creates the missing source of a bind mount. An older node does not know the request."""
 
 
 VERSION = int(max(Feature))

@@ -16,6 +16,11 @@ from swarm.model.text.quote import quote_input
 NAME_LENGTH_MAX = 255
 """The maximum combined length of host and path that registries accept."""
 
+NO_SPACE_HINT = (
+    "an admin can delete unused images with `swarm image prune`, and those of old releases with "
+    "`swarm image prune --keep 1`"
+)
+"""The remedy for an image that does not fit on a node."""
 SHORT_DIGEST_LENGTH = 19
 """The length of an abbreviated digest: `sha256:` and twelve hex digits."""
 
@@ -214,3 +219,8 @@ def _is_registry_host(first_component: str) -> bool:
         or any(mark in first_component for mark in ".:")
         or first_component != first_component.lower()
     )
+
+
+def is_no_space_error(text: str) -> bool:
+    """Return True if an error of the Docker Engine reports a full disk."""
+    return "no space left on device" in text.lower()

@@ -284,7 +284,7 @@ class TransferProcess:
         """Return whether a cached image inventory is still valid. It is valid if the engine still has every listed
         image, and the disk's usage has not crossed the disk-full threshold in either direction.
         """
-        if is_disk_full(inventory.engine_directory) != inventory.is_disk_full:
+        if is_disk_full(inventory.engine_directory, *inventory.other_directories) != inventory.is_disk_full:
             return False
         names = {make_pinned_name(f"{image.name}@{image.digest}") for image in inventory.images}
         try:

@@ -169,5 +169,5 @@ class RequestDispatcher:
 
     async def _build_inventory(self) -> api.ImageInventory:
         images = tuple([image.summarize() for image in await self._images.list_images()])
-        directory = await self._images.get_engine_directory()
-        return api.ImageInventory(images, self._port, directory, is_disk_full(directory))
+        first, *others = await self._images.find_image_directories()
+        return api.ImageInventory(images, self._port, first, is_disk_full(first, *others), tuple(others))

@@ -22,6 +22,7 @@ from swarm.model.image import PINNED_IMAGE_HOST, parse_registry_image
 from swarm.model.specs import ImagePlatforms
 from swarm.model.volumes.prune_guard import PRUNE_GUARD_OPTIONS, strip_prune_guard
 from swarm.ports.storage import disk
+from swarm.ports.storage.image_store import ImageStoreLocator
 from swarm.ports.system.runtime_execs import kill_runtime_execs
 from swarm.transfer.messages import UnusedImage
 
@@ -65,10 +66,15 @@ class LocalEngine:
     def __init__(self, socket_path: str, prune_guard_file: str = "") -> None:
         self._prune_guard_file = prune_guard_file
         self._client = DockerClient(partial(trio.open_unix_socket, socket_path))
+        self._image_store = ImageStoreLocator()
 
     async def get_root_directory(self) -> str:
         """Return the directory in which the engine stores its data."""
         return str((await self._call_engine("GET", "/info")).get("DockerRootDir") or "/")
+
+    async def find_image_directories(self) -> tuple[str, ...]:
+        """Return the directories in which the engine stores its images."""
+        return await self._image_store.find_directories(await self._call_engine("GET", "/info"))
 
     async def is_podman(self) -> bool:
         """Return True if Podman serves the socket."""

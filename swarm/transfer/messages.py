@@ -94,7 +94,10 @@ class ImageInventory:
     port: int
     """The TCP port on which other nodes reach the transfer process."""
     engine_directory: str
+    """A directory in which the engine stores images."""
     is_disk_full: bool
+    other_directories: tuple[str, ...] = ()
+    """The other such directories, which may be on other disks. `is_disk_full` covers them too."""
 
 
 @frozen

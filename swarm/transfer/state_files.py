@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 
 CATALOG_FILE = "images.json"
 """Lists the images that this node can serve."""
@@ -20,10 +21,11 @@ DISK_FULL_RATIO = 0.85
 """The fraction of used disk space above which cached blobs and unneeded images are deleted without the usual delay."""
 
 
-def is_disk_full(directory: str) -> bool:
-    """Return whether the disk that holds `directory` is nearly full, or False if the directory is inaccessible."""
-    try:
-        space = os.statvfs(directory)
-    except OSError:
-        return False
-    return space.f_bavail < (1 - DISK_FULL_RATIO) * space.f_blocks
+def is_disk_full(*directories: str) -> bool:
+    """Return whether any of the directories is on a nearly full disk. An inaccessible directory is ignored."""
+    for directory in directories:
+        with suppress(OSError):
+            space = os.statvfs(directory)
+            if space.f_bavail < (1 - DISK_FULL_RATIO) * space.f_blocks:
+                return True
+    return False

@@ -11,6 +11,7 @@ from swarm.model.ids import RevisionNumber
 from swarm.model.specs import PulledImage
 from swarm.model.states import UpdateState
 from swarm.plan.images.needs import IMAGE_DELETION_SETTLE_S
+from swarm.runtime.errors import SwarmError
 from swarm.testing.sim.images import build_image, make_sharing_executors
 from swarm.testing.world import World
 from swarm.wire.messages.control import GetService, RollbackService, UpdateService
@@ -97,3 +98,34 @@ def test_pulled_images_are_listed_pruned_and_removed(monkeypatch: pytest.MonkeyP
         assert orders == [ImageInstructions(clean_pulled=True), ImageInstructions(forget_pulled=(pulled.digest,))]
 
     assert_no_violations("1", story)
+
+
+async def give_up_old_versions(world: World) -> None:
+    """Prune all but the previous version, and then try the rollbacks."""
+    world.executors = make_sharing_executors(world)
+    await world.boot(managers=3, workers=0)
+    await world.converge(within_s=30, stays_s=1)
+    for number in range(1, 5):
+        await deploy(world, number)
+        await world.converge(within_s=60, stays_s=1)
+
+    def list_builds() -> set[int]:
+        return {int(digest.partition(":")[2]) for node in world.nodes.values() for digest in node.machine.images}
+
+    planned = await world.ask("m2", PruneImages(plan_only=True, keep=1), to="images")
+    await trio.sleep(DELETED_S)
+    assert len(planned) == 2 * 3 and list_builds() == {1, 2, 3, 4}
+    world.checkers.has_pruned_rollbacks = True
+    assert await world.ask("m2", PruneImages(keep=1), to="images") == planned
+    await trio.sleep(2 * IMAGE_DELETION_SETTLE_S)
+    assert list_builds() == {3, 4}
+    running = {task.id for task in world.checkers.store.tasks() if task.is_up}
+    with pytest.raises(SwarmError, match="no node has image"):
+        await world.ask("m2", RollbackService("web", to_revision=RevisionNumber(2)))
+    assert {task.id for task in world.checkers.store.tasks() if task.is_up} == running
+    await world.ask("m2", RollbackService("web"))
+    await world.converge(within_s=120)
+
+
+def test_pruned_version_stays_gone_and_its_rollback_is_refused() -> None:
+    assert_no_violations("1", give_up_old_versions)

@@ -18,8 +18,9 @@ from swarm.actors.control.requests import OperatorApiActor
 from swarm.actors.dispatcher.permissions import truncate_status_text
 from swarm.actors.store.messages import Committed, WatchStore
 from swarm.model.changes import Kind, Transaction
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId
-from swarm.model.specs import HostedImage
+from swarm.model.specs import HostedImage, PulledImage
 from swarm.model.states import FileKind, NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
@@ -28,12 +29,15 @@ from swarm.plan.backups.images import describe_pending_image
 from swarm.plan.images.access import find_substitute_image_name, list_shared_names, may_assign_image_name
 from swarm.plan.images.holders import find_image_holders
 from swarm.plan.images.needs import (
+    IMAGE_DELETION_SETTLE_S,
     ImageDeletionGrants,
     PlannedImageReplica,
+    extract_digest,
     filter_needed_references,
     find_image_consumers,
     plan_image_replicas,
 )
+from swarm.plan.images.old_versions import find_kept_references, list_obsolete_tasks
 from swarm.plan.images.platforms import can_run_image
 from swarm.plan.images.pulled import find_prunable_pulled_images, list_pulled_images
 from swarm.plan.images.registry_credentials import (
@@ -99,6 +103,8 @@ class ImagesActor(OperatorApiActor):
         self._deletions = ImageDeletionGrants(trio.current_time())
         self._in_transfer: dict[PlannedImageReplica, float] = {}
         """The image replicas that are being transferred, each with its deadline."""
+        self._given_up: dict[str, float] = {}
+        """The time until which each image that `prune --keep` is deleting gets no new replicas, by digest."""
         self._pushes: dict[tuple[str, NodeId], api.ImageInstructions] = {}
         """The unfinished transfers of `swarm image push`, by digest and target node."""
         self._errors: dict[tuple[str, NodeId], str] = {}
@@ -349,7 +355,10 @@ class ImagesActor(OperatorApiActor):
             self._forget_finished_pushes(view)
             now = trio.current_time()
             self._in_transfer = {copy: until for copy, until in self._in_transfer.items() if until > now}
+            self._given_up = {digest: until for digest, until in self._given_up.items() if until > now}
             for copy in plan_image_replicas(view, self._in_transfer):
+                if extract_digest(copy.image) in self._given_up:
+                    continue
                 if self._send_image_instructions(copy.node_id, api.ImageInstructions(bring=(copy.image,))):
                     self._in_transfer[copy] = now + REPLICA_TRANSFER_TIMEOUT_S
                     log.info("copying image %s to node %s: the image has too few replicas", copy.image, copy.node_id)
@@ -466,6 +475,8 @@ class ImagesActor(OperatorApiActor):
         """Tell all nodes to delete the distributed and pulled images that they no longer need to keep."""
 
         def build_reply(view: StoreView) -> tuple[api.PrunableImage, ...]:
+            if request.keep:
+                return self._prune_old_versions(view, request)
             distributed = self._find_prunable_images(view)
             pulled = [
                 api.PrunableImage(format_node_name(view, node.id), image.name, image.digest, image.size_bytes)
@@ -480,6 +491,25 @@ class ImagesActor(OperatorApiActor):
             return (*distributed, *pulled)
 
         self._serve_read(turn, False, build_reply)
+
+    def _prune_old_versions(self, view: StoreView, request: api.PruneImages) -> tuple[api.PrunableImage, ...]:
+        """Tell the nodes to delete the images that `request.keep` does not cover, and return those images."""
+        if request.keep < 0:
+            raise SwarmError(ErrorCode.INVALID, "the number of earlier versions to keep must be at least 1")
+        kept, prunable = find_kept_references(view, request.keep), list[api.PrunableImage]()
+        pulled = [*find_prunable_pulled_images(view, kept)]
+        for node in view.nodes():
+            images: list[HostedImage | PulledImage] = [it for it in node.description.images if it.digest not in kept]
+            images += [image for holder, image in pulled if holder.id == node.id]
+            if not images or node.description.version < Feature.ROLLBACK_PRUNING or node.id not in self._followers:
+                continue
+            name = format_node_name(view, node.id)
+            prunable += [api.PrunableImage(name, image.name, image.digest, image.size_bytes) for image in images]
+            if not request.plan_only:
+                tasks = tuple(list_obsolete_tasks(view, node.id, kept))
+                self._send_image_instructions(node.id, api.ImageInstructions(keep=request.keep, obsolete_tasks=tasks))
+                self._given_up.update({it.digest: trio.current_time() + IMAGE_DELETION_SETTLE_S for it in images})
+        return tuple(prunable)
 
     def _find_prunable_images(self, view: StoreView) -> tuple[api.PrunableImage, ...]:
         """Return the distributed images that their nodes may delete now."""
@@ -533,7 +563,13 @@ class ImagesActor(OperatorApiActor):
     @handles(api.FindNeededImages)
     def find_needed_images(self, request: api.FindNeededImages, turn: Turn[tuple[str, ...]]) -> None:
         """Reply with the subset of the requested image references that some service revision needs."""
-        self._serve_read(turn, False, lambda view: tuple(sorted(filter_needed_references(view, request.references))))
+
+        def build_reply(view: StoreView) -> tuple[str, ...]:
+            if request.keep > 0:
+                return tuple(sorted(find_kept_references(view, request.keep).intersection(request.references)))
+            return tuple(sorted(filter_needed_references(view, request.references)))
+
+        self._serve_read(turn, False, build_reply)
 
 
 def _list_all_images(view: StoreView) -> list[ClusterImage]:

@@ -20,7 +20,8 @@ from swarm.actors.context import NodeContext
 from swarm.actors.images.pulled_images import PulledImageCleaner
 from swarm.executors.base import ExecutorError, TemporaryError
 from swarm.executors.capabilities import ClusterRegistryCredentials, RecordsPulledImages, SharedImage
-from swarm.model.image import add_default_tag, format_image_name, is_imported_name
+from swarm.executors.data_mounts import DataInventory
+from swarm.model.image import NO_SPACE_HINT, add_default_tag, format_image_name, is_imported_name, is_no_space_error
 from swarm.model.specs import HostedImage, ImagePlatforms, NodeDescription
 from swarm.plan.images.holders import explain_unreachable_holders
 from swarm.plan.images.needs import IMAGE_DELETION_GRANT_TTL_S, normalize_image_reference
@@ -96,11 +97,15 @@ class NodeImages:
         transfer_service: TransferService,
         refresh_description: Callable[[], object],
         puller: RecordsPulledImages | None = None,
+        inventory: DataInventory | None = None,
     ) -> None:
         self._node = node
         self._managers = managers
         self._describe_again = refresh_description
         self._process = transfer_service
+        self._inventory = inventory
+        self._deletion_lock = trio.Lock()
+        """Held from the leader's last word on a rollback target until the image has left `_held`."""
         self._is_wanted = trio.Event()
         self._started = trio.Event()
         self._held: dict[str, tuple[HostedImage, str]] = {}
@@ -197,6 +202,8 @@ class NodeImages:
             await self._delete_unused_images(unused_s=0.0)
         if self._pulled is not None and (instructions.clean_pulled or instructions.forget_pulled):
             await self._pulled.delete_unused(0.0, only=instructions.forget_pulled)
+        if instructions.keep:
+            await self._delete_old_versions(instructions)
         if instructions.ticket:
             await self._prune_all(instructions)
         if self._pulled is not None and instructions.clean_all:
@@ -254,6 +261,24 @@ class NodeImages:
             log.info("deleting image %s: no service needs it", digest)
             await self._call_transfer_process(transfer.ReleaseImage(digest))
             await self._refresh_served_images()
+
+    async def _delete_old_versions(self, instructions: ImageInstructions) -> None:
+        """Run this node's part of `swarm image prune --keep`."""
+        try:
+            if self._inventory is not None:
+                await self._inventory.remove_finished_tasks(instructions.obsolete_tasks)
+            for digest in sorted(self._held, key=lambda digest: self._unused[digest]):
+                # A rollback may have begun since the command. If one begins after this answer, it waits in `bring`,
+                # finds the image gone, and fails before it stops a task.
+                async with self._deletion_lock:
+                    if not await self._send_leader_request(FindNeededImages((digest,), instructions.keep)):
+                        log.info("deleting image %s: an operator has given up its version", digest)
+                        await self._call_transfer_process(transfer.ReleaseImage(digest))
+                        await self._refresh_served_images()
+        except (SwarmError, ExecutorError) as error:
+            log.warning("stopping the deletion of old images: %s", error)
+        if self._pulled is not None:
+            await self._pulled.delete_unused(0.0, keep=instructions.keep)
 
     async def _prune_all(self, instructions: ImageInstructions) -> None:
         """Run this node's part of `swarm image prune --all`. Report all unused images to the leader, regardless of
@@ -319,7 +344,8 @@ class NodeImages:
     async def bring(self, image: str) -> SharedImage | None:
         name, _, digest = image.partition("@")
         name = add_default_tag(name)
-        hosted, id = self._held.get(digest, (None, ""))
+        async with self._deletion_lock:
+            hosted, id = self._held.get(digest, (None, ""))
         if hosted is not None and (hosted.name == name or is_imported_name(hosted.name)):
             return SharedImage(id, name)
         reply = await self._find_nodes_with_image(digest, name)
@@ -465,8 +491,8 @@ class NodeImages:
         if not isinstance(result, Failure):
             return result
         text = f"node {self._node.file.hostname} cannot receive the image: {result.text}"
-        if result.kind is FailureKind.NO_SPACE:
-            hint = "free some disk space on the node; an admin can delete unused images with `swarm image prune`"
+        if result.kind is FailureKind.NO_SPACE or is_no_space_error(result.text):
+            hint = f"free some disk space on the node; {NO_SPACE_HINT}"
             raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
         details = {ENGINE_REFUSED_DETAIL: "1"} if result.kind is FailureKind.ENGINE_REFUSED else None
         raise SwarmError(ERROR_CODES_BY_KIND.get(result.kind, ErrorCode.UNAVAILABLE), text, details)
@@ -488,9 +514,9 @@ def _make_fetch_error(image: str, holders: ImageHolders, result: Failure) -> Exe
         _, port = split_address(holders.holders[0].address)
         return TemporaryError(explain_unreachable_holders(image, ready, silent, port))
     if result.kind is FailureKind.NO_SPACE:
-        return TemporaryError(
-            f"not enough disk space for image {name}: {result.text}; run `swarm image prune` to delete unused images"
-        )
+        return TemporaryError(f"not enough disk space for image {name}: {result.text}; {NO_SPACE_HINT}")
+    if result.kind is FailureKind.ENGINE_REFUSED and is_no_space_error(result.text):
+        return ExecutorError(f"not enough disk space for image {name}: {result.text}; {NO_SPACE_HINT}")
     if result.kind is FailureKind.ENGINE_REFUSED:
         return ExecutorError(f"the engine rejected image {name}, which was fetched from another node: {result.text}")
     return TemporaryError(f"waiting for image {name}: {result.text}")

@@ -47,7 +47,7 @@ class PulledImageCleaner:
 
     @property
     def is_disk_full(self) -> bool:
-        return is_disk_full(self._executor.data_directory)
+        return is_disk_full(*self._executor.image_directories)
 
     def describe(self, base: NodeDescription) -> NodeDescription:
         """Return `base` with as many pulled images as fit. Those that a prune would delete first come first."""
@@ -70,17 +70,20 @@ class PulledImageCleaner:
         with suppress(ExecutorError):  # the records stay, since the images return with the engine
             await self._ledger.refresh()
 
-    async def delete_unused(self, unused_s: float, *, only: Collection[str] = (), until_free: bool = False) -> None:
+    async def delete_unused(
+        self, unused_s: float, *, only: Collection[str] = (), until_free: bool = False, keep: int = 0
+    ) -> None:
         """Delete the images that no revision has needed for `unused_s` seconds, the least recently needed first.
 
-        `only` limits the deletion to some digests. With `until_free`, it ends once the disk is no longer full.
+        `only` limits the deletion to some digests. With `until_free`, it ends once the disk is no longer full. For
+        `keep`, see `FindNeededImages`.
         """
         if not self._ledger.records:
             return
         try:
             await self._ledger.refresh()
             records = [it for it in self._ledger.records if not only or it.describe().digest in only]
-            needed, now = await self._find_needed_references(records), self._clock.now()
+            needed, now = await self._find_needed_references(records, keep), self._clock.now()
             in_use = {it.image.id for it in records if not it.needed_at or not needed.isdisjoint(it.references)}
             self._ledger.mark_needed(in_use, now)
             records = [evolve(it, needed_at=min(it.needed_at or now, now)) for it in records]
@@ -88,11 +91,11 @@ class PulledImageCleaner:
                 if until_free and not self.is_disk_full:
                     return
                 # A deletion takes a while, so a service may have started to need the next image.
-                if not await self._find_needed_references([record]):
+                if not await self._find_needed_references([record], keep):
                     await self._ledger.remove(record.image.id)
         except (SwarmError, ExecutorError) as error:
             log.info("stopping the cleanup of pulled images: %s", error)
 
-    async def _find_needed_references(self, records: Collection[PullRecord]) -> set[str]:
+    async def _find_needed_references(self, records: Collection[PullRecord], keep: int) -> set[str]:
         references = tuple([reference for record in records for reference in record.references])
-        return {*await self._ask_leader(FindNeededImages(references))} if references else set()
+        return {*await self._ask_leader(FindNeededImages(references, keep))} if references else set()

@@ -50,6 +50,7 @@ from swarm.classes import frozen
 from swarm.executors.capabilities import (
     HasDataDirectory,
     PullsImages,
+    RecordsPulledImages,
     ReportsStandaloneContainers,
     SharesImages,
     SupportsDiagnostics,
@@ -193,6 +194,9 @@ def _make_disk_monitor(dependencies: NodeActorDependencies) -> DiskMonitor:
     async def measure_disks() -> Sequence[DiskSpace]:
         executors = dependencies.executors.usable.values()
         directories = [executor.data_directory for executor in executors if isinstance(executor, HasDataDirectory)]
+        directories += [
+            path for it in executors if isinstance(it, RecordsPulledImages) for path in it.image_directories
+        ]
         return await dependencies.node.ports.measure_disks(dependencies.node.state, directories)
 
     return DiskMonitor(measure_disks, dependencies.low_disks, dependencies.refresh_description)

@@ -160,7 +160,9 @@ def prepare_transfer_agent(
     `on_images_changed` is called when the node's description must be sent to the managers again.
     """
     puller = executor if isinstance(executor, RecordsPulledImages) else None
-    images = NodeImages(node, managers, node.ports.make_image_mover(executor, node.state), on_images_changed, puller)
+    data_inventory = executor.inventory if isinstance(executor, KeepsDataInventory) else None
+    mover = node.ports.make_image_mover(executor, node.state)
+    images = NodeImages(node, managers, mover, on_images_changed, puller, data_inventory)
     executor.use_images(images)
     get_restic = cache(lambda: node.ports.make_restic(node.state))
     tools = JobTools(node.file.hostname, node.clock, node.state, images, directories, get_restic)

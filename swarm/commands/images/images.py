@@ -181,17 +181,20 @@ def remove(context: Context, images: Sequence[str]) -> None:
     context.show(removed, digests, lambda: output.print_lines(f"{image.name}@{image.digest}" for image in removed))
 
 
-def prune(context: Context, *, dry_run: bool, include_unmanaged: bool = False) -> None:
+def prune(context: Context, *, dry_run: bool, include_unmanaged: bool = False, keep: int = 0) -> None:
     """Delete unused images and report their sizes. With `include_unmanaged`, include images that swarm did not put on
-    the nodes.
+    the nodes. With `keep`, include the images of all but that many earlier versions.
     """
     silent: tuple[str, ...] = ()
+    prunable = context.ask(PruneImages(dry_run, keep)) if keep or not include_unmanaged else ()
     if include_unmanaged:
         answer = context.ask(PruneAllImages(plan_only=dry_run))
-        prunable, silent = answer.images, answer.silent
-    else:
-        prunable = context.ask(PruneImages(plan_only=dry_run))
+        listed = {(image.node, image.digest) for image in prunable}
+        prunable += tuple([image for image in answer.images if (image.node, image.digest) not in listed])
+        silent = answer.silent
     _show_prunable_images(context, prunable, dry_run=dry_run)
+    if not (prunable or keep or context.json or context.quiet):
+        output.note("hint: to give up the rollbacks to all but the previous version, add `--keep 1`")
     if silent:
         exit_with_error(f"no response from {', '.join(silent)}: cannot determine which of their images to prune")
 

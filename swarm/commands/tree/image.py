@@ -83,11 +83,20 @@ def prune(
     every: Annotated[
         bool, typer.Option("--all", "-a", help="Also remove unused images that you built or pulled yourself")
     ] = False,
+    keep: Annotated[
+        int | None,
+        typer.Option(
+            "--keep",
+            min=1,
+            metavar="N",
+            help="Also remove the images for rollbacks, except those of the last N versions",
+        ),
+    ] = None,
 ) -> None:
     """Remove images that no service or rollback needs from all nodes."""
     from swarm.commands.images import images
 
-    images.prune(context, dry_run=dry_run, include_unmanaged=every)
+    images.prune(context, dry_run=dry_run, include_unmanaged=every, keep=keep or 0)
 
 
 registry = typer.Typer(help="Manage the registry logins that nodes use to pull images.", **GROUP_SETTINGS)

@@ -74,6 +74,7 @@ from swarm.ports.network import sockets
 from swarm.ports.network.engine_net import get_engine_address
 from swarm.ports.network.links import NetworkDevices
 from swarm.ports.storage import disk
+from swarm.ports.storage.image_store import ImageStoreLocator
 from swarm.ports.system import processes
 from swarm.ports.system.devices import DeviceScanner, find_devices
 from swarm.ports.system.guards import TaskProcessMarkers
@@ -152,6 +153,9 @@ class DockerExecutor(LeaseGuardMixin):
         )
         self.data_directory = ""
         """The engine's data directory, as of the last call to `describe`."""
+        self.image_directories: tuple[str, ...] = ()
+        """The directories of a local engine's images, as of the last call to `describe`."""
+        self._image_store = ImageStoreLocator()
         self._nursery: trio.Nursery | None = None
         self._nursery_opened = trio.Event()
 
@@ -186,6 +190,8 @@ class DockerExecutor(LeaseGuardMixin):
         """
         info: dict[str, Any] = await self._engine.poll("info", lambda api: api.info())
         self.data_directory = str(info.get("DockerRootDir") or "")
+        if self.engine_socket:
+            self.image_directories = await self._image_store.find_directories(info)
         engine_cdi_names = [
             str(device.get("ID"))
             for device in info.get("DiscoveredDevices") or ()

@@ -27,7 +27,14 @@ from swarm.executors.docker.connection.engine import Engine, apply_docker_contex
 from swarm.executors.docker.image_access import is_local_tag
 from swarm.executors.docker.image_ledger import PulledImageLedger
 from swarm.executors.docker.registry_credentials import EngineAuthConfig, load_registry_credentials
-from swarm.model.image import add_default_tag, get_registry_host, parse_registry_image, to_familiar_name
+from swarm.model.image import (
+    NO_SPACE_HINT,
+    add_default_tag,
+    get_registry_host,
+    is_no_space_error,
+    parse_registry_image,
+    to_familiar_name,
+)
 from swarm.model.specs import ImagePlatforms
 from swarm.ports import threads
 
@@ -168,6 +175,8 @@ class ImagePuller:
 
 
 def _make_pull_error(image: str, error: str, hints: Sequence[str]) -> ExecutorError:
+    if is_no_space_error(error):
+        return ExecutorError(f"not enough disk space for image {image}: {error}; {NO_SPACE_HINT}")
     may_be_local = "@" in image and not get_registry_host(image)
     parts = [f"image {image} is not on this node and cannot be pulled: {error}", *[LOST_IMAGE_HINT] * may_be_local]
     return ExecutorError("; ".join([*parts, *hints]))

@@ -3,7 +3,7 @@
 1. An image is swarm's only if a pull for a task brought it into the engine.
 2. It becomes the user's for good once it has a name that no such pull gave it.
 3. It is kept, on every node, while a stored revision or release refers to it. Its registry may be gone by the time of
-   a rollback.
+   a rollback. Only an operator can give it up sooner (`old_versions.py`).
 """
 
 from __future__ import annotations
@@ -99,10 +99,14 @@ def list_pulled_images(view: StoreView) -> list[ClusterImage]:
     return images
 
 
-def find_prunable_pulled_images(view: StoreView) -> Iterator[tuple[Node, PulledImage]]:
-    """Yield each pulled image that no revision or release needs, with its node."""
-    consumers = find_image_consumers(view, normalize_image_reference)
+def find_prunable_pulled_images(
+    view: StoreView, kept: Collection[str] | None = None
+) -> Iterator[tuple[Node, PulledImage]]:
+    """Yield each pulled image, with its node, that has none of the `kept` references. By default, these are the
+    references that a revision or release needs.
+    """
+    kept = find_image_consumers(view, normalize_image_reference) if kept is None else kept
     for node in view.nodes():
         for image in node.description.pulled_images:
-            if not any(consumers.get(reference) for reference in (image.digest, *image.aliases)):
+            if not any(reference in kept for reference in (image.digest, *image.aliases)):
                 yield node, image

@@ -23,6 +23,8 @@ from swarm.ports.storage import disk
 READ_CHUNK_BYTES = 256 * 1024
 RESERVED_DISK_BYTES = 64 * 1024 * 1024
 """The number of bytes of disk space to keep free, because the node's own log also needs space."""
+EVICTED_BLOB_BYTES_MIN = 64 * 1024
+"""The size from which a blob is evicted to make room. Manifests are smaller, and a push reads them back afterward."""
 UPLOAD_IDLE_TIMEOUT_S = 600.0
 """Seconds without data after which an upload is deleted."""
 UNKNOWN_SIZE_OR_DEPTH = -1
@@ -43,7 +45,9 @@ class BlobDiskFull(BlobError):
 class Blob:
     """A blob file with one writer and any number of readers."""
 
-    def __init__(self, path: Path, digest: str, get_free_bytes: Callable[[Path], int]) -> None:
+    def __init__(
+        self, path: Path, digest: str, get_free_bytes: Callable[[Path], int], make_room: Callable[[], int] = lambda: 0
+    ) -> None:
         self.digest = digest
         self.size = UNKNOWN_SIZE_OR_DEPTH
         self.have = 0
@@ -59,6 +63,7 @@ class Blob:
         """The time at which the blob was last written or read."""
         self._path = path
         self._get_free_bytes = get_free_bytes
+        self._make_room = make_room
         self._hash = hashlib.sha256()
         self._changed = trio.Event()
         self._file = -1
@@ -71,6 +76,8 @@ class Blob:
         if self.size not in (UNKNOWN_SIZE_OR_DEPTH, size):
             raise BlobError(f"blob size mismatch: one node reports {size} bytes and another reports {self.size}")
         free = self._get_free_bytes(self._path.parent) - RESERVED_DISK_BYTES
+        if size - self.have > max(0, free) and self._make_room():
+            free = self._get_free_bytes(self._path.parent) - RESERVED_DISK_BYTES
         if size - self.have > max(0, free):
             needed, available = format_size(size - self.have), format_size(max(0, free))
             raise BlobDiskFull(f"an image layer needs {needed} of disk space, but only {available} is free")
@@ -239,7 +246,7 @@ class BlobStore:
             raise BlobError(f"{digest[:80]!r} is not a SHA-256 digest")
         blob = self._blobs.get(digest)
         if blob is None:
-            blob = self._blobs[digest] = Blob(self.get_blob_path(digest), digest, self._get_free_bytes)
+            blob = self._blobs[digest] = Blob(self.get_blob_path(digest), digest, self._get_free_bytes, self.make_room)
         blob.error = None
         return blob
 
@@ -282,9 +289,13 @@ class BlobStore:
         finally:
             self._pins -= Counter(digests)
 
-    def drop_unused_blobs(self, unused_s: float) -> int:
-        """Delete abandoned uploads, and complete or failed blobs that have been unused for `unused_s`. Return the size
-        of the deleted blobs.
+    def make_room(self) -> int:
+        """Delete the cached layers that nothing is using, because the disk is needed. Return their size."""
+        return self.drop_unused_blobs(0, EVICTED_BLOB_BYTES_MIN)
+
+    def drop_unused_blobs(self, unused_s: float, size_bytes_min: int = 0) -> int:
+        """Delete abandoned uploads, and complete or failed blobs of at least this size that have been unused for
+        `unused_s`. Return the size of the deleted blobs.
         """
         before, freed = trio.current_time() - unused_s, 0
         for name, upload in [*self.uploads.items()]:
@@ -293,7 +304,7 @@ class BlobStore:
                 upload.drop()
         for digest, blob in [*self._blobs.items()]:
             is_used = blob.readers or not (blob.is_whole or blob.error) or blob.used_at > before
-            if not is_used and digest not in self._pins:
+            if not is_used and digest not in self._pins and blob.have >= size_bytes_min:
                 freed += blob.have
                 del self._blobs[digest]
                 self.get_blob_path(digest).unlink(missing_ok=True)

@@ -78,6 +78,8 @@ class Checkers:
     """The invariant checkers of a running world."""
 
     violations: list[str] = field(factory=list)
+    has_pruned_rollbacks: bool = field(default=False, kw_only=True)
+    """Whether an operator has run `image prune --keep`, which may delete the images of all but the recent revisions."""
     found: trio.Event = field(factory=trio.Event)
     """The event that is set on the first violation."""
     store: Store = field(factory=Store)

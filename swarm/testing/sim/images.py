@@ -234,20 +234,24 @@ class SimImageMover:
 
     async def _delete_image(self, digest: str) -> bool:
         # A deletion that the engine has started cannot be stopped, even if an operator deploys the image in the meantime.
-        was_needed = digest in find_image_consumers(self._world.checkers.store)
+        was_needed = self._is_needed(digest)
         await trio.sleep(self._world.entropy.uniform(*DELETION_TIME_RANGE_S))
         if any(
             _get_image_digest(workload.spec.task.runtime) == digest for workload in self._machine.tasks.list_running()
         ):
             return False
         self._machine.images.pop(digest, None)
-        store = self._world.checkers.store
         others = [node for node in self._world.nodes.values() if digest in node.machine.images]
-        if not others and was_needed and digest in find_image_consumers(store):
+        if not others and was_needed and self._is_needed(digest):
             self._world.checkers.fail(
                 f"{self._machine.name} deleted the last replica of image {digest}, which a service still needs"
             )
         return True
+
+    def _is_needed(self, digest: str) -> bool:
+        checkers = self._world.checkers
+        consumers = find_image_consumers(checkers.store).get(digest, ())
+        return any(consumer.is_recent or not checkers.has_pruned_rollbacks for consumer in consumers)
 
 
 def _get_image_digest(runtime: object) -> str:

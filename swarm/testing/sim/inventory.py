@@ -79,6 +79,10 @@ class SimInventory:
         if ledger := self._machine.data_ledgers.get(NodeId(self._machine.node_id)):
             ledger.age_volumes(orphans, elapsed_s, self._machine.clock.now())
 
+    async def remove_finished_tasks(self, task_ids: Collection[TaskId]) -> None:
+        """Do nothing, because only a running simulated container holds its image."""
+        await trio.lowlevel.checkpoint()
+
     async def delete_volume(self, name: str) -> None:
         await trio.lowlevel.checkpoint()
         raise ExecutorError("a simulated engine has no anonymous volumes")

@@ -16,7 +16,13 @@ import trio
 from attrs import evolve
 
 from swarm.http.docker_client import EngineError
-from swarm.model.image import add_default_tag, is_imported_name, is_locally_built, list_registry_digests
+from swarm.model.image import (
+    add_default_tag,
+    is_imported_name,
+    is_locally_built,
+    is_no_space_error,
+    list_registry_digests,
+)
 from swarm.model.specs import Platform, SharedName
 from swarm.model.text.quantities import format_size
 from swarm.ports.clock import Clock
@@ -74,7 +80,7 @@ class ImageTransfer:
         engine's push has ended.
         """
         self._push_lock = trio.Lock()
-        self._engine_directory = ""
+        self._image_directories: tuple[str, ...] = ()
 
     @property
     def has_work(self) -> bool:
@@ -313,8 +319,10 @@ class ImageTransfer:
                 async with aclosing(self._engine.pull(self._repository, digest, self._login)) as messages:
                     async for message in messages:
                         _report_progress(message, progress, on_progress, "fetching")
-            except EngineError:
+            except EngineError as error:
                 self._raise_download_error(layers)
+                if is_no_space_error(str(error)) and self._blobs.make_room():
+                    return await self._pull_image(digest, layers, on_progress)  # the cache is empty the next time
                 raise
             # An image that lacks blobs still runs, so a failure to add them must not keep a task from starting.
             with suppress(EngineError, BlobError):
@@ -438,11 +446,11 @@ class ImageTransfer:
         """Return all local images that no container uses and that are not being pushed."""
         return await self._engine.list_unused_images(self._login.address)
 
-    async def get_engine_directory(self) -> str:
-        """Return the directory in which the engine stores its images. The answer is cached."""
-        if not self._engine_directory:
-            self._engine_directory = await self._engine.get_root_directory()
-        return self._engine_directory
+    async def find_image_directories(self) -> tuple[str, ...]:
+        """Return the directories in which the engine stores its images. The answer is cached."""
+        if not self._image_directories:
+            self._image_directories = await self._engine.find_image_directories()
+        return self._image_directories
 
 
 def map_blob_sizes(manifests: Mapping[str, str]) -> dict[str, int]:

@@ -135,15 +135,15 @@ class ImageUploads:
 
     async def write(self, request: WriteUpload) -> None:
         """Append a chunk to a layer, and verify the layer after its last chunk. Any error ends the upload."""
-        directory = Path(await self._images.get_engine_directory())
+        directories = await self._images.find_image_directories()
         upload = self._get_upload(request.upload_id)
         try:
-            self._append_chunk(upload, request, directory)
+            self._append_chunk(upload, request, directories)
         except (UploadRejected, BlobDiskFull):
             self.abort(request.upload_id)
             raise
 
-    def _append_chunk(self, upload: _Upload, request: WriteUpload, engine_directory: Path) -> None:
+    def _append_chunk(self, upload: _Upload, request: WriteUpload, image_directories: Sequence[str]) -> None:
         layer = request.layer
         if layer not in upload.missing or layer in upload.verified:
             raise UploadRejected("the upload sent a layer that was not requested")
@@ -159,7 +159,7 @@ class ImageUploads:
         upload.size_bytes += len(data)
         if upload.size_bytes > UPLOAD_BYTES_MAX:
             raise UploadRejected(f"the image's new layers exceed the limit of {UPLOAD_BYTES_MAX // 1024**3} GiB")
-        self._require_disk_space(len(data), engine_directory)
+        self._require_disk_space(len(data), image_directories)
         try:
             if layer not in upload.files:
                 name = f"{request.upload_id}-{len(upload.files)}"
@@ -173,17 +173,25 @@ class ImageUploads:
             upload.verified.add(layer)
             upload.head = b""
 
-    def _require_disk_space(self, chunk_bytes: int, engine_directory: Path) -> None:
+    def _require_disk_space(self, chunk_bytes: int, image_directories: Sequence[str]) -> None:
         """Raise `BlobDiskFull` unless all uploads in progress could be imported without using the reserved space."""
         pending = sum(upload.size_bytes for upload in self._uploads.values())
         needed = UPLOAD_RESERVED_DISK_BYTES + IMPORT_SPACE_FACTOR * pending + chunk_bytes
-        free = self._get_free_bytes(self._blobs.folder)
-        with suppress(OSError):  # the engine's directory may be invisible to this process
-            free = min(free, self._get_free_bytes(engine_directory))
+        free = self._measure_free_bytes(image_directories)
+        if free < needed and self._blobs.make_room():
+            free = self._measure_free_bytes(image_directories)
         if free < needed:
             raise BlobDiskFull(
                 f"the upload needs at least {format_size(needed)} of disk space, but only {format_size(free)} is free"
             )
+
+    def _measure_free_bytes(self, image_directories: Sequence[str]) -> int:
+        """Return the free space of the fullest disk that an upload passes through."""
+        free = self._get_free_bytes(self._blobs.folder)
+        for directory in image_directories:
+            with suppress(OSError):  # the engine's directories may be invisible to this process
+                free = min(free, self._get_free_bytes(Path(directory)))
+        return free
 
     async def finish(self, request: FinishUpload) -> CatalogEntry:
         """Import the uploaded image into the engine, and make it available to other nodes."""
@@ -215,8 +223,9 @@ class ImageUploads:
         for layer in sizes:
             self._blobs.adopt(upload.files.pop(layer), layer)
         try:
-            self._blobs.add(config)
-            return await self._images.import_image(self._blobs.add(manifest).digest, tag)
+            with self._blobs.pin(sizes):
+                self._blobs.add(config)
+                return await self._images.import_image(self._blobs.add(manifest).digest, tag)
         finally:
             # Without the uncompressed layers in the cache, the engine pushes its own blobs when the image is shared.
             # It can then regenerate the same blobs for other nodes at any time.

@@ -5,7 +5,8 @@ from __future__ import annotations
 from attrs import field
 
 from swarm.classes import frozen
-from swarm.model.ids import Instant
+from swarm.model.features import Feature, since, ungated
+from swarm.model.ids import Instant, TaskId
 from swarm.model.restrictions import Unrestricted
 from swarm.model.specs import ImagePlatforms, SharedName
 from swarm.model.users import UserRole
@@ -99,6 +100,10 @@ class ImageInstructions:
     """Whether to delete every pulled image that no revision needs. It is sent only to nodes that report such images."""
     forget_pulled: tuple[str, ...] = ()
     """The digests of some pulled images to delete, unless a revision needs them."""
+    keep: int = field(default=0, metadata=since(Feature.ROLLBACK_PRUNING))
+    """If set, the node deletes every image that `FindNeededImages` does not return for this value."""
+    obsolete_tasks: tuple[TaskId, ...] = field(default=(), metadata=since(Feature.ROLLBACK_PRUNING))
+    """The finished tasks whose containers must be removed first, because they hold those images."""
 
 
 @wire_message("images.follow", to="images", at=At.LEADER, roles=NODES)
@@ -122,6 +127,8 @@ class FindNeededImages(Request[tuple[str, ...]]):
     """Find which of these image names, IDs and digests are referenced by a stored revision."""
 
     references: tuple[str, ...]
+    keep: int = field(default=0, metadata=ungated("an older leader keeps the image of every revision"))
+    """If set, only this many earlier versions count as needed. See `PruneImages.keep`."""
 
 
 @frozen
@@ -221,12 +228,16 @@ class PrunableImage:
 
 
 @wire_message("images.prune", to="images", at=At.LEADER, roles=OPERATORS)
-@audited(lambda m: describe_host_change("image.prune", is_dry_run=m.plan_only))
+@audited(
+    lambda m: describe_host_change("image.prune", detail=f"keep {m.keep}" if m.keep else "", is_dry_run=m.plan_only)
+)
 @frozen
 class PruneImages(Request[tuple[PrunableImage, ...]]):
     """Make nodes delete the images that nothing needs. Replies immediately with the list of images."""
 
     plan_only: bool = False
+    keep: int = field(default=0, metadata=since(Feature.ROLLBACK_PRUNING))
+    """The number of earlier versions of each service and stack whose images stay, or 0 for all that are stored."""
 
 
 @wire_message("images.unused", to="images", at=At.LEADER, roles=NODES)

@@ -26,7 +26,7 @@ DAY_S = 86_400.0
 class Host:
     """A node's ledger and leader. The images are named by their digests. It has no transfer process."""
 
-    data_directory = ""
+    image_directories = ("/images",)
 
     def __init__(self, *digests: str) -> None:
         self.images = {it: PullRecord(EngineImage(f"id-{it}", (), 1), (f"web@{it}",)) for it in digests}

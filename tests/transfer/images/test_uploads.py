@@ -22,7 +22,7 @@ from swarm.executors.docker.connection.engine import Engine
 from swarm.model.image import UPLOAD_CHUNK_BYTES_MAX
 from swarm.model.specs import Platform, SharedName
 from swarm.ports.network.free_ports import free_port
-from swarm.ports.storage.image_blobs import BlobDiskFull, BlobStore
+from swarm.ports.storage.image_blobs import EVICTED_BLOB_BYTES_MIN, BlobDiskFull, BlobStore
 from swarm.transfer import messages as transfer
 from swarm.transfer.client import TransferProcess
 from swarm.transfer.images import uploads
@@ -41,10 +41,10 @@ CONFIG = json.dumps({"architecture": "amd64", "os": "linux", "rootfs": {"type": 
 def make_uploads(folder: Path, free_bytes: int = 2**40) -> ImageUploads:
     """Return a receiver without an engine, which suffices until an image is imported."""
 
-    async def get_engine_directory() -> str:
-        return str(folder)
+    async def find_image_directories() -> tuple[str, ...]:
+        return (str(folder),)
 
-    images: Any = SimpleNamespace(get_engine_directory=get_engine_directory)
+    images: Any = SimpleNamespace(find_image_directories=find_image_directories)
     blobs, catalog = BlobStore(folder / "layers"), ImageCatalog(folder / "images.json")
     return ImageUploads(images, images, blobs, catalog, images, lambda _: free_bytes)
 
@@ -188,3 +188,39 @@ async def test_only_layers_of_reusable_images_are_skipped(tmp_path: Path, engine
         assert await upload(node, images[1], "u4") == (2, second)
     tags = (await engine.inspect("image", images[0].id))["RepoTags"]
     assert tags == [f"swarm.invalid/{name.partition(':')[0]}:{first[7:19]}"], "an upload gets only its immutable name"
+
+
+async def test_upload_needs_room_on_every_disk_of_the_image_store(tmp_path: Path) -> None:
+    async def find_image_directories() -> tuple[str, ...]:
+        return "/blobs", "/layers"
+
+    images: Any = SimpleNamespace(find_image_directories=find_image_directories)
+    blobs, catalog = BlobStore(tmp_path / "layers"), ImageCatalog(tmp_path / "images.json")
+    receiver = ImageUploads(
+        images, images, blobs, catalog, images, lambda path: 0 if path == Path("/layers") else 2**40
+    )
+    await receiver.begin(BEGIN)
+    with pytest.raises(BlobDiskFull):
+        await receiver.write(transfer.WriteUpload("u", LAYER, zlib.compress(DATA)))
+
+
+async def test_layer_cache_gives_way_to_an_upload_and_to_a_download(tmp_path: Path) -> None:
+    async def find_image_directories() -> tuple[str, ...]:
+        return ()
+
+    def measure_free_bytes(directory: Path) -> int:
+        return 0 if cached.exists() else 2**40
+
+    images: Any = SimpleNamespace(find_image_directories=find_image_directories)
+    layer = bytes(EVICTED_BLOB_BYTES_MIN)
+    cached = tmp_path / "layers" / hashlib.sha256(layer).hexdigest()
+    blobs = BlobStore(tmp_path / "layers", measure_free_bytes)
+    manifest = blobs.add(b"{}")
+    blobs.add(layer)
+    receiver = ImageUploads(images, images, blobs, ImageCatalog(tmp_path / "images.json"), images, measure_free_bytes)
+    await receiver.begin(BEGIN)
+    await receiver.write(transfer.WriteUpload("u", LAYER, zlib.compress(DATA), is_last=True))
+    assert not cached.exists() and blobs.find(manifest.digest) is manifest
+    with blobs.pin([blobs.add(layer).digest]), pytest.raises(BlobDiskFull):
+        blobs.add(b"download")
+    assert blobs.add(b"another download").is_whole and not cached.exists()

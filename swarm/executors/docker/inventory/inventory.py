@@ -212,6 +212,16 @@ class DockerInventory:
         self._ledger.forget(self._ledger.list_for_volume(name))
         await self._save({})
 
+    async def remove_finished_tasks(self, task_ids: Collection[TaskId]) -> None:
+        """See `DataInventory`."""
+        for listed in await fetch_task_containers(self._engine, f"{LABEL_NODE_ID}={self._node_id}"):
+            if (
+                listed["Labels"][LABEL_TASK_ID] in task_ids
+                and listed["State"] in NOT_RUNNING_STATES
+                and (container := await self._engine.find("container", listed["Id"])) is not None
+            ):
+                await self.remove_container(container, None)
+
     def _compute_rescan_delay_s(self, mount: DataMount) -> float:
         """Return a delay that grows with the time since a start or stop, because a database initializes itself early."""
         is_quick = mount.is_database or not mount.has_data

@@ -89,7 +89,11 @@ class Images(Feature):
         await self.story.ask(SpreadImage(self.draw.pick(self._listed_digests())))
 
     async def prune(self) -> None:
-        await self.story.ask(PruneImages() if self.draw.one_in(2) else PruneAllImages())
+        if self.draw.one_in(5):
+            self.world.checkers.has_pruned_rollbacks = True
+            await self.story.ask(PruneImages(keep=1))
+        else:
+            await self.story.ask(PruneImages() if self.draw.one_in(2) else PruneAllImages())
 
     async def remove(self) -> None:
         await self.story.ask(RemoveImages((self.draw.pick(self._listed_digests()),)))
