@@ -45,6 +45,8 @@ IMAGE = "shop-web"
 POLL_INTERVAL_S = 0.1
 TIMEOUT_S = 1200
 """The limit for one deploy. It only ends a hang."""
+# The machine's root is an overlay, on which containerd cannot stack its own.
+_MOVE_CONTAINERD = "cd /var/lib; mkdir -p containerd docker/store; mount --bind docker/store containerd"
 _ENGINE_ACTIONS = re.compile(r"pull|push|save|create|start|kill|die|health_status")
 
 Timeline = list[tuple[float, str]]
@@ -87,7 +89,8 @@ def prepare_workstation(shop: Shop, *, has_containerd_store: bool) -> Deployer:
     folder.mkdir()
     (folder / "source").symlink_to((first.folder / "source").readlink())
     settings = json.dumps({"features": {"containerd-snapshotter": has_containerd_store}})
-    machine = shop.lab.add_workstation(folder.name, Tree.NODE, files={"/etc/docker/daemon.json": settings})
+    files = {"/etc/docker/daemon.json": settings, "/etc/rc.local": _MOVE_CONTAINERD}
+    machine = shop.lab.add_workstation(folder.name, Tree.NODE, files=files)
     machine.load_images(build_images()[0])
     machine.run("python3 -m compileall -q /run/checkout/swarm")  # as an installation does
     token = re.findall(r"SWARM-1-\S+", first.run("swarm user add alice --role admin"))[0]
