@@ -3,6 +3,9 @@ multiplexer as a link between nodes.
 
 It uses one connection, one thread and no trio. It raises the same `SwarmError`s that an actor would get, and `NoDaemon`
 when no daemon is listening on the socket. For a login, `login_connection.py` provides the socket.
+
+A login's connection costs several round trips, and through SSH a process on each side. Within `reuse_connections`, a
+client therefore leaves its connection to the next one.
 """
 
 from __future__ import annotations
@@ -10,11 +13,13 @@ from __future__ import annotations
 import errno
 import math
 import os
+import select
 import socket
 import struct
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from types import TracebackType
 from typing import Any, Self, TypeVar, cast
 
@@ -49,7 +54,15 @@ IDLE_INTERVAL_S = 1.0
 """Seconds without data after which a stream's `idle` callback is called, so that a command can report that it is still
 waiting.
 """
+TRUSTED_SILENCE_S = 1.0
+"""Seconds since a manager's last message during which its connection is reused without a test."""
+CONNECTION_TEST_TIMEOUT_S = 1.5
+"""Seconds that a manager gets to answer that test. A new connection waits as long before it tries the next manager."""
 SINGLE_LANE_NAME = "single"
+_REFUSAL_CODES = frozenset({ErrorCode.NOT_FOUND, ErrorCode.INVALID, ErrorCode.DENIED, ErrorCode.PRECONDITION})
+
+_spare_clients: ContextVar[dict[str, LocalClient] | None] = ContextVar("spare_clients", default=None)
+"""The owners of the unused connections, by path. It is None outside `reuse_connections`, and on other threads."""
 
 
 class NoDaemon(SwarmError):
@@ -62,6 +75,19 @@ class NoDaemon(SwarmError):
         self.path = path
 
 
+@contextmanager
+def reuse_connections() -> Iterator[None]:
+    """Let the clients of a login share a connection within the block, as long as they are used one after the other."""
+    spares: dict[str, LocalClient] = {}
+    token = _spare_clients.set(spares)
+    try:
+        yield
+    finally:
+        _spare_clients.reset(token)
+        for spare in spares.values():
+            spare.close()
+
+
 class LocalClient:
     """A connection to the daemon whose unix socket is at `path`, opened by the first call. Not thread-safe."""
 
@@ -71,6 +97,7 @@ class LocalClient:
         self._mux = Mux(is_dialer=True)
         self._buffer = bytearray()
         self._events: deque[Any] = deque()
+        self._heard_at = -math.inf
 
     def __enter__(self) -> Self:
         return self
@@ -78,6 +105,11 @@ class LocalClient:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        spares = _spare_clients.get()
+        # After any other error, a new connection may reach a better manager.
+        is_sound = error is None or (isinstance(error, SwarmError) and error.code in _REFUSAL_CODES)
+        if spares is not None and self._socket and is_sound and self.path.startswith(CONTEXT_SCHEME):
+            spares.setdefault(self.path, LocalClient(self.path))._take_connection(self)
         self.close()
 
     def close(self) -> None:
@@ -148,11 +180,36 @@ class LocalClient:
         if self._socket is not None and not self._mux.over:
             return
         self.close()  # the daemon may have sent GoAway after its last reply; no new call has started yet
+        if spare := (_spare_clients.get() or {}).pop(self.path, None):
+            if spare._test_connection():
+                self._take_connection(spare)
+                return
+            spare.close()
         self._socket = _connect_socket(self.path)
         self._mux = Mux(is_dialer=True)
         self._mux.send_hello(f"{os.getpid()}-{id(self)}-{monotonic_seconds()}", SINGLE_LANE_NAME)
         self._buffer.clear()
         self._events.clear()
+
+    def _take_connection(self, other: LocalClient) -> None:
+        self.close()
+        self._socket, self._mux, self._heard_at = other._socket, other._mux, other._heard_at
+        self._buffer, self._events = other._buffer.copy(), other._events.copy()
+        other._socket = None
+
+    def _test_connection(self) -> bool:
+        """Return whether the manager is still there. A request that is sent to one that has gone has an unknown outcome."""
+        from swarm.wire.messages.node import GetNodeStatus
+
+        if self._socket is None or self._mux.over:
+            return False
+        is_quiet = not select.select([self._socket], [], [], 0)[0]
+        try:
+            if not is_quiet or monotonic_seconds() - self._heard_at > TRUSTED_SILENCE_S:
+                self.ask(GetNodeStatus(), timeout_s=CONNECTION_TEST_TIMEOUT_S)
+        except SwarmError:
+            return False
+        return True
 
     def _next_event_or_idle(self, call_number: int, deadline: float, on_idle: Callable[[], None] | None) -> Any:
         """Return the next event like `_next_event`, calling `on_idle` whenever nothing has arrived for `IDLE_INTERVAL_S`."""
@@ -204,6 +261,7 @@ class LocalClient:
         if not data:
             raise self._handle_connection_lost(None)
         self._buffer += data
+        self._heard_at = monotonic_seconds()
         while (message := self._pop_message()) is not None:
             try:
                 self._events.extend(self._mux.receive(decode_batch(message)))

@@ -28,7 +28,7 @@ from swarm.runtime.errors import AskTimeout, ErrorCode, SwarmError
 from swarm.testing.doubles.net import MemoryNetwork
 from swarm.wire import client as client_module
 from swarm.wire import local
-from swarm.wire.client import LocalClient, NoDaemon, make_connect_error
+from swarm.wire.client import LocalClient, NoDaemon, make_connect_error, reuse_connections
 from swarm.wire.local import listen_local
 from swarm.wire.messages.control import ListServices
 from swarm.wire.messages.node import GetNodeStatus, LeaveCluster, StopNode
@@ -170,6 +170,34 @@ async def test_go_away_after_last_reply_does_not_affect_next_call(path: str) -> 
             client._mux.receive([(f.GO_AWAY, "the daemon is stopping")])
             assert (await run_in_thread(client.ask, GetNodeStatus(), timeout_s=60)).hostname == "host"
             assert len(actor.callers) == 2
+
+
+@pytest.mark.parametrize("end", ["nothing", "closed", "silent"])
+async def test_login_reuses_its_connection_while_the_manager_answers(
+    path: str, end: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    connect, connections = client_module._connect_socket, list[socket.socket]()
+    monkeypatch.setattr(
+        client_module, "_connect_socket", lambda _: connections.append(connect(path)) or connections[-1]
+    )
+
+    def ask() -> None:
+        with LocalClient("context:far") as client:
+            assert client.ask(GetNodeStatus(), timeout_s=60).hostname == "host"
+
+    near, far = socket.socketpair()
+    async with daemon(path):
+        with near, far, reuse_connections():
+            for _ in range(3):
+                await run_in_thread(ask)
+            if end == "closed":
+                connections[0].shutdown(socket.SHUT_RDWR)
+            elif end == "silent":
+                os.dup2(near.fileno(), connections[0].fileno())
+                monkeypatch.setattr(client_module, "TRUSTED_SILENCE_S", 0.0)
+                monkeypatch.setattr(client_module, "CONNECTION_TEST_TIMEOUT_S", 0.01)
+            await run_in_thread(ask)
+    assert [connection.fileno() for connection in connections] == [-1] * (1 if end == "nothing" else 2)
 
 
 async def test_closing_the_iterator_ends_the_stream(path: str) -> None:
