@@ -20,6 +20,7 @@ from swarm.http.docker_client import DockerClient, EngineError, EngineUnavailabl
 from swarm.http.values import Headers
 from swarm.model.image import PINNED_IMAGE_HOST, parse_registry_image
 from swarm.model.specs import ImagePlatforms
+from swarm.model.tag_times import build_tag_event_query
 from swarm.model.volumes.prune_guard import PRUNE_GUARD_OPTIONS, strip_prune_guard
 from swarm.ports.storage import disk
 from swarm.ports.storage.image_store import ImageStoreLocator
@@ -128,6 +129,14 @@ class LocalEngine:
     async def tag(self, image: str, repository: str, tag: str) -> None:
         """Add a name to an image."""
         await self._call_engine("POST", f"/images/{quote(image)}/tag?{urlencode({'repo': repository, 'tag': tag})}")
+
+    async def list_tag_events(self, now: float) -> list[dict[str, Any]]:
+        """Return the events that the engine still has of images that were tagged or loaded."""
+        target = f"/events?{urlencode(build_tag_event_query(now))}"
+        async with aclosing(
+            self._client.stream_progress("GET", target, idle_timeout_s=ENGINE_CALL_TIMEOUT_S)
+        ) as events:
+            return [event async for event in events]
 
     async def untag(self, name: str) -> None:
         """Remove a name, if it exists, without pruning parent images."""

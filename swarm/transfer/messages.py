@@ -109,6 +109,8 @@ class ImageProvenance:
     registry_digests: tuple[str, ...]
     shared_digest: str
     """The digest under which other nodes can already fetch the image; empty if it is not shared."""
+    tag_age_s: float | None = None
+    """The seconds since a user last built, tagged or loaded the image; None if that is unknown."""
 
 
 @frozen

@@ -46,11 +46,19 @@ from swarm.transfer.images.blob_exchange import BlobExchange
 from swarm.transfer.images.catalog import ImageCatalog
 from swarm.transfer.images.image_transfer import ImageTransfer
 from swarm.transfer.images.layouts import ImageLayouts
+from swarm.transfer.images.own_tags import OwnTags
 from swarm.transfer.images.registry import REGISTRY_HTTP_LIMITS, LoopbackRegistry, open_registry_listener
 from swarm.transfer.images.uploads import ImageUploads
 from swarm.transfer.messages import Failure, FailureKind
 from swarm.transfer.peers import PeerEndpoint
-from swarm.transfer.state_files import BLOBS_DIRECTORY, CATALOG_FILE, IMPORTS_DIRECTORY, REGISTRY_FILE, is_disk_full
+from swarm.transfer.state_files import (
+    BLOBS_DIRECTORY,
+    CATALOG_FILE,
+    IMPORTS_DIRECTORY,
+    OWN_TAGS_FILE,
+    REGISTRY_FILE,
+    is_disk_full,
+)
 from swarm.transfer.volumes.access import EngineVolumes
 from swarm.transfer.volumes.failover import FailoverHandler
 from swarm.transfer.volumes.migration import MIGRATION_URL_PREFIX, VolumeMigration
@@ -151,7 +159,9 @@ async def main(engine_socket: str, directory: Path) -> None:
     registry_listener, login = await open_registry_listener(directory / REGISTRY_FILE, entropy)
     catalog, blobs = ImageCatalog(directory / CATALOG_FILE), BlobStore(directory / BLOBS_DIRECTORY)
     async with stream, trio.open_nursery() as nursery:
-        images = ImageTransfer(engine, blobs, catalog, login, clock, entropy, nursery)
+        images = ImageTransfer(
+            engine, blobs, catalog, login, clock, entropy, nursery, OwnTags(directory / OWN_TAGS_FILE)
+        )
         images.exchange = BlobExchange(blobs, endpoint.dial, entropy, images.regenerate_blob)
         registry = LoopbackRegistry(
             blobs, login, entropy, images.get_blob, images.find_skippable_layer, images.pushed_digests

@@ -7,6 +7,8 @@ from contextlib import suppress
 
 CATALOG_FILE = "images.json"
 """Lists the images that this node can serve."""
+OWN_TAGS_FILE = "tags.json"
+"""Records when swarm itself has tagged each image."""
 REGISTRY_FILE = "registry.json"
 """Holds the port and the password of the loopback registry."""
 REMOVED_NODES_FILE = "removed.json"

@@ -52,7 +52,7 @@ READS: Final = frozenset("""
     control.node.get control.node.list control.node.progress control.service.get control.service.history control.service.list
     control.service.progress control.service.why control.task.get control.task.list doctor.examine drills.report
     examiner.examine examiner.waits_for_key files.get files.list files.read images.list images.lookup images.origin images.resolve
-    images.inspect_registry
+    images.inspect_registry images.find_newer
     networks.get networks.list node.status people.list people.whoami rebalancer.plan root.get root.progress scaling.usage
     people.token.exchange routes.list routes.progress traffic.get traffic.logs
     token.list volumes.get volumes.list volumes.list_directories agent.check_leave audit.read

@@ -193,6 +193,7 @@ def list_reads(world: World) -> Iterator[Any]:
     yield from (events.FollowEvents(since=Instant(1.0)), overview.WatchCluster(), doctor.ExamineCluster())
     yield from (what_if.RunWhatIf(lost=(node_id,)), rebalance.PlanRebalance(), images.ListImages(), usage.GetUsage(()))
     yield from (images.LookUpImage("bank-web", "bank_web"), users.CreateAccessToken("viewer", 3600))
+    yield images.FindNewerImage(("bank_web",), tag_age_s=3600.0)
     yield from (users.CreateAccessToken("deployer", 3600), users.RevokeAccessTokens("deployer", ("unknown",)))
     yield backups.ListBackupTargets()
     yield alerts.ListAlerts(includes_resolved=True)

@@ -28,6 +28,7 @@ from swarm.model.text.quote import quote_input
 from swarm.plan.backups.images import describe_pending_image
 from swarm.plan.images.access import find_substitute_image_name, list_shared_names, may_assign_image_name
 from swarm.plan.images.holders import find_image_holders
+from swarm.plan.images.leftovers import find_newer_image
 from swarm.plan.images.needs import (
     IMAGE_DELETION_SETTLE_S,
     ImageDeletionGrants,
@@ -266,6 +267,16 @@ class ImagesActor(OperatorApiActor):
         self._serve_read(
             turn, False, lambda view: find_image_by_name(view, request.image, request.service, request.stack, author)
         )
+
+    @handles(api.FindNewerImage)
+    def find_newer_image(self, request: api.FindNewerImage, turn: Turn[api.NewerImage | None]) -> None:
+        """Compare the age of an image that a deploy has found with the releases of its services."""
+
+        def build_reply(view: StoreView) -> api.NewerImage | None:
+            found = find_newer_image(view, request.services, request.digest, request.tag_age_s, self._clock.now())
+            return None if found is None else api.NewerImage(*found)
+
+        self._serve_read(turn, False, build_reply)
 
     # --- logins ----------------------------------------------------------------------------------------------------
     @handles(api.GetRegistryLogin)

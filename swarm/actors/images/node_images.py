@@ -411,7 +411,7 @@ class NodeImages:
         """Return where one of the engine's images came from. Raises `SwarmError`."""
         result = await self._call_transfer_process(transfer.GetImageProvenance(image))
         origin = _unwrap_transfer_result(result)
-        return ImageOrigin(origin.is_built, origin.registry_digests, origin.shared_digest)
+        return ImageOrigin(origin.is_built, origin.registry_digests, origin.shared_digest, origin.tag_age_s)
 
     async def resolve(self, image: str) -> str:
         """Resolve an image to its digest in its registry, using the cluster's credentials. Raises `SwarmError`."""

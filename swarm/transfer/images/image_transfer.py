@@ -24,6 +24,7 @@ from swarm.model.image import (
     list_registry_digests,
 )
 from swarm.model.specs import Platform, SharedName
+from swarm.model.tag_times import find_tag_time
 from swarm.model.text.quantities import format_size
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
@@ -33,6 +34,7 @@ from swarm.transfer.engine import LocalEngine, LoopbackRegistryLogin
 from swarm.transfer.images.blob_exchange import BLOB_WAIT_TIMEOUT_S, BlobExchange, BlobSources, ImageRecompressed
 from swarm.transfer.images.catalog import IMMUTABLE_NAME_PATTERN, CatalogEntry, ImageCatalog
 from swarm.transfer.images.oci_archive import stream_oci_archive
+from swarm.transfer.images.own_tags import OwnTags
 from swarm.transfer.messages import FetchImage, ImageProvenance, UnusedImage
 from swarm.transfer.service import OnProgress, ignore_progress
 
@@ -58,6 +60,7 @@ class ImageTransfer:
         clock: Clock,
         entropy: Entropy,
         nursery: trio.Nursery,
+        own_tags: OwnTags | None = None,
     ) -> None:
         self._engine = engine
         self._blobs = blobs
@@ -67,6 +70,7 @@ class ImageTransfer:
         self._clock = clock
         self._entropy = entropy
         self._nursery = nursery
+        self._own_tags = own_tags or OwnTags()
         self.exchange: BlobExchange
         """The blob exchange with other nodes, which must be assigned before first use. It is not a constructor
         parameter because it calls back into `regenerate_blob`.
@@ -99,7 +103,7 @@ class ImageTransfer:
         # The engine refuses to remove an image's last tag while a container uses the image, so the tag of the push must
         # not be the only one until the image has its immutable name.
         tag = f"held-{id.rpartition(':')[2]}"
-        await self._engine.tag(id, self._repository, tag)
+        await self._tag(id, self._repository, tag)
         entry = await self.share_image(id, shared_name, on_progress)
         await self._engine.untag(f"{self._repository}:{tag}")
         return entry
@@ -126,10 +130,15 @@ class ImageTransfer:
         """Pull an image whose manifest is cached, and give it `tag` as its only new name. Return the image's ID."""
         try:
             image_id = await self._pull_image(digest, {}, ignore_progress)
-            await self._engine.tag(image_id, *tag.rsplit(":", 1))
+            await self._tag(image_id, *tag.rsplit(":", 1))
         finally:
             await run_shielded(partial(self._engine.untag, f"{self._repository}@{digest}"))
         return image_id
+
+    async def _tag(self, image_id: str, repository: str, tag: str) -> None:
+        description = await self._engine.inspect_image(image_id)
+        await self._engine.tag(image_id, repository, tag)
+        self._own_tags.record(image_id, find_tag_time(description) if description else 0.0, self._clock.now())
 
     async def _assign_immutable_name(self, entry: CatalogEntry) -> None:
         """Tag an image with its immutable name. That name holds only a part of the digest, so a crafted image could
@@ -138,7 +147,7 @@ class ImageTransfer:
         for other in self._catalog.entries.values():
             if other.digest != entry.digest and other.immutable_name == entry.immutable_name:
                 raise EngineError(f"the name {entry.immutable_name} already belongs to another image")
-        await self._engine.tag(entry.id, *entry.immutable_name.rsplit(":", 1))
+        await self._tag(entry.id, *entry.immutable_name.rsplit(":", 1))
 
     async def _find_platform(self, image_id: str, manifests: Mapping[str, str]) -> Platform:
         """Return the platform of an image, or an empty platform if its index lists several."""
@@ -166,8 +175,13 @@ class ImageTransfer:
         """Return where a local image came from. Raises `ImageNotFound` or `EngineError`."""
         description = await self._inspect_image(name)
         shared = await self._find_shared_image(str(description["Id"]))
+        tagged_at = find_tag_time(description, await self._engine.list_tag_events(self._clock.now()))
+        user_at = self._own_tags.find_user_time(str(description["Id"]), tagged_at)
         return ImageProvenance(
-            is_locally_built(name, description), list_registry_digests(description), shared.digest if shared else ""
+            is_locally_built(name, description),
+            list_registry_digests(description),
+            shared.digest if shared else "",
+            self._clock.now() - user_at if user_at else None,
         )
 
     async def _push_image(self, image_id: str, on_progress: OnProgress) -> str:
@@ -177,7 +191,7 @@ class ImageTransfer:
         """
         tag = self._entropy.bytes(PUSH_TAG_BYTES).hex()
         async with self._push_lock:
-            await self._engine.tag(image_id, self._repository, tag)
+            await self._tag(image_id, self._repository, tag)
             reported_digest = ""
             progress: dict[str, tuple[int, int]] = {}
             try:
@@ -332,6 +346,9 @@ class ImageTransfer:
         description = await self._engine.inspect_image(name)
         if description is None:
             raise EngineError("the image was removed from the engine during the pull")
+        self._own_tags.record(
+            str(description["Id"]), 0.0, self._clock.now()
+        )  # The containerd store counts a pull as a tag.
         return str(description["Id"])
 
     async def _load_skipped_layers(self, digest: str, manifests: Mapping[str, str], layers: Iterable[str]) -> None:
@@ -405,7 +422,7 @@ class ImageTransfer:
             entries = [entry for entry in self._catalog.entries.values() if entry.id == current["Id"]]
             if not entries or not all(entry.is_fetched for entry in entries):
                 return
-        await self._engine.tag(image_id, *name.rsplit(":", 1))
+        await self._tag(image_id, *name.rsplit(":", 1))
 
     # --- inventory and garbage collection --------------------------------------------------------------------------
     async def list_images(self) -> list[CatalogEntry]:

@@ -191,6 +191,31 @@ class LookUpImage(Request[str]):
     """The stack that the service is or will be in, if any."""
 
 
+@frozen
+class NewerImage:
+    """A service whose image was released after another image of that name was built, tagged or pushed."""
+
+    service: Shown[str]
+    age_s: Shown[float]
+    """The seconds since that release."""
+    is_replacement: Shown[bool]
+    """Whether the other image is a leftover, rather than a build that has yet to be released."""
+
+
+@wire_message("images.find_newer", to="images", at=At.LEADER, roles=OPERATORS)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
+@frozen
+class FindNewerImage(Request[NewerImage | None]):
+    """Find out whether one of the services has a newer image than the one that a deploy has found under the same name."""
+
+    services: tuple[str, ...]
+    digest: str = ""
+    """The found image's digest, or empty if the cluster does not have the image."""
+    tag_age_s: float | None = None
+    """The seconds since the found image was last built or tagged. Without it, the time of its last push counts."""
+
+
 @wire_message("images.spread", to="images", at=At.LEADER, roles=OPERATORS)
 @allow(UserRole.DEPLOYER, Check.IMAGE_OWNER)
 @audited(lambda m: describe_host_change("image.distribute", m.digest))
@@ -325,6 +350,8 @@ class ImageOrigin:
     """The image's registry digests."""
     offered: str = ""
     """The digest under which the image is already offered to other nodes."""
+    tag_age_s: float | None = None
+    """The seconds since a user last built, tagged or loaded the image, or None if that is unknown."""
 
 
 @wire_message("images.resolve", to="carrier", at=At.NODE, roles=LOCAL_ONLY)
