@@ -44,7 +44,7 @@ class Machine:
         self.engine = Engine({"DOCKER_HOST": f"unix://{directory}/docker.sock"})
         self._daemon: subprocess.Popen[bytes] | None = None
 
-    def start(self, *, live_restore: bool = True) -> None:
+    def start(self, *, live_restore: bool = True, has_containerd_store: bool = False) -> None:
         """Start the engine, with its previous state if it has run before. With `live_restore`, its containers keep
         running when it stops.
         """
@@ -52,6 +52,9 @@ class Machine:
         files = {"data-root": "data", "exec-root": "exec", "pidfile": "pid"}
         options = [f"--{option}={self.directory}/{name}" for option, name in files.items()]
         options += [f"--host={self.engine.address}", f"--live-restore={live_restore}"]
+        if has_containerd_store:
+            (self.directory / "daemon.json").write_text('{"features": {"containerd-snapshotter": true}}')
+            options.append(f"--config-file={self.directory}/daemon.json")
         with (self.directory / "log").open("ab") as log:
             self._daemon = subprocess.Popen([*self.inside, "dockerd", *options], stdout=log, stderr=log)
         deadline = time.monotonic() + START_S_MAX

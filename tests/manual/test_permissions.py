@@ -55,7 +55,7 @@ COMMANDS = {
     "svc logs": "FollowLogs",
     "svc why": "ExplainService",
     "svc history": "ListRevisions",
-    "svc create": "CreateService WatchService LookUpImage",
+    "svc create": "CreateService WatchService LookUpImage FindNewerImage",
     "svc update": "UpdateService",
     "svc restart": "UpdateService",
     "svc scale": "UpdateService",

@@ -5,7 +5,7 @@ Files are read through a function that the caller provides. All problems are rep
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Interface
 
@@ -53,6 +53,7 @@ _DEFAULT_BRIDGE_OPTIONS = {
     "com.docker.network.enable_ipv6": "false",
 }
 """The options of Docker's bridge driver that are accepted with their default value, which has no effect."""
+DEFAULT_PLATFORM_VARIABLE = "DOCKER_DEFAULT_PLATFORM"
 
 
 @frozen
@@ -81,6 +82,8 @@ class Stack:
     path_records: tuple[PathRecord, ...] = ()
     """What the project paths have been resolved to. See `StackDeclaration.paths`."""
     path_copies: tuple[PathCopy, ...] = ()
+    build_platforms: tuple[tuple[str, ...], ...] = ()
+    """Each list of platforms that the user has given the builder, in a `build` section or in the environment."""
     dotted_keys: Mapping[str, str] = field(factory=dict)
     """The keys that a service's name cannot spell, by that name."""
 
@@ -221,12 +224,24 @@ def read_stack(
         volumes=tuple(parts.volumes),
         backups=tuple(backups),
         paths=paths,
+        build_platforms=_list_build_platforms(services.values(), environment),
         declared_volumes=tuple([volume.source for volume in volumes.values()]),
         built=tuple(
             [spec.name for spec, element in zip(specs, services.values(), strict=True) if "build" in element.entries()]
         ),
         dotted_keys={full: str(key) for full, key in keys.items() if "." in key},
     )
+
+
+def _list_build_platforms(
+    services: Iterable[ComposeValue], environment: Mapping[str, str]
+) -> tuple[tuple[str, ...], ...]:
+    builds = [service.entries().get("build") for service in services]
+    sections = [build.entries() for build in builds if build is not None and isinstance(build.value, dict)]
+    lists = [
+        tuple([str(it.value) for it in section["platforms"].items()]) for section in sections if "platforms" in section
+    ]
+    return tuple(filter(None, [*lists, tuple(environment.get(DEFAULT_PLATFORM_VARIABLE, "").split())]))
 
 
 def _is_host_local_network(network: NetworkSpec | ExternalObject) -> bool:

@@ -14,7 +14,6 @@ from swarm.commands.common.progress import WaitOptions
 from swarm.commands.services.changes import confirm_large_scale_up, print_route_changes, report_and_wait
 from swarm.commands.services.cron import format_schedule
 from swarm.commands.services.file_flags import load_file_flags
-from swarm.commands.services.image_digests import add_registry_credentials, resolve_image
 from swarm.commands.services.spec import build_new_spec
 from swarm.wire.messages.control import CreateService
 
@@ -35,8 +34,12 @@ def create_service(
     if is_reviewed:
         confirm_large_scale_up(context, None, spec)
     if flags.get("with_registry_auth"):
+        from swarm.commands.services.image_digests import add_registry_credentials
+
         spec = add_registry_credentials(spec)
     if not flags.get("no_resolve_image"):
+        from swarm.commands.services.image_digests import resolve_image
+
         spec = resolve_image(context, spec, set(), flags.get("image_from", ""), plan_only=plan_only)
     request = CreateService(spec, plan_only=True, allows_any_data=is_confirmed)
     effects = list_effects(context.ask(request).losses) if is_reviewed else []

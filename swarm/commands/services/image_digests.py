@@ -7,14 +7,12 @@ in the spec, all tasks run the same image, and every revision keeps its own.
 
 from __future__ import annotations
 
-import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from enum import StrEnum
 from functools import cache, partial
 
 from attrs import evolve
 
-from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.context import (
     DAEMON_REQUEST_TIMEOUT_S,
@@ -23,12 +21,13 @@ from swarm.commands.common.context import (
     exit_with_usage_error,
     fail,
 )
-from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH
+from swarm.commands.services.image_lookups import look_up_image
 from swarm.model.image import (
     SHORT_DIGEST_LENGTH,
     abbreviate_image,
     add_default_tag,
     find_image_problem,
+    format_image_name,
     get_registry_host,
     has_same_tag,
     is_immutable_reference,
@@ -36,19 +35,18 @@ from swarm.model.image import (
 from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import ContainerSpec, ImagePlatforms, ServiceSpec
 from swarm.model.specs.services import get_image
+from swarm.model.text.quantities import format_span
 from swarm.ports.storage.default_paths import CONTEXT_SCHEME
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.images import (
+    FindNewerImage,
     GetImageOrigin,
     ImageOrigin,
-    InspectRegistryImage,
     LookUpImage,
     OfferImage,
     OfferProgress,
-    ResolveImage,
 )
 
-LOOKUP_TIMEOUT_S = 10.0
 PLANNED_DIGEST = f"sha256:{'0' * 64}"
 """The digest of a new build in a dry run. A name without a digest would make the service look unchanged."""
 
@@ -89,6 +87,7 @@ def resolve_image(
     plan_only: bool = False,
     has_build_section: bool = False,
     is_from_registry: bool = False,
+    running: Sequence[ServiceSpec] = (),
 ) -> ServiceSpec:
     """Return the spec with its image pinned to a digest. The digest comes from the locally built image, from an
     image that was pushed to the cluster, or from the registry.
@@ -96,6 +95,7 @@ def resolve_image(
     `source` is the value of `--image-from`. See `pin_registry_digest` for `unresponsive_registries` and `on_note`.
     `has_build_section` says that the Compose file builds this image. `is_from_registry` says that the service now runs
     the registry's image. If the lookup fails, only a known build may replace that one, since any other image may be older.
+    `running` holds the stored specs whose images the result will replace. Raises `LeftoverImage` if it must not.
     """
     if source not in ("", *ImageFrom):
         exit_with_usage_error(f"--image-from {source!r} is not valid: use one of {', '.join(ImageFrom)}")
@@ -112,6 +112,7 @@ def resolve_image(
         is_local_image=source == ImageFrom.HERE,
         has_build_section=has_build_section,
         is_from_registry=is_from_registry,
+        running=() if source == ImageFrom.HERE else running,
     )
     if pinned is not None:
         return pinned
@@ -119,15 +120,56 @@ def resolve_image(
     has_host = bool(get_registry_host(runtime.image))
     if not has_host and _is_named_after_stack(runtime.image, spec.name):
         # On Docker Hub, such a name would belong to a stranger.
-        return pin_cluster_image(context, spec) or ask_registry(on_note=on_note)
-    found = _look_up_image(runtime, unresponsive_registries, context)
+        return pin_cluster_image(context, spec, running) or ask_registry(on_note=on_note)
+    found = look_up_image(runtime, unresponsive_registries, context)
     if isinstance(found, ImagePlatforms):
         return _record_platforms(_pin_digest(spec, found.digest), found)
     may_use_push = (has_build_section or not has_host) and (found.is_missing or not is_from_registry)
-    if may_use_push and (pushed := pin_cluster_image(context, spec)) is not None:
+    if may_use_push and (pushed := pin_cluster_image(context, spec, running)) is not None:
         return pushed
     (on_note or partial(_note_unresolved_image, runtime.image))(found.reason)
     return spec
+
+
+class LeftoverImage(Exception):
+    """A later release has replaced the image that a name refers to. `running` is a stored spec with the newer image."""
+
+    def __init__(self, text: str, running: ServiceSpec) -> None:
+        super().__init__(text)
+        self.running = running
+
+
+def list_pinned_specs(stored: Iterable[ServiceSpec], image: str) -> list[ServiceSpec]:
+    """Return the specs that are pinned to a digest under the image's name and tag."""
+    return [spec for spec in stored if "@" in get_image(spec) and has_same_tag(get_image(spec), image)]
+
+
+def _reject_leftover(
+    context: Context, running: Sequence[ServiceSpec], origin: str, digest: str, tag_age_s: float | None = None
+) -> None:
+    """Raise `LeftoverImage` if a release of one of the `running` services has replaced an image since it got its name.
+
+    Warn if the image only predates such a release. `digest` is empty if the cluster does not have the image.
+    """
+    specs = {spec.name: spec for spec in running if get_image(spec).partition("@")[2] != digest}
+    if not specs:
+        return
+    try:
+        newer = context.ask_or_raise(FindNewerImage(tuple(specs), digest, tag_age_s), DAEMON_REQUEST_TIMEOUT_S)
+    except SwarmError as error:
+        if error.code is not ErrorCode.INVALID:
+            fail(error)
+        return  # An older leader does not know the request.
+    if newer is None:
+        return
+    spec = specs[newer.service]
+    text = (
+        f"{origin} {format_image_name(get_image(spec))} predates the one that was released for {spec.name} "
+        f"{format_span(newer.age_s)} ago"
+    )
+    if newer.is_replacement:
+        raise LeftoverImage(text, spec)
+    output.warn([f"{text}, and replaces it; build again if the sources have changed"])
 
 
 def runs_registry_image(stored: ServiceSpec, image: str) -> bool:
@@ -158,15 +200,20 @@ def resolve_updated_image(
         )
 
     is_pinned = "@" in before and has_same_tag(before, image)
-    return resolve_image(
-        context,
-        new,
-        unresponsive_registries,
-        source,
-        refuse if is_pinned else None,
-        plan_only=plan_only,
-        is_from_registry=runs_registry_image(old, image),
-    )
+    try:
+        return resolve_image(
+            context,
+            new,
+            unresponsive_registries,
+            source,
+            refuse if is_pinned else None,
+            plan_only=plan_only,
+            is_from_registry=runs_registry_image(old, image),
+            running=list_pinned_specs([old], image),
+        )
+    except LeftoverImage as leftover:
+        output.note(f"note: {leftover}, so the running image stays; build it again, or add --image-from here")
+        return copy_image(new, old)
 
 
 def _add_pinned_image_platforms(context: Context, spec: ServiceSpec, unresponsive_registries: set[str]) -> ServiceSpec:
@@ -221,11 +268,12 @@ def _find_cluster_digest(context: Context, spec: ServiceSpec) -> str:
         return ""  # An older leader does not know the request.
 
 
-def pin_cluster_image(context: Context, spec: ServiceSpec) -> ServiceSpec | None:
+def pin_cluster_image(context: Context, spec: ServiceSpec, running: Sequence[ServiceSpec] = ()) -> ServiceSpec | None:
     """Return the spec pinned to the newest image of its name that was pushed to the cluster, or None if there is none."""
     image, digest = get_container(spec).image, _find_cluster_digest(context, spec)
     if not digest:
         return None
+    _reject_leftover(context, running, "the last pushed image", digest)
     output.note(f"note: using the image {image} that was last pushed to the cluster ({digest[:SHORT_DIGEST_LENGTH]})")
     return _pin_digest(spec, digest)
 
@@ -239,13 +287,14 @@ def pin_local_image(
     is_local_image: bool = False,
     has_build_section: bool = False,
     is_from_registry: bool = False,
+    running: Sequence[ServiceSpec] = (),
 ) -> ServiceSpec | None:
     """Make a locally built image available to the nodes, and return the spec pinned to the image's digest. Return None
     if the image was not built locally.
 
     A locally built image takes precedence over a registry image with the same name, which may belong to someone else.
     With `is_local_image`, the user asserts that the image is local. With `plan_only`, nothing is offered or uploaded,
-    and a new build is pinned to `PLANNED_DIGEST`.
+    and a new build is pinned to `PLANNED_DIGEST`. See `resolve_image` for `running`.
     """
     if not _has_mutable_image(spec):
         return None
@@ -255,7 +304,7 @@ def pin_local_image(
 
     is_build = partial(_is_local_build, context, spec, unresponsive_registries, is_presumed_build)
     if uses_login(context):
-        return _pin_uploaded_image(context, spec, is_build, plan_only, is_local_image)
+        return _pin_uploaded_image(context, spec, is_build, plan_only, is_local_image, running)
     image = get_container(spec).image
     try:
         origin = context.ask_or_raise(GetImageOrigin(image), DAEMON_REQUEST_TIMEOUT_S)
@@ -270,13 +319,19 @@ def pin_local_image(
         return None  # This host has no engine, or the engine does not have the image.
     if not is_local_image and not is_build(origin):
         return None
+    _reject_leftover(context, running, "this machine's image", origin.offered, origin.tag_age_s)
     if origin.offered or plan_only:
         return _pin_digest(spec, origin.offered) if origin.offered else pin_planned_digest(spec)
     return _pin_digest(spec, offer_image(context, image).digest)
 
 
 def _pin_uploaded_image(
-    context: Context, spec: ServiceSpec, is_build: Callable[[ImageOrigin], bool], plan_only: bool, is_local_image: bool
+    context: Context,
+    spec: ServiceSpec,
+    is_build: Callable[[ImageOrigin], bool],
+    plan_only: bool,
+    is_local_image: bool,
+    running: Sequence[ServiceSpec],
 ) -> ServiceSpec | None:
     """Implement `pin_local_image` for a login, by uploading the image from this machine's engine."""
     # Imported here because loading the Docker client is slow, and most commands do not need it.
@@ -292,8 +347,17 @@ def _pin_uploaded_image(
         return None
     if image is None or not (is_local_image or is_build(image.origin)):
         return None
+    image = evolve(image, placement=spec.task.placement)
     try:
-        digest = image_upload.check_upload(context, image) if plan_only else image_upload.upload_image(context, image)
+        with image_upload.share_exports(context):
+            # The check must come first, because an upload makes the image the last one that was pushed under its name.
+            digest = image_upload.check_upload(context, image) if plan_only or running else ""
+            if running:
+                _reject_leftover(context, running, "this machine's image", digest, image_archive.find_tag_age_s(image))
+            if not plan_only:
+                digest = image_upload.upload_image(context, image)
+    except ExecutorError as error:
+        exit_with_error(f"cannot read image {name}: {error}")
     except SwarmError as error:
         # The name is not the user's, or the cluster accepts no uploads. The nodes may well have an image of that name,
         # but if the name says that it is this stack's build, running another image would be a surprise.
@@ -336,7 +400,7 @@ def _is_local_build(
     if origin.is_built is not None:
         return origin.is_built
     runtime = get_container(spec)
-    found = _look_up_image(runtime, unresponsive_registries, context)
+    found = look_up_image(runtime, unresponsive_registries, context)
     if isinstance(found, ImagePlatforms):
         if found.digest not in origin.digests:
             _require_earlier_version(context, runtime, origin, unresponsive_registries)
@@ -370,7 +434,7 @@ def _require_earlier_version(
     """Exit with an error unless the image's repository has one of the local image's digests."""
     name, problem = add_default_tag(runtime.image), "has a different image with that name"
     for digest in dict.fromkeys(origin.digests):
-        found = _look_up_image(evolve(runtime, image=f"{name}@{digest}"), unresponsive_registries, context)
+        found = look_up_image(evolve(runtime, image=f"{name}@{digest}"), unresponsive_registries, context)
         if isinstance(found, ImagePlatforms):
             return
         if not found.is_missing:
@@ -383,6 +447,11 @@ def _require_earlier_version(
 
 def replace_image(spec: ServiceSpec, image: str) -> ServiceSpec:
     return evolve(spec, task=evolve(spec.task, runtime=evolve(get_container(spec), image=image)))
+
+
+def copy_image(spec: ServiceSpec, source: ServiceSpec) -> ServiceSpec:
+    """Return the spec with the image of `source`, and with what is known about that image."""
+    return evolve(replace_image(spec, get_image(source)), image_platforms=source.image_platforms)
 
 
 def get_container(spec: ServiceSpec) -> ContainerSpec:
@@ -450,66 +519,11 @@ def _inspect_registry_image(
     runtime: ContainerSpec, unresponsive_registries: set[str], context: Context | None, on_error: Callable[[str], None]
 ) -> ImagePlatforms | None:
     """Ask the registry for the image's digest and platforms. If that fails, pass the reason to `on_error` and return None."""
-    found = _look_up_image(runtime, unresponsive_registries, context)
+    found = look_up_image(runtime, unresponsive_registries, context)
     if isinstance(found, ImagePlatforms):
         return found
     on_error(found.reason)
     return None
-
-
-@frozen
-class _FailedLookup:
-    reason: str
-    is_missing: bool = False
-    """Whether the registry answered that it has no such image. Any other failure says nothing about the image."""
-
-
-def _look_up_image(
-    runtime: ContainerSpec, unresponsive_registries: set[str], context: Context | None
-) -> ImagePlatforms | _FailedLookup:
-    """Ask the registry for the image's digest and platforms, with this machine's credentials and then the cluster's."""
-    from swarm.executors.base import ExecutorError
-
-    # Imported here because loading the Docker client is slow, and most commands do not need it.
-    from swarm.executors.docker.image_pulls import (
-        RegistryTimeout,
-        UnreadableLogin,
-        inspect_registry_image,
-        is_missing_image_error,
-    )
-
-    registry = get_registry_host(runtime.image)
-    if registry in unresponsive_registries:
-        return _FailedLookup("the registry did not respond earlier")
-    login = "" if runtime.registry_auth in (HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH) else runtime.registry_auth
-    try:
-        return inspect_registry_image(runtime.image, login, os.environ)
-    except RegistryTimeout as error:
-        unresponsive_registries.add(registry)
-        return _FailedLookup(str(error))
-    except UnreadableLogin as error:
-        reason, answer = str(error), ""
-    except ExecutorError as error:
-        reason = answer = str(error)
-    try:
-        if context is not None and (found := _inspect_with_cluster_login(context, runtime.image)):
-            return found
-    except SwarmError as error:
-        # The cluster's login may see a private image, so its result counts, unless the node did not try one.
-        if error.code not in (ErrorCode.NOT_FOUND, ErrorCode.DENIED, ErrorCode.INVALID):
-            answer = error.text
-    return _FailedLookup(reason, is_missing_image_error(runtime.image, answer))
-
-
-def _inspect_with_cluster_login(context: Context, image: str) -> ImagePlatforms:
-    """Return an image's digest and platforms, using the cluster's registry credentials. Raises `SwarmError`."""
-    try:
-        return context.ask_or_raise(InspectRegistryImage(image), LOOKUP_TIMEOUT_S)
-    except SwarmError as error:
-        if error.code is not ErrorCode.INVALID:
-            raise
-    # An older daemon does not know that request, and can only return the digest.
-    return ImagePlatforms(context.ask_or_raise(ResolveImage(image), LOOKUP_TIMEOUT_S))
 
 
 def _note_unresolved_image(image: str, reason: str) -> None:

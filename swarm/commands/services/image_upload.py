@@ -2,25 +2,36 @@
 
 from __future__ import annotations
 
-import hashlib
 import zlib
-from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
-from functools import cache
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from contextvars import ContextVar
+from functools import partial
 from typing import cast
 
 from attrs import evolve
 
-from swarm.commands.common.context import Context, exit_with_error
+from swarm.commands.common import output
+from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context, exit_with_error
 from swarm.commands.common.progress import ProgressDisplay
-from swarm.commands.services.image_archive import ImageArchive, LocalImage, export_image, find_local_image
+from swarm.commands.services.image_archive import (
+    ImageArchive,
+    LocalImage,
+    explain_export_errors,
+    export_images,
+    find_local_image,
+)
 from swarm.executors.base import ExecutorError
 from swarm.model.error_causes import ErrorCause, has_cause
 from swarm.model.image import UPLOAD_CHUNK_BYTES_MAX, add_default_tag
+from swarm.model.specs import Platform
 from swarm.model.text.quantities import format_size, pluralize
+from swarm.plan.images.platforms import can_run_image, format_platform
+from swarm.plan.images.variants import choose_variant, list_node_platforms
 from swarm.ports.clock import monotonic_seconds
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.client import LocalClient
+from swarm.wire.messages.control import ListNodes
 from swarm.wire.messages.image_uploads import (
     ENGINE_REFUSED_DETAIL,
     CompleteUpload,
@@ -41,6 +52,68 @@ COMPRESSION_LEVEL = 3
 """The zlib level. Higher levels save little and are slower than most uplinks."""
 
 
+class _Exports:
+    """The exports of a command. Images often share their large layers, so the first export includes all expected ones."""
+
+    def __init__(self, context: Context, expected: Iterable[str], files: ExitStack) -> None:
+        self.expected = dict.fromkeys(map(add_default_tag, expected))
+        """The names of the images that the command has yet to look at."""
+        self._context = context
+        self._files = files
+        self._variants: dict[str, list[ImageArchive]] = {}
+        self._chosen: dict[LocalImage, ImageArchive] = {}
+
+    def export(self, image: LocalImage, display: ProgressDisplay) -> ImageArchive:
+        """Return the variant of an image that is to be uploaded. Raises `ExecutorError` or `SwarmError`."""
+        if image.id not in self._variants:
+            others = [*self._iter_needed_images()]
+            display.show(f"{', '.join(it.name for it in (image, *others))}: exporting")
+            self._variants |= self._files.enter_context(export_images([image, *others]))
+        if image not in self._chosen:
+            self._chosen[image] = _choose_variant(self._context, image, self._variants[image.id], display)
+        return self._chosen[image]
+
+    def _iter_needed_images(self) -> Iterator[LocalImage]:
+        names, self.expected = self.expected, {}
+        for name in names:
+            with suppress(ExecutorError, SwarmError):  # The image's own upload reports the error.
+                image = find_local_image(name)
+                if image and not _send_dry_run(self._context, _build_request(image)):
+                    yield image
+
+
+_exports: ContextVar[_Exports | None] = ContextVar("exports", default=None)
+
+
+@contextmanager
+def share_exports(context: Context, expected: Iterable[str] = ()) -> Iterator[_Exports]:
+    """Export each image at most once within the outermost such block, and its `expected` images together."""
+    with ExitStack() as files:
+        exports = _exports.get() or _Exports(context, expected, files)
+        token = _exports.set(exports)
+        try:
+            yield exports
+        finally:
+            _exports.reset(token)
+
+
+def _choose_variant(
+    context: Context, image: LocalImage, variants: Sequence[ImageArchive], display: ProgressDisplay
+) -> ImageArchive:
+    if len(variants) == 1:
+        return variants[0]
+    views = context.ask_or_raise(ListNodes(), DAEMON_REQUEST_TIMEOUT_S)
+    nodes = list_node_platforms((view.node for view in views), image.placement.constraints)
+    chosen = variants[choose_variant([it.platform for it in variants], nodes, image.placement.platforms)]
+    if not image.placement.platforms and 0 < sum(can_run_image(node, chosen.platform) for node in nodes) < len(nodes):
+        display.end()
+        output.note(
+            f"note: an upload has one platform, so {image.name} will run only on the {format_platform(chosen.platform)} "
+            "nodes; to use all nodes, push the image to a registry"
+        )
+    return chosen
+
+
 def require_local_image(name: str) -> LocalImage:
     """Return the image of this name in this machine's engine. Exit with an error if there is none."""
     try:
@@ -56,14 +129,14 @@ def check_upload(context: Context, image: LocalImage) -> str:
     """Check an upload without sending anything. Return the image's digest if the cluster already has the image, and
     otherwise an empty string. Raises `SwarmError`.
     """
-    with _open_exporter(image, ProgressDisplay(context.quiet)) as export:
+    with _open_exporter(context, image, ProgressDisplay(context.quiet)) as export:
         return _send_dry_run(context, _prepare_request(context, image, export))
 
 
 def upload_image(context: Context, image: LocalImage) -> str:
     """Upload an image, showing progress, and return its digest in the cluster. Raises `SwarmError`."""
     display = ProgressDisplay(context.quiet)
-    with _open_exporter(image, display) as export:
+    with _open_exporter(context, image, display) as export:
         request = _prepare_request(context, image, export)
         try:
             return _run_upload(context, image, request, export, display)
@@ -75,34 +148,39 @@ def upload_image(context: Context, image: LocalImage) -> str:
 
 
 @contextmanager
-def _open_exporter(image: LocalImage, display: ProgressDisplay) -> Iterator[Callable[[], ImageArchive]]:
+def _open_exporter(
+    context: Context, image: LocalImage, display: ProgressDisplay
+) -> Iterator[Callable[[], ImageArchive]]:
     """Yield a function that returns the image's archive. The export is slow, so it runs only on the first call.
 
     On exit, end the display and turn an `ExecutorError` into a `SwarmError`.
     """
-
-    @cache
-    def export() -> ImageArchive:
-        display.show(f"{image.name}: exporting")
-        return stack.enter_context(export_image(image))
-
     try:
-        with ExitStack() as stack:
-            yield export
+        with share_exports(context) as exports, explain_export_errors(image.name):
+            exports.expected.pop(add_default_tag(image.name), None)
+            yield partial(exports.export, image, display)
     except ExecutorError as error:
         raise SwarmError(ErrorCode.PRECONDITION, str(error)) from None
     finally:
         display.end()
 
 
+def _build_request(image: LocalImage) -> UploadImage:
+    """Return the request for an image, as far as that is possible without an export."""
+    return UploadImage(
+        add_default_tag(image.name), image.id, image.layers, Platform() if image.has_manifest_id else image.platform
+    )
+
+
 def _prepare_request(context: Context, image: LocalImage, export: Callable[[], ImageArchive]) -> UploadImage:
-    request = UploadImage(add_default_tag(image.name), image.id, image.layers, image.platform)
+    request = _build_request(image)
     if not image.has_manifest_id:
         return request
     # Nodes recognize a build by its configuration, which the containerd store reveals only in an export. The dry run
-    # raises any refusal before that slow step.
+    # raises a refusal before that slow step.
     _send_dry_run(context, request)
-    return evolve(request, image_id=f"sha256:{hashlib.sha256(export().config).hexdigest()}")
+    archive = export()
+    return evolve(request, image_id=archive.config_digest, layers=archive.layers, platform=archive.platform)
 
 
 def _send_dry_run(context: Context, request: UploadImage) -> str:
@@ -154,7 +232,7 @@ def _run_upload(
             sent_bytes = _send_layers(client, ticket, archive, image.name, display)
             display.show(f"{image.name}: importing")
             digest = client.ask(CompleteUpload(ticket.upload_id, archive.config), timeout_s=IMPORT_TIMEOUT_S)
-            display.show(_format_summary(image, ticket.missing, sent_bytes + len(archive.config)))
+            display.show(_format_summary(image.name, request.layers, ticket.missing, sent_bytes + len(archive.config)))
             return digest
     return _run_upload(context, image, request, export, display)  # `export` now returns at once
 
@@ -175,6 +253,5 @@ def _send_layers(
     return sent_bytes
 
 
-def _format_summary(image: LocalImage, missing: Sequence[str], sent_bytes: int) -> str:
-    layers = pluralize(len(set(image.layers)), "layer")
-    return f"{image.name}: uploaded {len(missing)} of {layers}, {format_size(sent_bytes)} sent"
+def _format_summary(name: str, layers: Sequence[str], missing: Sequence[str], sent_bytes: int) -> str:
+    return f"{name}: uploaded {len(missing)} of {pluralize(len(set(layers)), 'layer')}, {format_size(sent_bytes)} sent"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from attrs import evolve
@@ -14,14 +15,23 @@ from swarm.commands.common.context import Context, ExitCode, exit_with_error
 from swarm.commands.common.losses import omit_shown
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.compose.blame import ServiceLocator
+from swarm.commands.services.image_lookups import remember_lookups
 from swarm.commands.stacks import blockers, releases
-from swarm.commands.stacks.images import ResolveImagePolicy, build_images, pin_images, should_build
+from swarm.commands.stacks.images import (
+    ResolveImagePolicy,
+    build_images,
+    find_build_platform,
+    pin_images,
+    prepare_pinning,
+    should_build,
+)
 from swarm.commands.stacks.sources import Project, are_files_named, load_project
 from swarm.commands.stacks.unresolved_tags import require_resolved_tags
 from swarm.model.specs import ServiceSpec
 from swarm.model.stacks import FailurePolicy, StackDeclaration, StackFile
 from swarm.model.states import FileKind
 from swarm.model.volumes.project_paths import PATH_LABEL
+from swarm.wire.client import reuse_connections
 from swarm.wire.messages.control import ListServices
 from swarm.wire.messages.stacks import DeployResult, DeployStack
 
@@ -47,6 +57,8 @@ class DeployOptions:
     with_dependencies: bool = True
 
 
+@reuse_connections()
+@remember_lookups()
 def deploy_stack(context: Context, name: str, files: Sequence[str], options: DeployOptions, wait: WaitOptions) -> None:
     """Deploy a stack from Compose files: have the leader validate it, show the changes, and follow the release."""
     project = load_project(name, files, options.env_files, options.services)
@@ -55,11 +67,14 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
     if options.services:
         keys = tuple(map(stack.get_service_key, builders.built))
         options = evolve(options, build=options.build and bool(keys), build_flags=(*options.build_flags, *keys))
-    if options.build and should_build(context, plan=options.plan):
-        build_images(
-            builders, ["-" if file.is_stdin else file.name for file in sources], environment, options.build_flags
-        )
     views = context.ask(ListServices())
+    prepare = partial(prepare_pinning, context, stack, [view.service for view in views], options.resolve)
+    if options.build and should_build(context, plan=options.plan):
+        paths = ["-" if file.is_stdin else file.name for file in sources]
+        build_images(builders, paths, environment, options.build_flags, find_build_platform(context, builders), prepare)
+        views = context.ask(ListServices())  # Somebody else may have deployed during the build.
+    else:
+        prepare()
     services = [view.service for view in views]
     declaration = pin_images(
         context,

@@ -8,10 +8,11 @@ import re
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from enum import StrEnum
-from functools import partial
+from functools import cache, partial
+from importlib import import_module
 from pathlib import Path
 
 import yaml
@@ -20,17 +21,20 @@ from attrs import evolve
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, exit_with_error
 from swarm.commands.compose.scope import qualify_name
-from swarm.commands.compose.stack import Stack
+from swarm.commands.compose.stack import DEFAULT_PLATFORM_VARIABLE, Stack
 from swarm.commands.services.image_digests import (
     ImageFrom,
+    LeftoverImage,
     add_registry_credentials,
+    copy_image,
     get_container,
+    list_pinned_specs,
     pin_planned_digest,
-    replace_image,
     resolve_image,
     runs_registry_image,
     uses_login,
 )
+from swarm.commands.services.image_lookups import start_lookups
 from swarm.commands.stacks.unresolved_tags import report_unresolved_tags
 from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH, get_registry_auth, replace_registry_auth
 from swarm.model.image import add_default_tag, format_image_name, is_immutable_reference, to_familiar_name
@@ -38,7 +42,7 @@ from swarm.model.objects import Service
 from swarm.model.specs import ServiceSpec
 from swarm.model.specs.services import get_image
 from swarm.runtime.errors import SwarmError
-from swarm.wire.messages.control import UpdateService
+from swarm.wire.messages.control import ListNodes, UpdateService
 
 COMPOSE_PLUGIN = ("docker", "compose")
 COMPOSE_PROGRAM = ("docker-compose",)
@@ -85,7 +89,8 @@ def pin_images(
     if with_auth:
         stack = evolve(stack, services=tuple(map(add_registry_credentials, stack.services)))
     failures: dict[str, str] = {}
-    resolved = tuple(_resolve_images(context, stack, services, resolve, build, plan, failures))
+    with _share_exports(context, stack):
+        resolved = tuple(_resolve_images(context, stack, services, resolve, build, plan, failures))
     if resolve is ResolveImagePolicy.AUTO:
         resolved = tuple(_keep_database_images(stack, resolved, services, databases))
     is_strict = resolve is ResolveImagePolicy.ALWAYS
@@ -94,6 +99,37 @@ def pin_images(
     if with_auth:
         stack = evolve(stack, services=tuple(_omit_unchanged_logins(context, stack, services)))
     return stack
+
+
+def prepare_pinning(context: Context, stack: Stack, services: Sequence[Service], resolve: ResolveImagePolicy) -> None:
+    """Do the parts of `pin_images` that need no build: start the registry lookups, and load the code for uploads.
+
+    Only the tags that came from a registry before are looked up, because the name of a build must not reach Docker Hub.
+    """
+    stored, built = {service.spec.name: service.spec for service in services}, _list_built_images(stack)
+    if built and uses_login(context):
+        import_module("swarm.commands.services.image_upload")
+        import_module("swarm.executors.docker.connection.client")
+    if resolve in (ResolveImagePolicy.AUTO, ResolveImagePolicy.ALWAYS):
+        start_lookups(
+            get_container(spec)
+            for spec in stack.services
+            if not is_immutable_reference(image := get_image(spec))
+            and add_default_tag(image) not in built
+            and runs_registry_image(stored.get(spec.name, spec), image)
+        )
+
+
+def _list_built_images(stack: Stack) -> list[str]:
+    return [add_default_tag(get_image(spec)) for spec in stack.services if spec.name in stack.built]
+
+
+def _share_exports(context: Context, stack: Stack) -> AbstractContextManager[object]:
+    if not uses_login(context) or not stack.built:
+        return nullcontext()
+    from swarm.commands.services.image_upload import share_exports  # Slow: loads the Docker client.
+
+    return share_exports(context, _list_built_images(stack))
 
 
 def should_build(context: Context, *, plan: bool) -> bool:
@@ -121,9 +157,10 @@ def _resolve_images(
     images = {spec.name: add_default_tag(get_container(spec).image) for spec in stack.services}
     stored = {service.spec.name: service.spec for service in services if service.spec.name in images}
     # A service without a `build` section may use the image that another service builds.
-    built = {add_default_tag(get_container(spec).image) for spec in stack.services if spec.name in stack.built}
+    built = _list_built_images(stack)
     resolved: dict[str, ServiceSpec] = {}
     silent: set[str] = set()
+    leftovers: set[str] = set()
     for spec in stack.services:
         image, before = images[spec.name], stored.get(spec.name)
         is_new = before is None or format_image_name(get_image(before)) != image
@@ -139,7 +176,18 @@ def _resolve_images(
                     # A missing build ends the deploy, so the reason is printed at once.
                     on_note = None if needs_build else partial(failures.__setitem__, image)
                     facts = {"has_build_section": image in built, "is_from_registry": bool(running)}
-                    pinned = resolve_image(context, spec, silent, "", on_note, plan_only=plan, **facts)
+                    users = list_pinned_specs((it for it in stored.values() if images[it.name] == image), image)
+                    try:
+                        pinned = resolve_image(
+                            context, spec, silent, "", on_note, plan_only=plan, running=users, **facts
+                        )
+                    except LeftoverImage as leftover:
+                        remedy = "deploy with --build" if image in built else "build it again"
+                        output.note(
+                            f"note: {leftover}, so the running image stays; {remedy}, or `docker tag` it to release it"
+                        )
+                        pinned = leftover.running
+                        leftovers.add(image)
                     pinned = _require_earlier_build(stack, pinned, plan) if needs_build else pinned
                 resolved[image] = pinned
             # After a failed lookup, a service without a digest to keep gets that of one that stays on the tag.
@@ -147,7 +195,8 @@ def _resolve_images(
             staying = [it for it in running if images[it.name] == image]
             lacks_digest = image in failures and is_new and before not in staying
             source = staying[0] if staying and lacks_digest else resolved[image]
-            spec = evolve(replace_image(spec, get_image(source)), image_platforms=source.image_platforms)
+            keeps_own = image in leftovers and before is not None and list_pinned_specs([before], image)
+            spec = copy_image(spec, stored[spec.name] if keeps_own else source)
         yield spec
 
 
@@ -179,7 +228,7 @@ def _keep_database_images(
                     f"note: {spec.name} keeps its image although {tags[spec.name]} has moved, because an update would "
                     f"restart {database.name} on its data; to take the new image, deploy with --resolve-image always"
                 )
-            spec = evolve(replace_image(spec, get_image(kept)), image_platforms=kept.image_platforms)
+            spec = copy_image(spec, kept)
         yield spec
 
 
@@ -235,13 +284,29 @@ def _has_registry_login(context: Context, service: Service, login: str) -> bool:
         return False  # Sending the login again is harmless, and the update reports any lasting error.
 
 
+def find_build_platform(context: Context, stack: Stack) -> str:
+    """Return the platform to build for, or an empty string to leave the choice to the Compose file and the builder."""
+    if not uses_login(context) or not stack.built:
+        return ""  # A node's own platform is the only one that all nodes can have in common.
+    from swarm.plan.images.variants import choose_build_platform, list_node_platforms
+
+    nodes = list_node_platforms(view.node for view in context.ask(ListNodes()))
+    return choose_build_platform(nodes, stack.build_platforms)
+
+
 def build_images(
-    stack: Stack, files: Sequence[str], environment: Mapping[str, str] | None = None, flags: Sequence[str] = ()
+    stack: Stack,
+    files: Sequence[str],
+    environment: Mapping[str, str] | None = None,
+    flags: Sequence[str] = (),
+    platform: str = "",
+    meanwhile: Callable[[], None] = lambda: None,
 ) -> None:
     """Build the stack's images under the names that the stack expects. Exit with an error if that fails.
 
     `environment` holds the variables that the files were read with, if env files have replaced `.env`. `flags` are
-    passed to `docker compose build`.
+    passed to `docker compose build`. `platform` applies to the services that name none. `meanwhile` is called while the
+    builder runs.
     """
     if "-" in files:
         exit_with_error("--build needs a file: standard input has already been read")
@@ -253,6 +318,7 @@ def build_images(
         # In compatibility mode, Compose names an image `shop_web`, and an older `shop-web` would be deployed.
         "COMPOSE_COMPATIBILITY": "false",
     }
+    defaults = {DEFAULT_PLATFORM_VARIABLE: platform} if platform else {}
     compose = _find_compose_command()
     with (
         _write_image_name_override(stack, files, compose) as overrides,
@@ -260,10 +326,11 @@ def build_images(
     ):
         file_options = (word for file in (*files, *overrides) for word in ("-f", file))
         command = [*compose, "-p", stack.name.lower(), *file_options, *env_options, "build", *flags]
-        output.note(f"$ {' '.join(command)}")
-        done = subprocess.run(command, check=False, env=variables, stdout=STDERR_FD)
-    if done.returncode:
-        exit_with_error(f"the images were not built (exit code {done.returncode}); nothing was deployed")
+        output.note(" ".join(["$", *map("=".join, defaults.items()), *command]))
+        with subprocess.Popen(command, env=variables | defaults, stdout=STDERR_FD) as builder:
+            meanwhile()
+    if builder.returncode:
+        exit_with_error(f"the images were not built (exit code {builder.returncode}); nothing was deployed")
 
 
 @contextmanager
@@ -315,17 +382,18 @@ def _read_format_version(path: str) -> str:
 
 def _is_old_compose(compose: Sequence[str]) -> bool:
     """Return True if Compose reports a version before `COMPOSE_INCLUDE_VERSION`."""
-    done = subprocess.run([*compose, "version", "--short"], capture_output=True, check=False)
-    version = re.match(rb"v?(\d+)\.(\d+)", done.stdout)
+    version = re.match(rb"v?(\d+)\.(\d+)", _ask_compose_version(tuple(compose)).stdout)
     return version is not None and (int(version[1]), int(version[2])) < COMPOSE_INCLUDE_VERSION
+
+
+@cache
+def _ask_compose_version(compose: tuple[str, ...]) -> subprocess.CompletedProcess[bytes]:
+    return subprocess.run([*compose, "version", "--short"], capture_output=True, check=False)
 
 
 def _find_compose_command() -> tuple[str, ...]:
     """Return the command that runs Docker Compose on this host."""
-    if (
-        shutil.which(COMPOSE_PLUGIN[0])
-        and not subprocess.run([*COMPOSE_PLUGIN, "version"], capture_output=True, check=False).returncode
-    ):
+    if shutil.which(COMPOSE_PLUGIN[0]) and not _ask_compose_version(COMPOSE_PLUGIN).returncode:
         return COMPOSE_PLUGIN
     if not shutil.which(COMPOSE_PROGRAM[0]):
         hint = (

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gzip
-import hashlib
 import io
 import json
 import sys
@@ -37,6 +36,7 @@ from swarm.wire.messages.images import ImageOrigin
 
 BUILT, REGISTRY, PUSHED = (f"sha256:{digit * 64}" for digit in "abc")
 IMAGE = LocalImage("", "sha256:id", (), Platform(), ImageOrigin(is_built=True))
+EXPORTED = SimpleNamespace(config=b"config", config_digest="sha256:config", layers=(), platform=Platform())
 TWO_SERVICES = "services: {web: {build: ., image: r.example/shop}, worker: {image: 'r.example/shop:latest'}}"
 
 
@@ -175,9 +175,9 @@ def test_image_of_the_containerd_store_is_identified_by_its_configuration(monkey
     """In that store, an image's ID is the digest of an index, which changes with every build and which no node knows."""
     exports, requests = [], []
 
-    def export_image(image):
-        exports.append(image)
-        return nullcontext(SimpleNamespace(config=b"config"))
+    def export_images(images):
+        exports.append(images)
+        return nullcontext({image.id: [EXPORTED] for image in images})
 
     def open_upload(client, request):
         if request.name == "foreign:latest":
@@ -185,13 +185,13 @@ def test_image_of_the_containerd_store_is_identified_by_its_configuration(monkey
         requests.append(request.image_id)
         yield UploadTicket("upload", ())
 
-    monkeypatch.setattr(upload, "export_image", export_image)
+    monkeypatch.setattr(upload, "export_images", export_images)
     monkeypatch.setattr(upload, "_open_upload", open_upload)
     monkeypatch.setattr(upload, "LocalClient", lambda _: nullcontext(SimpleNamespace(ask=lambda *_, **__: BUILT)))
     image, context = evolve(IMAGE, name="shop-web", has_manifest_id=True), Login("context:test")
     upload.check_upload(context, image)
     assert upload.upload_image(context, image) == BUILT
-    assert requests == [IMAGE.id, f"sha256:{hashlib.sha256(b'config').hexdigest()}"] * 2
+    assert requests == [IMAGE.id, EXPORTED.config_digest] * 2
     assert len(exports) == 2, "each operation exports once"
     upload.check_upload(context, evolve(image, has_manifest_id=False))
     assert (requests[-1], len(exports)) == (IMAGE.id, 2)
@@ -206,9 +206,9 @@ def test_upload_is_reopened_after_a_long_export(
 ) -> None:
     delays, opened_at = [], []
 
-    def export_image(image):
+    def export_images(images):
         delays.append(export_s)
-        return nullcontext(SimpleNamespace(config=b"config"))
+        return nullcontext({image.id: [EXPORTED] for image in images})
 
     def open_upload(client, request):
         opened_at.append(sum(delays))
@@ -219,7 +219,7 @@ def test_upload_is_reopened_after_a_long_export(
         return BUILT
 
     monkeypatch.setattr(upload, "monotonic_seconds", lambda: sum(delays))
-    monkeypatch.setattr(upload, "export_image", export_image)
+    monkeypatch.setattr(upload, "export_images", export_images)
     monkeypatch.setattr(upload, "_open_upload", open_upload)
     monkeypatch.setattr(upload, "LocalClient", lambda _: nullcontext(SimpleNamespace(ask=ask)))
     assert upload.upload_image(Login("context:test"), evolve(IMAGE, name="shop-web")) == BUILT

@@ -19,7 +19,7 @@ from swarm.model.specs import ImagePlatforms, Platform
 from swarm.model.specs.services import get_image
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import GetService, ListServices, ServiceView
-from swarm.wire.messages.images import GetImageOrigin, ImageOrigin, InspectRegistryImage, LookUpImage
+from swarm.wire.messages.images import FindNewerImage, GetImageOrigin, ImageOrigin, InspectRegistryImage, LookUpImage
 from tests.commands.stacks.test_releases import Cluster
 
 OLD, NEW = (f"sha256:{digit * 64}" for digit in "12")
@@ -38,6 +38,8 @@ class RegistryCluster(Cluster):
                 raise SwarmError(ErrorCode.NOT_FOUND, "not here")
             case LookUpImage():
                 return ""
+            case FindNewerImage():
+                return None
             case GetService():
                 return ServiceView(self.world.service("shop_web"), 1, 1)
         reply = super().ask_or_raise(request, timeout_s)
