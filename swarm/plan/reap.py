@@ -31,7 +31,7 @@ from swarm.model.ids import IdGenerator, Instant, NodeId, RevisionNumber, Servic
 from swarm.model.objects import Cluster, ClusterFile, Node, Revision, Service, Task, make_name_key
 from swarm.model.specs import ReplicatedJob
 from swarm.model.stacks import StackPart
-from swarm.model.states import FileKind, NodeState, TaskState
+from swarm.model.states import ACTIVE_UPDATE_STATES, FileKind, NodeState, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
@@ -54,6 +54,10 @@ DELETIONS_PER_PLAN_MAX = 2_000
 """The maximum number of deletions per call to `plan`, which takes a few milliseconds."""
 SLOTS_PER_PLAN_MAX = 2_000
 """The maximum number of slots examined per call when whole services are planned, which takes about 5 ms."""
+UPDATE_HISTORY_MIN = 3
+"""The tasks that a routed slot keeps during an update, so that `services/outage_rollback.py` finds the one that served:
+that task, the new one, and that of an update which was overtaken.
+"""
 _REVISIONS_SLOT = "revisions"
 _ONE_OFF_SLOT = "one-off"
 """The pseudo-slot of a service's one-off tasks."""
@@ -120,6 +124,8 @@ class Reaper:
                 slot = get_slot_id(task) if task.one_off is None else _ONE_OFF_SLOT
                 return (make_slot_key(task.service_id, slot),) if _may_unblock_reaping(old, task) else ()
             case Service() as service:
+                if isinstance(before, Service) and _needs_update_history(before) and not _needs_update_history(service):
+                    return (service.id,)
                 return (make_slot_key(service.id, _REVISIONS_SLOT),)
             case Node() as node if after is None or node.status.state is NodeState.DOWN:
                 return (make_node_key(node.id),)
@@ -251,7 +257,8 @@ def _reap_slot(draft: _ReapDraft, service_id: ServiceId, tasks: Collection[Task]
     limit = _compute_history_limit(draft.view, service_id) if len(staying) > 1 else None
     if limit is None:
         return
-    excess = len(staying) - max(limit, 1)
+    service = draft.view.service(service_id)
+    excess = len(staying) - max(limit, UPDATE_HISTORY_MIN if service and _needs_update_history(service) else 1)
     # A waiting task may start despite a failed job if a predecessor has started (`start_order/waits.py`).
     started = next((task for task in reversed(staying) if not task.waits_for), None) if staying[-1].is_live else None
     last_placed = next((task for task in reversed(staying) if task.node_id), None)
@@ -262,6 +269,11 @@ def _reap_slot(draft: _ReapDraft, service_id: ServiceId, tasks: Collection[Task]
         if _is_history_task(task) and task is not started:
             draft.delete(task)
             excess -= 1
+
+
+def _needs_update_history(service: Service) -> bool:
+    status = service.update_status
+    return bool(service.spec.routes) and status is not None and status.state in ACTIVE_UPDATE_STATES
 
 
 def _is_safe_to_delete(view: StoreView, task: Task) -> bool:

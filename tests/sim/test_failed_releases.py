@@ -109,7 +109,7 @@ def test_rollback_after_a_failed_update_of_a_service_ends_on_the_previous_versio
         for tag in "12":
             operator.deploy(tag, **SITE)
         assert RETURNED in operator.run("svc update shop_web --image web:crash --no-resolve-image", 1)
-        operator.run("svc rollback shop_web")
+        assert "changes nothing" in operator.run("svc rollback shop_web")
         assert operator.list_images() == ["web:2"]
 
     operate(story)
@@ -209,6 +209,8 @@ def test_rollback_to_a_version_that_no_longer_starts_is_undone(command: str) -> 
         operator.scripts["1"] = operator.scripts["crash"]
         assert RETURNED in operator.run(command, 1)
         assert operator.list_images() == ["web:2"]
+        if command.startswith("svc"):  # a second attempt must not pass for a success
+            assert "--to REVISION" in operator.run(command, 1)
 
     operate(story)
 
@@ -220,5 +222,30 @@ def test_update_pauses_if_the_previous_version_does_not_start_either() -> None:
         assert "shop.test is down" in operator.deploy("crash", code=1, **SITE)
         operator.sleep(120)
         assert len(operator.run("svc history shop_web --quiet").split()) == 3
+
+    operate(story)
+
+
+def test_scaling_while_the_site_returns_does_not_roll_the_stack_back() -> None:
+    def story(operator: Operator) -> None:
+        operator.deploy("1", others={"db": {"image": "db:1"}}, **SITE)
+        operator.scripts["1"] = TaskScript(listens_s=30)
+        operator.deploy("crash", "--detach", others={"db": {"image": "db:2"}}, **SITE)
+        operator.sleep(15)
+        operator.run("svc scale shop_web=2 --detach")
+        operator.sleep(120)
+        assert operator.list_images() == ["db:2", "web:1", "web:1"]
+        assert RETURNED in operator.run("stack history shop")
+
+    operate(story)
+
+
+def test_site_returns_with_the_shortest_task_history() -> None:
+    def story(operator: Operator) -> None:
+        operator.run("cluster update --task-history-limit 1")
+        operator.deploy("1", **SITE)
+        assert RETURNED in operator.deploy("crashes-soon", code=1, **SITE)
+        operator.sleep(5)
+        assert len(operator.run("task ls --all --quiet").split()) == 1
 
     operate(story)

@@ -102,3 +102,32 @@ def test_new_schedule_starts_when_its_release_ends(fails: bool) -> None:
         assert operator.run("svc runs shop_report --quiet") != before
 
     operate(story)
+
+
+def test_schedule_does_not_wait_for_a_release_that_waits_for_its_first_run() -> None:
+    def story(operator: Operator) -> None:
+        operator.scripts["job"] = TaskScript(runs_s=1)
+        others = {"seed": {"image": "seed:job", "x-schedule": {"times": "@every 20s"}}}
+        operator.deploy("1", others=others, depends_on={"seed": {"condition": "service_completed_successfully"}})
+        assert "web:1" in operator.list_images()
+
+    operate(story)
+
+
+def test_schedule_that_was_never_due_does_not_wait_for_a_later_release() -> None:
+    def story(operator: Operator) -> None:
+        operator.scripts["slow"] = TaskScript(listens_s=60)
+        others = {"report": {"image": "report:1", "x-schedule": {"times": "@every 24h"}}}
+        operator.deploy("1", others=others, **SITE)
+        operator.deploy("slow", "--detach", others=others, **SITE)
+        assert "the schedule starts when" not in operator.run("svc why shop_report")
+
+    operate(story)
+
+
+def test_plan_promises_no_replacement_for_a_service_that_is_scaled_to_zero() -> None:
+    def story(operator: Operator) -> None:
+        operator.deploy("1", **SITE)
+        assert HELD not in operator.deploy("2", "--plan", **SITE, deploy={"replicas": 0})
+
+    operate(story)

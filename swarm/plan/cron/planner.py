@@ -23,7 +23,7 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import NEVER, Node, Service, Task
 from swarm.model.specs import CronSchedule, GlobalJob, OverlapPolicy
 from swarm.model.specs.services import is_job
-from swarm.model.stacks import Release
+from swarm.model.stacks import Release, ReleaseResult, Stack
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
@@ -78,7 +78,7 @@ class RunsPlanner:
         if isinstance(event.object, Node):
             old, new = (node if isinstance(node, Node) else None for node in (event.before, after))
             return sorted(memory.on_nodes) if memory.on_nodes and affects_eligibility(old, new) else ()
-        if isinstance(event.object, Release):
+        if isinstance(event.object, Release | Stack):  # each step of a release updates its stack
             return sorted(memory.awaiting_release)
         if isinstance(after, Task):
             if after.job_iteration is None or after.status.state < TaskState.COMPLETE:
@@ -177,9 +177,18 @@ def _describe_unavailable_nodes(view: StoreView, nodes: Collection[NodeId]) -> s
 
 
 def find_awaited_release(view: StoreView, job: Service) -> Release | None:
-    """Return the running release of the job's stack, if the job's schedule has never been due."""
-    is_new = job.spec.schedule is not None and not any(run.due_at for run in job.runs)
-    return view.stacks.get_running_release(job.spec.labels.get(STACK_LABEL, "")) if is_new else None
+    """Return the running release of the job's stack, if the schedule is new: it was never due, and no release has been
+    carried to its end since it was set. A job that a service waits for is exempt, because the release needs its run.
+    """
+    stack = job.spec.labels.get(STACK_LABEL, "")
+    release = view.stacks.get_running_release(stack)
+    if release is None or job.spec.schedule is None or any(run.due_at for run in job.runs):
+        return None
+    ended = (it for it in view.stacks.list_releases(stack) if it.result is not ReleaseResult.SUPERSEDED)
+    if any(it.finished_at > (job.due_after or job.created_at) for it in ended):
+        return None
+    dependencies = (it.service for service in view.stacks.list_services(stack) for it in service.spec.after)
+    return None if job.spec.name in dependencies else release
 
 
 def get_handled_until(job: Service, now: Instant) -> Instant:

@@ -52,7 +52,7 @@ from swarm.plan.scheduler.filters import find_static_failure, has_required_gpus
 from swarm.plan.scheduler.requirements import build_requirements
 from swarm.plan.services.job_triggers import does_rollback_start_run
 from swarm.plan.services.operational_state import is_operational_change, restore_settings
-from swarm.plan.services.revise import build_next_revision, build_rollback_spec, describe_ended_outage, revise_service
+from swarm.plan.services.revise import build_next_revision, build_rollback_spec, is_rollback_done, revise_service
 from swarm.plan.services.volume_failover import (
     describe_failover_conflict,
     find_newly_unprotected_volume,
@@ -346,8 +346,7 @@ def rollback_service(
     """
     service = find_service(view, name_or_id)
     number = service.previous if target_revision is None else target_revision
-    if number is None and describe_ended_outage(view, service):
-        # The user has not asked for that rollback, so a script may run `svc update || svc rollback`.
+    if number is None and is_rollback_done(view, service):
         return service.id, (Update(evolve(service, updated_at=now)),)
     if number is None:
         name = service.spec.name
@@ -413,7 +412,7 @@ def rollback_service(
 def build_restored_spec(
     view: StoreView, service: Service, target_revision: RevisionNumber | None
 ) -> tuple[ServiceSpec, list[str]]:
-    """Return the spec that `rollback_service` restores, and warnings about the access rules that it does not restore."""
+    """Return the spec that `rollback_service` restores, and warnings about what it does not restore."""
     revision = view.revision(service.id, target_revision or service.previous or service.revision)
     assert revision is not None, "`rollback_service` refuses a missing revision"
     if target_revision is None:
@@ -422,7 +421,14 @@ def build_restored_spec(
         spec = keep_copied_paths(view, restore_settings(revision.spec, service.spec))
     spec, kept_rules = keep_revocations(view, spec)
     spec, kept_hosts = keep_guarded_hosts(view, service, spec)
-    return spec, [*kept_rules, *kept_hosts]
+    warnings = [*kept_rules, *kept_hosts]
+    if target_revision is None and is_rollback_done(view, service):
+        name = service.spec.name
+        warnings.append(
+            f"the rollback changes nothing, because {name} has already returned from its failed update; to go further "
+            f"back, pass --to with a revision from `swarm svc history {name}`"
+        )
+    return spec, warnings
 
 
 def remove_service(view: StoreView, name_or_id: str) -> tuple[Service, Transaction]:

@@ -69,7 +69,8 @@ def revise_service(
     only_scaled = same and service.spec != spec == evolve(
         service.spec, mode=spec.mode, labels=spec.labels, routes=spec.routes
     )
-    stays_halted = only_scaled and state in PAUSED_UPDATE_STATES
+    keeps_status = (same and state in ACTIVE_UPDATE_STATES) or (only_scaled and state in PAUSED_UPDATE_STATES)
+    outage = describe_ended_outage(view, service) if keeps_status else ""
     return build_next_revision(
         view,
         service,
@@ -77,7 +78,7 @@ def revise_service(
         now,
         author=author,
         note=note,
-        status=service.update_status if (same and state in ACTIVE_UPDATE_STATES) or stays_halted else None,
+        status=service.update_status if keeps_status else None,
         previous=service.previous
         if keeps_previous
         or is_operational_change(service.spec, spec)
@@ -85,6 +86,7 @@ def revise_service(
         or equals_ignoring_registry_auth(spec, service.spec)
         else service.revision,
         starts_run=starts_run,
+        rollback=RollbackDetails(outage=outage) if outage else None,
         data_choice=data_choice,
     )
 
@@ -236,6 +238,16 @@ def describe_ended_outage(view: StoreView, service: Service) -> str:
     """Return the failure of the last update if the current revision is its outage rollback, or else an empty string."""
     revision = view.revision(service.id, service.revision)
     return revision.rollback.outage if revision and revision.rollback else ""
+
+
+def is_rollback_done(view: StoreView, service: Service) -> bool:
+    """Return True if an outage rollback has already done what `svc rollback` would have done after the failed update.
+
+    The user has not asked for that rollback, so a script may run `svc update || svc rollback`. If the failed change was
+    itself a rollback, another one means a second attempt instead.
+    """
+    failed = view.revision(service.id, RevisionNumber(service.revision - 1))
+    return bool(describe_ended_outage(view, service)) and failed is not None and failed.rollback is None
 
 
 def can_roll_back(view: StoreView, service: Service) -> bool:

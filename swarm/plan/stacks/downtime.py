@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from swarm.model.ids import Instant
 from swarm.model.objects import Service, Task
+from swarm.model.specs import Replicated
 from swarm.model.specs.services import is_job
 from swarm.model.stacks import ReleaseStep, StepVerb
 from swarm.model.store.view import StoreView
@@ -28,7 +29,7 @@ def describe_downtime(
     updates = (step for step in steps if step.kind == "service" and step.verb in (StepVerb.UPDATE, StepVerb.PROPAGATE))
     for service in filter(None, (rehearsed.get_service_by_name(step.name) for step in updates)):
         ctx = make_read_only_context(rehearsed, service, now)
-        if not is_job(service.spec) and (task := _find_task_before_gap(ctx)):
+        if not is_job(service.spec) and service.spec.mode != Replicated(0) and (task := _find_task_before_gap(ctx)):
             notes += _describe_gap(ctx, task, members)
         yield
     return notes
