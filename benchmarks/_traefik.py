@@ -15,6 +15,7 @@ import shutil
 import statistics
 import subprocess
 from collections import defaultdict
+from itertools import product
 from pathlib import Path
 
 from attrs import frozen
@@ -27,6 +28,10 @@ from tests.dataplane.lab import HEALTH, ON_HOST, READY_S, Lab
 HOST = "fast.example.com"
 PORTS = {"swarm": 443, "Traefik": 8443}
 PROTOCOLS = {"HTTP/1.1": ("--h1",), "HTTP/2": ()}
+METHODS = ("GET", "POST")
+POST_BODY = "item=" + "x" * 200
+RATE_RATIO_MIN, LATENCY_RATIO_MAX = 1.1, 1.2
+"""The targets for GET, relative to Traefik."""
 CONNECTIONS_PER_NODE = 16
 MEMORY_KINDS = {"resident": "VmRSS:", "anonymous": "RssAnon:"}
 """The keys in /proc/PID/status. Resident memory includes pages of the program's file, which the kernel can reclaim."""
@@ -37,6 +42,7 @@ global
 frontend task
     mode http
     timeout client 5m
+    option http-buffer-request
     bind :80
     http-request return status 200 content-type text/plain string "hello"
 """
@@ -65,7 +71,7 @@ class ProxyResults:
     """The results of the whole comparison."""
 
     loads: dict[str, dict[str, dict[str, list[LoadResult]]]]
-    """The rounds by protocol, load ("full load" or "same load") and proxy."""
+    """The rounds by protocol and method (such as "HTTP/2 GET"), load ("full load" or "same load") and proxy."""
     memory_mb: dict[str, dict[str, float]]
     """The memory per node after the load, by kind and proxy."""
 
@@ -77,6 +83,7 @@ def start_services(nodes: Lab, traefik: str) -> None:
     for path, text in zip((chain, key), ca.issue(HOST), strict=True):
         path.write_text(text)
     (directory / "task.cfg").write_text(TASK_CONFIG)
+    (directory / "body").write_text(POST_BODY)
     tls = {"tls": {"certificates": [{"certFile": str(chain), "keyFile": str(key)}]}}
     (directory / "traefik.yml").write_text(json.dumps(tls))
     nodes.run("cert", "set", HOST, "--cert", str(chain), "--key", str(key))
@@ -100,11 +107,12 @@ def start_services(nodes: Lab, traefik: str) -> None:
         wait_until(lambda port=port: all(client.list_serials(HOST, port=port)), f"{name} serves the tasks", READY_S)
 
 
-def run_load(nodes: Lab, proxy: str, protocol: str, seconds: int, rate: float = 0) -> LoadResult:
+def run_load(nodes: Lab, proxy: str, protocol: str, method: str, seconds: int, rate: float = 0) -> LoadResult:
     """Send requests to a proxy on all nodes: `rate` per second in total, or as many as it can serve."""
     pace = ("--rps", str(rate / CONNECTIONS_PER_NODE / len(nodes.on))) if rate else ()
     options = (
         *PROTOCOLS[protocol],
+        *([f"--data={nodes.cluster.directory / 'body'}"] if method == "POST" else []),
         *pace,
         f"--clients={CONNECTIONS_PER_NODE}",
         "--warm-up-time=1",
@@ -155,26 +163,47 @@ def measure_memory_mb(nodes: Lab, traefik: str) -> dict[tuple[str, str], float]:
     return dict(totals)  # a proxy that was not found must not count as 0 MB
 
 
+def format_ratios(kind: str, loads: dict[str, dict[str, list[LoadResult]]]) -> str:
+    """Format the median ratios to Traefik of the rate and of the median latency. GET is also held against its targets."""
+
+    def compute_ratio(load: str, metric: str) -> float:
+        pairs = zip(loads[load]["swarm"], loads[load]["Traefik"], strict=True)
+        return float(statistics.median(getattr(ours, metric) / getattr(theirs, metric) for ours, theirs in pairs))
+
+    rate, latency = compute_ratio("full load", "rate"), compute_ratio("same load", "median_ms")
+    text = f"{kind}: {rate:.2f} of Traefik's rate, and {latency:.2f} of its median latency"
+    if not kind.endswith("GET"):
+        return text
+    verdict = "met" if rate >= RATE_RATIO_MIN and latency <= LATENCY_RATIO_MAX else "missed"
+    return f"{text} (target {verdict}: at least {RATE_RATIO_MIN}, and at most {LATENCY_RATIO_MAX})"
+
+
 def compare_with_traefik(nodes: Lab, traefik: str, rounds: int, seconds: int) -> ProxyResults:
     """Load the two proxies alternately. Print each metric's median over the rounds, and return all results."""
     start_services(nodes, traefik)
     idle_mb = measure_memory_mb(nodes, traefik)
-    loads: dict[str, dict[str, dict[str, list[LoadResult]]]] = {protocol: {} for protocol in PROTOCOLS}
+    loads: dict[str, dict[str, dict[str, list[LoadResult]]]] = {}
     print(f"{'':38}{'requests/s':>11}{'median ms':>11}{'p99 ms':>9}{'failed':>8}")
-    for protocol in PROTOCOLS:
-        rate = 0.0
+    for method, protocol in product(METHODS, PROTOCOLS):
+        rate, kind = 0.0, f"{protocol} {method}"
+        loads[kind] = {}
         for load in ("full load", "same load"):
-            runs = [{proxy: run_load(nodes, proxy, protocol, seconds, rate) for proxy in PORTS} for _ in range(rounds)]
-            loads[protocol][load] = {proxy: [run[proxy] for run in runs] for proxy in PORTS}
+            runs = [
+                {proxy: run_load(nodes, proxy, protocol, method, seconds, rate) for proxy in PORTS}
+                for _ in range(rounds)
+            ]
+            loads[kind][load] = {proxy: [run[proxy] for run in runs] for proxy in PORTS}
             rates = {proxy: statistics.median(run[proxy].rate for run in runs) for proxy in PORTS}
             for proxy in PORTS:
                 median_ms = statistics.median(run[proxy].median_ms for run in runs)
                 p99_ms = statistics.median(run[proxy].p99_ms for run in runs)
                 failed = sum(run[proxy].failed for run in runs)
-                title = f"{protocol}, {load}, {proxy}"
+                title = f"{kind}, {load}, {proxy}"
                 print(f"{title:38}{rates[proxy]:11,.0f}{median_ms:11.2f}{p99_ms:9.2f}{failed:8}", flush=True)
             # Latencies are comparable only at a rate that both proxies can sustain.
             rate = min(rates.values()) / 2
+    for kind, rounds_by_load in loads.items():
+        print(format_ratios(kind, rounds_by_load))
     loaded_mb = measure_memory_mb(nodes, traefik)
     for moment, memory_mb in (("before", idle_mb), ("after", loaded_mb)):
         for kind in MEMORY_KINDS:

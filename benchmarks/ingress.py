@@ -6,7 +6,7 @@
 |---|---|---|
 | `deploy` | seconds from `stack deploy` until all nodes serve the stack with a valid certificate | under 10 s |
 | `endurance` | failed, hanging and duplicated POSTs during updates, route changes, renewals and daemon failures | none |
-| `traefik` | request rate, 99th percentile and memory compared with Traefik | no worse, and a third of the memory |
+| `traefik` | rate and latency of GET and POST, and memory, as ratios to Traefik | GET: rate 1.1, median 1.2; memory 0.33 |
 | `hosts` | seconds until a route change is live on all nodes, with 1,000 hosts and certificates | under 1 s |
 
 Each part gets a new cluster in network namespaces without Internet access. The exit code is 1 if a POST was
