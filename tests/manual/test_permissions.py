@@ -47,7 +47,7 @@ COMMANDS = {
     "stack history": "ListReleases",
     "stack export": "ListServices ListVolumes",
     "stack deploy": "DeployStack UploadStackFragment WatchRelease WatchRoutes LocatePaths ListPathRecords CheckPathCopy",
-    "stack rollback": "RollbackStack",
+    "stack rollback": "RollbackStack CountRequestOutcomes",
     "stack rm": "RemoveStack",
     "svc ls": "ListServices",
     "svc ps": "ListTasks",

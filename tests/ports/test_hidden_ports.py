@@ -8,16 +8,21 @@ from collections.abc import Iterator
 
 import pytest
 
-from swarm.model.addresses.published_ports import RELAY_TTL
+from swarm.model.addresses.published_ports import RELAY_TTL, TaskChoice
+from swarm.model.ids import NodeNumber, ServiceId
 from swarm.plan.published_ports.elements import NftMap
+from swarm.plan.published_ports.entries import Backend, PortMapping
+from swarm.plan.published_ports.versions import PortTasks, build_choice_elements
 from tests.ports.mesh_hosts import (
     HIDDEN,
     HOST,
     LAN_CLIENT,
+    NEW_TASK,
     OLD_TASK,
     OTHER_CONTAINER,
     PUBLISHED,
     RELAY,
+    TARGET,
     MeshHosts,
     build_content,
     create_mesh_hosts,
@@ -40,6 +45,29 @@ def test_hidden_port_answers_at_every_loopback_address_of_every_node(hosts: Mesh
             hosts.open_socket(host).connect((address, HIDDEN))
             peers.append(hosts.accept(server).getpeername()[0])
         assert peers[2:] == [f"10.127.{number}.{last}" for last in (0, 1, 255)], "the source follows the destination"
+
+
+@pytest.mark.parametrize("has_successor", [True, False])
+def test_proxy_reaches_the_version_that_it_asks_for_from_every_node(hosts: MeshHosts, has_successor: bool) -> None:
+    servers = {address: hosts.listen(hosts.containers[address]) for address in (OLD_TASK, NEW_TASK, OTHER_CONTAINER)}
+    mapping = PortMapping(HIDDEN, TARGET)
+    old, new = (
+        Backend(address, ServiceId("web"), NodeNumber(2), address, hidden=(mapping,), revision=revision)
+        for revision, address in enumerate((OLD_TASK, NEW_TASK))
+    )
+    tasks = PortTasks(mapping.key, [new] if has_successor else [], [old], [new.revision])
+    chosen = (
+        {TaskChoice.CURRENT: NEW_TASK, TaskChoice.OUTDATED: OLD_TASK} if has_successor else {TaskChoice.LAST: OLD_TASK}
+    )
+    for number, host in ((NodeNumber(1), hosts.first), (NodeNumber(2), hosts.second)):
+        # A third container gets the connections that make no choice, so that none reaches its task by chance.
+        hosts.load_rules(
+            host, {**build_content(number, 2, OTHER_CONTAINER), **build_choice_elements(number, tasks, {number})}
+        )
+    for host in (hosts.first, hosts.second):
+        for choice in TaskChoice:
+            hosts.open_socket(host).connect((str(choice.destinations[5]), HIDDEN))
+            assert hosts.accept(servers[chosen.get(choice, OTHER_CONTAINER)]).getpeername()[0].endswith(".1")
 
 
 def test_hidden_port_is_closed_to_the_lan_and_to_containers(hosts: MeshHosts) -> None:

@@ -1,13 +1,16 @@
 """Tests updates, drains and failures of a routed container service with default settings, in a simulated cluster."""
 
+from collections import deque
+
 import pytest
 import trio
 from attrs import evolve
 
 from swarm.actors.agent.tasks.routed_ports import SOLE_TASK_DRAIN_S
+from swarm.model.addresses.published_ports import TaskChoice
 from swarm.model.readiness import REQUEST_DRAIN_S
 from swarm.model.specs import ContainerSpec, Placement, Replicated, Route, ServiceSpec, TaskSpec, UpdateConfig
-from swarm.model.states import Availability, FailureAction, UpdateState
+from swarm.model.states import Availability, FailureAction, UpdateOrder, UpdateState
 from swarm.plan.published_ports.elements import NftMap
 from swarm.testing.executor import TaskScript
 from swarm.testing.sim.containers import simulated_containers
@@ -92,6 +95,22 @@ class Site:
             self.routed_to.update(task.workload.spec.task.runtime.args[0] for task in routed)
             self.gaps += not any(task.is_listening(80) for task in routed)
 
+    def list_reachable(self, node, choice=TaskChoice.ANY, *, is_local=False):
+        """Return the versions that a proxy's connection may reach, by following the maps as the nftables rules do."""
+        content = node.machine.plane.content
+        marks = tuple(f"{choice.get_mark(is_local=it):#x}" for it in (True, is_local))
+        chosen = [it for (name, key), it in content.items() if name is NftMap.CHOICES and key.endswith(marks)]
+        versions = set()
+        for value in chosen or [it for (name, _), it in content.items() if name is NftMap.TASKS]:
+            for other in self.world.nodes.values():
+                if not is_local and value.startswith(f"10.127.{other.machine.plane.place.me}."):
+                    versions |= self.list_reachable(other, choice, is_local=True)
+            tasks = [
+                task for host, task in self.list_running() if host is node and value == f"{task.published_at} . 80"
+            ]
+            versions.update(task.workload.spec.task.runtime.args[0] for task in tasks)
+        return versions
+
     async def get_progress(self):
         async with self.world.stream("m1", WatchService(self.id)) as reports:
             return await anext(aiter(reports))
@@ -135,6 +154,29 @@ def test_version_that_crashes_once_it_gets_requests_leaves_the_old_task_running(
         await site.observe(40)
         assert (site.gaps, site.routed_to, site.list_versions()) == (0, {"v1", "crashes-under-requests"}, ["v1"])
         assert (await site.get()).update_status.state is UpdateState.PAUSED
+
+    run(story)
+
+
+@pytest.mark.parametrize("order", [UpdateOrder.START_FIRST, UpdateOrder.STOP_FIRST])
+def test_every_node_reaches_the_version_of_a_page_for_most_of_a_second(order):
+    async def story(site):
+        replicas = Replicated(2 if order is UpdateOrder.START_FIRST else 1)
+        await site.create(evolve(SITE, mode=replicas, update=UpdateConfig(order=order)), workers=2)
+        nodes = list(site.world.nodes.values())
+        pages = deque([{node: {"v1"} for node in nodes}], maxlen=16)
+        await site.release("v2")
+        for _ in range(800):
+            pages.append({node: site.list_reachable(node) for node in nodes})
+            for node in nodes:
+                retries = (TaskChoice.CURRENT, TaskChoice.OUTDATED) if node.machine.proxy.served.mixed_ports else ()
+                attempts = [site.list_reachable(node, choice) for choice in (TaskChoice.LAST, *retries)]
+                assert all({version} in attempts for sample in pages for version in sample[node])
+            await trio.sleep(0.05)
+        assert site.list_versions() == ["v2"] * replicas.replicas
+        for node in nodes:
+            assert not node.machine.proxy.served.mixed_ports
+            assert NftMap.CHOICES not in {name for name, _ in node.machine.plane.content}
 
     run(story)
 
@@ -381,7 +423,7 @@ def test_stop_signal_waits_for_open_requests(update, request_s, wait_s):
         plane = node.machine.plane
         plane.busy.add(task.published_at)
         await site.release("v2")
-        while f"{task.published_at} . 80" in plane.content.values():
+        while "v1" in site.list_reachable(node):
             await trio.sleep(0.05)
         unrouted_at = trio.current_time()
         with trio.move_on_after(request_s):

@@ -104,8 +104,8 @@ class ProxyActor(Actor):
         """The interface to the proxy, or None while the node has neither a proxy process nor proxy files."""
         self._applied: _Applied | None = None
         """The result of the last successful operation, or None if the proxy is not known to be running."""
-        self._empty_ports: frozenset[int] = frozenset()
-        self._held_ports: frozenset[int] = frozenset()
+        self._port_states: tuple[frozenset[int], ...] = (frozenset(),) * 3
+        """The result of `_get_port_states` for the last operation."""
         self._quick_exits = 0
         self._is_mesh_late = False
         self._subscription_id = ""
@@ -183,14 +183,15 @@ class ProxyActor(Actor):
             self._backoff.reset()
             self._reconciler.trigger()
 
-    def _get_unserved_ports(self) -> tuple[frozenset[int], frozenset[int]]:
-        """Return two sets of the routes' hidden ports: those whose requests get status 503, and those whose requests
-        wait.
+    def _get_port_states(self) -> tuple[frozenset[int], ...]:
+        """Return three sets of the routes' hidden ports: those whose requests get status 503, those whose requests
+        wait, and those that lead to two versions.
         """
-        return self._node.mesh.empty & self._table.hidden_ports, self._node.mesh.held & self._table.hidden_ports
+        mesh = self._node.mesh
+        return tuple([ports & self._table.hidden_ports for ports in (mesh.empty, mesh.held, mesh.mixed)])
 
     def _handle_mesh_change(self) -> None:
-        if self._get_unserved_ports() != (self._empty_ports, self._held_ports):
+        if self._get_port_states() != self._port_states:
             self._reconciler.trigger()
         self._confirm_if_served()
 
@@ -204,8 +205,8 @@ class ProxyActor(Actor):
             return None if self._proxy is None or self._applied is not None else partial(_restore_proxy, self._proxy)
         if self._proxy is None:
             self._proxy = self._node.make_proxy()
-        self._empty_ports, self._held_ports = self._get_unserved_ports()
-        state = evolve(state, empty_ports=self._empty_ports, held_ports=self._held_ports)
+        self._port_states = empty, held, mixed = self._get_port_states()
+        state = evolve(state, empty_ports=empty, held_ports=held, mixed_ports=mixed)
         return partial(_apply_state, self._proxy, state, self._table.hidden_ports, self._received)
 
     def _handle_result(self, result: _Applied | ProxyError | None) -> None:

@@ -1,5 +1,5 @@
-"""Implements the leader's `traffic` actor, which collects the proxies' counters and access logs for `swarm ui` and
-`swarm route logs`.
+"""Implements the leader's `traffic` actor, which collects the proxies' counters and access logs for `swarm ui`,
+`swarm route logs` and the last line of a deploy.
 
 The actor queries the nodes only when a client asks, so it costs nothing while there are no clients. All clients share
 the same samples of the counters.
@@ -19,6 +19,7 @@ from swarm.actors.node_calls import (
     ask_nodes,
 )
 from swarm.model.ids import NodeId
+from swarm.model.reports.routes import OutcomeSample, RouteOutcomes
 from swarm.model.store.node_names import format_node_name
 from swarm.plan.ingress.access_log import LINE_LENGTH_MAX, LINES_MAX, AccessLogLine, merge_lines
 from swarm.plan.ingress.nodes import list_ingress_nodes
@@ -26,6 +27,7 @@ from swarm.plan.ingress.proxy_state import RouteCounters
 from swarm.plan.ingress.traffic import TrafficWindow
 from swarm.runtime import Actor, Request, SwarmError, Turn, handles
 from swarm.runtime.errors import ErrorCode
+from swarm.wire.messages.routes import CountRequestOutcomes
 from swarm.wire.messages.traffic import (
     AccessLogPage,
     GetAccessLog,
@@ -42,10 +44,12 @@ SAMPLE_INTERVAL_S = 1.0
 """The minimum number of seconds between two samples of the counters."""
 COLLECT_TIMEOUT_S = 4.0
 """Seconds after which the nodes that have not responded are left out."""
+OUTCOMES_TIMEOUT_S = 1.0
+"""The same for `CountRequestOutcomes`, for which a deploy waits."""
 
 
 class TrafficCollector(Actor):
-    """The actor that serves `GetTraffic` and `GetAccessLog`."""
+    """The actor that serves `GetTraffic`, `CountRequestOutcomes` and `GetAccessLog`."""
 
     def __init__(self, manager: ManagerContext) -> None:
         self._manager = manager
@@ -78,6 +82,30 @@ class TrafficCollector(Actor):
         self._window.add_sample(started_at, counters)
         self._report = TrafficReport(self._window.compute_traffic(), silent)
 
+    @handles(CountRequestOutcomes)
+    def count_outcomes(self, request: CountRequestOutcomes, turn: Turn[OutcomeSample]) -> None:
+        self.answer_in_job(turn, self._count_outcomes, request.stack)
+
+    async def _count_outcomes(self, stack: str) -> OutcomeSample:
+        view = self._manager.view()
+        keys = {
+            (route.host, route.path) for service in view.stacks.list_services(stack) for route in service.spec.routes
+        }
+        if not keys:
+            return OutcomeSample()
+        routes: list[RouteOutcomes] = []
+
+        def add_counters(id: NodeId, counters: tuple[RouteCounters, ...]) -> None:
+            name = format_node_name(view, id)
+            routes.extend(
+                RouteOutcomes(name, it.host, it.path, it.requests, it.server_errors, it.held, it.unanswered)
+                for it in counters
+                if (it.host, it.path) in keys
+            )
+
+        silent = await self._ask_ingress_nodes(ReadNodeCounters, add_counters, OUTCOMES_TIMEOUT_S)
+        return OutcomeSample(True, tuple(routes), silent)
+
     @handles(GetAccessLog)
     def get_access_log(self, request: GetAccessLog, turn: Turn[AccessLogPage]) -> None:
         if not 0 <= request.count <= LINES_MAX:
@@ -107,7 +135,10 @@ class TrafficCollector(Actor):
         return AccessLogPage(lines, offsets, is_incomplete, silent, has_all_requests)
 
     async def _ask_ingress_nodes(
-        self, build_request: Callable[[NodeId], Request[R]], add_reply: Callable[[NodeId, R], None]
+        self,
+        build_request: Callable[[NodeId], Request[R]],
+        add_reply: Callable[[NodeId, R], None],
+        timeout_s: float = COLLECT_TIMEOUT_S,
     ) -> tuple[str, ...]:
         """Send a request to every ingress node that is READY, and pass each reply to `add_reply`. Return the sorted
         names of the ingress nodes that did not reply, including the nodes that were not asked.
@@ -120,7 +151,7 @@ class TrafficCollector(Actor):
             {node.id: build_request(node.id) for node in nodes},
             add_reply,
             timeout_s=READ_TIMEOUT_S,
-            total_timeout_s=COLLECT_TIMEOUT_S,
+            total_timeout_s=timeout_s,
             limiter=self._limiter,
         )
         return tuple(sorted(names[id] for id in silent))

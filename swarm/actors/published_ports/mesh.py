@@ -27,10 +27,11 @@ from swarm.actors.tunnel.messages import TunnelRequirements, Underlay
 from swarm.backoff import compute_backoff_delay_s
 from swarm.model.addresses.mtu import compute_mesh_mtu
 from swarm.model.ids import NodeId, NodeNumber
-from swarm.plan.published_ports.elements import NftMap, build_port_elements, has_no_backends
+from swarm.plan.published_ports.elements import NftMap, NftMapContent, build_port_elements, has_no_backends
 from swarm.plan.published_ports.entries import NO_BACKEND_GRACE_S as NO_BACKEND_GRACE_S
 from swarm.plan.published_ports.entries import Backend, MeshChange, MeshTable, PortKey, PortMapping
 from swarm.plan.published_ports.rules import build_hidden_port_elements, build_peer_elements
+from swarm.plan.published_ports.versions import PortTasks, build_choice_elements
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.host_names import ResolveHost, remember_addresses
 from swarm.ports.network.tools import LinkError
@@ -100,8 +101,9 @@ class Mesh(Actor):
         self._hidden_port_probes: dict[PortKey, trio.CancelScope] = {}
         """The hidden ports whose tasks are all unready or on unreachable nodes, each with the job that probes it."""
         self._silent_hidden_ports: set[PortKey] = set()
-        """The probed ports that have accepted no connection for `NO_BACKEND_GRACE_S`."""
+        """The probed ports that have accepted no connection for `NO_BACKEND_GRACE_S`, or since they had no task."""
         self._unbound_hidden_ports: set[PortKey] = set()
+        self._mixed_hidden_ports: set[PortKey] = set()
         self._notify_managers = notify_managers
         self._checking: trio.CancelScope | None = None
         retry = ReconcileRetryPolicy(LinkError, RETRY_S, RETRY_S_MAX, entropy.uniform, is_patient=True)
@@ -158,6 +160,7 @@ class Mesh(Actor):
         self._starting.admit(backend, port)
         self._update_port(port)
         self._reconciler.trigger()
+        self._report_hidden_ports(self._hidden_status.ready)
 
     def _refresh_ports(self, changed_ports: Iterable[PortKey], *, has_new_nodes: bool) -> None:
         for port in sorted({*changed_ports, *self._reservations.reserve(self._table.get_ports_to_reserve())}):
@@ -216,7 +219,9 @@ class Mesh(Actor):
             self._local_node_number, port, backends or (), self._local_nodes, is_hidden=is_hidden
         )
         self._track_hidden_port(port, is_hidden=is_hidden, has_tasks=not has_no_backends(content))
+        self._mixed_hidden_ports.discard(port)
         if is_hidden:
+            content |= self._track_versions(port)
             # The port stays in the maps even without tasks, or a local program could listen on it and get its requests.
             self._cancel_empty_port_timer(port)
             self._tables.set_desired(owner, content)
@@ -233,13 +238,25 @@ class Mesh(Actor):
             self._cancel_empty_port_timer(port)
         self._tables.set_desired(owner, content)
 
+    def _track_versions(self, port: PortKey) -> NftMapContent:
+        """Record whether a hidden port leads to two versions, and return the elements that let the proxy choose."""
+        table = self._table
+        running = self._starting.filter_ready(port, table.list_reachable_backends(port))
+        tasks = PortTasks(port, running, table.list_stopping_backends(port), table.get_current_revisions(port))
+        if tasks.is_mixed:
+            self._mixed_hidden_ports.add(port)
+        return build_choice_elements(self._local_node_number, tasks, self._local_nodes)
+
     def _track_hidden_port(self, port: PortKey, *, is_hidden: bool, has_tasks: bool) -> None:
         """Record whether the port is a route's hidden port, and watch it while it has no ready task."""
+        was_held = port in self._empty_hidden_ports and port not in self._expired_holds
         (self._hidden_ports.add if is_hidden else self._hidden_ports.discard)(port)
         (self._empty_hidden_ports.add if is_hidden and not has_tasks else self._empty_hidden_ports.discard)(port)
         is_waiting = is_hidden and not (has_tasks and self._table.list_ready_backends(port))
         self._set_hold(port, self._table.get_request_hold_s(port) if is_waiting else None)
         self._set_probing(port, is_waiting and has_tasks)
+        if was_held and is_waiting and has_tasks:  # a task that is not ready yet does not end the hold
+            self._silent_hidden_ports.add(port)
 
     def _set_hold(self, port: PortKey, hold_s: float | None) -> None:
         """Start the timer of a hidden port that has no ready task, or cancel the timer if `hold_s` is None.
@@ -295,7 +312,8 @@ class Mesh(Actor):
             self._notify_managers()
         unserved = self._empty_hidden_ports | self._silent_hidden_ports
         empty = frozenset(number for _, number in (unserved & self._expired_holds) | unbound)
-        self._hidden_status.update(ready, empty, frozenset(number for _, number in unserved) - empty)
+        held = frozenset(number for _, number in unserved) - empty
+        self._hidden_status.update(ready, empty, held, frozenset(number for _, number in self._mixed_hidden_ports))
 
     def _list_applied_hidden_ports(self) -> frozenset[int]:
         """Return the numbers of the hidden ports that have been applied to this node's nftables maps."""

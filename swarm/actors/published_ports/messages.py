@@ -27,11 +27,19 @@ class HiddenPortStatus:
     on_change: Callable[[], None] = lambda: None
     held: frozenset[int] = frozenset()
     """The hidden ports that no task serves, and whose requests the proxy holds until a task is ready."""
+    mixed: frozenset[int] = frozenset()
+    """The hidden ports that lead to two versions of their service."""
 
-    def update(self, ready: frozenset[int], empty: frozenset[int], held: frozenset[int] = frozenset()) -> None:
+    def update(
+        self,
+        ready: frozenset[int],
+        empty: frozenset[int],
+        held: frozenset[int] = frozenset(),
+        mixed: frozenset[int] = frozenset(),
+    ) -> None:
         """Replace the status, and call `on_change` if the status has changed."""
-        if (ready, empty, held) != (self.ready, self.empty, self.held):
-            self.ready, self.empty, self.held = ready, empty, held
+        if (ready, empty, held, mixed) != (self.ready, self.empty, self.held, self.mixed):
+            self.ready, self.empty, self.held, self.mixed = ready, empty, held, mixed
             self.on_change()
 
 

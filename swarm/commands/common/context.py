@@ -15,12 +15,13 @@ from enum import Enum, IntEnum
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
-from attrs import evolve
+from attrs import evolve, field
 
 from swarm.classes import frozen
 from swarm.commands.common import output
 from swarm.commands.common.input import SECRET_BYTES_MAX, describe_read_error, read_at_most, read_first_line
 from swarm.model.text.durations import parse_duration_s
+from swarm.ports.clock import monotonic_seconds
 from swarm.ports.storage.default_paths import CONTEXT_SCHEME, ENVIRONMENT_CONTEXT, LOCAL_CONTEXT, get_current_context
 from swarm.ports.storage.paths import ROOT_STATE_DIR, SOCKET_NAME, default_state_dir
 from swarm.runtime.errors import ErrorCode, SwarmError
@@ -64,6 +65,8 @@ class Context:
     """The `KEY=VALUE` filters. Only list commands use them."""
     message: str = ""
     """The user's reason for a change. It is sent with every request that has a `message` field."""
+    started_at_s: float = field(factory=monotonic_seconds, eq=False)
+    """The time at which the command began, in monotonic seconds."""
 
     @property
     def json(self) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import nullcontext
 from typing import Any, NoReturn, TypeVar
 
 from attrs import evolve
@@ -34,6 +35,7 @@ from swarm.commands.services.waiting import (
     wait_for_service,
     wait_for_services,
 )
+from swarm.commands.stacks.summary import print_summary_afterward
 from swarm.model.error_causes import ErrorCause, has_cause
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
@@ -241,13 +243,17 @@ def roll_back(
 def wait_for_deploy(
     context: Context, name: str, result: DeployResult, services_before: Sequence[Service], wait: WaitOptions
 ) -> None:
-    """Wait for the release, if there is one, then for the services, and then for the stack's routes."""
+    """Wait for the release, if there is one, then for the services, and then for the stack's routes. If something has
+    changed, end with a summary.
+    """
     wait = wait.start_timer()
-    if not wait.detach:
-        wait_for_release(context, name, result, services_before, wait)
-    elif result.release:
-        _wait_for_start(context, WatchRelease(name, result.release))
-    wait_for_stack_routes(context, name, result, services_before, wait)
+    has_summary = bool(result.release or result.steps) and not (wait.detach or wait.quiet or context.quiet)
+    with print_summary_afterward(context, name, result.release) if has_summary else nullcontext():
+        if not wait.detach:
+            wait_for_release(context, name, result, services_before, wait)
+        elif result.release:
+            _wait_for_start(context, WatchRelease(name, result.release))
+        wait_for_stack_routes(context, name, result, services_before, wait)
 
 
 def wait_for_stack_routes(

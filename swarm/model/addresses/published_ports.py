@@ -10,6 +10,7 @@ them.
 
 from __future__ import annotations
 
+from enum import IntEnum
 from ipaddress import IPv4Network
 
 from swarm.model.ids import NodeNumber
@@ -65,7 +66,7 @@ PROXY_DESTINATIONS = IPv4Network("127.128.0.0/10")
 """The loopback addresses at which an ingress proxy connects to hidden ports.
 
 The proxy switches to the next address every 200 ms. HAProxy pools connections by destination, so this limits how long
-it reuses a connection to a task.
+it reuses a connection to a task. Each `TaskChoice` has a quarter of the addresses.
 """
 RELAY_TTL = 255
 """The IP time to live (TTL) that a relay sets on its connections to the hidden ports of other nodes.
@@ -83,6 +84,32 @@ USERSPACE_TUNNEL_PLUGIN = ("Network", "wireguard-go")
 """The plugin entry that a node reports if it encrypts with the userspace `wireguard-go` instead of kernel WireGuard,
 which greatly reduces throughput.
 """
+
+
+class TaskChoice(IntEnum):
+    """The kind of task that an ingress proxy asks for. If a hidden port has no such task, the choice is `ANY`."""
+
+    ANY = 0
+    CURRENT = 1
+    """A task of the service's current version, while another version serves too."""
+    OUTDATED = 2
+    """A task of another version, which may be about to stop."""
+    LAST = 3
+    """A task that is about to stop, while no other task is ready."""
+
+    @property
+    def destinations(self) -> IPv4Network:
+        """The addresses at which a proxy connects to make this choice."""
+        return list(PROXY_DESTINATIONS.subnets(2))[self]
+
+    @property
+    def dscp(self) -> int:
+        """The code point that passes the choice on to the task's node. RFC 2474 leaves xxxx11 for local use."""
+        return self << 2 | 0b11
+
+    def get_mark(self, *, is_local: bool) -> int:
+        """Return the packet mark that selects the chosen task. It takes the place of a task's index."""
+        return BACKEND_MARK_BASE + (0xFF00 if is_local else 0xFF80) + self
 
 
 def has_mesh_address(node_number: NodeNumber) -> bool:

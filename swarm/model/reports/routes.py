@@ -151,3 +151,29 @@ class MaintenanceResult:
     is_on: Shown[bool]
     pending_nodes: Shown[tuple[str, ...]] = ()
     """The names of the reachable ingress nodes that have not applied the change yet."""
+
+
+@frozen(weakref_slot=False)
+class RouteOutcomes:
+    """One proxy's counters for one route, since the proxy has started."""
+
+    node: Shown[str]
+    host: Shown[str]
+    path: Shown[str]
+    requests: Shown[int]
+    failed: Shown[int]
+    """The number of responses with a 5xx status, from the task or from the proxy."""
+    held: Shown[int | None]
+    """The number of requests that have had to wait for a task, or None if the node is too old to count them."""
+    unanswered: Shown[int] = 0
+    """The number of held requests that are still waiting, or whose clients have given up."""
+
+
+@frozen
+class OutcomeSample:
+    """The counters of a stack's routes at one moment. A route without requests may be missing."""
+
+    has_routes: Shown[bool] = False
+    routes: Shown[tuple[RouteOutcomes, ...]] = ()
+    silent_nodes: Shown[tuple[str, ...]] = ()
+    """The names of the ingress nodes that did not respond."""

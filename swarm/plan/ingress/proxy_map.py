@@ -32,6 +32,7 @@ from base64 import b64encode
 from collections.abc import Iterable, Iterator, Mapping
 from enum import StrEnum
 from ipaddress import ip_network
+from typing import NamedTuple
 
 from attrs import field
 
@@ -74,6 +75,7 @@ class RouteFlag(StrEnum):
     TIMEOUT = "w"
     COMPRESS = "z"
     HOLD = "h"
+    VERSIONS = "v"
 
 
 class EditKind(StrEnum):
@@ -93,13 +95,20 @@ class MapEdit:
     value: str = ""
 
 
+class _PortStates(NamedTuple):
+    """The hidden ports of one host that are in each of the port sets of `ProxyState`."""
+
+    empty: frozenset[int]
+    held: frozenset[int]
+    mixed: frozenset[int]
+
+
 @frozen(weakref_slot=False)
 class _RenderedSite:
     """The HAProxy map entries of one host, cached together with the data from which they were rendered."""
 
     site: Site
-    empty_ports: frozenset[int]
-    held_ports: frozenset[int]
+    ports: _PortStates
     entries: Mapping[str, str]
     is_complete: bool
 
@@ -127,12 +136,12 @@ def render_map(state: ProxyState, previous: ProxyMap) -> ProxyMap:
     """Return HAProxy's map for `state`. The entries of unchanged hosts are reused from `previous`."""
     entries = _render_settings(state.settings)
     sites: dict[str, _RenderedSite] = {}
+    all_ports = state.empty_ports, state.held_ports, state.mixed_ports
     for host, site in state.sites.items():
-        empty = state.empty_ports and state.empty_ports.intersection(_iter_ports(site))
-        held = state.held_ports and state.held_ports.intersection(_iter_ports(site))
+        ports = _PortStates(*[numbers and numbers.intersection(_iter_ports(site)) for numbers in all_ports])
         rendered = previous.sites.get(host)
-        if rendered is None or (rendered.site, rendered.empty_ports, rendered.held_ports) != (site, empty, held):
-            rendered = _RenderedSite(site, empty, held, _render_site(site, empty, held), _has_valid_routes(site))
+        if rendered is None or (rendered.site, rendered.ports) != (site, ports):
+            rendered = _RenderedSite(site, ports, _render_site(site, ports), _has_valid_routes(site))
         sites[host] = rendered
         entries.update(rendered.entries)
     return ProxyMap(entries, sites)
@@ -222,7 +231,7 @@ def _has_valid_routes(site: Site) -> bool:
     )
 
 
-def _render_site(site: Site, empty_ports: frozenset[int], held_ports: frozenset[int]) -> dict[str, str]:
+def _render_site(site: Site, ports: _PortStates) -> dict[str, str]:
     if not is_valid_host(site.host):
         return {}
     prefixes = _list_address_prefixes(site.allow)
@@ -248,7 +257,7 @@ def _render_site(site: Site, empty_ports: frozenset[int], held_ports: frozenset[
     destinations = {"": (str(RouteFlag.NO_ROUTE), "0|0|0")}
     for target in site.targets:
         if _PATH_PATTERN.fullmatch(target.path):
-            destinations[target.path] = _render_destination(target, empty_ports, held_ports)
+            destinations[target.path] = _render_destination(target, ports)
     timeouts_ms = {target.path: round(target.timeout_s * 1000) for target in site.targets}
     for path, (flags, destination) in destinations.items():
         key = f"{site.host}{path}/"
@@ -287,20 +296,18 @@ def _split_page(page: str) -> dict[str, str]:
     return {str(number): b64encode(part).decode() for number, part in enumerate(parts)}
 
 
-def _render_destination(
-    target: RouteTarget, empty_ports: frozenset[int], held_ports: frozenset[int]
-) -> tuple[str, str]:
+def _render_destination(target: RouteTarget, ports: _PortStates) -> tuple[str, str]:
     """Return the flags of a route's map entry, and its `PORT or HOST|CANARY PORT|SHARE` fields.
 
-    A port that is invalid or in `empty_ports` is rendered as 0. The proxy answers requests for port 0 with status 503.
+    A port that is invalid or empty is rendered as 0. The proxy answers requests for port 0 with status 503.
     """
     if is_valid_host(target.redirect):
         return RouteFlag.REDIRECT, f"{target.redirect}|0|0"
     port, canary_port = (
-        number if 0 < number < 65536 and number not in empty_ports else 0
+        number if 0 < number < 65536 and number not in ports.empty else 0
         for number in (target.port, target.canary_port)
     )
-    share = target.canary_share if canary_port and canary_port not in held_ports else 0
+    share = target.canary_share if canary_port and canary_port not in ports.held else 0
     flags = {
         RouteFlag.PATH: bool(target.path),
         RouteFlag.SHARE: share > 0,
@@ -308,7 +315,8 @@ def _render_destination(
         RouteFlag.STRIP_PREFIX: target.strips_prefix and bool(target.path),
         RouteFlag.TIMEOUT: target.timeout_s > 0,
         RouteFlag.COMPRESS: target.compresses and target.protocol is RouteProtocol.HTTP,
-        RouteFlag.HOLD: port in held_ports,
+        RouteFlag.HOLD: port in ports.held,
+        RouteFlag.VERSIONS: not ports.mixed.isdisjoint((port, canary_port)),
     }
     return _join_flags(flags), f"{port:d}|{canary_port:d}|{share:d}"
 

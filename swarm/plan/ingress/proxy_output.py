@@ -5,7 +5,17 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 
-from swarm.plan.ingress.proxy_config import CLIENT_ERRORS_INDEX, COUNTER_COUNT, FIRST_BUCKET_INDEX, SERVER_ERRORS_INDEX
+from attrs import evolve
+
+from swarm.plan.ingress.proxy_config import (
+    CLIENT_ERRORS_INDEX,
+    COUNTER_COUNT,
+    FIRST_BUCKET_INDEX,
+    HOLDS_BEGUN_INDEX,
+    HOLDS_ENDED_INDEX,
+    RETRIED_INDEX,
+    SERVER_ERRORS_INDEX,
+)
 from swarm.plan.ingress.proxy_map import list_counted_routes
 from swarm.plan.ingress.proxy_state import RouteCounters
 
@@ -56,9 +66,11 @@ def parse_counters(table: str, entries: Mapping[str, str]) -> tuple[RouteCounter
     for key, columns in _ROW_PATTERN.findall(table):
         values = [int(value) for value in _COUNTER_PATTERN.findall(columns)]
         if key in routes and len(values) == COUNTER_COUNT:
-            buckets = tuple(values[FIRST_BUCKET_INDEX:])
+            buckets = tuple(values[FIRST_BUCKET_INDEX:RETRIED_INDEX])
             errors = values[CLIENT_ERRORS_INDEX], values[SERVER_ERRORS_INDEX]
-            counters.append(RouteCounters(*routes[key], sum(buckets), *errors, buckets))
+            unanswered = (values[HOLDS_BEGUN_INDEX] - values[HOLDS_ENDED_INDEX]) % COUNTER_MODULUS
+            held = values[RETRIED_INDEX] + unanswered
+            counters.append(RouteCounters(*routes[key], sum(buckets), *errors, buckets, held, unanswered))
     return tuple(sorted(counters, key=lambda route: (route.host, route.path)))
 
 
@@ -80,7 +92,9 @@ def _unwrap_route(route: RouteCounters, previous: RouteCounters | None) -> Route
     buckets = tuple(map(_unwrap_value, route.latency_buckets, previous.latency_buckets))
     client_errors = _unwrap_value(route.client_errors, previous.client_errors)
     server_errors = _unwrap_value(route.server_errors, previous.server_errors)
-    return RouteCounters(route.host, route.path, sum(buckets), client_errors, server_errors, buckets)
+    return evolve(
+        route, requests=sum(buckets), client_errors=client_errors, server_errors=server_errors, latency_buckets=buckets
+    )
 
 
 def _unwrap_value(value: int, previous: int) -> int:

@@ -2,19 +2,22 @@
 
 If a task closes a reused connection without an answer, HAProxy closes the client's connection or refuses its stream,
 and logs nothing. That asks the client to send the request again, and no setting turns it off. So the frontend passes
-each request to the relay, in the same process, on a new connection. The relay may then close that connection, but the
-frontend answers 502. Version 2.6 looks at the client's connection instead, and also needs `proxy_aborts.py`.
+each request that must not be repeated to the relay, in the same process, on a new connection. The relay may then close
+that connection, but the frontend answers 502. Version 2.6 looks at the client's connection instead, and also needs
+`proxy_aborts.py`. Most GET and HEAD requests skip the relay, and use its connection settings in the frontend.
 
 During a reload, the frontend of one release talks to the relay of another, so these headers must keep their meaning:
 
 - `swarm-port`, in a request: the hidden port.
-- `swarm-protocol`, in a request: `http` or `h2c`, followed by `-single` for a connection that is not reused.
+- `swarm-protocol`, in a request: `http` or `h2c`. The suffix `-single` asks for a connection that is not reused, and
+  `-current` or `-outdated` for such a connection to a task of that version.
+- `swarm-held`, in a request: present if the port is known to have no task.
 - `swarm-outcome`, in a response: the number of retries, followed by a cause if the response is not the task's.
 """
 
 from __future__ import annotations
 
-from swarm.model.addresses.published_ports import PROXY_DESTINATIONS
+from swarm.model.addresses.published_ports import TaskChoice
 from swarm.plan.ingress.proxy_aborts import IF_FILTER_IS_NEEDED
 
 HTTP_SOCKET_FILE, H2C_SOCKET_FILE = "relay-http", "relay-h2c"
@@ -24,19 +27,58 @@ SLOT_MS = 200
 """The length of the time slot within which a connection to a task is reused. It must be well below the second between a
 task's removal from the routing mesh and its stop signal.
 """
-CONNECT_ATTEMPTS = 30
+CONNECT_ATTEMPTS = 60
 """The number of attempts to connect to a task. Each takes a second, so this is also how long a request waits for a
 task. It applies to all requests, not only held ones, because requests arrive after a crash before any daemon has
-noticed it.
+noticed it. It covers a program that takes the default grace period to stop, and half a minute to start.
 """
+HELD_ATTEMPT_MS = 300
+"""The length of an attempt if the port is known to have no task, and so the longest that a held request waits after a
+task has begun to serve. It must exceed the round trip between two nodes.
+"""
+ASSET_SUFFIXES = (
+    *(".js", ".mjs", ".css", ".wasm", ".woff", ".woff2"),
+    *(".svg", ".png", ".jpg", ".jpeg", ".gif", ".webp", ".avif"),
+)
+"""The paths that a route's last task still serves while it is about to stop, because its pages refer to them."""
 LOST_NODE_TIMEOUT_S = 30
 """Seconds after which a connection ends if the kernel of the task's node acknowledges neither data nor keepalive probes."""
 _PROBE_INTERVAL_S = 5
 
-_SLOT_ADDRESS = f"div({SLOT_MS}),mod({PROXY_DESTINATIONS.num_addresses}),add({int(PROXY_DESTINATIONS.network_address)})"
 _LOST_NODE = f"tcp-ut {LOST_NODE_TIMEOUT_S}s"
 _POOLED = "weight 0 pool-purge-delay 50ms pool-low-conn 1000"
 """The options of a server with a pool. Without `pool-low-conn`, connections of expired slots would fill the pool."""
+
+
+def _render_destination(choice: TaskChoice) -> str:
+    """Return the rule that sets a request's destination. The pool matches on the destination, so a connection is reused
+    only within its time slot.
+    """
+    first, count = int(choice.destinations.network_address), choice.destinations.num_addresses
+    return f"    http-request set-dst date(0,ms),div({SLOT_MS}),mod({count}),add({first})"
+
+
+DESTINATION_RULES = f"""\
+{_render_destination(TaskChoice.ANY)}
+{_render_destination(TaskChoice.LAST)} if {{ path_end {" ".join(ASSET_SUFFIXES)} }} METH_GET"""
+CONNECTION_OPTIONS = f"""\
+    option srvtcpka
+    srvtcpka-idle {_PROBE_INTERVAL_S}s
+    srvtcpka-intvl {_PROBE_INTERVAL_S}s
+    srvtcpka-cnt {LOST_NODE_TIMEOUT_S // _PROBE_INTERVAL_S - 1}
+    # The mesh drops packets for a port without tasks, so each attempt takes a second.
+    timeout connect 1s
+    retries {CONNECT_ATTEMPTS - 1}
+    option redispatch 1"""
+HTTP_SERVERS = f"""\
+    http-reuse always
+    retry-on conn-failure
+    server pooled 0.0.0.0 {_POOLED} {_LOST_NODE}
+    # No tcp-ut, which would also end an upload that a busy task is not reading yet.
+    server single 0.0.0.0 pool-max-conn 0"""
+"""The servers for HTTP/1.1 tasks. A server without an address connects to the request's destination. Only the first
+attempt may use `pooled`: a retry happens after the request's time slot, so it is redispatched to `single`.
+"""
 
 RELAY_SECTIONS = rf"""
 defaults
@@ -46,25 +88,22 @@ defaults
     timeout server 24d
     option abortonclose
     option http-no-delay
-    option srvtcpka
-    srvtcpka-idle {_PROBE_INTERVAL_S}s
-    srvtcpka-intvl {_PROBE_INTERVAL_S}s
-    srvtcpka-cnt {LOST_NODE_TIMEOUT_S // _PROBE_INTERVAL_S - 1}
-    # The mesh drops packets for a port without tasks, so each attempt takes a second.
-    timeout connect 1s
-    retries {CONNECT_ATTEMPTS - 1}
-    option redispatch 1
+{CONNECTION_OPTIONS}
 
 frontend relay
     bind unix@{HTTP_SOCKET_FILE} mode 600 <<relay_owner>>
     bind unix@{H2C_SOCKET_FILE} mode 600 <<relay_owner>> proto h2
-    # The pool matches on the destination, so a connection is reused only within its time slot.
-    http-request set-dst date(0,ms),{_SLOT_ADDRESS}
-    http-request set-dst-port req.hdr_val(swarm-port)
     http-request set-var(txn.protocol) req.fhdr(swarm-protocol)
+    http-request set-var(txn.held) req.fhdr(swarm-held)
+{DESTINATION_RULES}
+{_render_destination(TaskChoice.CURRENT)} if {{ var(txn.protocol) -m end -- -current }}
+{_render_destination(TaskChoice.OUTDATED)} if {{ var(txn.protocol) -m end -- -outdated }}
+    http-request set-dst-port req.hdr_val(swarm-port)
     http-request del-header swarm-port
     http-request del-header swarm-protocol
+    http-request del-header swarm-held
     use_backend h2c if {{ var(txn.protocol) -m beg h2c }}
+    use_backend http_held if {{ var(txn.held) -m found }}
     default_backend http
 
     # http-response rules see only the task's responses.
@@ -74,14 +113,13 @@ frontend relay
     http-after-response set-header swarm-outcome "%rc no-connection" if !is_answered {{ status 503 }}
     http-after-response set-header swarm-outcome "%rc no-response" if !is_answered !{{ status 503 }}
 
-# A server without an address connects to the request's destination. Only the first attempt may use the pool: a retry
-# happens after the request's time slot, so it is redispatched to a server that keeps no connections.
 backend http
-    http-reuse always
-    retry-on conn-failure
     use-server pooled if {{ var(txn.protocol) -m str http }}
-    server pooled 0.0.0.0 {_POOLED} {_LOST_NODE}
-    # No tcp-ut, which would also end an upload that a busy task is not reading yet.
+{HTTP_SERVERS}
+
+backend http_held
+    timeout connect {HELD_ATTEMPT_MS}ms
+    retries {CONNECT_ATTEMPTS * 1000 // HELD_ATTEMPT_MS - 1}
     server single 0.0.0.0 pool-max-conn 0
 
 backend h2c

@@ -97,6 +97,8 @@ class ProxyState:
     """The hidden ports that are waiting for a task. Only a limited number of requests may be held for each port, and a
     canary's share goes to its primary route.
     """
+    mixed_ports: frozenset[int] = frozenset()
+    """The hidden ports that lead to two versions of a service. A GET or HEAD that gets status 404 is tried on both."""
 
 
 SKIPPED_ROUTE_REASON = Limitation(ReleasedPhrase.ROUTE_SKIPPED)
@@ -121,3 +123,7 @@ class RouteCounters:
     """The number of responses with a 5xx status, including those of the proxy itself."""
     latency_buckets: tuple[int, ...] = ()
     """The number of responses in each bucket of `LATENCY_BOUNDS_MS`, followed by the number of slower ones."""
+    held: int | None = None
+    """The number of requests that have had to wait for a task, or None if the node or a relaying manager is older."""
+    unanswered: int = 0
+    """The number of held requests that are still waiting, or whose clients have given up."""

@@ -24,8 +24,17 @@ from swarm.plan.networks.directory import get_node_address, holds_addresses
 from swarm.plan.networks.endpoints import StrandedTasks, is_discoverable
 from swarm.plan.networks.names import NetworkPeer
 from swarm.plan.networks.versioned_table import VersionedTable
-from swarm.plan.published_ports.entries import Backend, MeshChange, MeshEntry, PortMapping, PortPublisher
+from swarm.plan.published_ports.entries import (
+    Backend,
+    MeshChange,
+    MeshEntry,
+    PortMapping,
+    PortPublisher,
+    StoppingBackend,
+    format_stopping_id,
+)
 from swarm.plan.published_ports.request_hold import compute_request_hold_s
+from swarm.plan.published_ports.versions import is_stopping_gracefully, list_current_revisions
 
 OBJECTS_PER_LOAD_BATCH = 400
 """The number of objects that a new leader loads in one turn, which takes about 5 ms."""
@@ -107,7 +116,11 @@ class MeshDirectory:
             return
         for changed_id in self._stranded.update(view, id):
             task = view.task(changed_id)
-            self._set_entry(view, changed_id, None if task is None else self._build_backend(view, task))
+            backend = None if task is None else self._build_backend(view, task)
+            stopping_id, is_live = format_stopping_id(changed_id), task is not None and task.is_live
+            stopping = None if backend is None or is_live else StoppingBackend(stopping_id, backend)
+            self._set_entry(view, stopping_id, stopping)
+            self._set_entry(view, changed_id, backend if is_live else None)
         if (node_id := self._kept_tasks.pop(id, NO_NODE)) in self._peers:
             self._set_peer(view, view.node(node_id))
         if (task := view.task(id)) is not None:
@@ -137,7 +150,7 @@ class MeshDirectory:
         node = None if task.node_id == NO_NODE else view.node(task.node_id)
         if node is None or not node.number or not _supports_mesh(node):
             return None
-        if not is_discoverable(task, node) and not self._stranded.is_endpoint(task):
+        if not (is_discoverable(task, node) or self._stranded.is_endpoint(task) or is_stopping_gracefully(view, task)):
             return None
         spec = view.spec_of(task)
         try:
@@ -152,7 +165,7 @@ class MeshDirectory:
         address, revision = task.status.published_at, task.revision if hidden else 0
         return Backend(task.id, task.service_id, node.number, address, ports, hidden, unready, revision)
 
-    def _set_entry(self, view: StoreView, id: str, entry: PortPublisher | Backend | None) -> None:
+    def _set_entry(self, view: StoreView, id: str, entry: PortPublisher | Backend | StoppingBackend | None) -> None:
         """Replace the entry of a service or task, or remove it if `entry` is None."""
         existing = self._table.lines.get(id)
         if entry is None and id not in self._consumers:
@@ -225,6 +238,7 @@ def _build_mesh_change(
         tuple([line for line in entries if isinstance(line, Backend)]),
         removed_ids,
         port,
+        tuple([line for line in entries if isinstance(line, StoppingBackend)]),
     )
 
 
@@ -233,7 +247,10 @@ def _build_publisher(view: StoreView, service: Service) -> PortPublisher | None:
     if not ports and not hidden:
         return None
     publisher = PortPublisher(service.id, service.spec.name, ports, listens_on_node(service.spec), hidden)
-    return evolve(publisher, request_hold_s=compute_request_hold_s(view, service)) if hidden else publisher
+    if not hidden:
+        return publisher
+    hold_s, revisions = compute_request_hold_s(view, service), list_current_revisions(view, service)
+    return evolve(publisher, request_hold_s=hold_s, current_revisions=revisions)
 
 
 def _build_port_mappings(spec: ServiceSpec) -> tuple[tuple[PortMapping, ...], tuple[PortMapping, ...]]:

@@ -9,6 +9,7 @@ of the diff.
     here      tcp . 8080                -> goto pick-1           the number of local tasks, for traffic from peers
     tasks     tcp . 8080 . 0x420000     -> 10.64.1.11 . 80       local tasks first, by listening address,
               tcp . 8080 . 0x420001     -> 10.127.2.1 . 8080     then each remote task: node 2, as seen from node 1
+    choices   tcp . 61000 . 0x42ff01    -> 10.64.1.11 . 80       a task of one version (`versions.py`)
 
 A node balances over the tasks of all nodes, but for a remote task it selects only the node, which then selects one of
 its own tasks. Replacing a task on the same node therefore changes no other node's maps, and packets from a node with
@@ -30,9 +31,9 @@ from swarm.plan.published_ports.entries import Backend, PortKey
 class NftMap(StrEnum):
     """The nftables maps and sets whose contents change with the cluster's tasks and nodes.
 
-    `TASKS` holds each task's address and port, and is split into two maps in the kernel. `VIPS`, `MEMBERS` and `SELVES`
-    are in each network's own table; see `addresses.py`. `ROUTED` has the keys of `HIDDEN`, because older kernels cannot
-    use a verdict map as a set.
+    `TASKS` and `CHOICES` hold a task's address and port, which the kernel keeps in `ADDRESSES` and `TARGETS`. `VIPS`,
+    `MEMBERS` and `SELVES` are in each network's own table; see `addresses.py`. `ROUTED` has the keys of `HIDDEN`, because
+    older kernels cannot use a verdict map as a set.
     """
 
     PORTS = "ports"
@@ -40,6 +41,7 @@ class NftMap(StrEnum):
     ROUTED = "routed"
     HERE = "here"
     TASKS = "tasks"
+    CHOICES = "choices"
     ADDRESSES = "addresses"
     TARGETS = "targets"
     GATEWAYS = "gateways"
@@ -149,12 +151,12 @@ def diff_elements(
 
 
 def _split_task_elements(content: NftMapContent) -> dict[NftElement, str]:
-    """Split each `TASKS` element into an address element and a port element, because `nft` before 1.0 cannot map one
-    key to both an address and a port.
+    """Split each `TASKS` and `CHOICES` element into an address element and a port element, because `nft` before 1.0
+    cannot map one key to both an address and a port.
     """
     elements: dict[NftElement, str] = {}
     for (name, key), value in content.items():
-        if name is NftMap.TASKS:
+        if name in (NftMap.TASKS, NftMap.CHOICES):
             elements[NftMap.ADDRESSES, key], elements[NftMap.TARGETS, key] = value.split(" . ")
         else:
             elements[name, key] = value

@@ -6,7 +6,7 @@ of its tasks is running. A node's nftables maps are derived from these entries a
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import TypeAlias
 
 from swarm.classes import frozen
@@ -53,6 +53,8 @@ class PortPublisher:
     """Seconds for which the proxies keep holding new requests after the service has lost its last task
     (`request_hold.py`). An older leader does not send this field, and an older node ignores it.
     """
+    current_revisions: tuple[int, ...] = ()
+    """The revisions that have the current version of a service with hidden ports (`versions.py`)."""
 
     @property
     def mappings(self) -> tuple[PortMapping, ...]:
@@ -89,7 +91,23 @@ class Backend:
         return self.ways + self.hidden
 
 
-MeshEntry: TypeAlias = NetworkPeer | PortPublisher | Backend
+@frozen(weakref_slot=False)
+class StoppingBackend:
+    """A routed task that has been told to stop, but still runs. It gets only the connections that ask for it
+    (`versions.py`). Older nodes ignore this entry.
+    """
+
+    id: str
+    """An ID other than the task's, whose own entry is removed at the same time."""
+    backend: Backend
+
+
+MeshEntry: TypeAlias = NetworkPeer | PortPublisher | Backend | StoppingBackend
+
+
+def format_stopping_id(task_id: str) -> str:
+    """Return the ID of the task's `StoppingBackend` entry."""
+    return f"{task_id}-stopping"
 
 
 @frozen
@@ -105,6 +123,7 @@ class MeshChange:
     """The IDs of the services, tasks and nodes whose entries were removed."""
     port: int = 0
     """The UDP port for traffic between nodes, or 0 for the default."""
+    stopping: tuple[StoppingBackend, ...] = ()
 
 
 class MeshTable:
@@ -122,6 +141,8 @@ class MeshTable:
         self._entries: dict[str, PortPublisher | Backend] = {}
         self._by_port: dict[PortKey, dict[str, PortPublisher | Backend]] = {}
         """The entries that refer to each port, by ID."""
+        self._stopping: dict[str, Backend] = {}
+        """The tasks of the `StoppingBackend` entries, by the entry's ID."""
         self._to_reserve: frozenset[PortKey] | None = None
         """The cached result of `get_ports_to_reserve`, or None if it must be recomputed."""
 
@@ -187,6 +208,29 @@ class MeshTable:
         """Return the tasks behind a port that are ready and on reachable nodes."""
         return [it for it in self.list_backends(port) if port[1] not in it.unready and it.node not in self._away]
 
+    def list_reachable_backends(self, port: PortKey) -> list[Backend]:
+        """Return the tasks behind a hidden port that are on reachable nodes, whether or not they are ready."""
+        lines = self._by_port.get(port, {}).values()
+        return self._filter_reachable(port, [line for line in lines if isinstance(line, Backend)])
+
+    def list_stopping_backends(self, port: PortKey) -> list[Backend]:
+        """Return the stopping tasks behind a hidden port that are on reachable nodes."""
+        return self._filter_reachable(port, self._stopping.values())
+
+    def _filter_reachable(self, port: PortKey, backends: Iterable[Backend]) -> list[Backend]:
+        lines = self._by_port.get(port, {})
+        usable = [it for it in backends if it.service in lines and _hides_port(it, port) and it.node not in self._away]
+        return sorted(usable, key=lambda backend: backend.id)
+
+    def get_current_revisions(self, port: PortKey) -> tuple[int, ...]:
+        """Return the revisions that have the current version of a hidden port's service."""
+        lines = self._by_port.get(port, {}).values()
+        return next((line.current_revisions for line in lines if isinstance(line, PortPublisher)), ())
+
+    def is_stopping(self, task_id: str) -> bool:
+        """Return True if the task has a `StoppingBackend` entry."""
+        return format_stopping_id(task_id) in self._stopping
+
     def has_only_unreachable_backends(self, port: PortKey) -> bool:
         """Return True if the port leads to tasks, and all of their nodes have lost contact with the managers."""
         backends = self.list_backends(port) if self._away else []
@@ -230,6 +274,7 @@ class MeshTable:
             self.peers.clear()
             self._entries.clear()
             self._by_port.clear()
+            self._stopping.clear()
         away = self._away
         for id in change.gone:
             self.peers.pop(id, None)
@@ -247,15 +292,21 @@ class MeshTable:
             for mapping in line.mappings:
                 touched.add(mapping.key)
                 self._by_port.setdefault(mapping.key, {})[line.id] = line
+        for entry in change.stopping:
+            self._stopping[entry.id] = entry.backend
+            touched.update(mapping.key for mapping in entry.backend.hidden)
         if change.is_full or change.publishers or len(self._by_port) != count:
             self._to_reserve = None
         return touched
 
     def _find_node_ports(self, node: NodeNumber) -> set[PortKey]:
         lines = [line for line in self._entries.values() if isinstance(line, Backend) and line.node == node]
+        lines += [line for line in self._stopping.values() if line.node == node]
         return {mapping.key for line in lines for mapping in line.mappings}
 
     def _remove_entry(self, id: str) -> list[PortKey]:
+        if id in self._stopping:
+            return [mapping.key for mapping in self._stopping.pop(id).hidden]
         line = self._entries.pop(id, None)
         keys = [] if line is None else [mapping.key for mapping in line.mappings]
         for key in keys:

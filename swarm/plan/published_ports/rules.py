@@ -18,6 +18,7 @@ from swarm.model.addresses.published_ports import (
     PROXY_DESTINATIONS,
     RELAY_TTL,
     TUNNEL_DEVICES,
+    TaskChoice,
     get_mesh_address,
     get_reply_mark,
     has_mesh_address,
@@ -120,6 +121,8 @@ def build_mesh_rules(*, shortens_time_wait: bool = True) -> str:
 {policy}{_MESH_CHAIN_DEFINITIONS}  chain {DNAT_CHAIN} {{
 {apply_policy}{_DNAT_RULES}    drop comment "the maps have just changed; the client's next packet reaches a task"
   }}
+  chain lead-if-any {{
+{apply_policy}{_DNAT_RULES}  }}
 """
     table = build_table_commands(NftFamily.IPV4, MESH_TABLE_NAME, _MESH_MAP_DECLARATIONS, definitions)
     return f"{build_mesh_teardown()}{table}{chains}"
@@ -159,7 +162,20 @@ _TIMEOUT_POLICY = f"""\
     policy = {{ time_wait: {ROUTED_TIME_WAIT_S} }};
   }}
 """
-_TIMEOUT_RULE = f'    meta l4proto . th dport @{NftMap.ROUTED} ct timeout set "short-time-wait"\n'
+_IS_ROUTED = f"meta l4proto . th dport @{NftMap.ROUTED}"
+_TIMEOUT_RULE = f'    {_IS_ROUTED} ct timeout set "short-time-wait"\n'
+_CHOICES = [choice for choice in TaskChoice if choice is not TaskChoice.ANY]
+
+
+def _render_choice_rules(*, is_local: bool) -> str:
+    """Return the rules that forward a connection to the task that its DSCP asks for, or return if there is none."""
+    return "".join(
+        f"    ip dscp {choice.dscp} meta mark set {choice.get_mark(is_local=is_local):#x} jump lead-if-any\n"
+        for choice in _CHOICES
+    )
+
+
+_SET_CHOICE_RULES = "".join(f"    ip daddr {choice.destinations} ip dscp set {choice.dscp}\n" for choice in _CHOICES)
 _MESH_CHAIN_DEFINITIONS = f"""\
   map asked {{
     type ipv4_addr . inet_service . inet_service : ipv4_addr; flags dynamic,timeout; timeout {ASKED_S}s; size {ASKED_MAX};
@@ -168,8 +184,14 @@ _MESH_CHAIN_DEFINITIONS = f"""\
     type filter hook prerouting priority raw;
     iifname != "lo" ip daddr 127.0.0.0/8 drop comment "as the kernel does where route_localnet is off"
   }}
+  chain choose-here {{
+{_render_choice_rules(is_local=True)}  }}
+  chain choose {{
+{_SET_CHOICE_RULES}    jump choose-here
+{_render_choice_rules(is_local=False)}  }}
   chain arrived {{
     type nat hook prerouting priority dstnat - 10;
+    iifname "{MESH_DEVICE_NAME}" {_IS_ROUTED} jump choose-here
     iifname "{MESH_DEVICE_NAME}" meta l4proto . th dport vmap @{NftMap.HERE}
     iifname "{MESH_DEVICE_NAME}" meta l4proto . th dport vmap @{NftMap.PORTS} comment "the sender has yet to hear of the change"
     iifname "{MESH_DEVICE_NAME}" meta l4proto . th dport vmap @{NftMap.HIDDEN}
@@ -180,6 +202,7 @@ comment "a relay, but not a container on its node"
   }}
   chain own {{
     type nat hook output priority -110;
+    ip daddr {PROXY_DESTINATIONS} {_IS_ROUTED} jump choose
     ip daddr 127.0.0.0/8 meta l4proto . th dport vmap @{NftMap.HIDDEN}
     ip daddr != {{ {EXCLUDED_ADDRESSES} }} fib daddr type local meta l4proto . th dport vmap @{NftMap.PORTS}
   }}

@@ -25,7 +25,15 @@ import trio
 from swarm.plan.ingress.access_log import LogChunk
 from swarm.plan.ingress.proxy_certificates import render_bundle
 from swarm.plan.ingress.proxy_config import TEMPLATE_DIGEST, ProxyConfig, render_config
-from swarm.plan.ingress.proxy_map import ProxyMap, plan_map_edits, plan_relay_handover, plan_retirement, render_map
+from swarm.plan.ingress.proxy_map import (
+    EditKind,
+    ProxyMap,
+    list_counted_routes,
+    plan_map_edits,
+    plan_relay_handover,
+    plan_retirement,
+    render_map,
+)
 from swarm.plan.ingress.proxy_output import parse_counters, unwrap_counters
 from swarm.plan.ingress.proxy_state import (
     SKIPPED_ROUTE_REASON,
@@ -300,12 +308,15 @@ class HAProxy:
         if edits:
             self._is_map_synced = False
             await threads.run_sync(files.write_map, new_map.entries)
+        removed = list_counted_routes({it.key: self._map.entries[it.key] for it in edits if it.kind is EditKind.DELETE})
         self._map = new_map
         if can_edit:
             await self._get_api().edit_map(edits)
         else:
             await self._get_api().replace_map(new_map.entries)
         self._is_map_synced = True
+        for key in removed:  # otherwise a route that returns would bring its old failures into the deploy's summary
+            await self._get_api().clear_counters(key)
 
     async def _sync_certificates(self, files: ProxyFiles, bundles: Mapping[str, str]) -> None:
         """Add, replace and remove certificates in the running process and in the files so that both match `bundles`. A

@@ -84,6 +84,10 @@ class RuntimeApi:
         """Return the dump of the stick table that holds the routes' counters."""
         return await self._send(f"show table {COUNTER_TABLE}")
 
+    async def clear_counters(self, key: str) -> None:
+        """Delete a route's counters, unless one of its requests is still open."""
+        await self._send(f"clear table {COUNTER_TABLE} key {key}")
+
     async def _run(self, command: str, payload: str = "", *, expected: str = "") -> str:
         """Send a command and return the reply. Raise ProxyError unless the reply begins with `expected`. If `expected`
         is empty, the reply must be empty too.

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from swarm.model.ids import NodeId, NodeNumber
 from swarm.model.objects import Task
 from swarm.model.specs import Port
-from swarm.model.states import PublishMode
+from swarm.model.states import PublishMode, TaskState
 from swarm.model.store.store import Store
 from swarm.plan.published_ports.elements import DROP_VERDICT, NftMap
 from swarm.testing.doubles.data_plane import MemoryDataPlane
@@ -36,6 +36,11 @@ def find_misrouted_port(store: Store, planes: Mapping[NodeId, MemoryDataPlane]) 
             continue  # ports without running tasks need no tables
         if plane.place is None or plane.place.me != node.number:
             return f"node {node_id} has node number {node.number}, but its routing mesh is configured as {plane.place}"
+        for (name, key), value in plane.content.items():
+            if name is NftMap.CHOICES and not _is_chosen_task_running(
+                store, node.number, int(key.split(" . ")[1]), value
+            ):
+                return f"a proxy on node {node_id} can choose {value}, where no task runs"
         for port, tasks in behind.items():
             if port in hidden and (NftMap.PORTS, f"tcp . {port}") in plane.content:
                 return f"hidden port {port} is published on node {node_id}"
@@ -46,6 +51,18 @@ def find_misrouted_port(store: Store, planes: Mapping[NodeId, MemoryDataPlane]) 
             if actual != expected:
                 return f"port {port} on node {node_id} routes to {dict(actual)}, expected {dict(expected)}"
     return ""
+
+
+def _is_chosen_task_running(store: Store, local_node_number: NodeNumber, port: int, destination: str) -> bool:
+    """Return True if the destination leads to a running task with the hidden port. The task may be stopping."""
+    tasks = [
+        (task, Port(route.port, port))
+        for task in store.tasks()
+        if task.status.state is TaskState.RUNNING and store.node(task.node_id) and (spec := store.spec_of(task))
+        for route in spec.routes
+        if route.hidden_port == port
+    ]
+    return destination in _count_expected_targets(store, local_node_number, port, tasks)
 
 
 def _list_backends(store: Store) -> dict[int, list[tuple[Task, Port]]]:

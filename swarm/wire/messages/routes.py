@@ -6,13 +6,13 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.ingress.names import find_host_problem
-from swarm.model.reports.routes import MaintenanceResult, RouteProgress, RouteStatus
+from swarm.model.reports.routes import MaintenanceResult, OutcomeSample, RouteProgress, RouteStatus
 from swarm.model.restrictions import Unrestricted
 from swarm.model.users import UserRole
 from swarm.runtime.message import Request, Subscribe
 from swarm.wire.audit_rules import AuditOperation, AuditScope, audited, describe_change
 from swarm.wire.permissions import allow
-from swarm.wire.registry import OPERATORS, At, wire_message
+from swarm.wire.registry import OPERATORS, At, Lane, wire_message
 
 
 @wire_message("routes.list", to="control", at=At.LEADER, roles=OPERATORS)
@@ -52,3 +52,13 @@ class SetMaintenance(Request[MaintenanceResult]):
     is_on: Unrestricted[bool]
     page: Unrestricted[bytes | None] = field(default=None, repr=False)
     """An HTML file, or None for the current or default page."""
+
+
+@wire_message("traffic.outcomes", to="traffic", at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
+@frozen
+class CountRequestOutcomes(Request[OutcomeSample]):
+    """Get each proxy's counts of held and failed requests for the routes of a stack. Replies within a second."""
+
+    stack: str

@@ -187,6 +187,18 @@ async def test_requests_are_held_for_as_long_as_the_leader_says(autojump_clock: 
         assert not node.hidden.held and not node.hidden.empty
 
 
+async def test_successor_that_is_not_ready_does_not_interrupt_the_hold(autojump_clock: Any) -> None:
+    node = Node(MemoryDataPlane(silent={"127.0.0.1"}))
+    async with node.life():
+        await node.ref.tell(PortsAssigned(MeshChange(True, NODES, (evolve(ROUTED, request_hold_s=60),))))
+        await node.tell(evolve(OTHER, ways=(), hidden=HIDDEN, unready=(61000,)))
+        await trio.sleep(1)
+        assert node.hidden.held == {61000}
+        node.plane.silent.clear()
+        await trio.sleep(HIDDEN_PORT_PROBE_INTERVAL_S)
+        assert not node.hidden.held
+
+
 async def test_hidden_port_to_an_unreachable_node_is_empty_only_while_nothing_answers(autojump_clock: Any) -> None:
     node, long_s = Node(), NO_BACKEND_GRACE_S + 2 * HIDDEN_PORT_PROBE_INTERVAL_S
     backend, away = evolve(OTHER, ways=(), hidden=HIDDEN), evolve(NODES[1], is_away=True)

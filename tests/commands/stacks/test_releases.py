@@ -17,11 +17,13 @@ from swarm.commands.common.progress import WaitOptions
 from swarm.commands.stacks import releases, stack
 from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
 from swarm.commands.stacks.images import ResolveImagePolicy
+from swarm.model.reports.routes import OutcomeSample
 from swarm.model.stacks import FailurePolicy
 from swarm.plan.stacks.monitor import ReleaseMonitor
 from swarm.plan.stacks.progress import build_release_progress
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import FollowLogs, ListServices, ServiceView
+from swarm.wire.messages.routes import CountRequestOutcomes
 from swarm.wire.messages.stacks import DeployStack, ListReleases, ReleaseView, RollbackStack, WatchRelease
 from tests.plan.stacks.world import StackWorld
 
@@ -54,6 +56,8 @@ class Cluster(Context):
                 return tuple(
                     [ReleaseView(release, "anna") for release in reversed(world.store.stacks.list_releases(name))]
                 )
+            case CountRequestOutcomes():
+                return OutcomeSample()
         assert isinstance(request, ListServices)
         return tuple([ServiceView(service, 1, 1) for service in world.store.services()])
 
@@ -97,8 +101,8 @@ def test_failed_migration_names_the_job_and_the_next_commands(
     assert deploy(cluster, "1") == 0 and "shop_web: 1 of 1 running and stable" in capsys.readouterr().err
     cluster.world.broken.add("migrate:2")
     assert deploy(cluster.copy_with_message("checkout v2"), "2") == 1
-    error, hint = capsys.readouterr().err.splitlines()[-2:]
-    assert error.startswith("error: shop_migrate failed")
+    error, hint, summary = capsys.readouterr().err.splitlines()[-3:]
+    assert error.startswith("error: shop_migrate failed") and summary.startswith("release 2 of shop took ")
     assert "deploy again to retry shop_migrate" in hint and "`swarm stack rollback shop`" in hint
     releases.roll_back(cluster, "shop", None, False, WaitOptions())
     assert "restoring release 1" in capsys.readouterr().err

@@ -20,6 +20,7 @@ from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
 from swarm.commands.stacks.images import ResolveImagePolicy
 from swarm.model.ids import FileNumber, NodeId, ServiceId
 from swarm.model.objects import Network, Service, UpdateStatus, Volume, VolumePrimary
+from swarm.model.reports.routes import OutcomeSample
 from swarm.model.specs import LATEST_FILE_NUMBER, ContainerSpec, ServiceSpec
 from swarm.model.states import FileKind, UpdateState
 from swarm.model.volumes.replicas import FailoverPolicy, ReplicationPolicy, ReplicationState
@@ -39,6 +40,7 @@ from swarm.wire.messages.host_checks import LocatePaths
 from swarm.wire.messages.images import LookUpImage
 from swarm.wire.messages.losses import PreviewServiceRemoval
 from swarm.wire.messages.networks import CreateNetwork, CreateNetworkResult, ListNetworks, NetworkView, RemoveNetworks
+from swarm.wire.messages.routes import CountRequestOutcomes
 from swarm.wire.messages.secrets import (
     CreateFile,
     FileConsumer,
@@ -128,6 +130,8 @@ class Cluster(Context):
             case RemoveNetworks(names):
                 assert not any(self._users(name) for name in names)
                 return [self.networks.pop(name) for name in names]
+            case CountRequestOutcomes():
+                return OutcomeSample()
         raise AssertionError(request)
 
     def _update(self, request: UpdateFile, old: FileView) -> UpdateFileResult:

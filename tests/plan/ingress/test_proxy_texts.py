@@ -97,5 +97,8 @@ def test_counters_of_removed_routes_are_left_out() -> None:
     (key,) = list_counted_routes(entries)
     columns = " ".join(f"gpc{index}={index + 1}" for index in range(COUNTER_COUNT))
     table = f"# table: web\n0x1: key={key} use=0 exp=0 shard=0 {columns}\n0x2: key=removed use=0 exp=0 {columns}"
-    buckets = tuple(range(3, COUNTER_COUNT + 1))
-    assert parse_counters(table, entries) == (RouteCounters("a.test", "/api", sum(buckets), 1, 2, buckets),)
+    table = table.replace(f"gpc{COUNTER_COUNT - 1}={COUNTER_COUNT}", f"gpc{COUNTER_COUNT - 1}={COUNTER_COUNT - 5}")
+    buckets, retried, unanswered = tuple(range(3, COUNTER_COUNT - 2)), COUNTER_COUNT - 2, 4
+    assert parse_counters(table, entries) == (
+        RouteCounters("a.test", "/api", sum(buckets), 1, 2, buckets, retried + unanswered, unanswered),
+    )

@@ -113,7 +113,8 @@ def test_task_address_and_port_are_stored_in_two_kernel_maps() -> None:
 
 
 KEYS = st.tuples(
-    st.sampled_from(sorted(set(NftMap) - {NftMap.TASKS})), st.sampled_from(["tcp . 1", "tcp . 2", "udp . 1"])
+    st.sampled_from(sorted(set(NftMap) - {NftMap.TASKS, NftMap.CHOICES})),
+    st.sampled_from(["tcp . 1", "tcp . 2", "udp . 1"]),
 )
 CONTENTS = st.dictionaries(KEYS, st.sampled_from(["", "goto pick-1", "goto pick-40", "drop"]))
 

@@ -54,12 +54,14 @@ def make_state(
     *items: Site | ServerCertificate,
     empty_ports: tuple[int, ...] = (),
     held_ports: tuple[int, ...] = (),
+    mixed_ports: tuple[int, ...] = (),
     **settings: Any,
 ) -> ProxyState:
     """Return a state with these sites and certificates."""
     sites = {item.host: item for item in items if isinstance(item, Site)}
     certificates = {item.host: item for item in items if isinstance(item, ServerCertificate)}
-    return ProxyState(ProxySettings(**settings), sites, certificates, frozenset(empty_ports), frozenset(held_ports))
+    ports = map(frozenset, (empty_ports, held_ports, mixed_ports))
+    return ProxyState(ProxySettings(**settings), sites, certificates, *ports)
 
 
 def make_certificate(host: str, label: str, *other_names: str) -> ServerCertificate:

@@ -34,13 +34,20 @@ def serve_faulty_task(rig: Rig, protocol: RouteProtocol) -> FaultyTask:
     return task
 
 
-def post(path: str, body: Path, version: str, *, is_reused: bool) -> tuple[int, int]:
-    """Send a POST with curl, after other requests if `is_reused`. Return the status and curl's exit code."""
+def send(path: str, body: Path | None, version: str, *, is_reused: bool) -> tuple[int, int]:
+    """Send a POST with curl, or a GET if there is no body, after other requests if `is_reused`. Return the status and
+    curl's exit code.
+    """
     options = ["-sk", version, "--noproxy", "*", "-m", str(TIMEOUT_S), "-o", "/dev/null", "-H", "Expect:"]
     options += ["--resolve", "a.test:443:127.0.0.1"]
-    # Each of the proxy's threads has its own pool.
-    first = [*options, f"https://a.test/first[0-{2 * os.cpu_count()}]", "--next"] if is_reused else []
-    command = ["curl", *first, *options, "-w", "%{http_code}", "--data-binary", f"@{body}", f"https://a.test{path}"]
+    # Each of the proxy's threads has its own pool, and so has the relay.
+    first = (
+        [*options, *(["-d", ""] if body else []), f"https://a.test/first[0-{2 * os.cpu_count()}]", "--next"]
+        if is_reused
+        else []
+    )
+    command = ["curl", *first, *options, "-w", "%{http_code}", f"https://a.test{path}"]
+    command += ["--data-binary", f"@{body}"] if body else []
     result = subprocess.run(command, capture_output=True, check=False)
     return int(result.stdout), result.returncode
 
@@ -60,7 +67,7 @@ def test_failure_at_any_moment_is_reported_once(rig: Rig, protocol: RouteProtoco
     for moment, ending, is_reused in product(Moment, ("close/slowly", "reset/at-once"), (False, True)):
         for body in (small, large) if moment in (Moment.BEFORE_READING, Moment.MID_UPLOAD) else (small,):
             path = f"/{moment}/{ending}/{is_reused}/{body.name}"
-            status, exit_code = post(path, body, version, is_reused=is_reused)
+            status, exit_code = send(path, body, version, is_reused=is_reused)
             # The status cannot change once it is sent, and a client that is still sending may see only a reset.
             assert status == 502 or (exit_code and moment not in (Moment.BEFORE_HEADERS, Moment.MID_HEADERS)), path
             assert_ran_once_and_logged(rig, task, path)
@@ -72,11 +79,29 @@ def test_failure_on_a_reused_connection_to_the_task_is_reported_once(rig: Rig, p
     task = serve_faulty_task(rig, protocol)
     for attempt in range(100):  # until the requests fall into one time slot
         path = f"/{Moment.BEFORE_HEADERS}/close/{attempt}"
-        assert post(path, Path("/dev/null"), "--http2", is_reused=True) == (502, 0)
+        assert send(path, Path("/dev/null"), "--http2", is_reused=True) == (502, 0)
         assert_ran_once_and_logged(rig, task, path)
         if path in task.reused:
             break
     assert path in task.reused
+
+
+@pytest.mark.needs("curl")
+@pytest.mark.parametrize("version", ["--http1.1", "--http2"])
+@pytest.mark.parametrize("state", ["plain", "compressed", "mixed"])
+def test_failed_get_never_looks_complete(rig: Rig, version: str, state: str) -> None:
+    task = rig.serve(61001, kind=FaultyTask)
+    site = Site("a.test", (RouteTarget(port=61001, compresses=state == "compressed"),), has_tls=False)
+    rig.apply(site, mixed_ports=(61001,) if state == "mixed" else ())
+    moments = Moment.BEFORE_READING, Moment.BEFORE_HEADERS, Moment.MID_HEADERS, Moment.MID_BODY
+    for moment, ending, is_reused in product(moments, ("close/slowly", "reset/at-once"), (False, True)):
+        path = f"/{moment}/{ending}/{is_reused}"
+        status, exit_code = send(path, None, version, is_reused=is_reused)
+        assert status == 502 or exit_code, path
+        # If the task closes a reused connection without a response, the client may be asked to repeat the request.
+        if moment is Moment.MID_BODY or not is_reused:
+            assert status == 502 or moment is Moment.MID_BODY, path
+            assert_ran_once_and_logged(rig, task, path)
 
 
 def test_post_that_offers_an_upgrade_is_not_repeated_like_a_websocket_handshake(rig: Rig) -> None:

@@ -16,7 +16,7 @@ import h2.events
 import pytest
 import trio
 
-from swarm.model.addresses.published_ports import PROXY_DESTINATIONS
+from swarm.model.addresses.published_ports import TaskChoice
 from swarm.model.specs import RouteProtocol
 from swarm.plan.ingress.logins import hash_login
 from swarm.plan.ingress.proxy_config import SLOT_MS
@@ -29,7 +29,7 @@ both_protocols = pytest.mark.parametrize("protocol", list(RouteProtocol))
 
 
 def compute_slot() -> int:
-    return int(time.time() * 1000) // SLOT_MS % PROXY_DESTINATIONS.num_addresses
+    return int(time.time() * 1000) // SLOT_MS % TaskChoice.ANY.destinations.num_addresses
 
 
 def test_longest_path_wins_by_whole_segments(rig: Rig) -> None:
@@ -198,7 +198,8 @@ def test_http2_carries_grpc_trailers_and_websockets(rig: Rig) -> None:
 
 
 @both_protocols
-def test_connections_are_reused_only_within_their_time_slot(rig: Rig, protocol: RouteProtocol) -> None:
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_connections_are_reused_only_within_their_time_slot(rig: Rig, protocol: RouteProtocol, method: str) -> None:
     server = rig.serve(61001, is_h2c=protocol is RouteProtocol.H2C)
     rig.apply(Site("a.test", (RouteTarget(port=61001, protocol=protocol),), has_tls=False))
     requests, slots = Counter(), set()
@@ -206,8 +207,8 @@ def test_connections_are_reused_only_within_their_time_slot(rig: Rig, protocol: 
     while len(slots) < 3 or max(requests.values()) < 3:
         assert time.monotonic() < deadline, "no connection was reused"
         earliest = compute_slot()
-        seen = fetch("a.test", method="POST").seen
-        slot = int(ip_address(seen["address"])) - int(PROXY_DESTINATIONS.network_address)
+        seen = fetch("a.test", method=method).seen
+        slot = int(ip_address(seen["address"])) - int(TaskChoice.ANY.destinations.network_address)
         assert earliest - 1 <= slot <= compute_slot()  # HAProxy reads its clock once for each round of its event loop
         requests[seen["connection"]] += 1
         slots.add(slot)
@@ -216,7 +217,8 @@ def test_connections_are_reused_only_within_their_time_slot(rig: Rig, protocol: 
 
 
 @both_protocols
-def test_retried_request_gets_a_new_connection(rig: Rig, protocol: RouteProtocol) -> None:
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_retried_request_gets_a_new_connection(rig: Rig, protocol: RouteProtocol, method: str) -> None:
     is_h2c = protocol is RouteProtocol.H2C
     stopping = rig.serve(61001, is_h2c=is_h2c)
     rig.apply(Site("a.test", (RouteTarget(port=61001, protocol=protocol),), has_tls=False))
@@ -226,11 +228,11 @@ def test_retried_request_gets_a_new_connection(rig: Rig, protocol: RouteProtocol
     slot = compute_slot()
     wait_until(lambda: compute_slot() != slot)
     with ThreadPoolExecutor() as pool:
-        first = pool.submit(fetch, "a.test")
+        first = pool.submit(fetch, "a.test", method=method)
         assert has_arrived.wait(TIMEOUT_S)
         stopping.close()
         time.sleep(0.03)  # for the limit on streams to arrive
-        others = [pool.submit(fetch, "a.test", method="POST") for _ in range(2)]
+        others = [pool.submit(fetch, "a.test", method=method) for _ in range(2)]
         # The first connection returns to the pool of the same time slot shortly before the other requests are retried.
         time.sleep(0.9)
         may_answer.set()
@@ -270,6 +272,8 @@ def test_counters_include_the_proxys_own_responses(rig: Rig) -> None:
     fetch("slow.test")
     (slow,) = trio.run(rig.proxy.read_counters)
     assert slow.latency_buckets.index(1) >= LATENCY_BOUNDS_MS.index(100)
+    rig.apply(*sites)
+    assert not trio.run(rig.proxy.read_counters), "a route that returns starts at 0"
 
 
 def test_log_has_failures_and_on_request_everything_but_no_secrets(rig: Rig) -> None:

@@ -33,7 +33,7 @@ from swarm.model.ids import NodeId, TaskId
 from swarm.model.readiness import list_routed_ports
 from swarm.plan.networks.names import NameTable
 from swarm.plan.networks.versioned_table import compute_batch_interval_s
-from swarm.plan.published_ports.entries import MeshChange, MeshTable
+from swarm.plan.published_ports.entries import MeshChange, MeshTable, format_stopping_id
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.network.host_names import ResolveHost
@@ -247,7 +247,7 @@ class MeshKeeper:
         """Return the watcher of a task's routed ports, or None if no route leads to the task."""
         if self._plane is None or not list_routed_ports(workload.spec):
             return None
-        return RoutedPorts(workload, self._plane, self._table, clock)
+        return RoutedPorts(workload, self._plane, self._table, clock, self._remove_stopping_backend)
 
     async def forward_assignments(self, assignments: Assignments) -> None:
         """Forward any change to the published ports in `assignments` to the `mesh` actor."""
@@ -262,6 +262,14 @@ class MeshKeeper:
         if self._actor is not None and backend is not None and address and backend.address != address:
             change = MeshChange(backends=(evolve(backend, address=address),), port=self._table.port)
             await self._actor.tell(PortsAssigned(change))
+
+    async def _remove_stopping_backend(self, task_id: TaskId) -> None:
+        """Take a stopping task out of this node's packet tables. Its entry would otherwise last until it has exited."""
+        if self._actor is not None and self._table.is_stopping(task_id):
+            with suppress(SwarmError):
+                change = MeshChange(gone=(format_stopping_id(task_id),), port=self._table.port)
+                await self._actor.tell(PortsAssigned(change))
+            await self.catch_up()
 
     async def catch_up(self) -> None:
         """Wait until the packet tables reflect all changes forwarded so far, for at most `PACKET_TABLE_SYNC_TIMEOUT_S`."""

@@ -11,6 +11,7 @@ import trio
 
 from swarm.actors.published_ports.exclusions import PROCESS_PROBE_ADDRESS
 from swarm.executors.base import Workload
+from swarm.model.ids import TaskId
 from swarm.model.objects import TaskStatus
 from swarm.model.published_ports import list_hidden_ports
 from swarm.model.readiness import Listener, Readiness, compute_request_drain_s, list_routed_ports
@@ -33,13 +34,23 @@ successor meanwhile, and the proxy holds them for only a limited time.
 
 
 class RoutedPorts:
-    """The routed ports of one task. `table` is the node's copy of the routing mesh, which this class only reads."""
+    """The routed ports of one task. `table` is the node's copy of the routing mesh, which this class only reads.
+    `unroute` takes a stopping task out of the mesh completely.
+    """
 
-    def __init__(self, workload: Workload, plane: DataPlane, table: MeshTable, clock: Clock) -> None:
+    def __init__(
+        self,
+        workload: Workload,
+        plane: DataPlane,
+        table: MeshTable,
+        clock: Clock,
+        unroute: Callable[[TaskId], Awaitable[None]],
+    ) -> None:
         self._workload = workload
         self._plane = plane
         self._table = table
         self._clock = clock
+        self._unroute = unroute
         self.ports = list_routed_ports(workload.spec)
         self._answered: set[int] = set()
         """The ports that have answered a request."""
@@ -100,6 +111,7 @@ class RoutedPorts:
 
     async def wait_for_open_requests(self, status: TaskStatus) -> None:
         """Wait, for a limited time, until the proxies have no connection to the task. They close idle ones by themselves."""
+        await self._unroute(self._workload.task_id)  # until now, the task has served the scripts of its last pages
         began_s = trio.current_time()
         try:
             while await self._plane.has_open_connections(status.published_at, self._mappings):

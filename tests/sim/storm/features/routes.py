@@ -24,7 +24,7 @@ from swarm.testing.faults import WorldAction
 from swarm.testing.sim.machine import SimMachine
 from swarm.testing.world import World
 from swarm.wire.messages.control import RollbackService, UpdateClusterSettings
-from swarm.wire.messages.routes import SetMaintenance
+from swarm.wire.messages.routes import CountRequestOutcomes, SetMaintenance
 from swarm.wire.messages.secrets import CreateFile, UpdateFile
 from swarm.wire.messages.traffic import GetAccessLog, GetTraffic
 from tests.sim.storm.features.base import Action, Feature
@@ -138,7 +138,7 @@ class Routes(Feature):
         await self.story.ask_as_admin(request)
 
     async def read_traffic(self) -> None:
-        requests: list[Request[Any]] = [GetTraffic(), GetAccessLog(10)]
+        requests: list[Request[Any]] = [GetTraffic(), GetAccessLog(10), CountRequestOutcomes("shop")]
         await self.story.ask(self.draw.pick(requests))
 
     def faults(self) -> Mapping[str, WorldAction]:
