@@ -38,6 +38,7 @@ from swarm.commands.services.image_lookups import start_lookups
 from swarm.commands.stacks.unresolved_tags import report_unresolved_tags
 from swarm.model.hidden import HIDDEN_REGISTRY_AUTH, UNCHANGED_REGISTRY_AUTH, get_registry_auth, replace_registry_auth
 from swarm.model.image import add_default_tag, format_image_name, is_immutable_reference, to_familiar_name
+from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.specs import ServiceSpec
 from swarm.model.specs.services import get_image
@@ -168,28 +169,24 @@ def _resolve_images(
         is_fresh = build and image in built and not is_immutable_reference(get_container(spec).image)
         if is_fresh or (is_new if resolve is ResolveImagePolicy.CHANGED else resolve is not ResolveImagePolicy.NEVER):
             running = [it for it in stored.values() if runs_registry_image(it, image)]
-            if image not in resolved:
-                if is_fresh:
-                    pinned = _pin_fresh_build(context, spec, plan)
-                else:
-                    needs_build = image in built and not running
-                    # A missing build ends the deploy, so the reason is printed at once.
-                    on_note = None if needs_build else partial(failures.__setitem__, image)
-                    facts = {"has_build_section": image in built, "is_from_registry": bool(running)}
-                    users = list_pinned_specs((it for it in stored.values() if images[it.name] == image), image)
-                    try:
-                        pinned = resolve_image(
-                            context, spec, silent, "", on_note, plan_only=plan, running=users, **facts
-                        )
-                    except LeftoverImage as leftover:
-                        remedy = "deploy with --build" if image in built else "build it again"
-                        output.note(
-                            f"note: {leftover}, so the running image stays; {remedy}, or `docker tag` it to release it"
-                        )
-                        pinned = leftover.running
-                        leftovers.add(image)
-                    pinned = _require_earlier_build(stack, pinned, plan) if needs_build else pinned
-                resolved[image] = pinned
+            if image not in resolved and is_fresh:
+                resolved[image] = _pin_fresh_build(context, spec, plan)
+            elif image not in resolved:
+                needs_build = image in built and not running
+                # A missing build ends the deploy, so the reason is printed at once.
+                on_note = None if needs_build else partial(failures.__setitem__, image)
+                facts = {"has_build_section": image in built, "is_from_registry": bool(running)}
+                users = _list_image_users(stack, services, image)
+                try:
+                    pinned = resolve_image(context, spec, silent, "", on_note, plan_only=plan, running=users, **facts)
+                except LeftoverImage as leftover:
+                    remedy = "deploy with --build" if image in built else "build it again"
+                    output.note(
+                        f"note: {leftover}, so the running image stays; {remedy}, or `docker tag` it to release it"
+                    )
+                    pinned = leftover.running
+                    leftovers.add(image)
+                resolved[image] = _require_earlier_build(stack, pinned, plan) if needs_build else pinned
             # After a failed lookup, a service without a digest to keep gets that of one that stays on the tag.
             # The failure is then reported for that one.
             staying = [it for it in running if images[it.name] == image]
@@ -198,6 +195,17 @@ def _resolve_images(
             keeps_own = image in leftovers and before is not None and list_pinned_specs([before], image)
             spec = copy_image(spec, stored[spec.name] if keeps_own else source)
         yield spec
+
+
+def _list_image_users(stack: Stack, services: Sequence[Service], image: str) -> list[ServiceSpec]:
+    """Return the stored specs whose history shows whether an image is a leftover: those of the services that stay on its
+    tag, or else those of the stack's other services, which may have been renamed or not be selected.
+    """
+    names = {spec.name for spec in stack.services if add_default_tag(get_image(spec)) == image}
+    pinned = list_pinned_specs((service.spec for service in services), image)
+    return [it for it in pinned if it.name in names] or [
+        it for it in pinned if it.labels.get(STACK_LABEL) == stack.name
+    ]
 
 
 def _keep_database_images(

@@ -99,6 +99,11 @@ def test_changed_setting_keeps_the_newer_release(shop: Shop, plan: bool, capsys:
     assert said.err.count("the running image stays") == 1 and OLD[:19] not in said.out
 
 
+def test_new_service_gets_the_image_that_the_stack_runs(shop: Shop) -> None:
+    let_colleague_release(shop)
+    assert deploy(shop, {"renamed": "shop-web"}) == 0 and shop.list_digests() == [NEW] * 3
+
+
 def test_tag_releases_an_older_build(shop: Shop) -> None:
     let_colleague_release(shop)
     assert shop.release(OLD) == 0 and shop.list_digests() == [OLD, OLD]
