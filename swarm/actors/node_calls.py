@@ -29,7 +29,7 @@ from swarm.wire.messages.data_mounts import DeleteAnonymousVolume
 from swarm.wire.messages.doctor import ExamineNode, ProbeConnectivity, ProbeServices
 from swarm.wire.messages.drills import FreezeNode
 from swarm.wire.messages.exec import RunExecOnNode
-from swarm.wire.messages.host_checks import CheckPaths, CheckTasks
+from swarm.wire.messages.host_checks import CheckPaths, CheckTasks, CreateDirectories
 from swarm.wire.messages.image_uploads import OpenUploadOnNode
 from swarm.wire.messages.node import ReadLogs
 from swarm.wire.messages.traffic import ReadNodeCounters, ReadNodeLog
@@ -86,6 +86,7 @@ RELAY_RULES: Mapping[type, RelayRule] = {
     DeleteAnonymousVolume: RelayRule(is_idempotent=False),
     CheckPaths: RelayRule(is_idempotent=True),
     CheckTasks: RelayRule(is_idempotent=True),
+    CreateDirectories: RelayRule(is_idempotent=True),
     FindProjectOnNode: RelayRule(is_idempotent=True),
     ReadPathOnNode: RelayRule(is_idempotent=True),
     RunStepOnNode: RelayRule(is_idempotent=True),

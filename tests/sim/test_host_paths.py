@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from unittest.mock import patch
 
 import pytest
@@ -19,6 +20,7 @@ from swarm.model.specs.services import get_image
 from swarm.model.states import FailureAction, TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.users import UserRole
+from swarm.runtime.errors import SwarmError
 from swarm.testing.sim.containers import SimulatedContainers, simulated_containers
 from swarm.testing.sim.images import SharingExecutor, make_sharing_executors
 from swarm.testing.world import World
@@ -243,3 +245,35 @@ def test_missing_image_blocks_the_releases_that_fail_to_pull_it(
 
     with patch.multiple(SharingExecutor, check_tasks=check_tasks, prefetch_image=prefetch_image):
         assert_no_violations("image", story)
+
+
+def test_only_node_gets_its_directory_once_and_not_from_a_plan() -> None:
+    async def story(world: World) -> None:
+        world.executors = simulated_containers
+        await world.boot(2, 1)
+        await trio.sleep(10)
+        remove_path(world, BIND.source, "m1", "m2", "w1")
+        spec = mounting(BIND, task={"placement": Placement(constraints=("node.hostname == w1",))})
+        request = DeployStack(declare(spec), on_blockers=BlockerPolicy.REFUSE, creatable_paths=(BIND.source,))
+
+        def list_holders() -> list[str]:
+            return [name for name, it in world.nodes.items() if BIND.source not in it.machine.tasks.missing_paths]
+
+        plan = await ask_as_admin(world, evolve(request, plan_only=True))
+        assert not plan.blockers and plan.notes == ("would create the empty directory /srv/data on w1",)
+        other = web(name="other", task={"placement": Placement(constraints=("node.hostname == nowhere",))})
+        assert not (await ask_as_admin(world, evolve(request, declaration=declare(spec, other)))).release
+        async with log_in(world, UserRole.DEPLOYER) as link:
+            with suppress(SwarmError):
+                assert not (await link.ref("stacks").ask(request, timeout_s=30)).release
+        assert list_holders() == []
+
+        assert (await ask_as_admin(world, request)).notes == ("created the empty directory /srv/data on w1",)
+        await trio.sleep(15)
+        assert list_holders() == ["w1"] and list_tasks(world) == [("w1", TaskState.RUNNING)]
+
+        remove_path(world, BIND.source, "w1")  # as if its disk were not mounted
+        refused = await ask_as_admin(world, evolve(request, declaration=declare(with_new_image(spec))))
+        assert refused.blockers and not refused.release and list_holders() == []
+
+    assert_no_violations("created", story)

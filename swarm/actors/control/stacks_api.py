@@ -16,6 +16,7 @@ from attrs import define, evolve, field
 from swarm.actors.context import ManagerContext
 from swarm.actors.control.api import find_user
 from swarm.actors.control.host_checks import fetch_path_facts, fetch_source_facts, store_path_facts
+from swarm.actors.control.new_directories import create_directories, request_directories
 from swarm.actors.control.path_copies import check_path_copy
 from swarm.actors.control.requests import COMMIT_TIMEOUT_S, WRITE_ATTEMPTS_MAX, OperatorApiActor
 from swarm.actors.control.slices import run_in_slices
@@ -46,6 +47,7 @@ from swarm.model.store.node_names import format_author_name
 from swarm.model.store.store import Store
 from swarm.model.store.view import StoreView
 from swarm.model.users import UserRole
+from swarm.plan.blockers import directories
 from swarm.plan.nodes import host_paths
 from swarm.plan.requests.transactions import check_manager_versions, find_commit_error
 from swarm.plan.slices import Slices
@@ -175,14 +177,19 @@ class StacksApi(OperatorApiActor):
     async def _check_hosts(
         self, request: api.DeployStack, draft: Release, scratch: Store, proposal: validation.Proposal
     ) -> validation.Proposal:
-        """Add the blockers to a valid proposal, and withdraw its release if they stop it. Otherwise store where its
-        bind mounts are, so that its first tasks go there.
+        """Add the blockers to a valid proposal, and withdraw its release if they stop it. Otherwise create its missing
+        directories, and store where its bind mounts are, so that its first tasks go there.
         """
         result, specs = proposal.result, request.declaration.services
         may_ask = host_paths.may_bind(find_user(scratch, draft.author))
         facts = await fetch_source_facts(self._manager, specs) if may_ask else {}
+        planned = directories.plan_directories(self._local_view(), scratch, specs, request.creatable_paths, facts)
+        new = await request_directories(self._manager, planned, is_dry_run=True)
+        facts = directories.assume_directories(facts, new.paths)
         if request.on_blockers is not BlockerPolicy.IGNORE:
             result = await add_blockers(self._manager, scratch, request, result, facts)
+            blockers = [directories.explain_refusal(blocker, specs, new.refusals) for blocker in result.blockers]
+            result = evolve(result, blockers=tuple(blockers))
         if problems := validation.list_refusals(
             draft, result.losses, offers_choice=request.allows_any_data is not None
         ):
@@ -190,8 +197,10 @@ class StacksApi(OperatorApiActor):
         if request.on_blockers is BlockerPolicy.REFUSE and any(blocker.stops_deploy for blocker in result.blockers):
             return validation.Proposal(evolve(result, release=0))
         if not request.plan_only:
+            await create_directories(self._manager, new)
             await store_path_facts(self._manager, facts, specs)
-        return evolve(proposal, result=result)
+        notes = (*result.notes, *new.describe(scratch, is_plan=request.plan_only))
+        return evolve(proposal, result=evolve(result, notes=notes))
 
     async def _commit_staged(self, transactions: tuple[Transaction, ...]) -> bool:
         """Commit the staged parts and then the switch. Return False if the stack has changed in the meantime."""

@@ -20,7 +20,7 @@ from swarm.actors.own_address import find_missing_address
 from swarm.actors.tunnel.messages import Underlay
 from swarm.ca.certificates import parse_validity
 from swarm.executors.capabilities import SupportsDiagnostics
-from swarm.executors.host_checks import ChecksHost
+from swarm.executors.host_checks import ChecksHost, CreatesDirectories
 from swarm.model.addresses.published_ports import MESH_MTU, get_mesh_address, has_mesh_address
 from swarm.model.ids import Instant, NodeId, NodeNumber, is_id
 from swarm.model.reports.host_checks import HostFinding, PathFacts
@@ -45,7 +45,7 @@ from swarm.wire.messages.doctor import (
     ProbeServices,
     ReportManagerLocked,
 )
-from swarm.wire.messages.host_checks import CheckPaths, CheckTasks
+from swarm.wire.messages.host_checks import CheckPaths, CheckTasks, CreateDirectories
 from swarm.wire.messages.node import NodeStatusView
 
 R = TypeVar("R")
@@ -224,6 +224,16 @@ class Examiner(Actor):
             return () if self._host_checker is None else await self._host_checker.check_tasks(request.checks)
 
         self.answer_in_job(turn, check)
+
+    @handles(CreateDirectories)
+    def create_directories(self, request: CreateDirectories, turn: Turn[tuple[str, ...]]) -> None:
+        async def create() -> tuple[str, ...]:
+            executor: object = self._host_checker
+            if not isinstance(executor, CreatesDirectories):
+                return ("the node has no Docker Engine",) * len(request.directories)
+            return await executor.create_directories(request.directories, is_dry_run=request.is_dry_run)
+
+        self.answer_in_job(turn, create)
 
     @handles(ProbeServices)
     def probe_services(self, request: ProbeServices, turn: Turn[ServiceFacts]) -> None:

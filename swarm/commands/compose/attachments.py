@@ -128,7 +128,7 @@ def _parse_short_mount(item: ComposeValue, scope: ComposeScope) -> Mount | None:
     if not colon:
         return Mount(source)
     mount = (
-        _build_bind_mount(item, source, target, scope)
+        _build_bind_mount(item, source, target, scope, may_create=True)
         if source[:1] in ("/", ".", "~")
         else _build_volume_mount(item, source, target, scope)
     )
@@ -164,7 +164,9 @@ def _parse_long_mount(item: ComposeValue, scope: ComposeScope) -> Mount | None:
     target, source = fields["target"].text(), fields["source"].text()
     mount: Mount | None = Mount(target, type=kind)
     if kind is MountType.BIND:
-        mount = _build_bind_mount(fields["source"], source, target, scope)
+        mount = _build_bind_mount(
+            fields["source"], source, target, scope, may_create=bind["create_host_path"].read_bool()
+        )
     elif kind is MountType.VOLUME and source:
         mount = _build_volume_mount(fields["source"], source, target, scope)
     elif kind is MountType.CLUSTER:
@@ -197,7 +199,7 @@ def parse_writers(element: ComposeValue) -> Writers:
     return Writers(element.read_keyword(Writers.ONE, Writers.MANY, default=Writers.AUTO))
 
 
-def _build_bind_mount(item: ComposeValue, source: str, target: str, scope: ComposeScope) -> Mount:
+def _build_bind_mount(item: ComposeValue, source: str, target: str, scope: ComposeScope, *, may_create: bool) -> Mount:
     """Build a bind mount. If its source is a project path, record the path in the scope and mark the mount with its key."""
     path, base = scope.resolve_path(source), find_base(source) or get_base(item.value)
     key = make_path_key(path, base, scope.directory, scope.environment) if base else scope.path_aliases.get(path, "")
@@ -206,6 +208,7 @@ def _build_bind_mount(item: ComposeValue, source: str, target: str, scope: Compo
     elif key:
         scope.paths.setdefault(key, ProjectPath(key, path, f"{item.line}: {item.path}"))
         return Mount(target, path, MountType.BIND, labels={PATH_LABEL: key})
+    scope.host_paths[path] = may_create and scope.host_paths.get(path, True)
     return Mount(target, path, MountType.BIND)
 
 

@@ -55,6 +55,8 @@ class ComposeScope:
     """The keys of the absolute paths that stand for project paths."""
     paths: dict[str, ProjectPath] = field(factory=dict)
     """The project paths that the parser has seen so far, by key."""
+    host_paths: dict[str, bool] = field(factory=dict, kw_only=True)
+    """The absolute sources of bind mounts seen so far, each with whether all of its mounts let Compose create it."""
     variables: VariableSources = field(factory=VariableSources)
 
     def resolve_path(self, text: str) -> str:

@@ -86,6 +86,8 @@ class Stack:
     """Each list of platforms that the user has given the builder, in a `build` section or in the environment."""
     dotted_keys: Mapping[str, str] = field(factory=dict)
     """The keys that a service's name cannot spell, by that name."""
+    creatable_paths: tuple[str, ...] = ()
+    """See `DeployStack.creatable_paths`."""
 
     def get_service_key(self, name: str) -> str:
         """Return the key that a service has in the Compose file."""
@@ -230,6 +232,7 @@ def read_stack(
             [spec.name for spec, element in zip(specs, services.values(), strict=True) if "build" in element.entries()]
         ),
         dotted_keys={full: str(key) for full, key in keys.items() if "." in key},
+        creatable_paths=tuple(sorted(path for path, may_create in scope.host_paths.items() if may_create)),
     )
 
 

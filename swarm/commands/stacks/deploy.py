@@ -96,6 +96,7 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
         timeout_s=wait.timeout_s or 0.0,
         supports_routes=True,
         allows_any_data=options.is_confirmed,
+        creatable_paths=stack.creatable_paths,
     )
     locator = blockers.make_locator(name, sources, environment)
     shown: list[str] = []

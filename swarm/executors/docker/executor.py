@@ -66,7 +66,7 @@ from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.gpus import CDI_DRIVER, GPU_RESOURCE_KIND, NVIDIA, sort_vendors
 from swarm.model.ids import ClusterId, NodeId, TaskId
 from swarm.model.node_offers import add_plugin_status
-from swarm.model.reports.host_checks import HostFinding, PathFacts, TaskCheck
+from swarm.model.reports.host_checks import HostFinding, NewDirectory, PathFacts, TaskCheck
 from swarm.model.specs import NANO_CPUS_PER_CORE, ContainerSpec, GenericResource, NodeDescription, Platform
 from swarm.model.volumes.postgresql_images import read_image_version
 from swarm.ports import threads
@@ -335,6 +335,12 @@ class DockerExecutor(LeaseGuardMixin):
     async def check_tasks(self, checks: Sequence[TaskCheck]) -> tuple[HostFinding, ...]:
         """Return the reasons why these tasks would be rejected. See `ChecksHost`."""
         return await self._host_checker.check_tasks(checks)
+
+    async def create_directories(self, directories: Sequence[NewDirectory], *, is_dry_run: bool) -> tuple[str, ...]:
+        """Create the sources of bind mounts. See `CreatesDirectories`."""
+        if self._services.rehearsal is not None:
+            return ("a rehearsal does not change its host",) * len(directories)
+        return await self._host_checker.create_directories(directories, is_dry_run=is_dry_run)
 
     async def consumption(self, workloads: Collection[Workload]) -> Mapping[TaskId, TaskResourceUsage]:
         """Return the resource usage of these tasks. See `Measuring`."""

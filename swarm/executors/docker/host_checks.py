@@ -22,17 +22,26 @@ from swarm.executors.docker.config import JsonObject, build_container_config
 from swarm.executors.docker.connection.engine import Engine, EngineRefused
 from swarm.executors.docker.foreign_writers import describe_foreign_container, find_writable_paths, is_foreign_container
 from swarm.executors.docker.image_pulls import is_auth_error, parse_auth
+from swarm.executors.docker.inspection import get_container_root_ids
 from swarm.executors.docker.registry_credentials import EngineAuthConfig, load_registry_credentials
 from swarm.executors.docker.task_volumes import check_subpath_support
 from swarm.model.host_paths import ENGINE_SOCKET_PATHS
 from swarm.model.ids import NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.labels import STACK_LABEL
-from swarm.model.reports.host_checks import FindingKind, HostFinding, PathFacts, TaskCheck, compute_paths_timeout_s
+from swarm.model.reports.host_checks import (
+    CREATION_TIMEOUT_S,
+    FindingKind,
+    HostFinding,
+    NewDirectory,
+    PathFacts,
+    TaskCheck,
+    compute_paths_timeout_s,
+)
 from swarm.model.specs import ContainerSpec, Port, ServiceSpec
 from swarm.model.volumes.postgresql_images import read_image_version
 from swarm.ports import threads
 from swarm.ports.published_ports.port_probe import is_port_taken
-from swarm.ports.volumes import directory_probe
+from swarm.ports.volumes import bind_sources, directory_probe
 
 ABSENT_IMAGE = f"sha256:{'0' * 64}"
 """An image ID that no engine has."""
@@ -45,7 +54,7 @@ TASKS_TIMEOUT_S = 5.0
 
 
 class HostChecker:
-    """Checks the host of one engine. Implements `ChecksHost`."""
+    """Checks the host of one engine. Implements `ChecksHost` and `CreatesDirectories`."""
 
     def __init__(
         self,
@@ -103,6 +112,22 @@ class HostChecker:
                 for (image, auth), services in by_image.items():
                     nursery.start_soon(collect, self._check_image(image, auth, services))
         return tuple(sorted(findings, key=lambda finding: (finding.service, finding.kind, finding.subject)))
+
+    async def create_directories(self, directories: Sequence[NewDirectory], *, is_dry_run: bool) -> tuple[str, ...]:
+        """See `CreatesDirectories`."""
+        if not self._engine.address.startswith("unix://"):
+            return ("the node's engine is on another host",) * len(directories)
+        reasons = ["the node's engine or disk does not respond"] * len(directories)
+        with trio.move_on_after(CREATION_TIMEOUT_S), suppress(ExecutorError):
+            owner = get_container_root_ids(await self._engine.call(methodcaller("info"), is_read=True))
+            # Inner directories come first: a parent that has just been created is empty, like a mount point.
+            for index, directory in sorted(enumerate(directories), key=lambda it: it[1].path, reverse=True):
+                create = partial(bind_sources.create_source, directory, owner, is_dry_run=is_dry_run)
+                reason = await threads.run_sync(create, abandon_on_cancel=True, limiter=self._limiter)
+                if not (reason or is_dry_run) and await self._ask_engine_for_path(directory.path) is False:
+                    reason = "the engine sees another file system than the daemon"
+                reasons[index] = reason
+        return tuple(reasons)
 
     async def _check_host(self, check: TaskCheck, container: ContainerSpec) -> AsyncIterator[HostFinding]:
         name = check.spec.name

@@ -13,6 +13,8 @@ from swarm.model.visibility import Shown
 
 CHECKED_PATHS_MAX = 1000
 """The maximum number of paths in one request. Each costs a node one call to its engine."""
+CREATION_TIMEOUT_S = 3.0
+"""Seconds that a node gets to create the directories of one deploy."""
 
 
 @frozen
@@ -21,6 +23,15 @@ class PathFacts:
 
     present: tuple[str, ...] = ()
     missing: tuple[str, ...] = ()
+
+
+@frozen
+class NewDirectory:
+    """A missing source of a bind mount that a deploy creates."""
+
+    path: str
+    required_parents: tuple[str, ...] = ()
+    """The directories above it that must exist already, because other mounts would otherwise find them empty."""
 
 
 @frozen

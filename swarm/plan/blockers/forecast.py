@@ -109,7 +109,7 @@ def forecast_stack(
     nodes = _assume_paths(scratch, [service.spec for service in services], facts)
     objects = _iter_objects(view, scratch, {it.id for it in services}, nodes, has_neighbors and can_simulate)
     store = yield from build_store_copy(list(objects), scratch.version)
-    data_nodes = {service.id: _find_data_nodes(store, service, Slot(1)) for service in starting}
+    data_nodes = {service.id: find_data_nodes(store, service, Slot(1)) for service in starting}
     image_nodes = {} if only_creates_services(steps) else _find_image_nodes(view, store, starting)
     simulated = {service.id for service in starting if can_simulate and not is_job(service.spec)}
     planners = FORECAST_PLANNERS if can_simulate else (NodeNumbersPlanner,)
@@ -158,14 +158,14 @@ def _assume_paths(
     """Return the nodes with their latest paths. A path that the stack itself may create counts as unknown."""
     nodes = {node.id: node for node in (*view.nodes(), *apply_path_facts(view, facts, specs))}
     missing = {path for node in nodes.values() for path in node.missing_paths}
-    lasting = {path for path in missing if not any(_may_create_path(spec, path, specs) for spec in specs)}
+    lasting = {path for path in missing if not any(may_create_path(spec, path, specs) for spec in specs)}
     return {
         id: evolve(node, missing_paths=tuple([path for path in node.missing_paths if path in lasting]))
         for id, node in nodes.items()
     }
 
 
-def _may_create_path(spec: ServiceSpec, path: str, specs: Collection[ServiceSpec]) -> bool:
+def may_create_path(spec: ServiceSpec, path: str, specs: Collection[ServiceSpec]) -> bool:
     """Return whether starting a service may create a path on its node.
 
     A service that can write to a system directory, or to all of the host, counts only if another one waits for it.
@@ -225,13 +225,14 @@ def _find_image_nodes(
         nodes = {pulling[image]} if image in pulling else set()
         running = [task for task in view.tasks_of_service(service.id) if task.is_up]
         if isinstance(mode, Replicated) and len(running) <= min(mode.replicas, SIMULATED_TASKS_MAX):  # all of them stay
-            ties = filter(None, (_find_data_nodes(store, service, task.slot) for task in running))
+            ties = filter(None, (find_data_nodes(store, service, task.slot) for task in running))
             nodes.update(*(tied for tied in ties if len(tied) == 1))
         found[service.id] = frozenset(nodes)
     return found
 
 
-def _find_data_nodes(view: StoreView, service: Service, slot: Slot) -> frozenset[NodeId] | None:
+def find_data_nodes(view: StoreView, service: Service, slot: Slot) -> frozenset[NodeId] | None:
+    """Return the nodes to which existing data restricts a slot, or None if it may run anywhere."""
     if not isinstance(service.spec.mode, Replicated):
         return None
     if (volumes := compute_volume_affinity(view, service, service.spec, slot, {})) is not None:

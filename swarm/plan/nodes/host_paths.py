@@ -49,7 +49,7 @@ def locate_paths(view: StoreView, paths: Sequence[str], facts: Mapping[NodeId, P
     for node in list_binding_nodes(view):
         name, reply = format_node_name(view, node.id), facts.get(node.id, PathFacts())
         found, missing = set(reply.present), set(reply.missing)
-        has_no_containers = node.id in facts and not _may_have_engine(view, node)
+        has_no_containers = node.id in facts and not may_have_engine(view, node)
         for path in present:
             if path in found:
                 present[path].append(name)
@@ -58,7 +58,7 @@ def locate_paths(view: StoreView, paths: Sequence[str], facts: Mapping[NodeId, P
     return tuple([PathLocation(path, tuple(sorted(present[path])), tuple(sorted(unknown[path]))) for path in paths])
 
 
-def _may_have_engine(view: StoreView, node: Node) -> bool:
+def may_have_engine(view: StoreView, node: Node) -> bool:
     """Return whether a node has an engine, or has run containers on one that is stopped now."""
     specs = filter(None, map(view.spec_of, view.tasks_of_node(node.id)))
     return "docker" in node.description.executors or any(spec.task.runtime_kind == "docker" for spec in specs)

@@ -17,7 +17,7 @@ from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.backups.verification import VolumeSurvey
 from swarm.model.ids import TaskId
 from swarm.model.objects import TaskAddress
-from swarm.model.reports.host_checks import HostFinding, PathFacts, TaskCheck
+from swarm.model.reports.host_checks import HostFinding, NewDirectory, PathFacts, TaskCheck
 from swarm.model.specs import BIND_CREATE_SOURCE, ContainerSpec, NodeDescription
 from swarm.model.volumes.server_state import OpenedDatabase, ServerObservation
 from swarm.testing.doubles.bridges import SimulatedBridge
@@ -129,6 +129,14 @@ class SimulatedContainers(SimulatedExecutor):
         """Find nothing, because only its script can make a simulated task fail. See `ChecksHost`."""
         await trio.lowlevel.checkpoint()
         return ()
+
+    async def create_directories(self, directories: Sequence[NewDirectory], *, is_dry_run: bool) -> tuple[str, ...]:
+        """See `CreatesDirectories`."""
+        await trio.lowlevel.checkpoint()
+        missing = self._machine.missing_paths
+        reasons = ["a parent is missing" if missing & {*it.required_parents} else "" for it in directories]
+        missing -= {it.path for it, reason in zip(directories, reasons, strict=True) if not (reason or is_dry_run)}
+        return tuple(reasons)
 
     async def connect(self, place: NodeNetwork, peers: frozenset[str]) -> None:
         """Create the bridge if necessary, and connect it to these hosts."""

@@ -12,7 +12,7 @@ from swarm.executors.base import Controller, Executor, LogLine, LogOptions, Work
 from swarm.executors.capabilities import LoadBalancing, Networking, PrefetchesImages, SeesConnections, SupportsSurvey
 from swarm.executors.exec import SupportsExec
 from swarm.executors.health import MonitorsHealth, ReportsAddresses
-from swarm.executors.host_checks import ChecksHost
+from swarm.executors.host_checks import ChecksHost, CreatesDirectories
 from swarm.executors.leased import GracefulLeasing, Leasing
 from swarm.executors.measuring import Measuring
 from swarm.executors.port_forward import SupportsPortForward
@@ -73,6 +73,8 @@ class SimExecutor:
             self.consumption, self.answer = inner.consumption, inner.answer
         if isinstance(inner, ChecksHost):
             self.check_paths, self.check_tasks = inner.check_paths, inner.check_tasks
+        if isinstance(inner, CreatesDirectories):
+            self.create_directories = inner.create_directories
         if isinstance(inner, Leasing):
             self.since_boot, self.lease, self.end_lease = inner.since_boot, self._lease, self._end_lease
         if isinstance(inner, GracefulLeasing):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarm.classes import frozen
 from swarm.model.features import Feature, class_since
-from swarm.model.reports.host_checks import HostFinding, PathFacts, PathLocations, TaskCheck
+from swarm.model.reports.host_checks import HostFinding, NewDirectory, PathFacts, PathLocations, TaskCheck
 from swarm.model.users import UserRole
 from swarm.runtime.message import Request
 from swarm.wire.audit_rules import AuditScope, audited
@@ -37,3 +37,15 @@ class CheckTasks(Request[tuple[HostFinding, ...]]):
     """Find the reasons why the receiving node would reject tasks. Nothing is pulled or created."""
 
     checks: tuple[TaskCheck, ...]
+
+
+@wire_message("examiner.create_directories", to="examiner", at=At.NODE, roles=MANAGERS, lane=Lane.BULK)
+@class_since(Feature.CREATED_DIRECTORIES)
+@frozen
+class CreateDirectories(Request[tuple[str, ...]]):
+    """Create sources of bind mounts on the receiving node. The reply has, for each, the reason why it was not created
+    or an empty string.
+    """
+
+    directories: tuple[NewDirectory, ...]
+    is_dry_run: bool = False

@@ -73,6 +73,10 @@ class DeployStack(Request[DeployResult]):
         default=None, metadata=ungated("an older leader refuses no loss")
     )
     """See `Release`. It is None if the client offers no such choice."""
+    creatable_paths: Unrestricted[tuple[str, ...]] = field(
+        default=(), metadata=ungated("an older leader refuses a missing directory")
+    )
+    """The sources of bind mounts that Docker Compose would create. Ignored unless the user may create bind mounts."""
 
 
 @frozen

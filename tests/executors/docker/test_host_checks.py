@@ -10,7 +10,7 @@ import pytest
 
 from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.host_checks import HostChecker
-from swarm.model.reports.host_checks import PathFacts, TaskCheck
+from swarm.model.reports.host_checks import NewDirectory, PathFacts, TaskCheck
 from swarm.model.specs import ContainerSpec, Isolation, Port, ServiceSpec, TaskSpec
 from swarm.ports.volumes import directory_probe
 from tests.executors.docker.world import DockerHarness, running_executor
@@ -68,3 +68,12 @@ async def test_major_version_is_read_from_an_image_that_the_engine_has(harness: 
         assert [(it.service, it.subject) for it in findings] == [("by-id", "18"), ("by-name", "18")]
     finally:
         api.remove_image(id, force=True)
+
+
+@pytest.mark.needs("engine")
+async def test_nested_directories_are_created_in_any_order(harness: DockerHarness, tmp_path: Path) -> None:
+    (tmp_path / "other").touch()
+    paths, executor = (f"{tmp_path}/app", f"{tmp_path}/app/logs"), harness.executor()
+    for is_dry_run, facts in ((True, PathFacts(missing=paths)), (False, PathFacts(paths))):
+        assert await executor.create_directories([*map(NewDirectory, paths)], is_dry_run=is_dry_run) == ("", "")
+        assert await executor.check_paths(paths) == facts

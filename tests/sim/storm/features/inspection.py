@@ -9,6 +9,10 @@ import trio
 
 from swarm.executors.exec import ExecSpec
 from swarm.model.compose_projects import ImportAction, ImportStep
+from swarm.model.labels import STACK_LABEL
+from swarm.model.specs import ContainerSpec, Mount, Placement, ServiceSpec, TaskSpec
+from swarm.model.stacks import StackDeclaration
+from swarm.model.states import MountType
 from swarm.runtime.message import Request
 from swarm.testing.faults import pick_manager
 from swarm.wire.messages.compose_imports import FindComposeProject, RunImportStep
@@ -23,6 +27,7 @@ from swarm.wire.messages.networks import ListNetworks
 from swarm.wire.messages.overview import WatchCluster
 from swarm.wire.messages.rebalance import PlanRebalance
 from swarm.wire.messages.routes import ListRoutes, WatchRoutes
+from swarm.wire.messages.stacks import DeployStack
 from swarm.wire.messages.volumes import ListVolumes
 from swarm.wire.messages.what_if import RunWhatIf
 from tests.sim.storm.features.base import Action, Feature, get_target_actor
@@ -34,7 +39,15 @@ class Inspection(Feature):
     name = "inspection"
 
     def actions(self) -> Sequence[Action]:
-        return (self.read, self.read, self.watch, self.exec, self.prune_named_as_anonymous, self.import_missing_project)
+        return (
+            self.read,
+            self.read,
+            self.watch,
+            self.exec,
+            self.prune_named_as_anonymous,
+            self.import_missing_project,
+            self.plan_new_directory,
+        )
 
     async def read(self) -> None:
         name, node = self.pick_service().spec.name, self.pick_node().id
@@ -58,6 +71,22 @@ class Inspection(Feature):
         step = ImportStep("missing", ImportAction.COPY, self.draw.new(), "/missing", "missing_data")
         if (await self.story.ask(RunImportStep(self.pick_node().id, step))).is_done:
             self.world.checkers.fail("the directory of a missing Compose project was copied")
+
+    async def plan_new_directory(self) -> None:
+        """Plan a deploy for one node that needs a missing directory. No node may create it."""
+        path, placement = "/srv/planned", Placement(constraints=(f"node.id == {self.pick_node().id}",))
+        machines = [node.machine.tasks for node in self.world.nodes.values()]
+        for machine in machines:
+            machine.missing_paths.add(path)
+        task = TaskSpec(ContainerSpec("web:1", mounts=(Mount("/data", path, MountType.BIND),)), placement=placement)
+        declaration = StackDeclaration(
+            "planned", services=(ServiceSpec("planned_web", task, labels={STACK_LABEL: "planned"}),)
+        )
+        result = await self.story.ask(DeployStack(declaration, plan_only=True, creatable_paths=(path,)))
+        if any(path in note for note in result.notes):
+            self.world.checkers.probe("new directory planned")
+        if not all(path in machine.missing_paths for machine in machines):
+            self.world.checkers.fail(f"a plan has created {path}")
 
     async def watch(self) -> None:
         routes = WatchRoutes(tuple(sorted(self.world.checkers.store.routes.list_services())), WATCH_S / 2)
