@@ -21,6 +21,7 @@ from swarm.actors.control.path_copies import check_path_copy
 from swarm.actors.control.requests import COMMIT_TIMEOUT_S, WRITE_ATTEMPTS_MAX, OperatorApiActor
 from swarm.actors.control.slices import run_in_slices
 from swarm.actors.control.stack_blockers import add_blockers
+from swarm.actors.control.streams.file_comparisons import wait_for_file_comparisons
 from swarm.actors.control.streams.progress import stream_progress
 from swarm.actors.control.user_permissions import authorize_message
 from swarm.actors.control.user_replies import restore_hidden_fields
@@ -328,6 +329,8 @@ class StacksApi(OperatorApiActor):
             return event.kind in (Kind.STACK, Kind.RELEASE)  # everything else is picked up by the periodic check
 
         async def describe(view: StoreView) -> api.ReleaseProgress:
+            if (latest := view.stacks.get_release(request.name, request.number)) and not latest.is_running:
+                await wait_for_file_comparisons(view, view.stacks.list_services(request.name))
             monitor.mark_changed()
             while True:
                 stack, release = view.stacks.get(request.name), view.stacks.get_release(request.name, request.number)

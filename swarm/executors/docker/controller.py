@@ -189,6 +189,8 @@ class DockerController:
     @_redact_errors
     async def start(self) -> Running:
         """Start the container, and return once it is running and, if it has a health check, healthy."""
+        if await self._own.renew_image_volumes():
+            self._last_observation = None
         container_to_start, self._own.made = self._own.made, ""
         # `prepare` did not just create the container, so it may already have been started.
         if not container_to_start:
@@ -208,7 +210,10 @@ class DockerController:
                     await self._services.inventory.fingerprint_new_volumes(created, self._workload)
                 await self._start_container(container_to_start)
             await self._services.networks.align_mtus(self._workload.networks)
-        return await self._wait_until_started()
+        running = await self._wait_until_started()
+        if self._last_observation is not None and self._last_observation.found is not None:
+            self._own.check_for_outdated_files(self._last_observation.found)
+        return running
 
     def report_addresses_to(self, listener: AddressListener) -> None:
         """See `ReportsAddresses`."""

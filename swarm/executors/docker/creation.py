@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
 from operator import methodcaller
-from typing import Any
+from typing import Any, TypeAlias
 
 from attrs import field
 
@@ -44,14 +44,19 @@ from swarm.executors.docker.output import LogBuffer
 from swarm.executors.docker.project_volumes import create_project_directories, give_to_container_user
 from swarm.executors.docker.prune_guard import add_prune_guards, create_guarded
 from swarm.executors.docker.rehearsal import RehearsalGuard, confine_config
+from swarm.executors.docker.removal import treat_refusals_as_temporary
 from swarm.executors.docker.shipped_mounts import prepare_shipped_mounts
 from swarm.executors.docker.sidecars import SidecarTarget
+from swarm.executors.docker.spare_volumes import SpareVolume, SpareVolumes
 from swarm.executors.docker.stack_bridges import StackBridges
 from swarm.executors.docker.task_volumes import (
     add_inherited_volumes,
     create_task_volumes,
     fetch_image_volume_paths,
     find_inherited_volumes,
+    find_predecessor,
+    list_anonymous_volumes,
+    parse_inherited_volumes,
 )
 from swarm.executors.docker.volume_owners import initialize_volume_directories
 from swarm.executors.docker.writer_gate import WriterGate
@@ -60,6 +65,7 @@ from swarm.model.access.privileges import Privilege
 from swarm.model.addresses.subnets import format_bridge_name
 from swarm.model.ids import TaskId
 from swarm.model.specs import ContainerSpec
+from swarm.model.states import UpdateOrder
 from swarm.ports.network.dns_net import SystemDnsNet
 from swarm.ports.storage.disk import is_file, make_directory
 
@@ -71,6 +77,9 @@ NO_SUCH_CONTAINER_MESSAGE = "no such container"
 """The error text that Docker and Podman use for a missing container. A 404 response from a proxy in front of the engine
 has different text.
 """
+
+_Renewal: TypeAlias = tuple[dict[str, Any], dict[str, SpareVolume | None]]
+"""A container that is being created again, and the volumes that it loses, each with its spare if there is one."""
 
 
 @frozen
@@ -89,6 +98,7 @@ class ControllerDependencies:
     stack_bridges: StackBridges
     log_limiter: LogLimiter
     inventory: DockerInventory = field(kw_only=True)
+    spare_volumes: SpareVolumes = field(kw_only=True)
     labels: Mapping[str, str] = field(factory=dict)
     """The labels to set on every container. They let other nodes on this host identify the node that owns the container."""
     warnings: dict[TaskId, str] = field(factory=dict)
@@ -103,6 +113,10 @@ class ControllerDependencies:
     """The path of the file that exists while new volumes get the prune guard."""
     rehearsal: RehearsalGuard | None = None
     """The guard that every container must pass if the cluster is a rehearsal."""
+    report_outdated_files: Callable[[dict[str, Any], Workload, str], None] = field(
+        kw_only=True, default=lambda *_: None
+    )
+    """A function that starts `DockerInventory.report_outdated_files` in the background."""
     writer_gate: WriterGate = field(init=False)
     history: EventHistory = field(init=False)
     static_addresses: StaticAddressStarter = field(init=False)
@@ -152,6 +166,10 @@ class TaskContainer:
         labels.update(services.labels)
         self.made = ""
         """The ID of the container if `prepare` has created it and it has not been started yet; otherwise empty."""
+        self._previous_image = ""
+        """The image ID of the slot's previous container, until `check_for_outdated_files` has used it."""
+        self._renewal: _Renewal | None = None
+        """The renewal in progress, which is kept so that a retry can finish it."""
 
     async def prepare(self) -> None:
         """Create the container, pulling its image if necessary, and attach it to its networks."""
@@ -159,7 +177,59 @@ class TaskContainer:
             await self._services.rehearsal.check_task(self._workload, self._spec)
         listed = await self._services.listings.list_service_containers(self._workload.service_id)
         if all(container["Labels"][LABEL_TASK_ID] != self._workload.task_id for container in listed):
+            self._previous_image = (find_predecessor(listed, self._workload) or {}).get("ImageID", "")
             await self._provision_container(listed)
+        await self._complete_container()
+
+    async def renew_image_volumes(self) -> bool:
+        """If the container has not started and has inherited volumes with only another image's files, create it again
+        with new ones. Return whether that was done.
+
+        `prepare` cannot decide this, because the previous task may still write to a volume while it stops.
+        """
+        if self._renewal is None and self._services.inventory.has_renewal_candidates(self._workload):
+            self._renewal = await self._find_renewal()
+        if self._renewal is None:
+            return False
+        container, outdated = self._renewal
+        inherited = set(parse_inherited_volumes(container["Config"]["Labels"])) - outdated.keys()
+        sources = {name: name for name in inherited} | {old: spare.name for old, spare in outdated.items() if spare}
+        volumes = {
+            target: sources[name] for target, name in list_anonymous_volumes(container).items() if name in sources
+        }
+        await self._services.inventory.discard_unstarted_container(container)
+        await self._create_from_shared_image(SharedImage(container["Image"], container["Config"]["Image"]), volumes)
+        for old, spare in outdated.items():
+            if spare is not None:
+                await self._services.spare_volumes.hand_over(old, spare)
+        # A spare counts as inherited. Without a record, its successor would keep it even if this container never runs.
+        if (created := await self.inspect()) is not None:
+            self._services.inventory.observe(created, self._workload)
+        await self._complete_container()
+        self._renewal = None
+        return True
+
+    async def _find_renewal(self) -> _Renewal | None:
+        with treat_refusals_as_temporary():
+            container = await self.inspect()
+            if container is None or container["State"]["Status"] != CREATED_STATE:
+                return None
+            inventory, spec = self._services.inventory, self._workload.spec
+            inherited = parse_inherited_volumes(container["Config"]["Labels"])
+            candidates = inventory.list_renewal_candidates(inherited, container["Image"])
+            may_overlap = any(it and it.order is UpdateOrder.START_FIRST for it in (spec.update, spec.rollback))
+            outdated = await inventory.find_untouched_volumes(candidates, may_overlap=may_overlap)
+        spares = {name: self._services.spare_volumes.find(name, container["Image"]) for name in sorted(outdated)}
+        return (container, spares) if spares else None
+
+    def check_for_outdated_files(self, container: dict[str, Any]) -> None:
+        """Begin to look for changes of the image that the volumes of the started container hide."""
+        previous, self._previous_image = self._previous_image, ""
+        if previous and previous != container["Image"] and container.get("Mounts"):
+            self._services.report_outdated_files(container, self._workload, previous)
+
+    async def _complete_container(self) -> None:
+        """Give the created container its remaining networks, and prepare the directories that it mounts."""
         await self._attach_extra_networks()
         # To find the container's user, the engine mounts everything. So all directories are created before any gets its owner.
         unclaimed = await create_project_directories(self._engine, self._spec)

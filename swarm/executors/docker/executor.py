@@ -57,6 +57,7 @@ from swarm.executors.docker.log_limits import LogLimiter
 from swarm.executors.docker.output import ContainerLogReader, LogBuffer
 from swarm.executors.docker.rehearsal import RehearsalGuard
 from swarm.executors.docker.removal import treat_refusals_as_temporary
+from swarm.executors.docker.spare_volumes import SpareVolumes
 from swarm.executors.docker.stack_bridges import StackBridges
 from swarm.executors.docker.stats import ContainerStatsCollector
 from swarm.executors.lease_guards import LeaseGuardMixin
@@ -143,9 +144,11 @@ class DockerExecutor(LeaseGuardMixin):
             labels={LABEL_NODE_STATE: state, **({LABEL_CLUSTER_ID: cluster_id} if cluster_id else {})},
             state=state,
             inventory=self.inventory,
+            spare_volumes=SpareVolumes(engine, node_id, self.inventory),
             dns_clients=self._dns_clients,
             api_socket=api_socket,
             prune_guard_file=prune_guard_file,
+            report_outdated_files=self._start_outdated_file_search,
         )
         self._device_scanner = DeviceScanner()
         self._host_checker = HostChecker(
@@ -303,13 +306,15 @@ class DockerExecutor(LeaseGuardMixin):
         return await self._dns_clients.process_on(number)
 
     async def prefetch_image(self, image: str, registry_auth: str) -> str:
-        """Pull the image unless the engine has it. See `PrefetchesImages`."""
+        """Pull the image unless the engine has it, and prepare the volumes that it will renew. See `PrefetchesImages`."""
         if (found := await self._engine.find("image", image)) is None:
             shared = await self._pull_image(image, registry_auth)
             found = await self._engine.find("image", image if shared is None else shared.id)
             # The node's list of shared images can lag behind a `docker image prune`.
             if shared is not None and found is None:
                 raise TemporaryError(f"image {shared.name} was deleted in the meantime")
+        if found is not None and self._nursery is not None:
+            await self._services.spare_volumes.prepare(image, found["Id"], self._nursery)
         return read_image_version((found or {}).get("Config") or {})
 
     async def why_no_image(self, image: str) -> str:
@@ -441,6 +446,10 @@ class DockerExecutor(LeaseGuardMixin):
     async def _start_log_reader(self, log_buffer: LogBuffer, container: str, options: LogOptions, tty: bool) -> None:
         nursery = await self._get_nursery()
         nursery.start_soon(partial(self._logs.read, log_buffer, container, options, tty=tty))
+
+    def _start_outdated_file_search(self, container: dict[str, Any], workload: Workload, old_image: str) -> None:
+        if self._nursery is not None:
+            self._nursery.start_soon(self.inventory.report_outdated_files, container, workload, old_image)
 
     async def _get_nursery(self) -> trio.Nursery:
         """Return the nursery of `run`, waiting until it is open. The agent calls `run` once for the lifetime of the

@@ -29,6 +29,7 @@ from swarm.executors.docker.config import (
 )
 from swarm.executors.docker.confinement import check_new_volume
 from swarm.executors.docker.connection.engine import Engine
+from swarm.executors.docker.inspection import CREATED_STATE
 from swarm.executors.docker.prune_guard import create_guarded, should_guard
 from swarm.model.specs import EXTERNAL_VOLUME_OPTION, ContainerSpec, Mount
 from swarm.model.states import MountType
@@ -144,7 +145,14 @@ async def find_inherited_volumes(
     if last is None or not may_have_volumes(last):
         return {}
     container_info = await engine.find("container", last["Id"])
-    return {} if container_info is None else list_anonymous_volumes(container_info)
+    if container_info is None:
+        return {}
+    volumes = list_anonymous_volumes(container_info)
+    if container_info["State"]["Status"] != CREATED_STATE:
+        return volumes
+    # The new volumes of a container that never ran have only its image's files, which a rollback must not get.
+    inherited = parse_inherited_volumes(container_info["Config"]["Labels"])
+    return {target: name for target, name in volumes.items() if name in inherited}
 
 
 def may_have_volumes(listed: Mapping[str, Any]) -> bool:

@@ -45,7 +45,7 @@ from swarm.plan.services.revise import can_roll_back, describe_ended_outage, has
 from swarm.plan.services.update import DEPENDENCY_FAILURE_PREFIX, can_fail
 from swarm.plan.slices import Slices
 from swarm.plan.start_order.waits import NO_START_BLOCKER, DependencyChecker, StartBlocker
-from swarm.plan.volumes.uncovered import list_misplaced_data_warnings
+from swarm.plan.volumes.uncovered import list_misplaced_data_warnings, list_outdated_file_warnings
 
 ITEMS_PER_SLICE = 500
 """The number of slots or tasks examined before yielding to the event loop. Examining this many takes 1 to 4 ms."""
@@ -94,7 +94,11 @@ def compute_service_progress(
             stack.pop()
             if not stack:
                 service = view.service(service_id) if finished.converged else None
-                notes = () if service is None else list_misplaced_data_warnings(view, service)
+                notes = (
+                    ()
+                    if service is None
+                    else [*list_misplaced_data_warnings(view, service), *list_outdated_file_warnings(view, service)]
+                )
                 return evolve(finished, notes=(*finished.notes, *notes))
             progress_cache[finished.service_id] = not (finished.converged or finished.failed or finished.hopeless)
             continue

@@ -4,7 +4,8 @@ The rules for an anonymous volume:
 
 - It belongs to one mount point of one slot, identified by the service's name and stack. That slot's next task gets it,
   even if the service was created again in between.
-- Without a container, it is deleted only if it is empty, is a declared cache, or has expired.
+- If it has only the unchanged files of an image, a task with another image gets a new one instead.
+- Without a container, it is deleted only if it is empty, has only such files, is a declared cache, or has expired.
 - It ages only while the leader confirms that its service is gone. Dates do not count, because a clock can jump, and
   nobody can export the data of a node that is off.
 - Its record is never evicted, because nothing else says whose data it is.
@@ -13,11 +14,12 @@ The rules for an anonymous volume:
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from hashlib import sha256
 
 from attrs import evolve
 
 from swarm.classes import frozen
-from swarm.model.ids import NEVER, Instant, ServiceId, Slot, TaskId
+from swarm.model.ids import NEVER, Instant, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import RETENTION_DAYS, DataMount
 from swarm.plan.nodes.served_databases import DatabaseUse, TaskData, update_databases
@@ -27,6 +29,9 @@ MOUNTS_PER_NODE_MAX = 2000
 RETENTION_S = RETENTION_DAYS * 86_400.0
 EXPIRY_DRIFT_MAX_S = 3600.0
 """The error that a record's `expires_at` may have. Each correction is a write to the store."""
+EMPTY_FINGERPRINT = sha256().hexdigest()
+"""The fingerprint of an empty directory."""
+OUTDATED_FILE_LENGTH_MAX = 200
 
 
 @frozen
@@ -45,6 +50,18 @@ class LedgerEntry:
     """The time for which an anonymous volume is known to have had neither a container nor a service."""
     disk: str = ""
     """For a bind mount, the host's mount point of the file system on which a database was last seen."""
+    initial_image: str = ""
+    """The ID of the image whose files `initial_fingerprint` describes, or empty if it is unknown."""
+
+    def may_be_renewed(self, image_id: str | None) -> bool:
+        """Return True if this volume may make way for a new one with the image's files, provided that a fingerprint
+        shows it unchanged. An empty volume hides nothing, and a database stays even if nothing has written to it.
+
+        An `image_id` of None stands for any other image.
+        """
+        mount = self.mount
+        has_image_files = self.initial_fingerprint not in ("", EMPTY_FINGERPRINT)
+        return has_image_files and self.initial_image != image_id and not (mount.is_database or mount.databases)
 
 
 class DataLedger:
@@ -74,6 +91,9 @@ class DataLedger:
                 databases=old.databases,
                 has_sqlite_file=old.has_sqlite_file,
                 is_untouched=old.is_untouched,
+                outdated_file=old.outdated_file,
+                outdated_revision=old.outdated_revision,
+                is_comparing=old.is_comparing,
                 last_used_at=at,
             )
         self.entries[mount.id] = entry = evolve(
@@ -138,6 +158,19 @@ class DataLedger:
         for record in self.list_slot_records(service_name, slot):
             if (databases := update_databases(task, record, use)) != record.databases:
                 self.entries[record.id] = evolve(self.entries[record.id], mount=evolve(record, databases=databases))
+
+    def begin_comparison(self, ids: Iterable[str], revision: RevisionNumber) -> None:
+        """Record that these volumes are being compared with a revision's image."""
+        for record in self.list_records(ids):
+            mount = evolve(record, outdated_file="", outdated_revision=revision, is_comparing=True)
+            self.entries[record.id] = evolve(self.entries[record.id], mount=mount)
+
+    def end_comparison(self, ids: Iterable[str], outdated_file: str = "") -> None:
+        """Record the result for those of these volumes that are being compared."""
+        text = outdated_file.encode(errors="replace").decode()[:OUTDATED_FILE_LENGTH_MAX]
+        for record in (it for it in self.list_records(ids) if it.is_comparing):
+            mount = evolve(record, outdated_file=text, is_comparing=False)
+            self.entries[record.id] = evolve(self.entries[record.id], mount=mount)
 
     def list_slot_records(self, service_name: str, slot: Slot) -> list[DataMount]:
         """Return the records of a slot, including those of removed services of that name."""

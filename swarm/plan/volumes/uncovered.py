@@ -18,6 +18,7 @@ from pathlib import PurePosixPath
 from swarm.model.ids import Slot
 from swarm.model.objects import Service, Volume
 from swarm.model.specs import ContainerSpec
+from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.model.volumes.mounts import expand_volume_names, find_local_volumes
@@ -90,6 +91,27 @@ def _list_backup_obstacles(view: StoreView, volumes: Collection[Volume]) -> Iter
 def _is_reported_empty(view: StoreView, volume: Volume) -> bool:
     records = [it for it in view.data_mounts.list_for_source(volume.name) if it.node_id in volume.nodes]
     return bool(records) and not any(record.has_data or record.subpath for record in records)
+
+
+def is_comparing_files(view: StoreView, service: Service) -> bool:
+    """Return True if a ready node may be about to add to `list_outdated_file_warnings`."""
+    records = view.data_mounts.list_for_service(service.spec.name)
+    nodes = (view.node(it.node_id) for it in records if it.is_comparing and it.outdated_revision == service.revision)
+    return any(node is not None and node.status.state is NodeState.READY for node in nodes)
+
+
+def list_outdated_file_warnings(view: StoreView, service: Service) -> list[str]:
+    """Describe the volumes that keep the current revision's tasks from seeing a change of their image."""
+    warnings: dict[str, str] = {}
+    for record in view.data_mounts.list_for_service(service.spec.name):
+        if record.outdated_file and (record.service_id, record.outdated_revision) == (service.id, service.revision):
+            volume = "its anonymous volume" if record.is_anonymous else f"volume {record.source}"
+            warnings[record.target] = (
+                f"{service.spec.name} does not see the new image's files in {record.target}, such as "
+                f"{record.outdated_file!r}, because {volume} hides them; remove that mount if they should come from "
+                "the image, or have the task copy them from another directory when it starts"
+            )
+    return [warnings[target] for target in sorted(warnings)]
 
 
 def list_misplaced_data_warnings(view: StoreView, service: Service) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,8 +12,9 @@ from hypothesis import strategies as st
 
 from swarm.model.ids import Instant, NodeId, ServiceId, Slot, TaskId
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.model.volumes.inventory import RETENTION_DAYS, DataMount, DataMountKind
+from swarm.model.volumes.inventory import RETENTION_DAYS, DataMount, DataMountKind, ServedDatabase
 from swarm.plan.volumes.ledger import MOUNTS_PER_NODE_MAX, DataLedger, LedgerEntry
+from swarm.ports.volumes.directory_probe import compute_fingerprint
 
 RETENTION_S = RETENTION_DAYS * 86_400
 MOUNT = DataMount(
@@ -116,3 +118,17 @@ def test_database_is_kept_even_if_its_mount_may_start_on_any_node(content: Direc
     id = use(ledger := DataLedger(), "t", 1, is_disposable=True)
     ledger.end_tasks((), [TaskId("t")], Instant(2))
     assert ledger.may_delete(id, content) == (content in ("empty", "files"))
+
+
+def test_only_ordinary_files_of_another_image_may_be_renewed(tmp_path: Path) -> None:
+    entry = LedgerEntry(MOUNT, "v", initial_fingerprint="f", initial_image="old")
+    assert entry.may_be_renewed("new") and evolve(entry, initial_image="").may_be_renewed("new")
+    opened = ServedDatabase(DirectoryContent.FILES, "seed.sqlite")
+    for kept in (
+        evolve(entry, initial_image="new"),
+        evolve(entry, initial_fingerprint=""),
+        evolve(entry, initial_fingerprint=compute_fingerprint(str(tmp_path))),
+        evolve(entry, mount=evolve(MOUNT, content=DirectoryContent.POSTGRESQL)),
+        evolve(entry, mount=evolve(MOUNT, databases=(opened,))),
+    ):
+        assert not kept.may_be_renewed("new")

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import pytest
+import trio
+from attrs import evolve
 
+from swarm.actors.control.streams.file_comparisons import wait_for_file_comparisons
 from swarm.model.backups.operations import BackupOperation, OperationKind
 from swarm.model.backups.repositories import BackupRepository
-from swarm.model.changes import Create
+from swarm.model.changes import Create, Update
 from swarm.model.errors import SwarmError
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount
 from swarm.model.states import Availability
@@ -18,6 +21,7 @@ from swarm.plan.progress.progress import compute_service_progress
 from swarm.plan.requests.volume_archives import choose_archive_node
 from swarm.plan.slices import run_to_completion
 from swarm.plan.volumes.replication import find_replication_error
+from swarm.plan.volumes.uncovered import is_comparing_files
 from tests.plan.volumes.tie_world import DATABASE, EMPTY, FILES, MOUNTS, SQLITE, TARGET, TieWorld, make_spec
 
 IMAGE, ANONYMOUS, BIND = DataMountKind.IMAGE, DataMountKind.ANONYMOUS, DataMountKind.BIND
@@ -97,3 +101,35 @@ def test_drain_continues_once_the_data_is_given_up():
     world.change_node(availability=Availability.DRAIN)
     world.update(runtime=GIVEN_UP)
     assert world.where() == world.homes() == ["w2"]
+
+
+@pytest.mark.parametrize(("revision", "is_warned"), [(1, True), (0, False)])
+def test_deploy_warns_about_an_outdated_file_only_for_the_revision_that_found_it(revision, is_warned):
+    world = make_world(IMAGE, FILES, BESIDE)
+    (record,) = world.store.data_mounts.list_for_source("data")
+    service = world.store.get_service_by_name("db")
+    found = evolve(record, service_id=service.id, outdated_file="/uploads/logo.png", outdated_revision=revision)
+    world.commit(Update(found))
+    notes = run_to_completion(compute_service_progress(world.store, service.id, world.now)).notes
+    assert ["'/uploads/logo.png', because volume data hides them" in note for note in notes] == [True] * is_warned
+
+
+@pytest.mark.parametrize("ends", [True, False])
+async def test_waiting_client_outlasts_a_comparison_within_a_limit(autojump_clock, ends):
+    world = make_world(IMAGE, FILES, BESIDE)
+    services = [world.store.get_service_by_name("db")]
+
+    def report(**changes):
+        (record,) = world.store.data_mounts.list_for_source("data")
+        world.commit(Update(evolve(record, outdated_revision=1, **changes)))
+
+    async def end_comparison():
+        await trio.sleep(3)
+        report(is_comparing=not ends)
+
+    assert not await wait_for_file_comparisons(world.store, services)
+    report(is_comparing=True)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(end_comparison)
+        assert await wait_for_file_comparisons(world.store, services)
+        assert is_comparing_files(world.store, services[0]) != ends

@@ -11,6 +11,7 @@ from attrs import evolve
 
 from swarm.actors.control.requests import READ_TIMEOUT_S, closing_sink
 from swarm.actors.control.slices import run_in_slices
+from swarm.actors.control.streams.file_comparisons import wait_for_file_comparisons
 from swarm.actors.store.messages import Committed, ReadBarrier, WatchStore
 from swarm.model.changes import Kind
 from swarm.model.events import Event
@@ -81,7 +82,14 @@ async def follow_service(
             stall_grace.evaluate(evolve(progress, notes=(*progress.notes, *notes)), now_s), now_s, steady_s
         )
 
-    await stream_progress(store, clock, sink, is_relevant, describe, is_final=lambda progress: progress.removed)
+    async def describe_with_warnings(view: StoreView) -> ServiceProgress:
+        progress = await describe(view)
+        service = view.service(id) if progress.converged else None
+        return await describe(view) if service and await wait_for_file_comparisons(view, [service]) else progress
+
+    await stream_progress(
+        store, clock, sink, is_relevant, describe_with_warnings, is_final=lambda progress: progress.removed
+    )
 
 
 async def follow_drain(store: Ref, id: NodeId, clock: Clock, sink: Sink[DrainProgress]) -> None:

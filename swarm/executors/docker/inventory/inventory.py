@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Mapping
 from operator import methodcaller
+from posixpath import normpath
 from typing import Any
 
 import trio
@@ -24,6 +25,7 @@ from swarm.executors.docker.inventory.databases import DatabaseObserver
 from swarm.executors.docker.inventory.files import LedgerFiles
 from swarm.executors.docker.inventory.scanner import DirectoryScan, DirectoryScanner, VolumeInfo
 from swarm.executors.docker.listings import fetch_task_containers
+from swarm.executors.docker.outdated_files import OutdatedFileFinder
 from swarm.executors.docker.removal import (
     remove_container,
     remove_container_only,
@@ -32,8 +34,11 @@ from swarm.executors.docker.removal import (
 )
 from swarm.executors.docker.task_volumes import list_anonymous_volumes, may_have_volumes, parse_inherited_volumes
 from swarm.model.ids import NEVER, NodeId, TaskId
+from swarm.model.image import get_repository
+from swarm.model.specs import ContainerSpec
+from swarm.model.specs.services import get_image
 from swarm.model.volumes.contents import DirectoryContent
-from swarm.model.volumes.inventory import DataMount
+from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.plan.networks.stacks import find_stack
 from swarm.plan.volumes.departed import describe_missing_database, find_expected_database, lacks_database
 from swarm.plan.volumes.ledger import DataLedger, LedgerEntry
@@ -46,6 +51,8 @@ RESCAN_DELAY_MAX_S = 5.0
 """The longest time for which the scan of an empty directory or a database is reused. Such a scan ends early."""
 FULL_RESCAN_DELAY_MAX_S = 60.0
 """The longest time for which any other scan is reused."""
+RENEWAL_CHECK_TIMEOUT_S = 2.0
+"""Seconds by which the search for unchanged volumes may delay a task. A volume that takes longer is kept."""
 
 
 class DockerInventory:
@@ -61,7 +68,9 @@ class DockerInventory:
         self._files_lock = trio.Lock()
         self._ledger = DataLedger()
         self._ledger.entries = {entry.mount.id: entry for entry in self._files.load()}
+        self._ledger.end_comparison(list(self._ledger.entries))  # a restart may have interrupted one
         self.databases = DatabaseObserver(self._ledger, self.clock)
+        self._outdated_files = OutdatedFileFinder(engine, node_id)
         self._should_adopt = bool(cluster_id)
         self._scan_deadlines: dict[str, float] = {}
         """The time of each record's next scan, on Trio's clock. A record without an entry is due."""
@@ -69,6 +78,8 @@ class DockerInventory:
         """The fingerprints of the new volumes whose containers have not started yet."""
         self._touched: set[str] = set()
         """The IDs of the records whose volumes have changed since creation. They are not fingerprinted again."""
+        self._repositories: dict[str, str] = {}
+        """The repository of the image that was last seen running on each record's directory."""
 
     async def find_slot_volumes(
         self, workload: Workload, service_containers: Collection[Mapping[str, Any]]
@@ -120,16 +131,102 @@ class DockerInventory:
         inherited = parse_inherited_volumes(container["Config"]["Labels"])
         for name in list_anonymous_volumes(container).values():
             if name not in inherited and name not in self._fingerprints and not self._ledger.list_for_volume(name):
-                volume = await self._engine.find("volume", name)
-                self._fingerprints[name] = await self._scanner.compute_fingerprint(volume)
+                self.record_fingerprint(name, await self.compute_fingerprint(name))
+
+    async def compute_fingerprint(self, volume: str) -> str:
+        """Return a hash that changes with a volume's files, or an empty string if they cannot be read."""
+        return await self._scanner.compute_fingerprint(await self._engine.find("volume", volume))
+
+    def record_fingerprint(self, volume: str, fingerprint: str) -> None:
+        """Remember the fingerprint of a new volume, on which no task has run, until the volume gets its record."""
+        self._fingerprints[volume] = fingerprint
+
+    def has_record(self, volume: str) -> bool:
+        """Return True if a task has used the volume, so that only the inventory may delete it."""
+        return bool(self._ledger.list_for_volume(volume))
+
+    def predict_renewals(self, image: str, image_id: str) -> list[LedgerEntry]:
+        """Return the records of the volumes that were unchanged at their last scan, and whose running tasks have
+        another image of the same repository.
+        """
+        repository = get_repository(image)
+        entries = [it for id, it in self._ledger.entries.items() if self._repositories.get(id) == repository]
+        volumes = [it.volume for it in entries if it.running_tasks and it.mount.is_untouched]
+        return self.list_renewal_candidates(volumes, image_id)
+
+    def has_renewal_candidates(self, workload: Workload) -> bool:
+        """Return False if the task's slot has no volume that any image could renew. This asks no engine."""
+        records = self._ledger.list_slot_records(workload.spec.name, workload.slot)
+        return bool(self.list_renewal_candidates([it.source for it in records if it.is_anonymous], None))
+
+    def list_renewal_candidates(self, volumes: Collection[str], image_id: str | None) -> list[LedgerEntry]:
+        """Return the records of those anonymous volumes that may have nothing but the files of another image."""
+        # A second record means that someone has mounted the volume by its name.
+        records = [found[0] for found in map(self._ledger.list_for_volume, volumes) if len(found) == 1]
+        return [it for it in records if it.may_be_renewed(image_id) and it.mount.id not in self._touched]
+
+    async def find_untouched_volumes(self, entries: Collection[LedgerEntry], *, may_overlap: bool) -> set[str]:
+        """Return the names of the volumes that no task has changed. Unless `may_overlap`, a volume that a running
+        container mounts is left out, because that container may still write to it.
+        """
+        untouched: set[str] = set()
+        with trio.move_on_after(RENEWAL_CHECK_TIMEOUT_S):
+            for entry in entries:
+                list_users = methodcaller("containers", quiet=True, filters={"volume": entry.volume})
+                if not may_overlap and await self._engine.call(list_users, is_read=True):
+                    continue
+                if (volume := await self._engine.find("volume", entry.volume)) and await self._is_untouched(
+                    entry, volume
+                ):
+                    untouched.add(entry.volume)
+        return untouched
+
+    async def discard_unstarted_container(self, container: Mapping[str, Any]) -> None:
+        """Remove a container that has never run, with the volumes that were created for it. Raises `TemporaryError`."""
+        labels = container["Config"]["Labels"]
+        await remove_container_only(self._engine, container["Id"])
+        self._ledger.end_tasks((), {labels[LABEL_TASK_ID]}, self.clock.now())
+        for name in sorted({*list_anonymous_volumes(container).values()} - {*parse_inherited_volumes(labels)}):
+            self._fingerprints.pop(name, None)
+            await remove_unused_volume(self._engine, name)
+
+    async def report_outdated_files(self, container: dict[str, Any], workload: Workload, old_image: str) -> None:
+        """Record the volumes that keep a started task from seeing what its image has changed since `old_image`."""
+        spec = workload.spec.task.runtime
+        assert isinstance(spec, ContainerSpec), "only a container has an image"
+        # These mounts never get the image's files, so nobody expects them there.
+        excluded = {normpath(it.target) for it in spec.mounts if it.subpath or "nocopy" in it.options}
+        inherited = parse_inherited_volumes(container["Config"]["Labels"])
+        ids = [evolve(seen.mount, node_id=self._node_id).id for seen in list_used_directories(container, workload)]
+        records = {
+            it.target: it
+            for it in self._ledger.list_records(ids)
+            if (it.kind is DataMountKind.NAMED or it.source in inherited) and not it.is_database
+        }
+
+        def report(target: str, path: str) -> None:
+            log.warning("a volume of task %s hides the new image's version of %r", workload.name, path)
+            self._ledger.end_comparison([records[target].id], path)
+            self.on_change()
+
+        if targets := sorted(records.keys() - excluded):
+            self._ledger.begin_comparison([records[target].id for target in targets], workload.revision)
+            self.on_change()
+            await self._outdated_files.search(container, old_image, targets, report)
+            self._ledger.end_comparison(ids)
+            self.on_change()
 
     def observe(self, container: dict[str, Any], workload: Workload | None) -> None:
         """Record the directories of an inspected container. `workload` is None for a task that the node has forgotten."""
         for seen in list_used_directories(container, workload):
             mount = evolve(seen.mount, node_id=self._node_id)
-            entry = evolve(seen, mount=mount, initial_fingerprint=self._fingerprints.pop(seen.volume, ""))
+            entry = evolve(seen, mount=mount)
+            if fingerprint := self._fingerprints.pop(seen.volume, ""):
+                entry = evolve(entry, initial_fingerprint=fingerprint, initial_image=container["Image"])
             if workload is None:  # labels say less than the workload did
                 entry = self._ledger.entries.get(mount.id, entry)
+            elif is_running(container):
+                self._repositories[mount.id] = get_repository(get_image(workload.spec))
             task_id = TaskId(container["Config"]["Labels"][LABEL_TASK_ID])
             if self._ledger.record_use(entry, task_id, parse_use_time(container), is_running=is_running(container)):
                 self._scan_deadlines.pop(mount.id, None)
@@ -155,7 +252,7 @@ class DockerInventory:
             self._ledger.end_tasks((), {labels[LABEL_TASK_ID]}, self.clock.now())
             for name, volume in volumes.items():
                 if entries := self._ledger.list_for_volume(name):
-                    await self._scan_volume(entries[0], volume, is_released=True)
+                    await self._scan_volume(entries[0], volume)
                 else:
                     await remove_unused_volume(self._engine, name)
             await self._save(volumes)
@@ -176,6 +273,7 @@ class DockerInventory:
                 await self._scan(entry, volumes.get(entry.volume))
         self._scan_deadlines = {id: at for id, at in self._scan_deadlines.items() if id in self._ledger.entries}
         self._touched.intersection_update(self._ledger.entries)
+        self._repositories = {id: name for id, name in self._repositories.items() if id in self._ledger.entries}
         await self.databases.refresh()
         report = self._ledger.build_report()
         await self._save(volumes)
@@ -244,7 +342,7 @@ class DockerInventory:
         else:
             self._ledger.forget([entry])
 
-    async def _scan_volume(self, entry: LedgerEntry, volume: VolumeInfo, *, is_released: bool = False) -> None:
+    async def _scan_volume(self, entry: LedgerEntry, volume: VolumeInfo) -> None:
         """Record a volume's content, and delete the volume if the ledger allows it."""
         id, scan = entry.mount.id, await self._scanner.scan_volume(entry.mount, volume)
         is_untouched = await self._is_untouched(entry, volume)
@@ -259,7 +357,7 @@ class DockerInventory:
             has_sqlite_file=has_sqlite_file,
             is_untouched=is_untouched,
         )
-        content = DirectoryContent.EMPTY if is_untouched and is_released and not entry.tasks else scan.content
+        content = DirectoryContent.EMPTY if is_untouched and not entry.tasks else scan.content
         if is_current and self._ledger.may_delete(id, content):
             deleted = self._ledger.list_for_volume(entry.volume)
             if await remove_unused_volume(self._engine, entry.volume):
