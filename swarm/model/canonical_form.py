@@ -141,13 +141,13 @@ def can_keep_tasks(old_spec: ServiceSpec, new_spec: ServiceSpec) -> bool:
     return serves_all_routes and has_equivalent_tasks(evolve(old_spec, routes=new_spec.routes), new_spec)
 
 
-@lru_cache(maxsize=CACHE_ENTRIES_MAX)
 def is_only_forced(old_spec: ServiceSpec, new_spec: ServiceSpec) -> bool:
     """Return True if the specs differ in their force counter, and in no setting."""
     unforced = evolve(new_spec, task=evolve(new_spec.task, force_update=old_spec.task.force_update))
     return unforced != new_spec and canonicalize_spec(unforced) == canonicalize_spec(old_spec)
 
 
+@lru_cache(maxsize=CACHE_ENTRIES_MAX)
 def canonicalize_for_running_tasks(spec: ServiceSpec) -> ServiceSpec:
     """Return the canonical spec without the mount options that do not affect a running task.
 
