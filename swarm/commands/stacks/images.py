@@ -214,7 +214,8 @@ def _keep_database_images(
     """Yield the resolved specs, with the stored digest wherever a database's tag has moved.
 
     The other services with that tag stay too, so that a migration or a dump never runs a newer version than its server.
-    An image that the stack builds, or that the file pins, is the user's own choice and is always deployed.
+    That also holds if the deploy leaves the server out. An image that the stack builds, or that the file pins, is the
+    user's own choice and is always deployed.
     """
     tags = {
         spec.name: to_familiar_name(image)
@@ -222,6 +223,8 @@ def _keep_database_images(
         if not is_immutable_reference(image := get_image(spec))
     }
     built = {tags.get(name) for name in stack.built}
+    left_out = [service.spec for service in services if service.spec.name in stack.left_out]
+    tags |= {spec.name: to_familiar_name(format_image_name(get_image(spec))) for spec in left_out}
     unchanged = {
         spec.name: spec
         for spec in (service.spec for service in services)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 from attrs import evolve
 
 from swarm.actors.control.views import build_service_view
+from swarm.commands.compose.selection import select_objects
 from swarm.commands.services.image_digests import replace_image
 from swarm.commands.stacks import images
 from swarm.commands.stacks.deploy import DeployOptions
@@ -66,6 +69,17 @@ def test_database_keeps_its_digest_unless_the_user_asks(
     )
     assert [get_image(spec).partition("@")[2] for spec in stack.services] == expected
     assert ("--resolve-image always" in capsys.readouterr().err) == (expected[0] != current)
+
+
+def test_partial_deploy_does_not_take_a_client_past_its_database(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, whole = World("a"), read_shop(FILE)
+    for spec in whole.services:
+        world.create(ServiceSpec(spec.name, evolve(pin(spec, OLD).task, networks=())))
+    monkeypatch.setattr(images, "resolve_image", lambda _, spec, *__, **___: pin(spec, NEW))
+    part = select_objects(whole, {spec.name for spec in whole.services} - {"shop_db"})
+    options: dict[str, Any] = {"resolve": ResolveImagePolicy.AUTO, "with_auth": False, "build": False, "plan": False}
+    stack = pin_images(Login("context:test"), part, [*world.store.services()], databases={"shop_db"}, **options)
+    assert [get_image(spec).partition("@")[2] for spec in stack.services] == [OLD, NEW]
 
 
 @pytest.mark.parametrize(
