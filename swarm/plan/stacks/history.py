@@ -6,7 +6,7 @@ updates the stack. If it is refused, the staged parts are garbage, which `collec
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 
 from attrs import evolve
 
@@ -15,6 +15,7 @@ from swarm.model.cluster_files import list_used_files
 from swarm.model.ids import NEVER, IdGenerator, Instant, NodeId, is_id
 from swarm.model.labels import SHIPPED_LABEL, STACK_LABEL
 from swarm.model.objects import Network, Revision
+from swarm.model.specs import ServiceSpec
 from swarm.model.specs.networks import NetworkSpec
 from swarm.model.specs.services import get_image
 from swarm.model.stack_fragments import get_fragment_key, measure_declaration, split_declaration
@@ -30,6 +31,7 @@ from swarm.model.stacks import (
     StackPart,
     StepVerb,
 )
+from swarm.model.states import PAUSED_UPDATE_STATES
 from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, is_in_stack
@@ -97,19 +99,29 @@ def delete_parts(part_ids: Iterable[str]) -> Transaction:
     return tuple([Delete(Kind.STACK_PART, id) for id in part_ids][:PART_DELETIONS_MAX])
 
 
+def find_failed_bystanders(view: StoreView, release: Release) -> set[str]:
+    """Return the names of the services that a partial deploy has left out, and that are stuck in a failed update."""
+    services = view.stacks.list_services(release.stack) if release.selected else ()
+    paused = (it for it in services if it.update_status and it.update_status.state in PAUSED_UPDATE_STATES)
+    return {service.spec.name for service in paused}.difference(release.selected)
+
+
 def take_snapshot(
-    view: StoreView, name: str, now: Instant, ids: IdGenerator
+    view: StoreView, name: str, now: Instant, ids: IdGenerator, failed: Container[str] = ()
 ) -> tuple[tuple[str, ...], list[StackPart]]:
     """Return the part IDs that describe the stack's current state, and the parts among them that are new.
 
-    An object that has not changed shares its part with the previous snapshot.
+    An object that has not changed shares its part with the previous snapshot. So do the services in `failed`, whose
+    current specs must not become a rollback target.
     """
     previous = next(filter(is_restorable, reversed(view.stacks.list_releases(name))), None)
     old_parts = filter(None, map(view.stacks.get_part, () if previous is None else previous.parts))
     shared = {get_fragment_key(part.content): part for part in old_parts}
+    earlier = {spec.name: spec for part in shared.values() for spec in part.content.services if spec.name in failed}
+    specs = [earlier.get(service.spec.name, service.spec) for service in view.stacks.list_services(name)]
     local_digests = find_image_replicas(view)
     part_ids, new_parts = [], []
-    for fragment in split_declaration(_describe_stack(view, name)):
+    for fragment in split_declaration(_describe_stack(view, name, specs)):
         part = shared.get(get_fragment_key(fragment))
         if part is None or part.content != fragment:
             is_local = any(extract_digest(get_image(spec)) in local_digests for spec in fragment.services)
@@ -119,9 +131,8 @@ def take_snapshot(
     return tuple(part_ids), new_parts
 
 
-def _describe_stack(view: StoreView, name: str) -> StackDeclaration:
+def _describe_stack(view: StoreView, name: str, specs: Sequence[ServiceSpec]) -> StackDeclaration:
     """Return the stack's services, and those of its networks, secrets and configs that they use."""
-    specs = [service.spec for service in view.stacks.list_services(name)]
     networks = [view.networks.get_by_name(use.name) for spec in specs for use in spec.task.networks]
     files = [view.files.get_latest(use.kind, use.name) for spec in specs for use in list_used_files(spec)]
     own_networks = {it.id: it for it in networks if it is not None and it.labels.get(STACK_LABEL) == name}
@@ -251,6 +262,7 @@ def record_entry(view: StoreView, entry: Release, now: Instant, ids: IdGenerator
     stored, latest = view.stacks.get(name), view.stacks.get_latest_release(name)
     # What a failed release has left behind must not become a rollback target just because somebody touched it.
     is_sound = latest is None or is_restorable(latest) or latest.result is ReleaseResult.ROLLED_BACK
+    is_sound &= latest is None or not find_failed_bystanders(view, latest)
     part_ids, parts = take_snapshot(view, name, now, ids) if is_sound or _has_converged(view, name, now) else ((), [])
     stack = evolve(
         stored or Stack(name, created_at=now),

@@ -61,7 +61,6 @@ from swarm.plan.stacks.rollback import (
     build_automatic_rollback,
     find_lost_images,
     find_previous_release,
-    has_failed_bystander,
     load_started_services,
     warn_about_lost_images,
 )
@@ -423,8 +422,8 @@ def _finish(view: StoreView, stack: Stack, ctx: StepContext) -> tuple[Transactio
     release, tracked = ctx.release, Update(history.track_services(stack, ctx.release))
     if release.phase is ReleasePhase.ROLLBACK:
         return ((*history.end_release(release, ReleaseResult.ROLLED_BACK, ctx.now), tracked),)
-    is_sound = not has_failed_bystander(view, release)
-    snapshot, parts = history.take_snapshot(view, stack.name, ctx.now, ctx.ids) if is_sound else ((), [])
+    failed = history.find_failed_bystanders(view, release)
+    snapshot, parts = history.take_snapshot(view, stack.name, ctx.now, ctx.ids, failed)
     release = evolve(release, phase=ReleasePhase.ROLLOUT)
     if not release.is_restoring and view.versions.supports(Feature.RELEASE_WARNINGS):
         release = evolve(release, warnings=ctx.read_locks(view).warn_about_overrides(ctx.declaration))

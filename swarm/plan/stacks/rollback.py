@@ -26,7 +26,7 @@ from swarm.model.stacks import (
     StepStage,
     StepVerb,
 )
-from swarm.model.states import PAUSED_UPDATE_STATES, FileKind
+from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
 from swarm.plan.images.needs import extract_digest, find_image_replicas
 from swarm.plan.stacks.access_rules import restore_follower_rules, undo_grants
@@ -48,16 +48,6 @@ def find_previous_release(view: StoreView, name: str, number: int) -> Release | 
     """Return the newest restorable entry before the entry `number`, or None."""
     earlier = [release for release in view.stacks.list_releases(name) if release.number < number]
     return next(filter(is_restorable, reversed(earlier)), None)
-
-
-def has_failed_bystander(view: StoreView, release: Release) -> bool:
-    """Return True if a service that a partial deploy has left out is stuck in a failed update.
-
-    The stack's state must then not become a rollback target, although the deploy itself has succeeded.
-    """
-    others = [it for it in view.stacks.list_services(release.stack) if it.spec.name not in release.selected]
-    states = [it.update_status.state for it in others if it.update_status is not None]
-    return bool(release.selected) and any(state in PAUSED_UPDATE_STATES for state in states)
 
 
 def choose_rollback_target(view: StoreView, name: str, number: int | None) -> Release:

@@ -18,8 +18,11 @@ from swarm.commands.compose import selection
 from swarm.commands.stacks import images, releases
 from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
 from swarm.commands.stacks.images import ResolveImagePolicy
+from swarm.model.ids import NodeId
+from swarm.model.specs import Replicated
 from swarm.model.specs.services import get_image
-from swarm.model.stacks import FailurePolicy, PathKind, PathRecord, ReleaseResult
+from swarm.model.stacks import FailurePolicy, PathKind, PathRecord, ReleaseKind, ReleaseResult
+from swarm.plan.requests.services import update_service
 from tests.commands.services.test_image_upload import read_shop
 from tests.commands.stacks import test_stack
 from tests.commands.stacks.test_releases import Cluster
@@ -105,11 +108,28 @@ def test_automatic_rollback_does_not_undo_an_earlier_failure_of_other_services(c
     assert list_images(cluster) == "db:2 migrate:2 web:1 worker:1"
 
 
-def test_failed_update_of_another_service_does_not_become_a_rollback_target(cluster: Cluster) -> None:
+@pytest.mark.parametrize("is_scaled", [False, True])
+def test_failed_update_of_another_service_does_not_become_a_rollback_target(cluster: Cluster, is_scaled: bool) -> None:
     cluster.world.broken.add("worker:2")
-    assert deploy(cluster, 2, "mail.worker") == 1 and deploy(cluster, 3, "db") == 0 and deploy(cluster, 4) == 0
+    assert deploy(cluster, 2, "mail.worker") == 1 and deploy(cluster, 3, "db") == 0
+    if is_scaled:
+        web = cluster.world.service("shop_web")
+        scaled = evolve(web.spec, mode=Replicated(2))
+        cluster.world.commit(
+            *update_service(cluster.world.store, web.id, web.version, scaled, NodeId("a"), cluster.world.now)
+        )
+        cluster.world.pass_time(10)
+        assert cluster.world.release.kind is ReleaseKind.OUTSIDE
+    assert deploy(cluster, 4) == 0
     releases.roll_back(cluster, "shop", None, False, WaitOptions())
-    assert list_images(cluster) == "db:1 migrate:1 web:1 worker:1"
+    assert list_images(cluster) == "db:3 migrate:1 web:1 worker:1"
+
+
+def test_failed_update_of_another_service_does_not_make_a_rollback_skip_a_release(cluster: Cluster) -> None:
+    cluster.world.broken |= {"worker:2", "db:4"}
+    assert deploy(cluster, 2, "mail.worker") == 1 and deploy(cluster, 3, "db") == 0
+    assert deploy(cluster, 4, "db", on_failure=FailurePolicy.ROLLBACK) == 1
+    assert list_images(cluster) == "db:3 migrate:1 web:1 worker:2"
 
 
 def test_running_release_of_other_services_is_not_superseded(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
