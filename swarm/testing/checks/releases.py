@@ -3,6 +3,7 @@
 - A release that fails before its rollout has stopped no task, and its automatic rollback stops none either.
 - A service is not updated before the job that it waits for has completed.
 - A deploy starts a job at most once, whichever leaders carry it out, and a rollback starts none.
+- A partial deploy replaces no task of a service that it has left out, and neither does its automatic rollback.
 
 The rules are stated in terms of committed changes, without the planner's own decision functions.
 """
@@ -82,6 +83,9 @@ class ReleaseRules:
         if release is None or record is None or not release.is_running:
             return  # the service is outside the stack, and only receives the new content of a secret or config
         subject = f"release {number} of {stack}"
+        is_left_out = release.selected and after.spec.name not in release.selected
+        if is_left_out and (before is None or not can_keep_tasks(before.spec, after.spec)):
+            yield f"{subject} changed {after.spec.name}, which it had left out"
         if isinstance(after.spec.mode, ReplicatedJob | GlobalJob):
             yield from self._check_job_step(subject, release, record, before, after)
         elif before is not None and not can_keep_tasks(before.spec, after.spec):

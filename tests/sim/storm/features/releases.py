@@ -17,6 +17,7 @@ from attrs import evolve
 
 from swarm.executors.base import Workload
 from swarm.model.changes import Kind
+from swarm.model.cluster_files import list_used_files
 from swarm.model.events import Event
 from swarm.model.labels import STACK_LABEL
 from swarm.model.specs import (
@@ -93,7 +94,7 @@ class Releases(Feature):
         return script
 
     def actions(self) -> Sequence[Action]:
-        deploys = (self.deploy,) * 4
+        deploys = (*(self.deploy,) * 4, self.deploy_one_service)
         return (*deploys, self.deploy_again, self.deploy_and_vanish, self.roll_back, self.roll_back, self.remove)
 
     def faults(self) -> dict[str, WorldAction]:
@@ -125,6 +126,16 @@ class Releases(Feature):
         """Deploy the last file again, which retries a failed job."""
         policy = self.draw.pick(tuple(FailurePolicy))
         await self._plan_and_send(_build_deploy(self._declaration, prune=self.draw.one_in(4), on_failure=policy))
+
+    async def deploy_one_service(self) -> None:
+        """Deploy a new version of one service, but no new content for the files that it shares, as the command does."""
+        whole = self.draw_declaration(may_break=True)
+        spec = self.draw.pick(whole.services)
+        others = [it for it in whole.services if it is not spec]
+        shared = {use.name for it in others for use in list_used_files(it)}
+        files = tuple([file for file in whole.files if file.name not in shared])
+        part = evolve(whole, files=files, services=(spec,), left_out=tuple([it.name for it in others]), is_partial=True)
+        await self._plan_and_send(_build_deploy(part, on_failure=self.draw.pick(tuple(FailurePolicy))))
 
     async def deploy_and_vanish(self) -> None:
         """Upload a new version in two fragments, and disconnect at a random point."""
@@ -229,6 +240,8 @@ class Releases(Feature):
             self._changes_at_release.setdefault(release.message, self._changes)
             if not release.is_running:
                 self.world.checkers.probe(f"release {release.kind} {release.result} in {release.phase}")
+                if release.selected:
+                    self.world.checkers.probe(f"partial release {release.result}")
 
     def restored(self) -> None:
         self._changes += 1
