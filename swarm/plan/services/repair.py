@@ -54,6 +54,7 @@ FAILURE_STATES = (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
 """The terminal task states that count as failures during an update. A task that terminated because its node left or was
 lost does not count, and neither does a one-shot task that has done its work (`completion.py`).
 """
+_MOVE_ORIGINS = (TaskOrigin.LOSS, TaskOrigin.DRAIN)
 
 
 def find_steady_task(ctx: ServiceContext, tasks: Iterable[Task]) -> Task | None:
@@ -93,6 +94,12 @@ def compute_repair(ctx: ServiceContext, slot: Slot) -> SlotRepair:
     active = [task for task in slot.live if not task.status.state.is_terminal]
     moving = [task for task in active if not slot.node and must_leave_node(ctx, task)]
     usable = [task for task in active if task not in moving]
+    if wanted := next((task for task in moving if ctx.is_clean(task) and task.is_up), None):
+        # A rollback has outdated the replacement. It stops first, or it would start beside the next replacement.
+        starting = [task for task in usable if task.origin in _MOVE_ORIGINS and not task.is_up]
+        stop_other_tasks(wanted, [task for task in starting if not ctx.is_clean(task)], work)
+        if work.changes:
+            return work
     replaced = replace_terminated_tasks(ctx, slot, terminated, usable, work)
     if moving:
         replace_moving_tasks(ctx, slot, moving, usable, replaced, work)
@@ -268,9 +275,7 @@ def _drop_needless_replacements(
     if old is None or is_update_attempted(ctx, slot.tasks):
         return usable_tasks
     needless = [
-        task
-        for task in usable_tasks
-        if task.origin in (TaskOrigin.LOSS, TaskOrigin.DRAIN) and task.status.state <= TaskState.PENDING
+        task for task in usable_tasks if task.origin in _MOVE_ORIGINS and task.status.state <= TaskState.PENDING
     ]
     stop_other_tasks(old, needless, repair)
     return [task for task in usable_tasks if task not in needless]

@@ -25,7 +25,7 @@ from swarm.model.states import (
 from swarm.plan.services import orchestrator
 from swarm.plan.services.keys import make_slot_key
 from swarm.plan.services.replicated import ReplicatedPlanner
-from tests.plan.world import CountingIds, World, service_progress, spec
+from tests.plan.world import CountingIds, World, make_running_world, service_progress, spec
 
 ON_FAILURE = RestartPolicy(RestartCondition.ON_FAILURE)
 TWICE = RestartPolicy(delay_s=1, max_attempts=2)
@@ -335,3 +335,20 @@ def test_task_that_fails_while_an_updating_service_scales_is_replaced_promptly()
         world.report(failed.id, TaskState.FAILED)
         world.pass_time(10)
     assert {task.slot for task in world.running()} == set(range(1, 21))
+
+
+def test_rollback_during_a_drain_stops_the_outdated_replacement_before_it_starts_another() -> None:
+    world = make_running_world(1, "a")
+    world.set_node("a", availability=Availability.DRAIN)
+    world.add_node("b")
+    world.hanging = {"2"}
+    world.declare(spec(version="2"))
+    world.run()
+    (outdated,) = [task for task in world.live() if task.node_id == "b"]
+    world.stubborn = {outdated.id}
+    world.roll_back()
+    world.pass_time(1)
+    assert not world.task(outdated.id).is_live and [task.node_id for task in world.running()] == ["a"]
+    world.stubborn.clear()
+    world.pass_time(60)
+    assert [(task.node_id, world.program(task)) for task in world.running()] == [("b", "1")]
