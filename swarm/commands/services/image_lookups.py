@@ -36,6 +36,12 @@ def remember_lookups() -> Iterator[None]:
         _lookups.reset(token)
 
 
+def forget_lookups() -> None:
+    """Discard the results so far, so that `look_up_image` asks the registries again."""
+    if lookups := _lookups.get():
+        lookups.clear()
+
+
 def start_lookups(containers: Iterable[ContainerSpec]) -> None:
     """Begin the lookups that `look_up_image` will need within `remember_lookups`."""
     places = Semaphore(CONCURRENT_LOOKUPS_MAX)

@@ -15,7 +15,7 @@ from swarm.commands.common.context import Context, ExitCode, exit_with_error
 from swarm.commands.common.losses import omit_shown
 from swarm.commands.common.progress import WaitOptions
 from swarm.commands.compose.blame import ServiceLocator
-from swarm.commands.services.image_lookups import remember_lookups
+from swarm.commands.services.image_lookups import forget_lookups, remember_lookups
 from swarm.commands.stacks import blockers, releases
 from swarm.commands.stacks.images import (
     ResolveImagePolicy,
@@ -72,7 +72,9 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
     if options.build and should_build(context, plan=options.plan):
         paths = ["-" if file.is_stdin else file.name for file in sources]
         build_images(builders, paths, environment, options.build_flags, find_build_platform(context, builders), prepare)
-        views = context.ask(ListServices())  # Somebody else may have deployed during the build.
+        before, views = views, context.ask(ListServices())
+        if [view.service.spec for view in views] != [view.service.spec for view in before]:
+            forget_lookups()  # Somebody has deployed during the build, and an earlier digest would undo that.
     else:
         prepare()
     services = [view.service for view in views]

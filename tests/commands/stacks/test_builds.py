@@ -13,10 +13,12 @@ from typer.testing import CliRunner
 from swarm.cli import app
 from swarm.commands.common.context import Context
 from swarm.commands.common.progress import WaitOptions
+from swarm.commands.services.image_lookups import look_up_image
 from swarm.commands.stacks import images
 from swarm.commands.stacks.deploy import DeployOptions, deploy_stack
 from swarm.executors.docker import image_pulls
-from swarm.model.specs import ImagePlatforms, NodeDescription, Platform
+from swarm.model.specs import ContainerSpec, ImagePlatforms, NodeDescription, Platform
+from swarm.model.specs.services import get_image
 from swarm.wire.messages.control import ListNodes
 from tests.commands.stacks.test_unresolved_tags import LINUX, NEW, OLD, RegistryCluster, deploy
 
@@ -87,3 +89,21 @@ def test_known_registry_tags_are_looked_up_together_and_once(tmp_path: Path, mon
     assert deploy(cluster, services) == 0
     assert sorted(asked) == ["nginx:1", "redis:8"]
     assert all(it.spec.task.runtime.image.endswith(NEW) for it in cluster.world.store.services())
+
+
+def test_release_during_the_build_is_not_undone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, services = RegistryCluster("socket"), {"api": "r.test/api:main"}
+    cluster.world.add_node("c", executors=("docker",), platform=LINUX)
+
+    def build(*arguments: Any) -> None:
+        arguments[-1]()
+        look_up_image(ContainerSpec("r.test/api:main"), set(), None)  # Waits for the lookup in the background.
+        monkeypatch.setattr(image_pulls, "inspect_registry_image", lambda *_: ImagePlatforms(NEW, (LINUX,)))
+        assert deploy(cluster, services) == 0
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(image_pulls, "inspect_registry_image", lambda *_: ImagePlatforms(OLD, (LINUX,)))
+    monkeypatch.setattr("swarm.commands.stacks.deploy.build_images", build)
+    assert deploy(cluster, services) == 0
+    assert deploy(cluster, services, build=True) == 0
+    assert get_image(cluster.world.service("shop_api").spec).endswith(NEW)
