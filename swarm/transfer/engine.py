@@ -131,12 +131,14 @@ class LocalEngine:
         await self._call_engine("POST", f"/images/{quote(image)}/tag?{urlencode({'repo': repository, 'tag': tag})}")
 
     async def list_tag_events(self, now: float) -> list[dict[str, Any]]:
-        """Return the events that the engine still has of images that were tagged or loaded."""
+        """Return the events that the engine still has of images that were tagged or loaded, or none if it fails to say."""
         target = f"/events?{urlencode(build_tag_event_query(now))}"
-        async with aclosing(
-            self._client.stream_progress("GET", target, idle_timeout_s=ENGINE_CALL_TIMEOUT_S)
-        ) as events:
-            return [event async for event in events]
+        events = self._client.stream_progress("GET", target, idle_timeout_s=ENGINE_CALL_TIMEOUT_S)
+        try:
+            async with aclosing(events):
+                return [event async for event in events]
+        except EngineError:  # A proxy or an authorization plugin may refuse the events.
+            return []
 
     async def untag(self, name: str) -> None:
         """Remove a name, if it exists, without pruning parent images."""

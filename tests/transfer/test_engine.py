@@ -64,3 +64,9 @@ async def test_push_without_progress_times_out(tmp_path: Path, answer: bytes, mo
     async with open_disconnecting_engine(tmp_path, answer, 60) as engine:
         with trio.fail_after(10), pytest.raises(EngineError, match="reported no progress for"):
             await _push(engine)
+
+
+async def test_refused_events_count_as_none(tmp_path: Path) -> None:
+    """A deploy would take the error for a missing image, and release the registry's instead of the local build."""
+    async with open_disconnecting_engine(tmp_path, b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n") as engine:
+        assert await engine.list_tag_events(1.0) == []

@@ -346,9 +346,8 @@ class ImageTransfer:
         description = await self._engine.inspect_image(name)
         if description is None:
             raise EngineError("the image was removed from the engine during the pull")
-        self._own_tags.record(
-            str(description["Id"]), 0.0, self._clock.now()
-        )  # The containerd store counts a pull as a tag.
+        # The containerd store counts a pull as a tag.
+        self._own_tags.record(str(description["Id"]), 0.0, self._clock.now())
         return str(description["Id"])
 
     async def _load_skipped_layers(self, digest: str, manifests: Mapping[str, str], layers: Iterable[str]) -> None:
