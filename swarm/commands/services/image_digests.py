@@ -132,7 +132,10 @@ def resolve_image(
 
 
 class LeftoverImage(Exception):
-    """A later release has replaced the image that a name refers to. `running` is a stored spec with the newer image."""
+    """A later release has replaced the image that a name refers to. `running` is a stored spec with the newer image.
+
+    The text says that the running image stays, and how to release the other one.
+    """
 
     def __init__(self, text: str, running: ServiceSpec) -> None:
         super().__init__(text)
@@ -145,7 +148,12 @@ def list_pinned_specs(stored: Iterable[ServiceSpec], image: str) -> list[Service
 
 
 def _reject_leftover(
-    context: Context, running: Sequence[ServiceSpec], origin: str, digest: str, tag_age_s: float | None = None
+    context: Context,
+    running: Sequence[ServiceSpec],
+    digest: str,
+    tag_age_s: float | None = None,
+    *,
+    is_pushed: bool = False,
 ) -> None:
     """Raise `LeftoverImage` if a release of one of the `running` services has replaced an image since it got its name.
 
@@ -163,13 +171,13 @@ def _reject_leftover(
     if newer is None:
         return
     spec = specs[newer.service]
-    text = (
-        f"{origin} {format_image_name(get_image(spec))} predates the one that was released for {spec.name} "
-        f"{format_span(newer.age_s)} ago"
-    )
+    name = format_image_name(get_image(spec))
+    origin = f"{name} was last pushed" if is_pushed else f"this machine's {name} was built or tagged"
+    text = f"{origin} before the image of {spec.name} changed {format_span(newer.age_s)} ago"
     if newer.is_replacement:
-        raise LeftoverImage(text, spec)
-    output.warn([f"{text}, and replaces it; build again if the sources have changed"])
+        remedy = "push it again" if is_pushed else f"run `docker tag {name} {name}`"
+        raise LeftoverImage(f"{text}, so the running image stays; to release the other one, {remedy}", spec)
+    output.warn([f"{text}, and replaces the running image; build again if the sources have changed"])
 
 
 def runs_registry_image(stored: ServiceSpec, image: str) -> bool:
@@ -212,7 +220,7 @@ def resolve_updated_image(
             running=list_pinned_specs([old], image),
         )
     except LeftoverImage as leftover:
-        output.note(f"note: {leftover}, so the running image stays; build it again, or add --image-from here")
+        output.note(f"note: {leftover}")
         return copy_image(new, old)
 
 
@@ -273,7 +281,7 @@ def pin_cluster_image(context: Context, spec: ServiceSpec, running: Sequence[Ser
     image, digest = get_container(spec).image, _find_cluster_digest(context, spec)
     if not digest:
         return None
-    _reject_leftover(context, running, "the last pushed image", digest)
+    _reject_leftover(context, running, digest, is_pushed=True)
     output.note(f"note: using the image {image} that was last pushed to the cluster ({digest[:SHORT_DIGEST_LENGTH]})")
     return _pin_digest(spec, digest)
 
@@ -319,7 +327,7 @@ def pin_local_image(
         return None  # This host has no engine, or the engine does not have the image.
     if not is_local_image and not is_build(origin):
         return None
-    _reject_leftover(context, running, "this machine's image", origin.offered, origin.tag_age_s)
+    _reject_leftover(context, running, origin.offered, origin.tag_age_s)
     if origin.offered or plan_only:
         return _pin_digest(spec, origin.offered) if origin.offered else pin_planned_digest(spec)
     return _pin_digest(spec, offer_image(context, image).digest)
@@ -353,7 +361,7 @@ def _pin_uploaded_image(
             # The check must come first, because an upload makes the image the last one that was pushed under its name.
             digest = image_upload.check_upload(context, image) if plan_only or running else ""
             if running:
-                _reject_leftover(context, running, "this machine's image", digest, image_archive.find_tag_age_s(image))
+                _reject_leftover(context, running, digest, image_archive.find_tag_age_s(image))
             if not plan_only:
                 digest = image_upload.upload_image(context, image)
     except ExecutorError as error:

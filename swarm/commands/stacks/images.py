@@ -180,10 +180,7 @@ def _resolve_images(
                 try:
                     pinned = resolve_image(context, spec, silent, "", on_note, plan_only=plan, running=users, **facts)
                 except LeftoverImage as leftover:
-                    remedy = "deploy with --build" if image in built else "build it again"
-                    output.note(
-                        f"note: {leftover}, so the running image stays; {remedy}, or `docker tag` it to release it"
-                    )
+                    output.note(f"note: {leftover}{', or deploy with --build' if image in built else ''}")
                     pinned = leftover.running
                     leftovers.add(image)
                 resolved[image] = _require_earlier_build(stack, pinned, plan) if needs_build else pinned

@@ -21,6 +21,9 @@ from swarm.model.users import USER_PREFIX
 from swarm.plan.images.access import list_shared_names
 from swarm.plan.images.needs import extract_digest
 
+PIPELINE_DURATION_S = 3600.0
+"""Seconds for which a new build may be on its way through a pipeline, while the builds before it are released."""
+
 
 @frozen
 class ImageUse:
@@ -35,7 +38,7 @@ class ImageUse:
 
 
 def find_replacement(
-    uses: Sequence[ImageUse], digest: str, named_at: float, *, is_complete: bool
+    uses: Sequence[ImageUse], digest: str, named_at: float, now: float, *, is_complete: bool
 ) -> tuple[ImageUse, bool] | None:
     """Return the release of a service's image if it is newer than the found image, and whether it has replaced that one.
 
@@ -51,8 +54,10 @@ def find_replacement(
         return (last, True) if used[-1] < uses.index(last) else None
     if not named_at:
         return None
-    # One release since the build is what two pipelines cause by overlapping. After more, the history may just not
-    # recognize the image, and a build that was never released is as outdated.
+    if now - named_at < PIPELINE_DURATION_S:
+        return last, False
+    # An older build may still be promoted past one release. After more, the history may just not recognize the image,
+    # and a build that was never released is as outdated.
     later = [release for release in releases if release.at > named_at]
     return last, len(later) > 1 or (not is_complete and named_at < uses[0].at)
 
@@ -74,7 +79,7 @@ def find_newer_image(
         revisions = [*view.revisions_of(service.id)]
         is_complete = any(revision.number == 1 for revision in revisions)
         uses = _list_uses(view, service, revisions)
-        if replacement := find_replacement(uses, digest, named_at, is_complete=is_complete):
+        if replacement := find_replacement(uses, digest, named_at, now, is_complete=is_complete):
             found.append((service.spec.name, now - replacement[0].at, replacement[1]))
     return max(found, key=lambda newer: newer[2], default=None)
 

@@ -114,6 +114,17 @@ def test_cached_build_releases_an_older_build(shop: Shop) -> None:
     assert deploy(shop, SERVICES, build=True) == 0 and shop.list_digests() == [OLD, OLD]
 
 
+@pytest.mark.parametrize(("wait_s", "is_released"), [(0, True), (86400, False)])
+def test_last_of_three_overlapping_pipelines_is_released(shop: Shop, wait_s: float, is_released: bool) -> None:
+    third, last = (f"sha256:{digit * 64}" for digit in "34")
+    shop.world.pass_time(1)
+    built_at = shop.world.now
+    assert shop.release(NEW) == 0 and shop.release(third) == 0
+    shop.machine.digest, shop.machine.tagged_at = last, built_at
+    shop.world.pass_time(wait_s)
+    assert deploy(shop, SERVICES) == 0 and shop.list_digests() == [last if is_released else third] * 2
+
+
 def test_older_leader_behaves_as_before(shop: Shop) -> None:
     let_colleague_release(shop)
     shop.machine.is_leader_old = True
@@ -126,7 +137,9 @@ def test_each_service_keeps_its_own_image(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("is_pushed", [False, True])
-def test_changed_setting_does_not_undo_a_rollback(shop: Shop, is_pushed: bool) -> None:
+def test_changed_setting_does_not_undo_a_rollback(
+    shop: Shop, is_pushed: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert shop.release(NEW) == 0
     if is_pushed:
         node, names = next(iter(shop.world.store.nodes())), (SharedName("shop-web:latest", shop.machine.tagged_at),)
@@ -136,6 +149,7 @@ def test_changed_setting_does_not_undo_a_rollback(shop: Shop, is_pushed: bool) -
     shop.world.roll_back_stack()
     shop.world.finish()
     assert deploy(shop, SERVICES, setting="b") == 0 and shop.list_digests() == [OLD, OLD]
+    assert ("push it again" if is_pushed else "docker tag shop-web:latest shop-web:latest") in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("policy", [FailurePolicy.ROLLBACK, FailurePolicy.PAUSE])

@@ -11,10 +11,10 @@ from swarm.plan.images.leftovers import ImageUse, find_replacement
 RELEASE, WARN, KEEP = None, False, True
 
 
-def judge(history: str, digest: str, named_at: float, *, is_complete: bool = True) -> bool | None:
+def judge(history: str, digest: str, named_at: float, *, now: float = 86400, is_complete: bool = True) -> bool | None:
     """Each letter is a revision's image, at the times 10, 20 and so on. A capital one was undone automatically."""
     uses = [ImageUse(letter.lower(), 10.0 * number, letter.isupper()) for number, letter in enumerate(history, 1)]
-    found = find_replacement(uses, digest, named_at, is_complete=is_complete)
+    found = find_replacement(uses, digest, named_at, now, is_complete=is_complete)
     return found and found[1]
 
 
@@ -30,7 +30,7 @@ def judge(history: str, digest: str, named_at: float, *, is_complete: bool = Tru
         pytest.param("aBAa", "b", 15, RELEASE, id="retried after a changed variable"),
         pytest.param("aBAc", "b", 15, KEEP, id="failed, and then overtaken"),
         pytest.param("abAB", "a", 5, RELEASE, id="its return is retried"),
-        pytest.param("ab", "", 15, WARN, id="overlapping pipelines"),
+        pytest.param("ab", "", 15, WARN, id="promoted past one release"),
         pytest.param("abc", "", 15, KEEP, id="an old development build"),
         pytest.param("abc", "", 0, RELEASE, id="a new image without a time"),
         pytest.param("abc", "", 35, RELEASE, id="a new build"),
@@ -38,6 +38,11 @@ def judge(history: str, digest: str, named_at: float, *, is_complete: bool = Tru
 )
 def test_verdict(history: str, digest: str, named_at: float, verdict: bool | None) -> None:
     assert judge(history, digest, named_at) is verdict
+
+
+def test_recent_build_is_a_leftover_only_if_it_has_run() -> None:
+    assert judge("abc", "", 15, now=40) is WARN
+    assert judge("abc", "b", 15, now=40) is KEEP
 
 
 def test_image_that_predates_the_kept_history_is_a_leftover() -> None:
