@@ -65,7 +65,6 @@ from swarm.model.access.privileges import Privilege
 from swarm.model.addresses.subnets import format_bridge_name
 from swarm.model.ids import TaskId
 from swarm.model.specs import ContainerSpec
-from swarm.model.states import UpdateOrder
 from swarm.ports.network.dns_net import SystemDnsNet
 from swarm.ports.storage.disk import is_file, make_directory
 
@@ -197,6 +196,7 @@ class TaskContainer:
         volumes = {
             target: sources[name] for target, name in list_anonymous_volumes(container).items() if name in sources
         }
+        self.made = ""
         await self._services.inventory.discard_unstarted_container(container)
         await self._create_from_shared_image(SharedImage(container["Image"], container["Config"]["Image"]), volumes)
         for old, spare in outdated.items():
@@ -214,11 +214,10 @@ class TaskContainer:
             container = await self.inspect()
             if container is None or container["State"]["Status"] != CREATED_STATE:
                 return None
-            inventory, spec = self._services.inventory, self._workload.spec
+            inventory = self._services.inventory
             inherited = parse_inherited_volumes(container["Config"]["Labels"])
             candidates = inventory.list_renewal_candidates(inherited, container["Image"])
-            may_overlap = any(it and it.order is UpdateOrder.START_FIRST for it in (spec.update, spec.rollback))
-            outdated = await inventory.find_untouched_volumes(candidates, may_overlap=may_overlap)
+            outdated = await inventory.find_untouched_volumes(candidates)
         spares = {name: self._services.spare_volumes.find(name, container["Image"]) for name in sorted(outdated)}
         return (container, spares) if spares else None
 
@@ -260,7 +259,10 @@ class TaskContainer:
             self._engine, self._spec, self._workload, guards=is_file(self._services.prune_guard_file)
         )
         inherited_volumes = await self._services.inventory.find_slot_volumes(self._workload, service_containers)
-        inherited_volumes |= await find_inherited_volumes(self._engine, self._workload, service_containers)
+        for target, name in (await find_inherited_volumes(self._engine, self._workload, service_containers)).items():
+            # If the slot's latest container is gone, the one before it may have a volume that has since been renewed.
+            if inherited_volumes.get(target, name) == name or not await self._services.inventory.is_untouched(name):
+                inherited_volumes[target] = name
         try:
             await self._create_container(inherited_volumes)
         except EngineRefused as error:

@@ -388,6 +388,8 @@ class DockerExecutor(LeaseGuardMixin):
             nursery.start_soon(self._services.history.run_repair_loop)
             nursery.start_soon(self._networks.run_repair_loop)
             nursery.start_soon(self._stack_bridges.run_sweep_loop)
+            nursery.start_soon(self._services.spare_volumes.remove_leftovers)
+            nursery.start_soon(self.inventory.outdated_files.remove_leftovers)
             if self._services.rehearsal is not None:
                 nursery.start_soon(self._services.rehearsal.run_repair_loop)
             else:

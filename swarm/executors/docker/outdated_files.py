@@ -87,6 +87,11 @@ class OutdatedFileFinder:
             finally:
                 await run_shielded(self._remove_readers)  # after the reports, which a deploy may be about to miss
 
+    async def remove_leftovers(self) -> None:
+        """Remove the readers from before a restart, which would keep their images from being pruned."""
+        async with self._lock:
+            await self._remove_readers()
+
     async def _compare_images(
         self, container: Mapping[str, Any], old_image: str, targets: Collection[str], report: Callable[[str, str], None]
     ) -> None:

@@ -80,6 +80,12 @@ class SpareVolumes:
         if self._spares.get(old_volume) is spare:
             del self._spares[old_volume]
 
+    async def remove_leftovers(self) -> None:
+        """Delete the spares that have expired or date from before a restart. Their holders keep images from being pruned."""
+        async with self._lock:
+            with suppress(ExecutorError):  # the next `prepare` tries again
+                await self._delete_abandoned_holders()
+
     async def _create_spare(self, entry: LedgerEntry, image_id: str) -> SpareVolume:
         old = await self._engine.inspect("volume", entry.volume)
         options = {"Labels": old.get("Labels") or {}, "DriverConfig": {"Options": old.get("Options") or {}}}
@@ -92,11 +98,9 @@ class SpareVolumes:
 
     async def _expire(self, old_volume: str, spare: SpareVolume) -> None:
         await trio.sleep(SPARE_TTL_S)
-        async with self._lock:
-            if self._spares.get(old_volume) is spare:
-                del self._spares[old_volume]
-            with suppress(ExecutorError):  # the next `prepare` tries again
-                await self._delete_abandoned_holders()
+        if self._spares.get(old_volume) is spare:
+            del self._spares[old_volume]
+        await self.remove_leftovers()
 
     async def _delete_abandoned_holders(self) -> None:
         """Delete the holders, with their volumes, that are no longer known, such as those from before a restart."""

@@ -13,13 +13,14 @@ import trio
 from attrs import evolve
 from docker.errors import NotFound
 
-from swarm.executors.base import ExecutorError, Workload
+from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.docker import DockerExecutor, outdated_files, spare_volumes
+from swarm.executors.docker.config import JsonObject
+from swarm.executors.docker.creation import TaskContainer
 from swarm.executors.docker.inventory import inventory
 from swarm.model.ids import RevisionNumber, ServiceId
 from swarm.model.specs import Mount, UpdateConfig
 from swarm.model.states import MountType, UpdateOrder
-from swarm.ports.storage.disk import read_bytes
 from tests.executors.docker.test_volumes import run, volumes
 from tests.executors.docker.world import DockerHarness, inspect, running_executor, sh
 
@@ -157,17 +158,53 @@ async def test_volume_that_was_filled_during_the_prefetch_is_used_or_expires(
     assert await slot.run(old, "grep old /modules/lib", MODULES) == 0
 
 
-async def test_start_first_renews_the_volume_and_keeps_what_the_old_task_writes_later(slot: Slot) -> None:
-    first = await slot.start_saving_task(slot.build("echo old >lib"))
-    (mount,) = (await inspect(slot.harness, first))["Mounts"]
+async def test_task_that_outlives_a_failed_start_first_update_passes_on_its_files(slot: Slot) -> None:
+    first, new = await slot.start_saving_task(slot.build("echo old >lib")), slot.build("echo new >lib")
+    await trio.sleep(1)  # the engine lists creation times in seconds
     update = UpdateConfig(1, 0.0, order=UpdateOrder.START_FIRST)
-    second = slot.make_task(slot.build("echo new >lib"), "grep new /modules/lib", MODULES, update=update)
-    assert await run(slot.executor, second) == 0
+    assert await run(slot.executor, slot.make_task(new, "false", MODULES, update=update)) == 1
     await slot.executor.controller(first).shutdown()
-    await slot.executor.controller(first).remove()
-    records = {record.source: record for record in await slot.executor.inventory.refresh()}
-    assert records[mount["Name"]].has_own_data and read_bytes(f"{mount['Source']}/saved") == b"precious\n"
-    slot.harness.engine.api.remove_volume(mount["Name"])
+    assert await slot.run(new, "grep precious /modules/saved", MODULES) == 0
+
+
+async def test_older_container_does_not_pass_on_a_volume_that_has_been_renewed(slot: Slot) -> None:
+    old, new = slot.build("echo old >lib"), slot.build("echo new >lib")
+    assert await slot.run(old, "true", MODULES) == 0
+    assert await slot.run(new, "grep new /modules/lib && echo precious >/modules/saved", MODULES) == 0
+    slot.harness.engine.api.remove_container(slot.tasks[-1].name)
+    assert await slot.run(new, "grep precious /modules/saved", MODULES) == 0
+
+
+async def test_renewal_is_finished_after_the_engine_has_created_the_container_without_answering(
+    slot: Slot, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def lose_answer(self: TaskContainer, config: JsonObject) -> dict[str, Any]:
+        monkeypatch.undo()
+        await self._send_create_request(config)
+        raise TemporaryError("no answer")
+
+    assert await slot.run(slot.build("echo old >lib"), "true", MODULES) == 0
+    controller = slot.executor.controller(slot.make_task(slot.build("echo new >lib"), "grep new /modules/lib", MODULES))
+    await controller.prepare()
+    monkeypatch.setattr(TaskContainer, "_send_create_request", lose_answer)
+    with pytest.raises(TemporaryError):
+        await controller.start()
+    await controller.start()
+    assert (await controller.wait()).code == 0
+
+
+async def test_restarted_daemon_removes_its_spares_and_readers(slot: Slot) -> None:
+    api, node_id, new = slot.harness.engine.api, slot.harness.node_id, slot.build("echo new >lib")
+    await slot.start_saving_task(slot.build("echo old >lib"))
+    await slot.executor.inventory.refresh()
+    before = await volumes(slot.harness)
+    await slot.executor.prefetch_image(new, "")
+    (spare,) = await volumes(slot.harness) - before
+    api.create_container(new, "true", labels={outdated_files.LABEL_READER: node_id})
+    async with running_executor(slot.harness.executor()):
+        with trio.fail_after(30):
+            while api.containers(all=True, filters={"ancestor": new}) or spare in await volumes(slot.harness):
+                await trio.sleep(0.1)
 
 
 @pytest.mark.parametrize(

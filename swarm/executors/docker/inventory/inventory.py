@@ -70,7 +70,7 @@ class DockerInventory:
         self._ledger.entries = {entry.mount.id: entry for entry in self._files.load()}
         self._ledger.end_comparison(list(self._ledger.entries))  # a restart may have interrupted one
         self.databases = DatabaseObserver(self._ledger, self.clock)
-        self._outdated_files = OutdatedFileFinder(engine, node_id)
+        self.outdated_files = OutdatedFileFinder(engine, node_id)
         self._should_adopt = bool(cluster_id)
         self._scan_deadlines: dict[str, float] = {}
         """The time of each record's next scan, on Trio's clock. A record without an entry is due."""
@@ -165,19 +165,20 @@ class DockerInventory:
         records = [found[0] for found in map(self._ledger.list_for_volume, volumes) if len(found) == 1]
         return [it for it in records if it.may_be_renewed(image_id) and it.mount.id not in self._touched]
 
-    async def find_untouched_volumes(self, entries: Collection[LedgerEntry], *, may_overlap: bool) -> set[str]:
-        """Return the names of the volumes that no task has changed. Unless `may_overlap`, a volume that a running
-        container mounts is left out, because that container may still write to it.
+    async def is_untouched(self, name: str) -> bool:
+        """Return True if a volume is known to have only the files that its image put there."""
+        entries, volume = self._ledger.list_for_volume(name), await self._engine.find("volume", name)
+        return bool(entries) and volume is not None and await self._is_untouched(entries[0], volume)
+
+    async def find_untouched_volumes(self, entries: Collection[LedgerEntry]) -> set[str]:
+        """Return the names of the volumes that no task has changed. A volume that a running container mounts is left
+        out, because that container may still write to it, even for days if it outlives a failed update.
         """
         untouched: set[str] = set()
         with trio.move_on_after(RENEWAL_CHECK_TIMEOUT_S):
             for entry in entries:
                 list_users = methodcaller("containers", quiet=True, filters={"volume": entry.volume})
-                if not may_overlap and await self._engine.call(list_users, is_read=True):
-                    continue
-                if (volume := await self._engine.find("volume", entry.volume)) and await self._is_untouched(
-                    entry, volume
-                ):
+                if not await self._engine.call(list_users, is_read=True) and await self.is_untouched(entry.volume):
                     untouched.add(entry.volume)
         return untouched
 
@@ -212,7 +213,7 @@ class DockerInventory:
         if targets := sorted(records.keys() - excluded):
             self._ledger.begin_comparison([records[target].id for target in targets], workload.revision)
             self.on_change()
-            await self._outdated_files.search(container, old_image, targets, report)
+            await self.outdated_files.search(container, old_image, targets, report)
             self._ledger.end_comparison(ids)
             self.on_change()
 
