@@ -6,8 +6,9 @@ directory is created only if all of these hold:
 1. The file asks for it, and the path does not look like that of a file.
 2. Every service that mounts it can run on only one node, the same for all. A node that is down or drained counts.
 3. No stored revision or release mounts it or anything inside it, and no node has a record of data there.
-4. No service that has to start first may create it.
-5. The node finds no sign of an unmounted disk (`ports/volumes/bind_sources.py`).
+4. It would not replace data that a service has at that mount point, as a mistyped path would.
+5. No service that has to start first may create it.
+6. The node finds no sign of an unmounted disk (`ports/volumes/bind_sources.py`).
 
 The deploy creates the directory once, and the spec still requires it. A task therefore never starts on a new, empty
 directory after a reboot, which it would with `create_host_path: true`.
@@ -17,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import PurePosixPath
+from posixpath import normpath
 
 from attrs import evolve
 
@@ -62,7 +64,7 @@ def plan_directories(
             continue
         if path not in facts.get(node.id, PathFacts()).missing or any(_is_inside(it, path) for it in used):
             continue
-        if all(_may_start_empty(spec, path, specs) for spec in users):
+        if all(_may_start_empty(spec, path, specs) and not _replaces_data(before, spec, path) for spec in users):
             parents = tuple(sorted(it for it in protected if _is_inside(path, it)))
             planned[node.id] = (*planned.get(node.id, ()), NewDirectory(path, parents))
     return planned
@@ -119,6 +121,12 @@ def _may_start_empty(spec: ServiceSpec, path: str, specs: Sequence[ServiceSpec])
     mounts = [mount for mount in _list_mounts(spec) if get_host_path(mount) == path]
     is_allowed = is_data_path(path) or path.startswith(LOG_DIRECTORY)
     return is_allowed and bool(mounts) and all(map(_expects_directory, mounts))
+
+
+def _replaces_data(view: StoreView, spec: ServiceSpec, path: str) -> bool:
+    """Return True if the service has had data from another source where it now mounts `path`."""
+    targets = {normpath(mount.target) for mount in _list_mounts(spec) if get_host_path(mount) == path}
+    return any(it.has_own_data and it.target in targets for it in view.data_mounts.list_for_service(spec.name))
 
 
 def _expects_directory(mount: Mount) -> bool:

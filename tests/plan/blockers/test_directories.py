@@ -92,6 +92,14 @@ def test_path_of_a_service_that_has_left_the_stack_is_not_created() -> None:
     assert plan(world, pin(BIND, name="renamed")) == {}
 
 
+@pytest.mark.parametrize(("kind", "source"), [(DataMountKind.BIND, "/srv/old"), (DataMountKind.NAMED, "uploads")])
+def test_empty_directory_does_not_replace_the_data_of_a_service(kind: DataMountKind, source: str) -> None:
+    world, spec = make_world(), pin(BIND)
+    world.commit(Create(DataMount(A, kind, source, spec.name, Slot(1), BIND.target, DirectoryContent.FILES)))
+    assert plan(world, spec) == {}
+    assert plan(world, pin(evolve(BIND, target="/other"))) == plan(world, pin(BIND, name="other")) == CREATED
+
+
 PATHS = st.lists(st.sampled_from(["a", "ab"]), max_size=3).map(lambda names: "/".join(["/srv", *names]))
 
 
