@@ -5,7 +5,7 @@ for an upload, and a build may be impossible to repeat. So an operator chooses h
 the number, these images stay too:
 
 - those of a service's current and previous revisions, and of a running release;
-- that of each unfinished task, and of each slot's last ready task, to which a failed update can return;
+- that of each unfinished task, and the last other image that was ready in each slot, to which a failed update returns;
 - those of a stack's last successful release, to which a failed release returns.
 """
 
@@ -58,8 +58,13 @@ def _merge_newest(versions: list[set[str]], count: int) -> set[str]:
 
 
 def _find_last_ready_tasks(view: StoreView, service: Service) -> Iterable[Task]:
+    """Return each slot's last ready task that has another image than the service. A task with the current image may
+    still fail its update.
+    """
     tasks = () if is_job(service.spec) else view.tasks_of_service(service.id)
-    ready = sorted((task for task in tasks if task.status.was_ready), key=lambda task: task.created_at)
+    current = _collect_references([service.spec])
+    earlier = (task for task in tasks if _collect_references([view.spec_of(task)]) != current)
+    ready = sorted((task for task in earlier if task.status.was_ready), key=lambda task: task.created_at)
     return {task.slot or task.node_id: task for task in ready}.values()
 
 

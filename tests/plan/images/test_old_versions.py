@@ -11,7 +11,7 @@ from swarm.model.errors import SwarmError
 from swarm.model.specs import UpdateConfig
 from swarm.model.specs.services import get_image
 from swarm.model.stacks import FailurePolicy
-from swarm.model.states import TaskState
+from swarm.model.states import TaskState, UpdateOrder
 from swarm.plan.images.old_versions import find_kept_references, list_obsolete_tasks
 from swarm.plan.stacks.declarations import load_parts
 from swarm.plan.stacks.rollback import choose_rollback_target, find_previous_release
@@ -52,6 +52,18 @@ def test_only_finished_tasks_of_pruned_versions_lose_their_containers() -> None:
         world.store.task(id) for node in world.store.nodes() for id in list_obsolete_tasks(world.store, node.id, kept)
     ]
     assert {world.program(task) for task in obsolete if task is not None} == {"web:1"}
+
+
+def test_version_that_served_last_stays_while_its_successor_may_still_fail() -> None:
+    world = StackWorld()
+    world.create(service("web", "web:1"))
+    world.pass_time(20)
+    world.broken.add("web:2")
+    for image, order in [("web:2", UpdateOrder.START_FIRST), ("web:3", UpdateOrder.STOP_FIRST)]:
+        world.edit("web", image=image, update=UpdateConfig(1, 0.0, monitor_s=60, order=order))
+        world.pass_time(20)
+    assert {world.program(task) for task in world.store.tasks() if task.is_ready} == {"web:3"}
+    assert "web:1" in find_kept_references(world.store, 1)
 
 
 @pytest.mark.parametrize("seed", range(20))
