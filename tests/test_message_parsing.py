@@ -37,6 +37,7 @@ FOREIGN_TEXTS: dict[str, str] = {
     "executors/docker/image_pulls.py": "Docker and registries",
     "executors/docker/inspection.py": "Docker",
     "model/backups/connections.py": "PEM files",
+    "model/image.py": "the operating system, as Docker quotes it",
     "model/rules/limits.py": "a list of field labels",
     "plan/certificates/problems.py": "an ACME server",
     "plan/doctor/connectivity.py": "the operating system",
