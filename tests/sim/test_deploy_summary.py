@@ -38,7 +38,7 @@ def test_last_line_has_the_time_and_what_happened_to_the_stacks_requests(monkeyp
         )
         assert "took" not in operator.deploy("2", **ROUTED), "nothing has changed"
         assert re.search(
-            rf"\nerror: .*\nrelease 4 of shop took \d+ s; {counts}\n$",
+            rf"\nerror: .*\nthe command failed after \d+ s; {counts}\n$",
             operator.deploy("crash", code=1, **ROUTED),
             re.DOTALL,
         )

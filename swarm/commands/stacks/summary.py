@@ -31,22 +31,23 @@ def print_summary_afterward(context: Context, stack: str, release: int) -> Itera
     """
     before = _sample(context, stack)
 
-    def print_summary() -> None:
+    def print_summary(opening: str) -> None:
         after = _sample(context, stack) if isinstance(before, OutcomeSample) else before
         if isinstance(before, OutcomeSample) and isinstance(after, OutcomeSample):
             outcomes = describe_outcomes(before, after)
         else:
             outcomes = f"requests were not counted, because {after}"
-        subject = f"release {release} of {stack}" if release else f"the deploy of {stack}"
         elapsed_s = monotonic_seconds() - context.started_at_s
-        output.note(f"{subject} took {max(1, round(elapsed_s))} s" + (f"; {outcomes}" if outcomes else ""))
+        output.note(f"{opening} {max(1, round(elapsed_s))} s" + (f"; {outcomes}" if outcomes else ""))
 
     try:
         yield
-    except SystemExit:  # unlike after Ctrl-C, the user is still waiting for the result
-        print_summary()
+    except SystemExit as error:
+        # Ctrl-C and a closed pipe also end in `SystemExit`, but then nobody is waiting for the result.
+        if error.code and not isinstance(error.__context__, KeyboardInterrupt):
+            print_summary("the command failed after")  # the release itself may go on, as after a timeout
         raise
-    print_summary()
+    print_summary(f"release {release} of {stack} took" if release else f"the deploy of {stack} took")
 
 
 def _sample(context: Context, stack: str) -> OutcomeSample | str:

@@ -102,7 +102,7 @@ def test_failed_migration_names_the_job_and_the_next_commands(
     cluster.world.broken.add("migrate:2")
     assert deploy(cluster.copy_with_message("checkout v2"), "2") == 1
     error, hint, summary = capsys.readouterr().err.splitlines()[-3:]
-    assert error.startswith("error: shop_migrate failed") and summary.startswith("release 2 of shop took ")
+    assert error.startswith("error: shop_migrate failed") and summary.startswith("the command failed after ")
     assert "deploy again to retry shop_migrate" in hint and "`swarm stack rollback shop`" in hint
     releases.roll_back(cluster, "shop", None, False, WaitOptions())
     assert "restoring release 1" in capsys.readouterr().err
@@ -187,3 +187,14 @@ def test_hanging_migration_shows_its_output_and_the_way_out(
             releases.roll_back(hanging, "shop", None, False, wait)
     said = capsys.readouterr().err
     assert said.count("job@a | waiting for lock") == said.count("`swarm svc rm shop_migrate`") == 1
+
+
+def test_ctrl_c_prints_no_summary(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(*_args: object, **_options: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(Cluster, "stream", interrupt)
+    assert deploy(cluster, "1") == 3
+    assert capsys.readouterr().err.splitlines()[-1].startswith("no longer waiting: release 1 of shop continues")
