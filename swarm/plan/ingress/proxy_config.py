@@ -16,6 +16,7 @@ from swarm.plan.ingress.proxy_aborts import ABORT_FILTER, ABORT_FILTER_FILE, IF_
 from swarm.plan.ingress.proxy_client_rules import CLIENT_RULES, CONNECTION_RULES, FORWARDING_RULES
 from swarm.plan.ingress.proxy_map import MAP_LOOKUP
 from swarm.plan.ingress.proxy_relay import (
+    CONNECT_ATTEMPTS,
     CONNECTION_OPTIONS,
     DESTINATION_RULES,
     H2C_SOCKET_FILE,
@@ -118,7 +119,6 @@ _RELAY_CLIENT = f"""\
     option http-server-close
     http-send-name-header swarm-protocol
     http-request set-header swarm-port %[var(txn.port)]
-    http-request set-header swarm-held 1 if {{ var(txn.flags) -m sub h }}
     http-response set-var(txn.outcome) res.fhdr(swarm-outcome)
     http-response del-header swarm-outcome
 {_LOG_RETRIES}"""
@@ -137,6 +137,8 @@ _TASK_CLIENT = f"""\
 {BACKEND_RULES}
 {DESTINATION_RULES}
     http-request set-dst-port var(txn.port)
+    http-request del-header swarm-port
+    http-request del-header swarm-protocol
     http-response set-var-fmt(txn.outcome) %rc
 {_LOG_RETRIES}
     acl is_answered var(txn.outcome) -m found
@@ -256,11 +258,13 @@ frontend {COUNTER_TABLE}
     # Only GET and HEAD may reach a task twice.
     http-request set-var(txn.is_safe) bool(1) if METH_GET !is_upload !{{ req.hdr(upgrade) -m found }}
     acl is_safe var(txn.is_safe) -m found
-    use_backend get if is_safe !{{ var(txn.flags) -m sub 2 h v z }}
+    # A route's timeout does not cover attempts to connect, unless the relay makes them.
+    acl has_short_timeout var(txn.route),field(9,|) -m int 1:{CONNECT_ATTEMPTS * 1000 - 1}
+    use_backend get if is_safe !{{ var(txn.flags) -m sub 2 v z }} !has_short_timeout
     use_backend to_h2c_versions if is_safe {{ var(txn.flags) -m sub v }} {{ var(txn.flags) -m sub 2 }}
     use_backend to_http_versions_compressed if is_safe {{ var(txn.flags) -m sub v }} {COMPRESSION_CONDITION}
     use_backend to_http_versions if is_safe {{ var(txn.flags) -m sub v }}
-    use_backend get_compressed if is_safe !{{ var(txn.flags) -m sub h }} {COMPRESSION_CONDITION}
+    use_backend get_compressed if is_safe !has_short_timeout {COMPRESSION_CONDITION}
 
     use_backend to_h2c_websocket if {{ var(txn.flags) -m sub 2 }} {{ req.hdr(upgrade) -m found }}
     use_backend to_h2c if {{ var(txn.flags) -m sub 2 }}

@@ -11,7 +11,6 @@ During a reload, the frontend of one release talks to the relay of another, so t
 - `swarm-port`, in a request: the hidden port.
 - `swarm-protocol`, in a request: `http` or `h2c`. The suffix `-single` asks for a connection that is not reused, and
   `-current` or `-outdated` for such a connection to a task of that version.
-- `swarm-held`, in a request: present if the port is known to have no task.
 - `swarm-outcome`, in a response: the number of retries, followed by a cause if the response is not the task's.
 """
 
@@ -31,10 +30,6 @@ CONNECT_ATTEMPTS = 60
 """The number of attempts to connect to a task. Each takes a second, so this is also how long a request waits for a
 task. It applies to all requests, not only held ones, because requests arrive after a crash before any daemon has
 noticed it. It covers a program that takes the default grace period to stop, and half a minute to start.
-"""
-HELD_ATTEMPT_MS = 300
-"""The length of an attempt if the port is known to have no task, and so the longest that a held request waits after a
-task has begun to serve. It must exceed the round trip between two nodes.
 """
 ASSET_SUFFIXES = (
     *(".js", ".mjs", ".css", ".wasm", ".woff", ".woff2"),
@@ -94,16 +89,13 @@ frontend relay
     bind unix@{HTTP_SOCKET_FILE} mode 600 <<relay_owner>>
     bind unix@{H2C_SOCKET_FILE} mode 600 <<relay_owner>> proto h2
     http-request set-var(txn.protocol) req.fhdr(swarm-protocol)
-    http-request set-var(txn.held) req.fhdr(swarm-held)
 {DESTINATION_RULES}
 {_render_destination(TaskChoice.CURRENT)} if {{ var(txn.protocol) -m end -- -current }}
 {_render_destination(TaskChoice.OUTDATED)} if {{ var(txn.protocol) -m end -- -outdated }}
     http-request set-dst-port req.hdr_val(swarm-port)
     http-request del-header swarm-port
     http-request del-header swarm-protocol
-    http-request del-header swarm-held
     use_backend h2c if {{ var(txn.protocol) -m beg h2c }}
-    use_backend http_held if {{ var(txn.held) -m found }}
     default_backend http
 
     # http-response rules see only the task's responses.
@@ -116,11 +108,6 @@ frontend relay
 backend http
     use-server pooled if {{ var(txn.protocol) -m str http }}
 {HTTP_SERVERS}
-
-backend http_held
-    timeout connect {HELD_ATTEMPT_MS}ms
-    retries {CONNECT_ATTEMPTS * 1000 // HELD_ATTEMPT_MS - 1}
-    server single 0.0.0.0 pool-max-conn 0
 
 backend h2c
 {IF_FILTER_IS_NEEDED}

@@ -17,6 +17,7 @@ import trio
 
 from swarm.model.specs import RouteProtocol
 from swarm.plan.ingress.proxy_state import RouteTarget, Site
+from swarm.ports.ingress.proxy_process import find_binary
 from tests.commands.ui.browser import open_page
 from tests.ports.ingress.faulty_task import FaultyTask, Moment
 from tests.ports.ingress.rig import TIMEOUT_S, Rig, fetch, make_site, wait_until
@@ -102,6 +103,24 @@ def test_failed_get_never_looks_complete(rig: Rig, version: str, state: str) -> 
         if moment is Moment.MID_BODY or not is_reused:
             assert status == 502 or moment is Moment.MID_BODY, path
             assert_ran_once_and_logged(rig, task, path)
+
+
+@pytest.mark.needs("curl")
+@pytest.mark.parametrize("version", ["--http1.1", "--http2"])
+def test_get_whose_reused_connection_dies_is_repeated_by_the_client_or_logged(rig: Rig, version: str) -> None:
+    task = rig.serve(61001, kind=FaultyTask)
+    rig.apply(make_site("a.test", 61001))
+    for attempt in range(100):  # until the requests fall into one time slot
+        path = f"/{Moment.BEFORE_HEADERS}/close/{attempt}"
+        outcome = send(path, None, version, is_reused=True)
+        if path in task.reused:
+            break
+    assert path in task.reused
+    if b"version 2." in subprocess.check_output([find_binary(), "-v"]):
+        assert outcome == (502, 0)
+        assert_ran_once_and_logged(rig, task, path)
+    else:
+        assert task.runs[path] > 1
 
 
 def test_post_that_offers_an_upgrade_is_not_repeated_like_a_websocket_handshake(rig: Rig) -> None:

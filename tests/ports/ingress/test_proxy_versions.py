@@ -126,3 +126,13 @@ def test_request_that_waits_for_a_task_is_counted_once_and_logged(
     assert [(it.requests, it.held, it.unanswered) for it in trio.run(rig.proxy.read_counters)] == [(2, 1, 0)]
     wait_until(lambda: rig.read_log("/waited"))
     assert int(rig.read_log("/waited")[0][-1]) > 0
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+@pytest.mark.parametrize("mixed_ports", [(), (61001,)], ids=["plain", "mixed"])
+def test_clients_headers_for_the_relay_have_no_effect(rig: Rig, method: str, mixed_ports: tuple[int, ...]) -> None:
+    rig.serve(61001)
+    rig.apply(make_site("a.test", 61001), mixed_ports=mixed_ports)
+    seen = fetch("a.test", "/", {"Swarm-Port": "61000", "Swarm-Protocol": "http-outdated"}, method=method).seen
+    assert (seen["port"], find_choice(seen["address"])) == (61001, ANY)
+    assert not [name for name in seen if name.startswith("swarm-")]

@@ -93,6 +93,13 @@ def test_timeout_applies_only_to_its_route(rig: Rig) -> None:
     released.set()
 
 
+@pytest.mark.parametrize("method", ["GET", "POST"])
+@pytest.mark.parametrize("compresses", [False, True])
+def test_timeout_limits_the_wait_for_a_task(rig: Rig, method: str, compresses: bool) -> None:
+    rig.apply(Site("a.test", (RouteTarget(port=61001, timeout_s=0.2, compresses=compresses),), has_tls=False))
+    assert fetch("a.test", method=method).status == 504
+
+
 def test_timeout_outlasts_the_defaults_while_the_request_is_open(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     template, default = proxy_config._TEMPLATE, f"{CLIENT_TIMEOUT_MS // 60_000}m"
     for setting in (f"timeout client {default}", f"timeout server {default}", f"gt {CLIENT_TIMEOUT_MS}"):
