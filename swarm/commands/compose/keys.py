@@ -103,7 +103,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             label_file="the file is read on the machine where you run the command",
             extra_hosts="`NAME:IP` or `NAME=IP`; a name may have several addresses",
             platform="the platform on which the service's tasks may run; a variant as in `linux/arm64/v8` is ignored",
-            profiles="deployed only if `COMPOSE_PROFILES` names one of the profiles; a service that already runs is not changed",
+            profiles="activated by `COMPOSE_PROFILES`, or by naming the service; otherwise the service is not created or changed",
             cpus="as `deploy.resources.limits.cpus`",
             mem_limit="as `deploy.resources.limits.memory`",
             mem_reservation="as `deploy.resources.reservations.memory`",
