@@ -38,6 +38,7 @@ from swarm.wire.messages.stacks import DeployResult, DeployStack
 if TYPE_CHECKING:
     from swarm.commands.compose.path_report import PathReport
     from swarm.commands.compose.stack import Stack
+    from swarm.commands.stacks.partial import PartialDeploy
 
 
 @frozen
@@ -63,7 +64,8 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
     """Deploy a stack from Compose files: have the leader validate it, show the changes, and follow the release."""
     project = load_project(name, files, options.env_files, options.services)
     sources, environment = project.sources, project.environment
-    stack, builders, report = _prepare_stack(context, project, files, options)
+    stack, selection, report = _prepare_stack(context, project, files, options)
+    builders = selection.builders if selection else stack
     if options.services:
         keys = tuple(map(stack.get_service_key, builders.built))
         options = evolve(options, build=options.build and bool(keys), build_flags=(*options.build_flags, *keys))
@@ -75,6 +77,8 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
         before, views = views, context.ask(ListServices())
         if [view.service.spec for view in views] != [view.service.spec for view in before]:
             forget_lookups()  # Somebody has deployed during the build, and an earlier digest would undo that.
+        if selection:
+            selection.check_other_services()
     else:
         prepare()
     services = [view.service for view in views]
@@ -122,8 +126,8 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
 
 def _prepare_stack(
     context: Context, project: Project, files: Sequence[str], options: DeployOptions
-) -> tuple[Stack, Stack, PathReport | None]:
-    """Return what to deploy, with its paths resolved, what to build, and the report on the paths. Exit unless the user
+) -> tuple[Stack, PartialDeploy | None, PathReport | None]:
+    """Return what to deploy, with its paths resolved, any selection, and the report on the paths. Exit unless the user
     accepts what this checkout would change.
     """
     stack, selection, report = project.stack, None, None
@@ -150,9 +154,7 @@ def _prepare_stack(
         resolved = resolve_paths(context, stack, project.directory, is_confirmed=options.is_confirmed)
         stack, report = resolved.stack, resolved.report
         _confirm_paths(stack.name, report, is_confirmed=is_confirmed)
-    return (
-        (stack, stack, report) if selection is None else (selection.select_objects(stack), selection.builders, report)
-    )
+    return selection.select_objects(stack) if selection else stack, selection, report
 
 
 def _confirm_paths(name: str, report: PathReport, *, is_confirmed: bool) -> None:

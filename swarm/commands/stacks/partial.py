@@ -32,9 +32,9 @@ class PartialDeploy:
     """The selection of a deploy. Creating it exits with a usage error if the file has no service of a given name."""
 
     def __init__(self, context: Context, stack: Stack, given: Sequence[str], *, with_dependencies: bool) -> None:
-        self._context, self._deployed = context, DeployedStack(context, stack.name)
+        self._context, self._stack = context, stack
         named = list(dict.fromkeys(_find_service(stack, it) for it in given))
-        deployed = {spec.name for spec in self._deployed.specs} if with_dependencies else set()
+        deployed = {spec.name for spec in DeployedStack(context, stack.name).specs} if with_dependencies else set()
         self.names = selection.add_dependencies(stack, named, deployed) if with_dependencies else named
         """The names of the services to deploy."""
         self.builders = selection.select_builders(stack, self.names)
@@ -50,17 +50,22 @@ class PartialDeploy:
     def select_objects(self, stack: Stack) -> Stack:
         """Return the selected part of a stack whose paths are resolved. Exit if deploying it would affect the rest."""
         # A selected service may rely on the access rule that another one declares for their host.
-        stack = evolve(
-            stack, services=spread_access_rules(StackDeclaration(stack.name, services=stack.services)).services
-        )
-        part, deployed = selection.select_objects(stack, self.names), {it.name: it for it in self._deployed.specs}
+        specs = spread_access_rules(StackDeclaration(stack.name, services=stack.services)).services
+        self._stack = evolve(stack, services=specs)
+        self.check_other_services()
+        return selection.select_objects(self._stack, self.names)
+
+    def check_other_services(self) -> None:
+        """Exit if deploying the result of `select_objects` would affect other services, as the cluster has them now."""
+        stack, current = self._stack, DeployedStack(self._context, self._stack.name)
+        part, deployed = selection.select_objects(stack, self.names), {it.name: it for it in current.specs}
         others = [spec for spec in deployed.values() if spec.name not in self.names]
         changes = [
             *self._find_changed_files(part),
             *_find_changed_rules(part.services, others, list(deployed.values())),
             *selection.find_moved_paths(part, others),
             *selection.find_abandoned_routes(stack, self.names, deployed),
-            *selection.find_superseded_steps(self._deployed.releases, self.names),
+            *selection.find_superseded_steps(current.releases, self.names),
         ]
         for change in dict.fromkeys(changes):
             output.note(f"error: {change.text}, which also affects {list_briefly(change.services, NAMES_SHOWN_MAX)}")
@@ -69,7 +74,6 @@ class PartialDeploy:
             exit_with_error(
                 "nothing was changed: a deploy of some services must leave the others as they are", hint=hint
             )
-        return part
 
     def _find_changed_files(self, part: Stack) -> Iterator[SharedChange]:
         """Yield a change for each secret or config that other services would get. Shipped files are not passed on."""

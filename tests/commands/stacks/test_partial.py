@@ -178,6 +178,16 @@ def test_only_the_images_of_the_selected_services_are_built(
     assert Path("seen").read_text().endswith(f" build {built}\n") if built else not Path("seen").exists()
 
 
+def test_release_that_began_during_the_build_is_not_superseded(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Path("compose.yaml").write_text(FILE.replace('"db:$V",', '"db:$V", build: .,'))
+    monkeypatch.setattr(releases, "wait_for_deploy", lambda *_, **__: None)
+    monkeypatch.setattr("swarm.commands.stacks.deploy.build_images", lambda *_: deploy(cluster, 2))
+    monkeypatch.setattr(images, "_pin_fresh_build", lambda _, spec, *__: spec)
+    assert deploy(cluster, 3, "db", build=True) == 1 and cluster.world.finish().number == 2
+
+
 # --- shared objects, with a leader that has no releases ------------------------------------------------------------
 SHARED = """
 services:
