@@ -4,15 +4,25 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from functools import partial
 
 import pytest
 import trio
+from attrs import evolve
 
+from swarm.model.stacks import StackDeclaration
+from swarm.model.users import UserRole
+from swarm.ports.entropy import SeededEntropy
+from swarm.testing.holds import finalize_node, hold_machine
 from swarm.testing.sim.images import EngineHooks, make_sharing_executors
 from swarm.testing.tasks import TaskScript
+from swarm.testing.volumes import SimVolumes
 from swarm.testing.world import World
+from swarm.wire.messages.stacks import DeployStack
+from tests.plan.stacks.world import declare
 from tests.sim.command_line import CommandLine
 from tests.sim.scenario_helpers import assert_no_violations, get_leader_name
+from tests.sim.test_reply_canaries import get_service, log_in
 from tests.sim.test_safe_releases import BAD_VERSIONS
 
 SITE = {"x-routes": ["shop.test:80,tls=off"], "volumes": ["uploads:/uploads"]}
@@ -43,12 +53,18 @@ class Operator:
         return sorted(it.spec.task.runtime.image for machine in machines for it in machine.list_running())
 
 
-def operate(story: Callable[[Operator], None], managers: int = 1) -> None:
+def operate(
+    story: Callable[[Operator], None], managers: int = 1, workers: int = 0, *, is_held=False, moves_volumes=False
+) -> None:
     async def scenario(world: World) -> None:
-        operator = Operator(world, CommandLine(world))
-        world.executors = make_sharing_executors(world, EngineHooks())
+        operator, hooks = Operator(world, CommandLine(world)), EngineHooks()
+        world.executors = make_sharing_executors(world, hooks)
         world.script = lambda it: operator.scripts.get(it.spec.task.runtime.image.partition(":")[2], TaskScript())
-        await world.boot(managers=managers, workers=0)
+        if is_held:
+            world.on_machine = hold_machine
+        if moves_volumes:
+            world.on_machine = SimVolumes(world, hooks, SeededEntropy(world.seed)).attach_disk
+        await world.boot(managers, workers)
         await operator.shell.host(lambda: story(operator))
 
     assert_no_violations("1", scenario)
@@ -249,3 +265,74 @@ def test_site_returns_with_the_shortest_task_history() -> None:
         assert len(operator.run("task ls --all --quiet").split()) == 1
 
     operate(story)
+
+
+def test_site_returns_on_the_node_that_a_drain_has_moved_it_to() -> None:
+    def story(operator: Operator) -> None:
+        operator.run("node drain m1")
+        operator.deploy("1", **SITE)
+        operator.run("node activate m1")
+        operator.deploy("never-listens", "--detach", **SITE)
+        operator.sleep(10)
+        operator.run("node drain w1 --detach")
+        operator.sleep(400)
+        assert operator.list_images() == ["web:1"] and operator.world.nodes["m1"].machine.tasks.list_running()
+
+    operate(story, workers=1, moves_volumes=True)
+
+
+def test_site_returns_after_a_restore_of_a_backup_from_the_middle_of_the_release() -> None:
+    def story(operator: Operator) -> None:
+        world = operator.world
+        operator.run("node drain m1")
+        operator.deploy("1", **SITE)
+        operator.deploy("never-listens", "--detach", **SITE)
+        operator.sleep(10)
+        backup = operator.shell.call(world.backup, "m1")
+        operator.shell.call(partial(world.crash, "m1", power=True))
+        operator.shell.evaluate(lambda: world.replace("m1"))
+        operator.shell.call(world.restore, "m1", backup)
+        operator.shell.evaluate(lambda: world.start("m1"))
+        operator.sleep(300)
+        assert operator.list_images() == ["web:1"]
+
+    operate(story, workers=1)
+
+
+def test_what_if_describes_the_same_site_after_it_has_returned() -> None:
+    def story(operator: Operator) -> None:
+        operator.deploy("1", **SITE)
+        before = operator.shell.run(["what-if", "lose", "m1"])
+        operator.deploy("crash", code=1, **SITE)
+        assert operator.shell.run(["what-if", "lose", "m1"]) == before and "shop_web" in before[1]
+
+    operate(story, managers=3)
+
+
+def test_update_pauses_until_the_upgrade_of_the_managers_is_finalized() -> None:
+    def story(operator: Operator) -> None:
+        operator.deploy("1", **SITE)
+        text = operator.deploy("crash", code=1, **SITE)
+        assert "shop.test is down" in text and "swarm stack rollback shop" in text
+        operator.run("stack rollback shop")
+        operator.shell.call(finalize_node, operator.world, "m1")
+        operator.sleep(30)
+        assert RETURNED in operator.deploy("crash", code=1, **SITE)
+
+    operate(story, is_held=True)
+
+
+def test_site_of_a_deployer_returns() -> None:
+    async def deploy(world: World, declaration: StackDeclaration) -> None:
+        async with log_in(world, UserRole.DEPLOYER) as link:
+            await link.ref("stacks").ask(DeployStack(declaration, supports_routes=True), timeout_s=30)
+
+    def story(operator: Operator) -> None:
+        operator.deploy("1", **SITE)
+        spec = get_service(operator.world, "shop_web").spec
+        crashing = evolve(spec, task=evolve(spec.task, runtime=evolve(spec.task.runtime, image="web:crash")))
+        operator.shell.call(deploy, operator.world, declare(crashing))
+        operator.sleep(60)
+        assert operator.list_images() == ["web:1"] and RETURNED in operator.run("stack history shop")
+
+    operate(story, managers=2)

@@ -27,6 +27,7 @@ from swarm.model.states import (
     PAUSED_UPDATE_STATES,
     Availability,
     NodeState,
+    TaskOrigin,
     TaskState,
     UpdateState,
 )
@@ -345,6 +346,10 @@ class ServiceContext:
         if matches is None:
             matches = self._matches[task.revision] = self._build_clean_predicate(self.view.spec_of(task))
         return matches(task)
+
+    def is_update_step(self, task: Task) -> bool:
+        """Return True if the update that is in progress depends on this task."""
+        return task.origin is TaskOrigin.UPDATE and self.is_updating and self.is_clean(task)
 
     def _build_clean_predicate(self, old_spec: ServiceSpec | None) -> Callable[[Task], bool]:
         """Return a predicate that tells whether a task created from the spec `old_spec` matches the current spec."""

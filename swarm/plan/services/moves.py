@@ -126,13 +126,20 @@ def move_task(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair, *
         reason,
         stopping=(task,) if stop_immediately else (),
         start_after=ctx.get_start_time(task) if keeps_delay else NEVER,
-        origin=TaskOrigin.LOSS if code is ReasonCode.NODE_DOWN else TaskOrigin.DRAIN,
+        origin=TaskOrigin.LOSS if code is ReasonCode.NODE_DOWN else _choose_drained_task_origin(ctx, task),
         restarts=get_inherited_restarts(ctx, task),
         revision=revision,
     )
     repair.changes.append(new)
     if stop_immediately:
         repair.stop(task, code, f"{where}; {shorten_id(new.object.id)} takes its place")
+
+
+def _choose_drained_task_origin(ctx: ServiceContext, task: Task) -> TaskOrigin:
+    """Return the origin for the replacement of a task that leaves a working node. An update's step that has never been
+    ready is repeated on the next node, so that a bad version is still noticed.
+    """
+    return TaskOrigin.UPDATE if ctx.is_update_step(task) and not task.status.was_ready else TaskOrigin.DRAIN
 
 
 def _find_drain_obstacle(ctx: ServiceContext, task: Task) -> NodeTie | None:

@@ -214,8 +214,8 @@ def _choose_lost_task_origin(ctx: ServiceContext, task: Task) -> TaskOrigin:
     """Return the origin for the replacement of a task that ended through no fault of its own. An interrupted step of an
     update is repeated, so that a bad version is still noticed after a reboot.
     """
-    is_step = task.origin is TaskOrigin.UPDATE and ctx.is_updating and ctx.is_clean(task)
-    return TaskOrigin.UPDATE if is_step and task.status.state is TaskState.SHUTDOWN else TaskOrigin.LOSS
+    is_interrupted = ctx.is_update_step(task) and task.status.state is TaskState.SHUTDOWN
+    return TaskOrigin.UPDATE if is_interrupted else TaskOrigin.LOSS
 
 
 # --- slots with several live tasks ---------------------------------------------------------------------------------

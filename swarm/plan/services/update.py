@@ -314,11 +314,9 @@ def replace_slot(ctx: ServiceContext, slot: Slot) -> list[Change]:
 
 # --- update progress -----------------------------------------------------------------------------------------------
 def _find_update_task(ctx: ServiceContext, slot: Slot) -> Task | None:
-    """Return the slot's newest task that was created by an update and still matches the spec."""
-    for task in reversed(slot.tasks):
-        if task.origin is TaskOrigin.UPDATE and ctx.is_clean(task):
-            return task
-    return None
+    """Return the slot's newest task that was created by an update and still matches the spec, preferring a live one."""
+    steps = [task for task in reversed(slot.tasks) if task.origin is TaskOrigin.UPDATE and ctx.is_clean(task)]
+    return max(steps, key=lambda task: task.is_live, default=None)
 
 
 def fails_update_late(ctx: ServiceContext, task: Task) -> bool:
