@@ -164,7 +164,7 @@ def measure_memory_mb(nodes: Lab, traefik: str) -> dict[tuple[str, str], float]:
 
 
 def format_ratios(kind: str, loads: dict[str, dict[str, list[LoadResult]]]) -> str:
-    """Format the median ratios to Traefik of the rate and of the median latency. GET is also held against its targets."""
+    """Format swarm's rate and median latency as ratios to Traefik's. For GET, add whether they meet the targets."""
 
     def compute_ratio(load: str, metric: str) -> float:
         pairs = zip(loads[load]["swarm"], loads[load]["Traefik"], strict=True)

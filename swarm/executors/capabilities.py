@@ -343,7 +343,7 @@ class Networking(Protocol):
 
 @runtime_checkable
 class ReportsDatabaseWrites(Protocol):
-    """A controller that can tell whether its task's predecessor would find its databases as it left them."""
+    """A controller that can tell whether its task has changed a database, which makes a rollback unsafe."""
 
     async def has_written_database(self) -> bool | None:
         """Return whether a database in the exited task's writable mounts may have changed since the task started.

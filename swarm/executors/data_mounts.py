@@ -36,7 +36,7 @@ class DataInventory(Protocol):
         ...
 
     async def remove_finished_tasks(self, task_ids: Collection[TaskId]) -> None:
-        """Remove the exited containers of these tasks before the tasks leave the history. Their data is kept."""
+        """Remove these tasks' exited containers now, instead of when the tasks leave the history. Their data is kept."""
         ...
 
 

@@ -203,7 +203,7 @@ class Feature(IntEnum):
     LEASE_TERMS = 14
     """Leases that last longer than 15 seconds. An older leader would replace such a task while it still runs."""
     OUTAGE_ROLLBACKS = 14
-    """The rollback of a failed update that has left a route without a task. An older leader would roll back its stack."""
+    """Rolling back a service whose failed update left a route without a task. An older leader would roll back the stack."""
     LEFT_DATA = 14
     """The alert `data-left-behind`, which an older leader would never resolve."""
     SERVED_DATABASES = 14

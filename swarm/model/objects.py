@@ -162,8 +162,9 @@ class TaskStatus:
     has_left_database: Shown[bool] = field(default=False, metadata=ungated("the update then fails like any other"))
     """Whether the node has stopped the task because it did not serve its slot's database."""
     has_written_database: Shown[bool | None] = field(default=None, metadata=ungated("the node's records then decide"))
-    """For a routed task of an update that has exited, whether a database in its mounts has changed since it started.
-    None if its node has not looked, or could not tell.
+    """Whether a database in the task's mounts may have changed while the task ran, or None if that is unknown.
+
+    A node checks this only when a routed task of an update exits.
     """
 
     @property
@@ -458,7 +459,7 @@ class Service:
 
 @frozen
 class RestartDetails:
-    """The mark of a revision that `svc restart` has created. See `plan/services/restart_revisions.py`."""
+    """Marks a revision that `svc restart` has created. See `plan/services/restart_revisions.py`."""
 
     previous: Shown[RevisionNumber | None] = None
     """The service's rollback target before the restart."""
@@ -473,7 +474,7 @@ class RollbackDetails:
     warnings: Redacted[tuple[str, ...]] = ()
     """The routes and access rules that were not restored."""
     outage: Redacted[str] = field(default="", metadata=since(Feature.OUTAGE_ROLLBACKS))
-    """The update's failure, if the service was rolled back only because that had left its routes without a task."""
+    """For an outage rollback, the description of the update's failure. It is empty for any other rollback."""
 
     def format_warnings(self) -> str:
         """Return the warnings as a clause to append to a message, or an empty string."""

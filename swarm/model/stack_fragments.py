@@ -13,7 +13,7 @@ from swarm.model.stacks import BACKUP_STEP_KIND, COPY_STEP_KIND, StackDeclaratio
 
 
 def split_declaration(declaration: StackDeclaration) -> Iterator[StackDeclaration]:
-    """Yield one fragment for each object, and a last one for everything else, if there is more."""
+    """Yield one fragment for each object, and a last one with the declaration's other fields if any of them is set."""
     name = declaration.name
     yield from (StackDeclaration(name, networks=(network,)) for network in declaration.networks)
     yield from (StackDeclaration(name, files=(file,)) for file in declaration.files)

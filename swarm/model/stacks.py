@@ -159,7 +159,7 @@ class EnvFile:
     """An env file that a deploy has read."""
 
     name: Shown[str]
-    """The path in the project, or only the file's name if it is outside."""
+    """The file's path relative to the project directory, or only its base name if it is outside that directory."""
     variables: Shown[tuple[str, ...]] = ()
     """The names of the variables that the deploy took from it."""
 
@@ -347,7 +347,7 @@ class Release:
     env_files: Shown[tuple[EnvFile, ...] | None] = field(default=None, metadata=ungated("they are then unknown"))
     """The env files that a deploy took variables from, or None if they are unknown."""
     selected: Shown[tuple[str, ...]] = field(default=(), metadata=ungated("it then counts as a whole deploy"))
-    """The names of a partial deploy's services. Any other release has none."""
+    """The names of the services that a partial deploy has selected. It is empty for any other release."""
 
     @property
     def id(self) -> str:

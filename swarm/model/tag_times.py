@@ -1,4 +1,4 @@
-"""Reads from an engine's answers when an image last got a name, which a deploy compares with its releases. Pure."""
+"""Works out from an engine's replies when an image was last tagged. A deploy uses that time to detect leftovers. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 
 def build_tag_event_query(until: float) -> dict[str, str]:
-    """Return the query for the engine's recent events that name an image. `until` is the present time on its clock."""
+    """Return the query for the engine's recent `tag` and `load` events. `until` is the current time on its clock."""
     selection = {"type": ["image"], "event": ["tag", "load"]}
     return {"filters": json.dumps(selection), "since": "1", "until": f"{until:.9f}"}
 
@@ -17,8 +17,8 @@ def build_tag_event_query(until: float) -> dict[str, str]:
 def find_tag_time(description: Mapping[str, Any], events: Iterable[Mapping[str, Any]] = ()) -> float:
     """Return the time on the engine's clock at which an image was last built, tagged or loaded, or 0 if it is unknown.
 
-    The image's description lacks two cases, which only the engine's last few hundred events show: a load into the legacy
-    store, and a tag that already pointed to the image in the containerd store.
+    `LastTagTime` in the image's description misses two cases: loading an image into the legacy store, and repeating an
+    existing tag in the containerd store. Only `events` shows those, and the engine keeps just a few hundred events.
     """
     text = (description.get("Metadata") or {}).get("LastTagTime")
     recorded = datetime.fromisoformat(text).timestamp() if text else 0.0

@@ -62,8 +62,10 @@ def is_order_open(config: UpdateConfig | None) -> bool:
 
 
 def may_start_first(spec: ServiceSpec, config: UpdateConfig | None) -> bool:
-    """Return True if an update with these settings may run two tasks in a slot. `plan/services/order.py` decides whether
-    it does. An automatic `stop-first` that is due only to mounts depends on what the nodes report about them.
+    """Return True if an update with these settings may start a slot's new task before it stops the old one.
+
+    That includes an automatic order that is `stop-first` only because of writable mounts. `plan/services/order.py`
+    decides for each task, from what the nodes report about those mounts.
     """
     if config is None:
         return False

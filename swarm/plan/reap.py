@@ -55,8 +55,8 @@ DELETIONS_PER_PLAN_MAX = 2_000
 SLOTS_PER_PLAN_MAX = 2_000
 """The maximum number of slots examined per call when whole services are planned, which takes about 5 ms."""
 UPDATE_HISTORY_MIN = 3
-"""The tasks that a routed slot keeps during an update, so that `services/outage_rollback.py` finds the one that served:
-that task, the new one, and that of an update which was overtaken.
+"""The minimum number of tasks that a routed slot keeps during an update: the task that last served, the new task, and
+the task of a superseded update. `services/outage_rollback.py` needs the first of these.
 """
 _REVISIONS_SLOT = "revisions"
 _ONE_OFF_SLOT = "one-off"

@@ -131,7 +131,7 @@ class LocalEngine:
         await self._call_engine("POST", f"/images/{quote(image)}/tag?{urlencode({'repo': repository, 'tag': tag})}")
 
     async def list_tag_events(self, now: float) -> list[dict[str, Any]]:
-        """Return the events that the engine still has of images that were tagged or loaded, or none if it fails to say."""
+        """Return the engine's recent `tag` and `load` events, or an empty list if the request fails."""
         target = f"/events?{urlencode(build_tag_event_query(now))}"
         events = self._client.stream_progress("GET", target, idle_timeout_s=ENGINE_CALL_TIMEOUT_S)
         try:

@@ -97,7 +97,7 @@ class ImageInventory:
     """A directory in which the engine stores images."""
     is_disk_full: bool
     other_directories: tuple[str, ...] = ()
-    """The other such directories, which may be on other disks. `is_disk_full` covers them too."""
+    """The engine's other image directories, which may be on other disks. `is_disk_full` covers them too."""
 
 
 @frozen

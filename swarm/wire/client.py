@@ -4,8 +4,8 @@ multiplexer as a link between nodes.
 It uses one connection, one thread and no trio. It raises the same `SwarmError`s that an actor would get, and `NoDaemon`
 when no daemon is listening on the socket. For a login, `login_connection.py` provides the socket.
 
-A login's connection costs several round trips, and through SSH a process on each side. Within `reuse_connections`, a
-client therefore leaves its connection to the next one.
+Opening a login's connection takes several round trips, and over SSH it also starts a process on each side. Within
+`reuse_connections`, a client therefore passes its connection on to the next client instead of closing it.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ SINGLE_LANE_NAME = "single"
 _REFUSAL_CODES = frozenset({ErrorCode.NOT_FOUND, ErrorCode.INVALID, ErrorCode.DENIED, ErrorCode.PRECONDITION})
 
 _spare_clients: ContextVar[dict[str, LocalClient] | None] = ContextVar("spare_clients", default=None)
-"""The owners of the unused connections, by path. It is None outside `reuse_connections`, and on other threads."""
+"""The clients that hold idle connections, by path. It is None outside `reuse_connections`, and on other threads."""
 
 
 class NoDaemon(SwarmError):
@@ -198,7 +198,7 @@ class LocalClient:
         other._socket = None
 
     def _test_connection(self) -> bool:
-        """Return whether the manager is still there. A request that is sent to one that has gone has an unknown outcome."""
+        """Return whether the manager still answers. A request sent on a dead connection would have an unknown outcome."""
         from swarm.wire.messages.node import GetNodeStatus
 
         if self._socket is None or self._mux.over:

@@ -1,4 +1,4 @@
-"""Has the nodes create the missing directories of a deploy. `plan/blockers/directories.py` decides which."""
+"""Asks the nodes to create the missing sources of a deploy's bind mounts. `plan/blockers/directories.py` selects them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class DirectoryOutcome:
 
     accepted: Mapping[NodeId, tuple[NewDirectory, ...]]
     refusals: Mapping[str, str]
-    """The reason why each other directory is not created, by path."""
+    """The reason for each directory that a node has not accepted, by path."""
 
     @property
     def paths(self) -> dict[NodeId, list[str]]:
@@ -41,7 +41,7 @@ class DirectoryOutcome:
 async def request_directories(
     manager: ManagerContext, planned: Mapping[NodeId, tuple[NewDirectory, ...]], *, is_dry_run: bool
 ) -> DirectoryOutcome:
-    """Ask each node to create its directories, or with `is_dry_run`, whether it would."""
+    """Ask each node to create its directories. With `is_dry_run`, the nodes only check whether they could."""
     replies: dict[NodeId, tuple[str, ...]] = {}
     if requests := {id: CreateDirectories(it, is_dry_run) for id, it in planned.items() if it}:
         timeout_s = CREATION_TIMEOUT_S + TRANSIT_S

@@ -105,7 +105,7 @@ class ImagesActor(OperatorApiActor):
         self._in_transfer: dict[PlannedImageReplica, float] = {}
         """The image replicas that are being transferred, each with its deadline."""
         self._given_up: dict[str, float] = {}
-        """The time until which each image that `prune --keep` is deleting gets no new replicas, by digest."""
+        """The digests of the images that `prune --keep` is deleting, each with the time until which it is not copied."""
         self._pushes: dict[tuple[str, NodeId], api.ImageInstructions] = {}
         """The unfinished transfers of `swarm image push`, by digest and target node."""
         self._errors: dict[tuple[str, NodeId], str] = {}
@@ -270,7 +270,7 @@ class ImagesActor(OperatorApiActor):
 
     @handles(api.FindNewerImage)
     def find_newer_image(self, request: api.FindNewerImage, turn: Turn[api.NewerImage | None]) -> None:
-        """Compare the age of an image that a deploy has found with the releases of its services."""
+        """Reply with a service whose running image is newer than the image that a deploy has found, or with None."""
 
         def build_reply(view: StoreView) -> api.NewerImage | None:
             found = find_newer_image(view, request.services, request.digest, request.tag_age_s, self._clock.now())
@@ -504,7 +504,9 @@ class ImagesActor(OperatorApiActor):
         self._serve_read(turn, False, build_reply)
 
     def _prune_old_versions(self, view: StoreView, request: api.PruneImages) -> tuple[api.PrunableImage, ...]:
-        """Tell the nodes to delete the images that `request.keep` does not cover, and return those images."""
+        """Return the images of all but `request.keep` earlier versions. Unless it is a dry run, tell the nodes to
+        delete them.
+        """
         if request.keep < 0:
             raise SwarmError(ErrorCode.INVALID, "the number of earlier versions to keep must be at least 1")
         kept, prunable = find_kept_references(view, request.keep), list[api.PrunableImage]()

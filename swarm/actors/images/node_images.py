@@ -105,7 +105,7 @@ class NodeImages:
         self._process = transfer_service
         self._inventory = inventory
         self._deletion_lock = trio.Lock()
-        """Held from the leader's last word on a rollback target until the image has left `_held`."""
+        """Held from the request that asks the leader whether an old image is needed until the image is deleted."""
         self._is_wanted = trio.Event()
         self._started = trio.Event()
         self._held: dict[str, tuple[HostedImage, str]] = {}
@@ -268,8 +268,8 @@ class NodeImages:
             if self._inventory is not None:
                 await self._inventory.remove_finished_tasks(instructions.obsolete_tasks)
             for digest in sorted(self._held, key=lambda digest: self._unused[digest]):
-                # A rollback may have begun since the command. If one begins after this answer, it waits in `bring`,
-                # finds the image gone, and fails before it stops a task.
+                # Ask again, because a rollback may have begun since the prune did. A rollback that begins after the
+                # answer waits for the lock in `bring`, finds the image gone, and fails before it stops a task.
                 async with self._deletion_lock:
                     if not await self._send_leader_request(FindNeededImages((digest,), instructions.keep)):
                         log.info("deleting image %s: an operator has given up its version", digest)

@@ -45,7 +45,7 @@ SAMPLE_INTERVAL_S = 1.0
 COLLECT_TIMEOUT_S = 4.0
 """Seconds after which the nodes that have not responded are left out."""
 OUTCOMES_TIMEOUT_S = 1.0
-"""The same for `CountRequestOutcomes`, for which a deploy waits."""
+"""Seconds to wait for the nodes in `CountRequestOutcomes`. This limit is shorter because it delays a deploy."""
 
 
 class TrafficCollector(Actor):

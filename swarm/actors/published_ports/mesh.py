@@ -101,7 +101,9 @@ class Mesh(Actor):
         self._hidden_port_probes: dict[PortKey, trio.CancelScope] = {}
         """The hidden ports whose tasks are all unready or on unreachable nodes, each with the job that probes it."""
         self._silent_hidden_ports: set[PortKey] = set()
-        """The probed ports that have accepted no connection for `NO_BACKEND_GRACE_S`, or since they had no task."""
+        """The probed ports that have accepted no connection for `NO_BACKEND_GRACE_S`, or none since they last had no
+        task.
+        """
         self._unbound_hidden_ports: set[PortKey] = set()
         self._mixed_hidden_ports: set[PortKey] = set()
         self._notify_managers = notify_managers
@@ -239,7 +241,7 @@ class Mesh(Actor):
         self._tables.set_desired(owner, content)
 
     def _track_versions(self, port: PortKey) -> NftMapContent:
-        """Record whether a hidden port leads to two versions, and return the elements that let the proxy choose."""
+        """Record whether a hidden port leads to two versions, and return the map elements for choosing a version."""
         table = self._table
         running = self._starting.filter_ready(port, table.list_reachable_backends(port))
         tasks = PortTasks(port, running, table.list_stopping_backends(port), table.get_current_revisions(port))

@@ -1,13 +1,13 @@
 """Finds the settings of running services that a deploy would lose because variables are no longer set. Pure.
 
 Docker Compose only warns about an unset variable, but its `.env` stays on the server. Here, each deploy may come from
-another checkout, so a release records its env files. A variable is never an error merely because it is unset:
+another checkout, so a release records its env files. An unset variable is reported only in these cases:
 
-    the last release                  now                              a running value        in a script
-    had it from an env file           that file is not read            would change           refused
-    has no record of its env files    no env file is read              `${NAME}` empties it   refused
-    has no record of its env files    it is optional, or its file is   would become empty     a warning
-    anything else                     it is unset                      `${NAME}` empties it   a warning
+1. The last release took it from an env file that is not read now, and a running value would change. A script is refused.
+2. A reference without a default, such as `${NAME}`, would empty a running value or a part of one. A script is refused
+   if the last release has no record of its env files and no env file is read now. Otherwise it gets a warning.
+3. The last release has no such record, and a service's variable would become empty, possibly because an optional
+   variable or an optional `env_file` is missing. A script gets a warning.
 
 To learn which settings depend on a variable, the files are read again with a stand-in for its value. That covers every
 key and every form of reference, without tracing values through the parser.
@@ -43,7 +43,7 @@ _Changes: TypeAlias = dict[str, list[str]]
 """The labels of settings, by the name of their service."""
 
 NAMES_SHOWN_MAX = 5
-"""The number of variables, services or settings that a message names. It counts the others."""
+"""The maximum number of variables, services or settings that a message lists by name. The rest are only counted."""
 _STAND_IN = "47113"
 """A value that is valid as a tag, a name, a port and a count, and unlikely to occur in a file."""
 _VARIABLE_PREFIX = "variable "
@@ -51,18 +51,18 @@ _VARIABLE_PREFIX = "variable "
 
 @frozen
 class VariableLoss:
-    """A warning that running services would lose values. It names no value."""
+    """A warning that running services would lose values. Its text never includes a value."""
 
     text: str
     is_refused: bool
-    """Whether a script must confirm the loss too."""
+    """Whether a script is refused, unless it confirms the loss, instead of only being warned."""
 
 
 def find_recorded_files(releases: Sequence[Release], service: str) -> tuple[EnvFile, ...] | None:
-    """Return the env files from which a service may have its values, or None if the history does not tell.
+    """Return the env files that may have supplied a service's values, or None if the history has no record of them.
 
-    `releases` is the stack's history, newest first. A release that has not succeeded may have changed the service, but
-    need not have, so the files of the releases before it count too.
+    `releases` is the stack's history, newest first. A release that has not succeeded may or may not have changed the
+    service, so the result also includes the files of earlier releases, back to the last successful one.
     """
     files: list[EnvFile] = []
     number_max = releases[0].number if releases else 0
@@ -90,7 +90,7 @@ class LossFinder:
     sources: VariableSources
     directory: str
     absent: Collection[str]
-    """The result of `VariableSources.list_absent`."""
+    """The variables that the Compose files refer to, but that are not set."""
     read_again: ReadStack
 
     def find_losses(self, running: Sequence[ServiceSpec], releases: Sequence[Release]) -> list[VariableLoss]:
@@ -103,7 +103,7 @@ class LossFinder:
     def _find_group_losses(
         self, recorded: Sequence[EnvFile] | None, running: Mapping[str, _Settings]
     ) -> Iterator[VariableLoss]:
-        """Yield the losses of services that have the same record. The cases are those of the table above."""
+        """Yield the losses of services that share the `recorded` env files, in the order of the module's three cases."""
         sources = self.sources
         read = {name_env_file(path, self.directory) for path in (*sources.supplied, *sources.optional_files)}
         unset = sources.unset.intersection(self.absent)
@@ -121,7 +121,7 @@ class LossFinder:
             yield VariableLoss(text, is_refused=False)
 
     def _describe_missing_file(self, file: EnvFile, running: Mapping[str, _Settings]) -> str:
-        """Return what would change without a recorded file, or an empty string."""
+        """Describe the settings that would change because a recorded env file is not read, or return an empty string."""
         lost = set(file.variables).intersection(self.absent)
         if COMPOSE_FILE_VARIABLE in lost:
             return f"{COMPOSE_FILE_VARIABLE} is not set, and the deploy may read other Compose files"
@@ -138,7 +138,7 @@ class LossFinder:
         return f"the deploy would reset {' and '.join(effects)}" if effects else ""
 
     def _find_emptied(self, names: Collection[str], running: Mapping[str, _Settings]) -> _Changes:
-        """Return the settings whose running value has text in the place of one of these variables."""
+        """Return the settings in which one of these unset variables would replace running text with an empty string."""
         changes: _Changes = {}
         for name, old, new, probed in self._compare(running, self._probe(names)[0]):
             for label in _list_differences(new, probed):
@@ -147,7 +147,9 @@ class LossFinder:
         return changes
 
     def _find_dropped(self, running: Mapping[str, _Settings], reported: _Changes) -> _Changes:
-        """Return the variables that lose their whole value, where an optional variable or file may be the cause."""
+        """Return the services' variables that would become empty, possibly because an optional variable or file is
+        missing.
+        """
         users, changes = self._list_missing_file_users(), _Changes()
         probe = self._probe(() if self.sources.supplied else set(self.absent) - self.sources.unset)[0]
         for name, old, new, probed in self._compare(running, probe):
@@ -158,12 +160,16 @@ class LossFinder:
         return changes
 
     def _list_missing_file_users(self, name: str = "") -> set[str]:
-        """Return the services that lack the optional `env_file` of this name, or by default any."""
+        """Return the services that refer to the missing optional `env_file` called `name`, or by default to any such
+        file.
+        """
         missing = self.sources.missing_files
         return {user for path in missing if name in ("", name_env_file(path, self.directory)) for user in missing[path]}
 
     def _probe(self, names: Collection[str]) -> tuple[Stack, list[str]]:
-        """Return the stack with a stand-in for each variable, and the variables for which the stand-in is invalid."""
+        """Read the stack with these variables set to the stand-in. Also return the variables that cannot take that
+        value.
+        """
         if (probe := self._try_read(names)) is not None:
             return probe, []
         valid = [name for name in names if self._try_read([name]) is not None]
@@ -179,7 +185,7 @@ class LossFinder:
     def _compare(
         self, running: Mapping[str, _Settings], probe: Stack
     ) -> Iterator[tuple[str, _Settings, _Settings, _Settings]]:
-        """Yield each service's name, and its settings as it runs, as it is declared, and in `probe`."""
+        """Yield each service's name, its running settings, its declared settings, and its settings in `probe`."""
         probed = {spec.name: spec for spec in probe.services}
         for spec in (it for it in self.stack.services if it.name in running):
             yield spec.name, running[spec.name], _list_settings(spec), _list_settings(probed.get(spec.name, spec))
@@ -209,7 +215,10 @@ def _list_differences(one: _Settings, other: _Settings) -> list[str]:
 
 
 def _list_resource_differences(stack: Stack, probe: Stack, services: Collection[str]) -> list[str]:
-    """Return the labels of the configs and volume settings that differ. A client cannot read all stored ones."""
+    """Return the labels of the secrets, configs and volume settings that differ between `stack` and `probe`.
+
+    They are not compared with the cluster's, because a client cannot read all of those.
+    """
     used = {(use.kind, use.name) for spec in stack.services if spec.name in services for use in list_used_files(spec)}
     files = [file for file in stack.files if (file.kind, file.name) in used and file not in probe.files]
     volumes = [it.name for it in stack.backups if it not in probe.backups]
@@ -218,7 +227,7 @@ def _list_resource_differences(stack: Stack, probe: Stack, services: Collection[
 
 
 def _fills_stand_ins(value: object, probed: object) -> bool:
-    """Return True if `value` is the text `probed` with other texts in the place of its stand-ins."""
+    """Return True if `value` matches `probed`, in which each stand-in is a wildcard. There must be at least one."""
     if not isinstance(value, str) or not isinstance(probed, str) or _STAND_IN not in probed:
         return False
     first, *middle, last = map(re.escape, probed.split(_STAND_IN))

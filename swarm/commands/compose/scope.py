@@ -56,7 +56,7 @@ class ComposeScope:
     paths: dict[str, ProjectPath] = field(factory=dict)
     """The project paths that the parser has seen so far, by key."""
     host_paths: dict[str, bool] = field(factory=dict, kw_only=True)
-    """The absolute sources of bind mounts seen so far, each with whether all of its mounts let Compose create it."""
+    """The absolute bind mount sources seen so far. The value is True if every mount of the source allows creating it."""
     variables: VariableSources = field(factory=VariableSources)
 
     def resolve_path(self, text: str) -> str:

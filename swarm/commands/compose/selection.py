@@ -30,14 +30,14 @@ class SharedChange:
 
     text: str
     services: tuple[str, ...]
-    """The other services that it concerns."""
+    """The unselected services that the change would affect."""
 
 
 def add_dependencies(stack: Stack, names: Iterable[str], deployed: Collection[str]) -> list[str]:
     """Return the names, followed by the dependencies that must be deployed with them.
 
-    Those are the jobs that they wait for, because new code must not start without its migration, and the required
-    services that do not exist yet. A server that is already `deployed` stays as it is.
+    These are the jobs that the services wait for, because new code must not start without its migration, and the
+    required services that are not `deployed` yet. Other dependencies are not added.
     """
     specs, selected = {spec.name: spec for spec in stack.services}, list(dict.fromkeys(names))
     for name in selected:  # The list grows.
@@ -51,7 +51,7 @@ def add_dependencies(stack: Stack, names: Iterable[str], deployed: Collection[st
 
 
 def limit_paths(stack: Stack, names: Collection[str]) -> Stack:
-    """Return the stack with only the project paths that these services mount, and those whose content overlaps them."""
+    """Return the stack with only the project paths that these services mount, and the paths that overlap with those."""
     keys = [path.key for path in stack.paths if any(use.service in names for use in path.uses)]
     roots = [path.key for path in stack.paths if any(find_subpath(path.key, key) is not None for key in keys)]
     paths = [path for path in stack.paths if any(find_subpath(root, path.key) is not None for root in roots)]
@@ -93,7 +93,7 @@ def _name_image(spec: ServiceSpec) -> str:
 
 
 def find_moved_paths(stack: Stack, others: Sequence[ServiceSpec]) -> Iterator[SharedChange]:
-    """Yield a change for each project path whose data would move, although one of the deployed `others` mounts it."""
+    """Yield a change for each project path whose data would move while one of the `others` still mounts it."""
     chosen = {record.key: record for record in list_current_records(stack.path_records)}
     for old in stack.path_records:
         new = chosen[old.key]
@@ -106,7 +106,7 @@ def find_moved_paths(stack: Stack, others: Sequence[ServiceSpec]) -> Iterator[Sh
 def find_abandoned_routes(
     stack: Stack, names: Collection[str], deployed: Mapping[str, ServiceSpec]
 ) -> Iterator[SharedChange]:
-    """Yield a change for each route that the file moves from a selected service to another. Nobody would serve it."""
+    """Yield a change for each route that moves from a selected service to an unselected one, and so would be lost."""
     kept = [spec if spec.name in names else deployed.get(spec.name) for spec in stack.services]
     routed = {route.address for spec in filter(None, kept) for route in spec.routes}
     dropped = {route.address for name in names if name in deployed for route in deployed[name].routes} - routed
@@ -116,7 +116,7 @@ def find_abandoned_routes(
 
 
 def find_superseded_steps(releases: Sequence[Release], names: Collection[str]) -> Iterator[SharedChange]:
-    """Yield a change if a running release changes other services, because a deploy would end it halfway."""
+    """Yield a change for each running release that changes unselected services, because a deploy would supersede it."""
     for release in (it for it in releases if it.is_running):
         changed = {step.name for step in release.steps if step.kind == "service" and step.verb is not StepVerb.WAIT}
         if others := tuple(sorted(changed.difference(names))):

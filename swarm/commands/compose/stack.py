@@ -85,7 +85,7 @@ class Stack:
     build_platforms: tuple[tuple[str, ...], ...] = ()
     """Each list of platforms that the user has given the builder, in a `build` section or in the environment."""
     dotted_keys: Mapping[str, str] = field(factory=dict)
-    """The keys that a service's name cannot spell, by that name."""
+    """The Compose keys that contain a dot, by service name. Such a key cannot be derived from the service's name."""
     creatable_paths: tuple[str, ...] = ()
     """See `DeployStack.creatable_paths`."""
 
@@ -123,8 +123,8 @@ def read_stack(
 ) -> Stack:
     """Return the stack that the files describe. Raises `ComposeError` with all errors found.
 
-    As in Docker Compose, the profiles of the services that the user has `named` are active. Facts about the variables
-    are added to `variables`.
+    As in Docker Compose, the profiles of the services that the user has `named` are active. The sources of the
+    variables are recorded in `variables`.
     """
     wrong_name = find_name_problem(name, "stack")
     if wrong_name:

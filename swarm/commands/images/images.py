@@ -183,7 +183,7 @@ def remove(context: Context, images: Sequence[str]) -> None:
 
 def prune(context: Context, *, dry_run: bool, include_unmanaged: bool = False, keep: int = 0) -> None:
     """Delete unused images and report their sizes. With `include_unmanaged`, include images that swarm did not put on
-    the nodes. With `keep`, include the images of all but that many earlier versions.
+    the nodes. With `keep`, also delete the images for rollbacks, except those of the last `keep` earlier versions.
     """
     silent: tuple[str, ...] = ()
     prunable = context.ask(PruneImages(dry_run, keep)) if keep or not include_unmanaged else ()

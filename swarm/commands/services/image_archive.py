@@ -48,7 +48,7 @@ class LocalImage:
     has_manifest_id: bool = False
     """Whether `id` is the digest of a manifest or an index, as in the containerd store, rather than of the configuration.
 
-    Such an image may have variants for other platforms than `platform`, which only its export shows.
+    Such an image may also have variants for other platforms. Only an export lists them.
     """
     placement: Placement = Placement()
     """The placement of the service that will run the image, which helps to choose among its variants."""
@@ -75,7 +75,8 @@ def find_local_image(name: str) -> LocalImage | None:
 def find_tag_age_s(image: LocalImage) -> float | None:
     """Return the seconds since an image was last built, tagged or loaded, or None if the engine does not say.
 
-    Only the engine's clock counts, because that of a virtual machine can be far off. Raises `ExecutorError`.
+    The age is measured on the engine's clock, which in a virtual machine can be far from this machine's. Raises
+    `ExecutorError`.
     """
 
     def measure(api: Any) -> float | None:
@@ -109,7 +110,11 @@ class ImageArchive:
     def __init__(
         self, archive: tarfile.TarFile, layers: Sequence[str] | None = None, entry: Mapping[str, Any] | None = None
     ) -> None:
-        """Read the image whose files `entry` lists as `manifest.json` does, or else find the one with these `layers`."""
+        """Open one image in the archive.
+
+        `entry` gives the paths of the image's configuration and layers, in the format of an entry of `manifest.json`.
+        Without it, `manifest.json` is searched for the image that consists of `layers`.
+        """
         self._archive = archive
         for candidate in [entry] if entry else json.load(_open_member(archive, "manifest.json")):
             self.config = _open_member(archive, candidate["Config"]).read()
@@ -159,12 +164,15 @@ def list_variants(archive: tarfile.TarFile, image: LocalImage) -> list[ImageArch
     else:
         listed = (ImageArchive(archive, entry=entry) for entry in json.load(_open_member(archive, "manifest.json")))
         variants = [variant for variant in listed if variant.config_digest == image.id]
-    # Podman rewrites the configuration when it exports an image, so only the layers identify that one.
+    # Podman rewrites the configuration when it exports an image, so its images are found by their layers.
     return variants or [ImageArchive(archive, image.layers)]
 
 
 def _iter_manifest_entries(archive: tarfile.TarFile, digest: str) -> Iterator[dict[str, Any]]:
-    """Yield the files of each image under a manifest or an index. `manifest.json` lists only one platform."""
+    """Yield an entry in the format of `manifest.json` for each image that a manifest or an index refers to.
+
+    The archive's own `manifest.json` is not enough, because it lists only one platform.
+    """
 
     def get_path(digest: str) -> str:
         return f"blobs/{digest.replace(':', '/')}"
@@ -173,7 +181,7 @@ def _iter_manifest_entries(archive: tarfile.TarFile, digest: str) -> Iterator[di
         return  # An index may list platforms that the engine does not have.
     manifest = json.load(_open_member(archive, get_path(digest)))
     for child in manifest.get("manifests") or ():
-        if (child.get("platform") or {}).get("os") != "unknown":  # That is an attestation.
+        if (child.get("platform") or {}).get("os") != "unknown":  # An attestation has the OS "unknown".
             yield from _iter_manifest_entries(archive, child["digest"])
     if "config" in manifest:
         config, *layers = (get_path(blob["digest"]) for blob in (manifest["config"], *(manifest.get("layers") or ())))
@@ -199,7 +207,7 @@ def export_images(images: Sequence[LocalImage]) -> Iterator[dict[str, list[Image
             if not response.ok:
                 raise ExecutorError(f"the Docker Engine refused to export image {names}: {response.text.strip()}")
             for chunk in response.iter_content(EXPORT_CHUNK_BYTES):
-                with explain_export_errors(names):  # A full disk must not pass for a failure of the engine.
+                with explain_export_errors(names):  # Do not report a full disk as a failure of the engine.
                     file.write(chunk)
 
     with ExitStack() as stack:

@@ -95,7 +95,8 @@ def resolve_image(
     `source` is the value of `--image-from`. See `pin_registry_digest` for `unresponsive_registries` and `on_note`.
     `has_build_section` says that the Compose file builds this image. `is_from_registry` says that the service now runs
     the registry's image. If the lookup fails, only a known build may replace that one, since any other image may be older.
-    `running` holds the stored specs whose images the result will replace. Raises `LeftoverImage` if it must not.
+    `running` holds the stored specs whose image the result would replace. Raises `LeftoverImage` if a later release
+    has already replaced the image that was found.
     """
     if source not in ("", *ImageFrom):
         exit_with_usage_error(f"--image-from {source!r} is not valid: use one of {', '.join(ImageFrom)}")
@@ -132,9 +133,10 @@ def resolve_image(
 
 
 class LeftoverImage(Exception):
-    """A later release has replaced the image that a name refers to. `running` is a stored spec with the newer image.
+    """Raised if a name refers to an image that a later release has already replaced.
 
-    The text says that the running image stays, and how to release the other one.
+    `running` is a stored spec with the newer image. The message says that this image stays, and how to release the
+    older one anyway.
     """
 
     def __init__(self, text: str, running: ServiceSpec) -> None:
@@ -155,9 +157,10 @@ def _reject_leftover(
     *,
     is_pushed: bool = False,
 ) -> None:
-    """Raise `LeftoverImage` if a release of one of the `running` services has replaced an image since it got its name.
+    """Raise `LeftoverImage` if the image with `digest` is a leftover for one of the `running` services.
 
-    Warn if the image only predates such a release. `digest` is empty if the cluster does not have the image.
+    Print a warning if the image is older than the running one, but is not a leftover (see `plan/images/leftovers.py`).
+    `digest` is empty if the cluster does not have the image.
     """
     specs = {spec.name: spec for spec in running if get_image(spec).partition("@")[2] != digest}
     if not specs:
@@ -458,7 +461,7 @@ def replace_image(spec: ServiceSpec, image: str) -> ServiceSpec:
 
 
 def copy_image(spec: ServiceSpec, source: ServiceSpec) -> ServiceSpec:
-    """Return the spec with the image of `source`, and with what is known about that image."""
+    """Return the spec with the image and the image platforms of `source`."""
     return evolve(replace_image(spec, get_image(source)), image_platforms=source.image_platforms)
 
 

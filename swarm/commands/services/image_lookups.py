@@ -1,4 +1,4 @@
-"""Asks registries about tags through this machine's engine, in the background if the command knows the tags early."""
+"""Looks up image tags in their registries through this machine's engine. A command can start the lookups in advance."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from swarm.wire.messages.images import InspectRegistryImage, ResolveImage
 
 LOOKUP_TIMEOUT_S = 10.0
 CONCURRENT_LOOKUPS_MAX = 8
-"""The number of lookups in progress at a time, which keeps a large stack within a registry's rate limit."""
+"""The maximum number of concurrent lookups. It keeps a large stack within a registry's rate limit."""
 
 _lookups: ContextVar[dict[str, Future[ImagePlatforms]] | None] = ContextVar("lookups", default=None)
 """The lookups by image name with its tag. It is None outside `remember_lookups`."""
@@ -28,7 +28,7 @@ _lookups: ContextVar[dict[str, Future[ImagePlatforms]] | None] = ContextVar("loo
 
 @contextmanager
 def remember_lookups() -> Iterator[None]:
-    """Ask a registry at most once about each image within the block, in which all lookups must use this machine's login."""
+    """Cache registry lookups within the block. The key is only the image, so all lookups must use this machine's login."""
     token = _lookups.set({})
     try:
         yield
@@ -43,7 +43,7 @@ def forget_lookups() -> None:
 
 
 def start_lookups(containers: Iterable[ContainerSpec]) -> None:
-    """Begin the lookups that `look_up_image` will need within `remember_lookups`."""
+    """Start looking up these containers' images in the background. Call this within `remember_lookups`."""
     places = Semaphore(CONCURRENT_LOOKUPS_MAX)
     for container in containers:
         import_module("swarm.executors.docker.connection.client")  # Threads that import the SDK at once can deadlock.
@@ -116,5 +116,5 @@ def _start_lookup(container: ContainerSpec, places: Semaphore) -> Future[ImagePl
 
     known = lookup if lookups is None else lookups.setdefault(add_default_tag(container.image), lookup)
     if known is lookup:
-        Thread(target=run, name="registry lookup", daemon=True).start()  # An executor would delay the exit.
+        Thread(target=run, name="registry lookup", daemon=True).start()  # A thread pool would delay the exit.
     return known

@@ -53,11 +53,14 @@ COMPRESSION_LEVEL = 3
 
 
 class _Exports:
-    """The exports of a command. Images often share their large layers, so the first export includes all expected ones."""
+    """The images that one command has exported.
+
+    Images often share their large layers, so the first export also includes the expected images that the cluster lacks.
+    """
 
     def __init__(self, context: Context, expected: Iterable[str], files: ExitStack) -> None:
         self.expected = dict.fromkeys(map(add_default_tag, expected))
-        """The names of the images that the command has yet to look at."""
+        """The names of the images that the command may still upload."""
         self._context = context
         self._files = files
         self._variants: dict[str, list[ImageArchive]] = {}
@@ -87,7 +90,10 @@ _exports: ContextVar[_Exports | None] = ContextVar("exports", default=None)
 
 @contextmanager
 def share_exports(context: Context, expected: Iterable[str] = ()) -> Iterator[_Exports]:
-    """Export each image at most once within the outermost such block, and its `expected` images together."""
+    """Export each image at most once within the block, and export the `expected` images together.
+
+    A nested block shares the exports of the outermost one, and its own `expected` is ignored.
+    """
     with ExitStack() as files:
         exports = _exports.get() or _Exports(context, expected, files)
         token = _exports.set(exports)
@@ -166,7 +172,7 @@ def _open_exporter(
 
 
 def _build_request(image: LocalImage) -> UploadImage:
-    """Return the request for an image, as far as that is possible without an export."""
+    """Return an image's upload request, with only the details that are known without an export."""
     return UploadImage(
         add_default_tag(image.name), image.id, image.layers, Platform() if image.has_manifest_id else image.platform
     )

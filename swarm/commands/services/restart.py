@@ -23,7 +23,7 @@ from swarm.wire.messages.control import GetService, ListRevisions, UpdateService
 
 
 def restart(context: Context, names: Sequence[str], wait: WaitOptions, *, is_confirmed: bool = False) -> None:
-    """Restart services one after another, so that a failure spares the rest. Nothing changes if one is refused."""
+    """Restart services one after another, and stop at the first failure. If any service is refused, none is restarted."""
     services = list({it.id: it for it in (context.ask(GetService(name)).service for name in names)}.values())
     for service in services:
         _check_service(context, service)

@@ -76,7 +76,7 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
         build_images(builders, paths, environment, options.build_flags, find_build_platform(context, builders), prepare)
         before, views = views, context.ask(ListServices())
         if [view.service.spec for view in views] != [view.service.spec for view in before]:
-            forget_lookups()  # Somebody has deployed during the build, and an earlier digest would undo that.
+            forget_lookups()  # A cached digest could undo the deploy that happened during the build.
         if selection:
             selection.check_other_services()
     else:
@@ -127,8 +127,10 @@ def deploy_stack(context: Context, name: str, files: Sequence[str], options: Dep
 def _prepare_stack(
     context: Context, project: Project, files: Sequence[str], options: DeployOptions
 ) -> tuple[Stack, PartialDeploy | None, PathReport | None]:
-    """Return what to deploy, with its paths resolved, any selection, and the report on the paths. Exit unless the user
-    accepts what this checkout would change.
+    """Return the stack to deploy with its paths resolved, the selection of a partial deploy, and the report on the
+    paths.
+
+    Exit if the user declines a confirmation about lost variables, an override file or the paths.
     """
     stack, selection, report = project.stack, None, None
     is_confirmed = options.plan or options.is_confirmed

@@ -195,8 +195,10 @@ def _resolve_images(
 
 
 def _list_image_users(stack: Stack, services: Sequence[Service], image: str) -> list[ServiceSpec]:
-    """Return the stored specs whose history shows whether an image is a leftover: those of the services that stay on its
-    tag, or else those of the stack's other services, which may have been renamed or not be selected.
+    """Return the stored specs to check an image against, to find out whether it is a leftover.
+
+    These are the services that use the image's tag both now and in the Compose file. If there are none, they are the
+    stack's other services with that tag, which may have been renamed or left out of a partial deploy.
     """
     names = {spec.name for spec in stack.services if add_default_tag(get_image(spec)) == image}
     pinned = list_pinned_specs((service.spec for service in services), image)
@@ -295,7 +297,7 @@ def _has_registry_login(context: Context, service: Service, login: str) -> bool:
 def find_build_platform(context: Context, stack: Stack) -> str:
     """Return the platform to build for, or an empty string to leave the choice to the Compose file and the builder."""
     if not uses_login(context) or not stack.built:
-        return ""  # A node's own platform is the only one that all nodes can have in common.
+        return ""  # On a node, the builder's default is right: if all nodes share a platform, it is this node's.
     from swarm.plan.images.variants import choose_build_platform, list_node_platforms
 
     nodes = list_node_platforms(view.node for view in context.ask(ListNodes()))

@@ -57,7 +57,7 @@ def fetch_inventory(context: Context) -> ClusterInventory:
 
 
 class DeployedStack:
-    """What the cluster has of a stack before a deploy. Each part is fetched when it is first needed."""
+    """A stack's services and releases before a deploy. Each is fetched from the cluster on first use."""
 
     def __init__(self, context: Context, name: str) -> None:
         self._context, self._name = context, name

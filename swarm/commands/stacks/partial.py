@@ -25,11 +25,11 @@ from swarm.plan.stacks.routes import spread_access_rules
 from swarm.wire.messages.secrets import ListFiles, UpdateFile
 
 NAMES_SHOWN_MAX = 10
-"""The number of services that a message names. It counts the others."""
+"""The maximum number of services that a message lists by name. The rest are only counted."""
 
 
 class PartialDeploy:
-    """The selection of a deploy. Creating it exits with a usage error if the file has no service of a given name."""
+    """The services that a partial deploy includes. The constructor exits with a usage error if a name is unknown."""
 
     def __init__(self, context: Context, stack: Stack, given: Sequence[str], *, with_dependencies: bool) -> None:
         self._context, self._stack = context, stack
@@ -56,7 +56,7 @@ class PartialDeploy:
         return selection.select_objects(self._stack, self.names)
 
     def check_other_services(self) -> None:
-        """Exit if deploying the result of `select_objects` would affect other services, as the cluster has them now."""
+        """Fetch the stack's current state, and exit with an error if the deploy would affect an unselected service."""
         stack, current = self._stack, DeployedStack(self._context, self._stack.name)
         part, deployed = selection.select_objects(stack, self.names), {it.name: it for it in current.specs}
         others = [spec for spec in deployed.values() if spec.name not in self.names]
@@ -76,7 +76,10 @@ class PartialDeploy:
             )
 
     def _find_changed_files(self, part: Stack) -> Iterator[SharedChange]:
-        """Yield a change for each secret or config that other services would get. Shipped files are not passed on."""
+        """Yield a change for each secret or config whose new content would also reach an unselected service.
+
+        Shipped files are skipped, because the leader does not propagate them to other services.
+        """
         files = {(file.kind, file.name): file for file in part.files if SHIPPED_LABEL not in file.labels}
         for kind in dict.fromkeys(kind for kind, _ in files):
             for view in self._context.ask(ListFiles(kind)):
@@ -94,7 +97,7 @@ class PartialDeploy:
 
 
 def _find_service(stack: Stack, given: str) -> str:
-    """Return the name of the service that has this key in the file, or this name in the cluster."""
+    """Return the cluster's name for a service that is given by its Compose key or by that name. Exit if it is unknown."""
     names = [spec.name for spec in stack.services]
     return next((it for it in (qualify_name(stack.name, given), given) if it in names), "") or _reject_name(
         stack, given
@@ -113,7 +116,7 @@ def _reject_name(stack: Stack, given: str) -> NoReturn:
 def _find_changed_rules(
     selected: Sequence[ServiceSpec], others: Sequence[ServiceSpec], deployed: Sequence[ServiceSpec]
 ) -> Iterator[SharedChange]:
-    """Yield a change for each access rule that would change on a host which one of the deployed `others` routes."""
+    """Yield a change for each access rule that would change on a host that also has a route to one of the `others`."""
 
     def map_unpinned_rules(specs: Sequence[ServiceSpec]) -> dict[tuple[str, str], Route]:
         rules = [item for spec in specs for item in map_rules(spec).items()]

@@ -58,7 +58,7 @@ from swarm.wire.messages.volumes import ListVolumes
 COPY_CHECK_TIMEOUT_S = 45.0
 """Seconds to wait while the leader asks all nodes whether they have a host path, and one node then measures its size."""
 HELD_BYTES_MAX = 64 << 20
-"""The size of the files that stay in memory until they are packed. Any further path is read again in its turn."""
+"""The maximum amount of file data that is kept in memory. Paths beyond this limit are read again when they are packed."""
 
 
 @frozen
@@ -82,7 +82,7 @@ class SourceReader:
     _held_bytes: int = 0
 
     def examine(self, path: ProjectPath, left_out: Collection[str]) -> LocalSource:
-        """Return the description of a path, which may lack its data."""
+        """Read a path once, and return its description. The files' data is dropped if it exceeds the memory limit."""
         if path.key not in self.sources:
             source, self._left_out[path.key] = self._read(path, left_out), left_out
             self._held_bytes += source.size_bytes

@@ -45,7 +45,7 @@ def load_environment(
     """Return the process's environment plus the variables of these env files. As in Docker Compose, a later file
     overrides an earlier one, and the environment overrides all. Exit with a usage error if a file cannot be used.
 
-    `read` replaces this machine's files. Facts about the variables are added to `sources`.
+    `read` replaces this machine's files. The variables that each file supplies are recorded in `sources`.
     """
     variables: dict[str, str] = {}
     unset: list[str] = []

@@ -1,7 +1,7 @@
 """Prints the last line of a deploy or rollback: its time, and the requests that were held or failed meanwhile.
 
-The counts are the differences between two samples of each proxy's counters. Whatever could not be counted is named, so
-that "none failed" is never a guess.
+The counts are the differences between two samples of each proxy's counters. The line names the nodes whose counts are
+missing or incomplete, so that "none failed" is never a guess.
 """
 
 from __future__ import annotations

@@ -78,7 +78,7 @@ has different text.
 """
 
 _Renewal: TypeAlias = tuple[dict[str, Any], dict[str, SpareVolume | None]]
-"""A container that is being created again, and the volumes that it loses, each with its spare if there is one."""
+"""An inspected container that is being recreated, and the names of its outdated volumes, each with its spare or None."""
 
 
 @frozen
@@ -181,10 +181,10 @@ class TaskContainer:
         await self._complete_container()
 
     async def renew_image_volumes(self) -> bool:
-        """If the container has not started and has inherited volumes with only another image's files, create it again
-        with new ones. Return whether that was done.
+        """Replace the inherited volumes that hold only another image's files. Return whether any was replaced.
 
-        `prepare` cannot decide this, because the previous task may still write to a volume while it stops.
+        This recreates the container, so it applies only before the first start. `prepare` cannot do it, because the
+        previous task may still write to a volume while it stops.
         """
         if self._renewal is None and self._services.inventory.has_renewal_candidates(self._workload):
             self._renewal = await self._find_renewal()
@@ -202,7 +202,8 @@ class TaskContainer:
         for old, spare in outdated.items():
             if spare is not None:
                 await self._services.spare_volumes.hand_over(old, spare)
-        # A spare counts as inherited. Without a record, its successor would keep it even if this container never runs.
+        # Record the spares now. They count as inherited, so the slot's next container gets them even if this one never
+        # runs, and it can renew them only if they have records.
         if (created := await self.inspect()) is not None:
             self._services.inventory.observe(created, self._workload)
         await self._complete_container()
@@ -222,7 +223,7 @@ class TaskContainer:
         return (container, spares) if spares else None
 
     def check_for_outdated_files(self, container: dict[str, Any]) -> None:
-        """Begin to look for changes of the image that the volumes of the started container hide."""
+        """If the image has changed, start a background search for changed files that the container's volumes hide."""
         previous, self._previous_image = self._previous_image, ""
         if previous and previous != container["Image"] and container.get("Mounts"):
             self._services.report_outdated_files(container, self._workload, previous)
@@ -260,7 +261,7 @@ class TaskContainer:
         )
         inherited_volumes = await self._services.inventory.find_slot_volumes(self._workload, service_containers)
         for target, name in (await find_inherited_volumes(self._engine, self._workload, service_containers)).items():
-            # If the slot's latest container is gone, the one before it may have a volume that has since been renewed.
+            # If the slot's latest container is gone, an older container's volume may since have been replaced.
             if inherited_volumes.get(target, name) == name or not await self._services.inventory.is_untouched(name):
                 inherited_volumes[target] = name
         try:

@@ -120,7 +120,7 @@ class HostChecker:
         reasons = ["the node's engine or disk does not respond"] * len(directories)
         with trio.move_on_after(CREATION_TIMEOUT_S), suppress(ExecutorError):
             owner = get_container_root_ids(await self._engine.call(methodcaller("info"), is_read=True))
-            # Inner directories come first: a parent that has just been created is empty, like a mount point.
+            # Create inner directories first. A new parent would be empty, and be mistaken for a mount point.
             for index, directory in sorted(enumerate(directories), key=lambda it: it[1].path, reverse=True):
                 create = partial(bind_sources.create_source, directory, owner, is_dry_run=is_dry_run)
                 reason = await threads.run_sync(create, abandon_on_cancel=True, limiter=self._limiter)

@@ -1,8 +1,9 @@
 """Finds a file that a new image has changed, but that its task does not see because a volume covers it.
 
 The engine copies an image's files only into an empty volume, so the volume keeps those of the first image. The search
-reads the directory under each volume from both images, through containers that have no mounts and never start. It
-begins once the task has started, so it delays nothing, and a task that copies the files at its start gets no warning.
+reads each mount point's directory from the old and the new image, through *readers*: containers that have no mounts and
+never start. It begins once the task has started, so it does not delay the start, and a task that copies the files when
+it starts gets no warning.
 The result is only a warning: a search that fails or reaches a limit reports nothing.
 """
 
@@ -39,9 +40,9 @@ log = logging.getLogger("swarm.docker")
 
 COMPARED_BYTES_MAX = 64 * 1024**2
 COMPARED_FILES_MAX = 5_000
-"""How much of a directory is read from each image. That takes about a second, which fits in a task's trial period."""
+"""The limits on reading one directory of an image. Reading this much takes about a second, well within a trial period."""
 CONFIRMED_FILES_MAX = 5
-"""The number of changed files that are looked up in each volume."""
+"""The maximum number of changed files that are looked up in each volume."""
 SEARCH_TIMEOUT_S = 15.0
 READ_CHUNK_BYTES = 256 * 1024
 LABEL_READER = "swarm.image-reader"
@@ -66,7 +67,7 @@ def list_changed_files(old: FileListing, new: FileListing) -> list[str]:
 
 
 class OutdatedFileFinder:
-    """Searches the containers of one node, one at a time."""
+    """Searches one node's containers for outdated files, one container at a time."""
 
     def __init__(self, engine: Engine, node_id: NodeId) -> None:
         self._engine = engine
@@ -77,7 +78,7 @@ class OutdatedFileFinder:
     async def search(
         self, container: Mapping[str, Any], old_image: str, targets: Collection[str], report: Callable[[str, str], None]
     ) -> None:
-        """Call `report(target, path)` for each of these mount points of an inspected container that has an outdated file."""
+        """Call `report(target, path)` for each mount point in `targets` at which the container sees an outdated file."""
         async with self._lock:
             try:
                 with trio.move_on_after(SEARCH_TIMEOUT_S):
@@ -85,7 +86,7 @@ class OutdatedFileFinder:
             except (ExecutorError, HttpClientError, tarfile.TarError) as error:
                 log.info("cannot compare the volumes of %s with its image: %s", container["Name"], error)
             finally:
-                await run_shielded(self._remove_readers)  # after the reports, which a deploy may be about to miss
+                await run_shielded(self._remove_readers)  # last, because a deploy is waiting for the reports
 
     async def remove_leftovers(self) -> None:
         """Remove the readers from before a restart, which would keep their images from being pruned."""
@@ -109,7 +110,7 @@ class OutdatedFileFinder:
                     break
 
     async def _create_reader(self, image: str) -> str:
-        """Create a container that shows an image's files, and return its ID."""
+        """Create a container through which an image's files can be read, and return its ID."""
         config = {**await build_idle_config(self._engine, image), "Labels": {LABEL_READER: self._node_id}}
         created = await self._engine.call(methodcaller("create_container_from_config", config), failing_is_final=True)
         return str(created["Id"])
@@ -169,7 +170,7 @@ def read_listing(archive: IO[bytes], directory: str) -> FileListing:
 
 
 class _ChunkReader(RawIOBase):
-    """A file for a worker thread that reads from an asynchronous iterator."""
+    """Wraps an asynchronous iterator of bytes as a blocking file, for use in a worker thread."""
 
     def __init__(self, chunks: AsyncIterator[bytes]) -> None:
         self._chunks = chunks

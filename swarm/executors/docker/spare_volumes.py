@@ -1,10 +1,11 @@
-"""Fills volumes with a new image's files in advance, so that the copy does not happen while no task runs.
+"""Fills spare volumes with a new image's files in advance, so that copying them does not extend an update's downtime.
 
-When a node prefetches an image, it prepares a spare for each running task's volume that the image will probably renew.
-This only saves time: `TaskContainer.renew_image_volumes` decides, and works without a spare.
+When a node prefetches an image, it prepares a *spare* for each running task's volume that the image will probably
+renew. This only saves time: `TaskContainer.renew_image_volumes` decides whether to renew a volume, and works without a
+spare.
 
-A spare belongs to a holder, a container that never starts. Only a holder leads to the deletion of a spare here, and
-only until the inventory has a record of it.
+Each spare is mounted by a *holder*, a container that never starts. This module deletes a spare only together with its
+holder, and never once the inventory has a record of the spare.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ SPARE_TTL_S = 900.0
 
 @frozen
 class SpareVolume:
-    """A volume with the files that one image has at one path."""
+    """A new volume that the engine has filled with an image's files at one mount point."""
 
     name: str
     image_id: str
@@ -74,7 +75,7 @@ class SpareVolumes:
         return spare if spare is not None and spare.image_id == image_id else None
 
     async def hand_over(self, old_volume: str, spare: SpareVolume) -> None:
-        """Leave a spare to the created container that mounts it. Raises `TemporaryError`, and must then be repeated."""
+        """Remove a spare's holder, once a task's container mounts the spare. After a `TemporaryError`, call this again."""
         await remove_container_only(self._engine, spare.holder_id)
         self._inventory.record_fingerprint(spare.name, spare.fingerprint)
         if self._spares.get(old_volume) is spare:
@@ -103,7 +104,7 @@ class SpareVolumes:
         await self.remove_leftovers()
 
     async def _delete_abandoned_holders(self) -> None:
-        """Delete the holders, with their volumes, that are no longer known, such as those from before a restart."""
+        """Delete the holders that belong to no current spare, such as those from before a restart, and their volumes."""
         known = {spare.holder_id for spare in self._spares.values()}
         list_holders = methodcaller("containers", all=True, filters={"label": f"{LABEL_HOLDER}={self._node_id}"})
         for holder in await self._engine.call(list_holders, is_read=True):

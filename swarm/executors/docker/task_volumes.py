@@ -150,7 +150,7 @@ async def find_inherited_volumes(
     volumes = list_anonymous_volumes(container_info)
     if container_info["State"]["Status"] != CREATED_STATE:
         return volumes
-    # The new volumes of a container that never ran have only its image's files, which a rollback must not get.
+    # If the container never ran, its new volumes hold only its image's files. A rollback's task must not inherit them.
     inherited = parse_inherited_volumes(container_info["Config"]["Labels"])
     return {target: name for target, name in volumes.items() if name in inherited}
 

@@ -110,10 +110,12 @@ class DirectoryReader:
     async def has_changed_database(
         self, container: Mapping[str, Any], since: float, known: Collection[SlotDatabase]
     ) -> bool | None:
-        """Return whether a database that an inspected container can write to may have changed since a Unix time, or None
-        if that cannot be seen. A server's database always counts. `known` adds the files that a search would miss.
+        """Return whether a database in the container's writable mounts may have changed since the Unix time `since`.
+
+        Return None if a mount cannot be read. A database server's directory always counts as changed. `known` lists the
+        slot's recorded databases, whose SQLite files a search might miss.
         """
-        # The engine may record the start only after a quick program has written, so its time is of no use.
+        # `StartedAt` is not used, because a quick program can write before the engine records that time.
         since = max(since, datetime.fromisoformat(container["Created"]).timestamp())
         for directory in await self.list_directories(container):
             content = await self.scan(directory, directory.path)

@@ -87,7 +87,7 @@ which greatly reduces throughput.
 
 
 class TaskChoice(IntEnum):
-    """The kind of task that an ingress proxy asks for. If a hidden port has no such task, the choice is `ANY`."""
+    """The kind of task that an ingress proxy asks for. If a hidden port has no such task, any task gets the connection."""
 
     ANY = 0
     CURRENT = 1
@@ -104,7 +104,7 @@ class TaskChoice(IntEnum):
 
     @property
     def dscp(self) -> int:
-        """The code point that passes the choice on to the task's node. RFC 2474 leaves xxxx11 for local use."""
+        """The DSCP value that carries the choice to the task's node. RFC 2474 reserves xxxx11 for local use."""
         return self << 2 | 0b11
 
     def get_mark(self, *, is_local: bool) -> int:

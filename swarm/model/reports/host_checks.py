@@ -31,7 +31,7 @@ class NewDirectory:
 
     path: str
     required_parents: tuple[str, ...] = ()
-    """The directories above it that must exist already, because other mounts would otherwise find them empty."""
+    """The parent directories that must not be created along with it, because other mounts expect data in them."""
 
 
 @frozen

@@ -155,7 +155,7 @@ class MaintenanceResult:
 
 @frozen(weakref_slot=False)
 class RouteOutcomes:
-    """One proxy's counters for one route, since the proxy has started."""
+    """One proxy's counters for one route. They start at 0 with the proxy's process."""
 
     node: Shown[str]
     host: Shown[str]

@@ -119,9 +119,9 @@ class DataMount:
     left_at: Instant = field(default=NEVER, metadata=ungated("no alert then names the directory"))
     """The time at which the slot switched to another directory, by the leader's clock. See `plan/volumes/switches.py`."""
     outdated_file: str = field(default="", metadata=ungated("a deploy then prints no warning"))
-    """The path in the container of a file that the task's image has changed, and of which the volume has another version."""
+    """The container path of a file that the task's image has changed, but whose new version this volume hides."""
     outdated_revision: RevisionNumber = field(default=RevisionNumber(0), metadata=ungated("see `outdated_file`"))
-    """The revision whose task has looked for `outdated_file`."""
+    """The revision whose image the node has compared with this volume to find `outdated_file`."""
     is_comparing: bool = field(default=False, metadata=ungated("see `outdated_file`"))
     """Whether the node is still looking for `outdated_file`."""
 

@@ -3,7 +3,7 @@
 In a cluster, a missing directory may mean that the data is on another node, or on a disk that is not mounted. So a
 directory is created only if all of these hold:
 
-1. The file asks for it, and the path does not look like that of a file.
+1. The Compose file allows creating it, and the mount does not seem to be for a file.
 2. Every service that mounts it can run on only one node, the same for all. A node that is down or drained counts.
 3. No stored revision or release mounts it or anything inside it, and no node has a record of data there.
 4. It would not replace data that a service has at that mount point, as a mistyped path would.
@@ -37,7 +37,9 @@ from swarm.plan.nodes.host_paths import list_binding_nodes, may_have_engine
 from swarm.plan.scheduler.requirements import build_requirements
 
 LOG_DIRECTORY = "/var/log/"
-"""The only system directory in which a deploy creates others. Elsewhere, a missing path is a file or a missing program."""
+"""The only system directory below which a deploy creates directories. In the others, a missing path usually means a
+missing file or program.
+"""
 
 
 def plan_directories(
@@ -48,7 +50,7 @@ def plan_directories(
     facts: Mapping[NodeId, PathFacts],
 ) -> dict[NodeId, tuple[NewDirectory, ...]]:
     """Return the directories to create, by node. `after` is the state with the validated `specs` applied, and
-    `creatable` has the paths that the file asks to create.
+    `creatable` holds the paths that the Compose file allows creating.
     """
     missing = {path for reply in facts.values() for path in reply.missing}.intersection(creatable)
     if not missing:
@@ -73,7 +75,7 @@ def plan_directories(
 def assume_directories(
     facts: Mapping[NodeId, PathFacts], created: Mapping[NodeId, Collection[str]]
 ) -> dict[NodeId, PathFacts]:
-    """Return the nodes' replies as they will be once these directories, and so their parents, exist."""
+    """Return the nodes' path facts as they will be once the `created` directories and their parents exist."""
     updated = dict(facts)
     for id, paths in created.items():
         new = [it for it in facts[id].missing if any(_is_inside(path, it) for path in paths)]
@@ -82,7 +84,7 @@ def assume_directories(
 
 
 def explain_refusal(blocker: Blocker, specs: Sequence[ServiceSpec], refusals: Mapping[str, str]) -> Blocker:
-    """Return the blocker with the reason, if there is one in `refusals`, why its directory was not created."""
+    """Return the blocker, extended with the reason why its directory was not created if `refusals` has one."""
     mounts = [mount for spec in specs if spec.name == blocker.service for mount in _list_mounts(spec)]
     path = next((get_host_path(mount) for mount in mounts if mount.target == blocker.entry), "")
     if blocker.key != "volumes" or path not in refusals:

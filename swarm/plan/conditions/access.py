@@ -52,7 +52,7 @@ def _is_admin_forced_update(revision: Revision, previous_spec: ServiceSpec) -> b
     """Return True if the revision is a forced update made by an admin.
 
     Planners also force updates. An admin is recognized by the revision's author, which is a user or a node ID rather
-    than a planner's name. A restart approves nothing.
+    than a planner's name. `svc restart` does not count, because it is not meant as an approval.
     """
     is_forced = revision.spec.task.force_update > previous_spec.task.force_update and revision.restart is None
     return is_forced and (USER_PREFIX in revision.author or is_id(revision.author))

@@ -177,8 +177,10 @@ def _describe_unavailable_nodes(view: StoreView, nodes: Collection[NodeId]) -> s
 
 
 def find_awaited_release(view: StoreView, job: Service) -> Release | None:
-    """Return the running release of the job's stack, if the schedule is new: it was never due, and no release has been
-    carried to its end since it was set. A job that a service waits for is exempt, because the release needs its run.
+    """Return the running release that must end before the job's schedule starts, or None.
+
+    Only a new schedule waits: it has never been due, and no release has ended since it was set, superseded ones aside.
+    A job that a service depends on never waits, because the release needs its run.
     """
     stack = job.spec.labels.get(STACK_LABEL, "")
     release = view.stacks.get_running_release(stack)

@@ -1,8 +1,8 @@
-"""Decides whether an image that a deploy has found by its name is a leftover, which must not replace the running one. Pure.
+"""Decides whether an image that a deploy has found by name is a *leftover*, which must not replace the running one. Pure.
 
-A name stays on a machine, or in the cluster's list of pushed images, long after somebody else has released newer code or
-has rolled back. So the time at which the image got its name is compared with the release of the running image. A client
-sends an age instead of a time, because its clock may differ from the leader's.
+A tag stays on a machine, or in the cluster's list of pushed images, long after somebody else has released newer code or
+has rolled back. So the time at which the image was tagged is compared with the time at which the running image was
+released. A client sends an age instead of a time, because its clock may differ from the leader's.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from swarm.plan.images.access import list_shared_names
 from swarm.plan.images.needs import extract_digest
 
 PIPELINE_DURATION_S = 3600.0
-"""Seconds for which a new build may be on its way through a pipeline, while the builds before it are released."""
+"""Seconds that a build may spend in a CI pipeline while earlier builds are still being released."""
 
 
 @frozen
 class ImageUse:
-    """A revision's choice of an image."""
+    """The image of one revision, and the time at which the revision was created."""
 
     digest: str
     at: float
@@ -40,24 +40,25 @@ class ImageUse:
 def find_replacement(
     uses: Sequence[ImageUse], digest: str, named_at: float, now: float, *, is_complete: bool
 ) -> tuple[ImageUse, bool] | None:
-    """Return the release of a service's image if it is newer than the found image, and whether it has replaced that one.
+    """Return the release of the service's running image, and whether that release makes the found image a leftover.
 
-    `uses` is the service's history, oldest first, which `is_complete` if it begins with the service's creation. `digest`
-    is empty if the cluster does not know the found image, and `named_at` is 0 if its age is unknown.
+    Return None if the found image is not known to be older than that release. `uses` is the service's history, oldest
+    first, and `is_complete` says that it begins with the service's creation. `digest` is empty if the cluster does not
+    know the found image. `named_at` is the time at which that image was tagged or pushed, or 0 if it is unknown.
     """
     releases = [next(run) for _, run in groupby((it for it in uses if not it.is_undone), lambda it: it.digest)]
     if not releases or named_at >= releases[-1].at:
         return None
     last = releases[-1]
     if used := [index for index, use in enumerate(uses) if digest and use.digest == digest]:
-        # The image has run here. It is a leftover unless it still runs, or has failed since.
+        # The service has used the image. It is a leftover if the last release came after its last use.
         return (last, True) if used[-1] < uses.index(last) else None
     if not named_at:
         return None
     if now - named_at < PIPELINE_DURATION_S:
         return last, False
-    # An older build may still be promoted past one release. After more, the history may just not recognize the image,
-    # and a build that was never released is as outdated.
+    # A build that predates only one release may still be waiting for promotion. One that predates several, or all of an
+    # incomplete history, is outdated whether or not it was ever released.
     later = [release for release in releases if release.at > named_at]
     return last, len(later) > 1 or (not is_complete and named_at < uses[0].at)
 
@@ -65,10 +66,10 @@ def find_replacement(
 def find_newer_image(
     view: StoreView, services: Sequence[str], digest: str, tag_age_s: float | None, now: Instant
 ) -> tuple[str, float, bool] | None:
-    """Return a service whose image was released after the found one got its name, the age of that release, and whether
-    it has replaced the found image. A service for which that is so is preferred.
+    """Find a service whose running image was released after the found image was tagged, or return None.
 
-    Without `tag_age_s`, the found image is as old as its last push.
+    The result is the service's name, the age of that release in seconds, and whether the found image is a leftover. A
+    service for which it is a leftover is preferred. Without `tag_age_s`, the time of the image's last push is used.
     """
     if tag_age_s is None:
         named_at = max((shared.shared_at for shared in list_shared_names(view, digest)), default=0.0)

@@ -4,9 +4,9 @@ A node never deletes the last replica of a rollback target by itself: it cannot 
 for an upload, and a build may be impossible to repeat. So an operator chooses how many earlier versions stay. Whatever
 the number, these images stay too:
 
-- those of a service's current and previous revisions, and of a running release;
-- that of each unfinished task, and the last other image that was ready in each slot, to which a failed update returns;
-- those of a stack's last successful release, to which a failed release returns.
+- the images of a service's current and previous revisions, of a running release, and of each unfinished task;
+- in each slot, the image of the last ready task that had a different image, because a failed update returns to it;
+- the images of a stack's last successful release, because a failed release returns to them.
 """
 
 from __future__ import annotations
@@ -58,8 +58,9 @@ def _merge_newest(versions: list[set[str]], count: int) -> set[str]:
 
 
 def _find_last_ready_tasks(view: StoreView, service: Service) -> Iterable[Task]:
-    """Return each slot's last ready task that has another image than the service. A task with the current image may
-    still fail its update.
+    """Return each slot's last ready task among those whose image differs from the service's.
+
+    Tasks with the current image are skipped, because their update may still fail.
     """
     tasks = () if is_job(service.spec) else view.tasks_of_service(service.id)
     current = _collect_references([service.spec])

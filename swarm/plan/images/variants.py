@@ -12,15 +12,15 @@ from swarm.plan.images.platforms import can_run_image, format_platform, normaliz
 
 
 def list_node_platforms(nodes: Iterable[Node], constraints: tuple[str, ...] = ()) -> list[Platform]:
-    """Return the platform of each node that has an engine. Only those that meet the constraints count, if any does."""
+    """Return the platform of each node that has an engine and meets the constraints. If none meets them, ignore them."""
     engines = [node for node in nodes if "docker" in (*node.description.executors, *node.description.silent)]
-    with suppress(ConstraintError):  # The leader reports it.
+    with suppress(ConstraintError):  # The leader reports invalid constraints.
         engines = [*filter(compile_constraints(constraints).matches, engines)] or engines
     return [normalize_platform(node.description.platform) for node in engines]
 
 
 def choose_build_platform(nodes: Iterable[Platform], choices: Iterable[Collection[str]]) -> str:
-    """Return the only platform of the nodes, such as `linux/amd64`, or an empty string if they have several.
+    """Return the platform that all nodes share, such as `linux/amd64`, or an empty string if they have several.
 
     `choices` holds each list of platforms that the user has given the builder. If one lacks the nodes' platform, the
     result is empty too.
@@ -30,9 +30,10 @@ def choose_build_platform(nodes: Iterable[Platform], choices: Iterable[Collectio
 
 
 def choose_variant(variants: Sequence[Platform], nodes: Sequence[Platform], chosen: Sequence[Platform] = ()) -> int:
-    """Return the index of the variant that the most nodes can run, preferring their own architecture to a narrower one.
+    """Return the index of the variant that the most nodes can run. A tie goes to the variant that is native to more
+    nodes.
 
-    The platforms that the user has `chosen` for the service come first.
+    A variant for one of the platforms that the user has `chosen` for the service takes precedence over all others.
     """
 
     def rank(index: int) -> tuple[bool, int, int]:

@@ -41,10 +41,10 @@ COUNTER_TABLE = "web"
 CLIENT_ERRORS_INDEX, SERVER_ERRORS_INDEX, FIRST_BUCKET_INDEX = 0, 1, 2
 """The positions in a route's array of counters."""
 RETRIED_INDEX = FIRST_BUCKET_INDEX + len(LATENCY_BOUNDS_MS) + 1
-"""The responses that needed more than one attempt to connect."""
+"""The position of the counter of responses that needed more than one connection attempt."""
 HOLDS_BEGUN_INDEX, HOLDS_ENDED_INDEX = RETRIED_INDEX + 1, RETRIED_INDEX + 2
-"""The requests that arrived while their port had no task, and the responses to them. The rest are still waiting, or
-their clients have given up.
+"""The positions of the counters of requests that arrived while their port had no task, and of the responses to those.
+The difference is the number of requests that are still waiting, or whose clients have given up.
 """
 COUNTER_COUNT = HOLDS_ENDED_INDEX + 1
 
@@ -151,10 +151,11 @@ _TASK_CLIENT = f"""\
 
 
 def _render_version_search(protocol: str, relay: str) -> str:
-    """Return a backend that repeats a request after status 404: with the current version, and then with the outdated one.
+    """Return a backend that retries a request after status 404, first on the current version and then on the outdated
+    one.
 
-    The proxy does not learn which version has answered the first attempt. `first` takes the first server in the list,
-    other than the one that has just failed.
+    Both are tried because the proxy does not learn which version answered the first attempt. `balance first` picks the
+    first listed server, other than the one that has just failed.
     """
     return f"""\
 {_RELAY_CLIENT}

@@ -96,7 +96,7 @@ class MapEdit:
 
 
 class _PortStates(NamedTuple):
-    """The hidden ports of one host that are in each of the port sets of `ProxyState`."""
+    """One host's hidden ports that are in `ProxyState.empty_ports`, `held_ports` and `mixed_ports`."""
 
     empty: frozenset[int]
     held: frozenset[int]

@@ -4,7 +4,7 @@ If a task closes a reused connection without an answer, HAProxy closes the clien
 and logs nothing. That asks the client to send the request again, and no setting turns it off. So the frontend passes
 each request that must not be repeated to the relay, in the same process, on a new connection. The relay may then close
 that connection, but the frontend answers 502. Version 2.6 looks at the client's connection instead, and also needs
-`proxy_aborts.py`. Most GET and HEAD requests skip the relay, and use its connection settings in the frontend.
+`proxy_aborts.py`. Most GET and HEAD requests skip the relay, through a backend with the same connection settings.
 
 During a reload, the frontend of one release talks to the relay of another, so these headers must keep their meaning:
 
@@ -35,7 +35,7 @@ ASSET_SUFFIXES = (
     *(".js", ".mjs", ".css", ".wasm", ".woff", ".woff2"),
     *(".svg", ".png", ".jpg", ".jpeg", ".gif", ".webp", ".avif"),
 )
-"""The paths that a route's last task still serves while it is about to stop, because its pages refer to them."""
+"""The suffixes of the paths that a route's last task still serves during its stop delay, because its pages load them."""
 LOST_NODE_TIMEOUT_S = 30
 """Seconds after which a connection ends if the kernel of the task's node acknowledges neither data nor keepalive probes."""
 _PROBE_INTERVAL_S = 5

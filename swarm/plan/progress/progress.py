@@ -300,8 +300,8 @@ def _is_updating(service: Service) -> bool:
 def was_rolled_back_since(service: Service, wanted_revision: int) -> bool:
     """Return True if an automatic rollback has replaced the revision that the caller is waiting for.
 
-    A caller that waits for the rollback's own revision has asked for the restored spec, so nothing of its own has failed.
-    Unlike a rollback that a user has requested, an automatic one keeps no previous revision.
+    The result is False if `wanted_revision` is the rollback's own revision, because that caller wants the restored
+    spec. An automatic rollback is recognized by the fact that it keeps no previous revision.
     """
     status = service.update_status
     is_rollback = status is not None and status.state in (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED)

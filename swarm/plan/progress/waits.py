@@ -25,7 +25,7 @@ _ROLLBACK_STATES = (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED, U
 SLOW_STARTUP_STEP_S = 3.0
 """Seconds after which a task's current startup step is included in the progress report."""
 LONG_GRACE_PERIOD_S = 20.0
-"""The shortest grace period that the progress report names. The default of ten seconds needs no explanation."""
+"""The shortest grace period that the progress report mentions. The default of ten seconds needs no explanation."""
 
 
 def format_slot_name(ctx: ServiceContext, task: Task) -> str:
@@ -97,9 +97,9 @@ def describe_startup_step(task: Task, spec: ServiceSpec) -> str:
 
 
 def _describe_long_grace_period(ctx: ServiceContext, task: Task) -> str:
-    """Explain why a service whose new tasks all run still waits for an old one, if the user has given that one long.
+    """Explain that the service is waiting for an old task with a long grace period, or return an empty string.
 
-    The wait is deliberate: a script may go on to remove what only the old version needs.
+    The wait is deliberate: after the deploy, a script may remove something that the old version still needs.
     """
     runtime = ctx.spec_of(task).task.runtime
     grace_s = runtime.stop_grace_s if isinstance(runtime, ContainerSpec | ProcessSpec) else None

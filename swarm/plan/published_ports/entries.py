@@ -98,7 +98,9 @@ class StoppingBackend:
     """
 
     id: str
-    """An ID other than the task's, whose own entry is removed at the same time."""
+    """The result of `format_stopping_id`. It differs from the task's ID, because the same change removes the task's
+    entry.
+    """
     backend: Backend
 
 

@@ -1,11 +1,11 @@
-"""Decides which task a proxy reaches if it asks for a version of a service, instead of any task. Pure.
+"""Decides which task gets a connection when a proxy asks for a particular version of a service. Pure.
 
-A page names scripts that only its own version has. So while two versions serve, the proxy repeats a GET that got status
-404, with each `TaskChoice` in turn. A task that has been told to stop gets no more pages, but can still be chosen until
-its stop delay ends, because its last pages have not loaded their scripts yet.
+A page refers to scripts that only its own version has. So while two versions serve, the proxy repeats a GET that got
+status 404, first with `TaskChoice.CURRENT` and then with `OUTDATED`. A task that has been told to stop serves no more
+pages, but can be chosen until its stop delay ends, because browsers may still be loading the scripts of its last pages.
 
-Each choice leads to a single task, since only requests that have missed use it. As for other connections, a node that
-has no such task picks only the node, and that node picks among its own tasks.
+Each choice leads to a single task, because few requests make a choice. As with other connections, a node without a
+suitable task selects only another node, which then selects one of its own tasks.
 """
 
 from __future__ import annotations
@@ -73,8 +73,8 @@ class PortTasks:
     def list_candidates(self) -> dict[TaskChoice, list[Backend]]:
         """Return the tasks that each applicable choice may reach, the preferred ones first.
 
-        Tasks that are not ready come last. Their own node may already know better, so other nodes may send a connection
-        there, but no node gives one to such a task of its own.
+        Unready tasks come last. A node never chooses an unready local task, but it may choose an unready remote one,
+        because that task's node may already know that it is ready.
         """
         ready = [it for it in self.running if self.port[1] not in it.unready]
         unready = [it for it in self.running if self.port[1] in it.unready]

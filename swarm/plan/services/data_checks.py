@@ -78,7 +78,11 @@ def find_serving_revision(ctx: ServiceContext, failed: Task) -> RevisionNumber |
 
 
 def choose_revision_of(ctx: ServiceContext, task: Task) -> RevisionNumber:
-    """Return the revision that brings an outdated task back. The previous one is preferred, as it has the later settings."""
+    """Return the revision to roll back to in order to restore an outdated task.
+
+    This is the previous revision if its tasks are equivalent, because its other settings are newer. Otherwise it is the
+    task's own revision.
+    """
     previous = ctx.service.previous
     stored = None if previous is None else ctx.view.revision(ctx.service.id, previous)
     return stored.number if stored and can_keep_tasks(ctx.spec_of(task), stored.spec) else task.revision

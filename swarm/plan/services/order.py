@@ -3,9 +3,10 @@
 The spec's order is a wish. At-most-one tasks and tasks with exclusive data always stop first. The answer can change
 while a successor exists, when a node reports a database or its start gate holds the successor back.
 
-If the order is automatic, two versions write to one directory only if the user has set `writers=many`, or if it holds no
-database and two tasks of the application write there already. An unrecognized store may not survive a second writer.
-A writer with another image proves nothing, because it may be a backup tool that only reads.
+If the order is automatic, the old and the new task share a writable directory only if the user has set `writers=many`,
+or if it holds no database and two tasks of the application already write to it. Without that evidence, it may hold an
+unrecognized store that a second writer would damage. A task with an image from another repository is no evidence,
+because it may be a backup tool that only reads.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ def may_update_start_first(ctx: ServiceContext, task: Task) -> bool:
 
 
 def explain_stop_first(ctx: ServiceContext, task: Task, successor: Task | None = None) -> str:
-    """Return why an update that may start first stops this task first, or an empty string."""
+    """Return why this task must stop first although the update allows start-first, or an empty string."""
     if ban := describe_overlap_ban(ctx, task, successor):
         return ban
     if ctx.update_config.is_order_automatic and task.status.image_volumes:  # the spec does not show this mount

@@ -1,13 +1,14 @@
 """Decides whether a failed update is rolled back although its failure action is `pause`. Pure.
 
 The invariant: **a failed update does not leave a route without a task that the previous version could provide.** Pausing
-is enough if the old task still runs (`takeover.py`). If it had to stop first, it returns, with two exceptions:
+is enough if the old task still runs (`takeover.py`). If that task had to stop first, the service is rolled back, except
+in two cases:
 
 - The new version may have changed a database in the service's mounts. The old version might not be able to read the
   database anymore, or might damage it, so a person must decide.
 - The release was deployed with `--on-failure pause`.
 
-Only this service returns. Rolling back its whole stack could downgrade a database that the same release has upgraded.
+Only this service is rolled back. Rolling back its stack could downgrade a database that the same release has upgraded.
 """
 
 from __future__ import annotations
@@ -35,12 +36,14 @@ class Outage:
     revision: RevisionNumber
     """The revision that served the route."""
     has_changed_data: bool
-    """Whether a later task may have written to a database, in which case that revision must not return by itself."""
+    """Whether a later task may have written to a database, which rules out an automatic rollback to `revision`."""
 
 
 def find_outage(ctx: ServiceContext, failed: Task) -> Outage | None:
-    """Return the outage that the update has caused, given the task that fails it. Return None if the route still has a
-    task, if it had none before the update either, or if the user has asked to leave a failed release as it is.
+    """Return the outage that the update has caused. `failed` is the task that made the update fail.
+
+    Return None if the route still has a task, if it had none before the update either, or if the release has
+    `--on-failure pause`.
     """
     is_automatic_rollback = ctx.rolling_back and ctx.service.previous is None
     if is_automatic_rollback or not isinstance(ctx.spec.task.runtime, ContainerSpec) or not list_routed_ports(ctx.spec):
@@ -69,12 +72,12 @@ def _asks_to_pause(ctx: ServiceContext, served: Task) -> bool:
 
 
 def _is_monitored(ctx: ServiceContext, ready_task: Task) -> bool:
-    """Return True if the task has the new version, and is so young that it may be about to fail in the same way."""
+    """Return True if the task has the new version and is still in the update's monitoring period, so it may fail too."""
     return ctx.is_clean(ready_task) and ctx.now - get_end_time(ready_task) <= ctx.update_config.monitor_s
 
 
 def _has_exited(task: Task) -> bool:
-    """Return True if the task's program has ended by itself, or was stopped for its own fault."""
+    """Return True if the task has exited or failed, as opposed to being shut down by the cluster."""
     return task.status.state in (TaskState.COMPLETE, TaskState.FAILED)
 
 

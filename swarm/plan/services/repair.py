@@ -95,7 +95,7 @@ def compute_repair(ctx: ServiceContext, slot: Slot) -> SlotRepair:
     moving = [task for task in active if not slot.node and must_leave_node(ctx, task)]
     usable = [task for task in active if task not in moving]
     if wanted := next((task for task in moving if ctx.is_clean(task) and task.is_up), None):
-        # A rollback has outdated the replacement. It stops first, or it would start beside the next replacement.
+        # After a rollback, the moving task's replacement is outdated. Stop it before another replacement is created.
         starting = [task for task in usable if task.origin in _MOVE_ORIGINS and not task.is_up]
         stop_other_tasks(wanted, [task for task in starting if not ctx.is_clean(task)], work)
         if work.changes:

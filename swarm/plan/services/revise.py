@@ -230,7 +230,8 @@ def build_rollback_spec(view: StoreView, service: Service, target: Revision) -> 
     spec = restore_settings(evolve(target.spec, mode=service.spec.mode) if scaled else target.spec, service.spec)
     spec = keep_copied_paths(view, spec)
     if begun is not None and not is_job(spec) and begun.spec.task.force_update == spec.task.force_update:
-        spec = evolve(spec, task=evolve(spec.task, force_update=service.spec.task.force_update))  # a later restart
+        # Keep the force counter of any later restart, which the rollback must not undo.
+        spec = evolve(spec, task=evolve(spec.task, force_update=service.spec.task.force_update))
     return spec if begun is None else keep_later_route_changes(spec, begun.spec, service.spec)
 
 
@@ -243,8 +244,8 @@ def describe_ended_outage(view: StoreView, service: Service) -> str:
 def is_rollback_done(view: StoreView, service: Service) -> bool:
     """Return True if an outage rollback has already done what `svc rollback` would have done after the failed update.
 
-    The user has not asked for that rollback, so a script may run `svc update || svc rollback`. If the failed change was
-    itself a rollback, another one means a second attempt instead.
+    A script that runs `svc update || svc rollback` does not expect the outage rollback, and must not go back further. If
+    the failed change was itself a rollback, the result is False, so that the user can try it again.
     """
     failed = view.revision(service.id, RevisionNumber(service.revision - 1))
     return bool(describe_ended_outage(view, service)) and failed is not None and failed.rollback is None

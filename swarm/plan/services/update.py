@@ -388,7 +388,9 @@ def _make_completed_status(ctx: ServiceContext, status: UpdateStatus) -> UpdateS
 
 
 def _fail_update(ctx: ServiceContext, status: UpdateStatus, failed: Task) -> Transaction:
-    """Apply the update's failure action because of this task. A route is not left without a task, if that can be helped."""
+    """Apply the update's failure action after a task has failed. Roll back instead of pausing if that ends an outage
+    safely.
+    """
     text, action = f"task {shorten_id(failed.id)} {describe_termination(failed)}", ctx.update_config.failure_action
     outage = find_outage(ctx, failed) if action is FailureAction.PAUSE else None
     if outage is None:

@@ -1,7 +1,7 @@
-"""Predicts what visitors notice of a release: which requests the proxies hold, and which fail. Pure.
+"""Predicts a release's downtime: which requests the proxies will hold, and which will fail. Pure.
 
-A service has a gap if its update stops all of its ready tasks before a new one is ready. The orchestrator's own rules
-decide that, applied to the store in which the release's steps were rehearsed.
+A service has a *gap* if its update stops all of its ready tasks before a new one is ready. The prediction applies the
+orchestrator's own rules to the copy of the store in which the release's steps were validated.
 """
 
 from __future__ import annotations

@@ -100,7 +100,7 @@ def delete_parts(part_ids: Iterable[str]) -> Transaction:
 
 
 def find_failed_bystanders(view: StoreView, release: Release) -> set[str]:
-    """Return the names of the services that a partial deploy has left out, and that are stuck in a failed update."""
+    """Return the names of the services that a partial deploy has left out and whose update or rollback is paused."""
     services = view.stacks.list_services(release.stack) if release.selected else ()
     paused = (it for it in services if it.update_status and it.update_status.state in PAUSED_UPDATE_STATES)
     return {service.spec.name for service in paused}.difference(release.selected)
@@ -111,8 +111,8 @@ def take_snapshot(
 ) -> tuple[tuple[str, ...], list[StackPart]]:
     """Return the part IDs that describe the stack's current state, and the parts among them that are new.
 
-    An object that has not changed shares its part with the previous snapshot. So do the services in `failed`, whose
-    current specs must not become a rollback target.
+    An object that has not changed shares its part with the previous snapshot. The services in `failed` keep their
+    specs from that snapshot, because their current specs must not become a rollback target.
     """
     previous = next(filter(is_restorable, reversed(view.stacks.list_releases(name))), None)
     old_parts = filter(None, map(view.stacks.get_part, () if previous is None else previous.parts))

@@ -110,7 +110,7 @@ class ReleaseStatus:
     """Whether an applied step may still finish."""
     failure: StepFailure | None = None
     is_failing: bool = False
-    """Whether a step has failed, but its previous version has yet to serve again. The result is reported afterward."""
+    """Whether a step has failed and its outage rollback is still running. The failure is reported after the rollback."""
     tolerated: StepFailure | None = None
     """A failure that holds back no other step. It fails the release once all other steps have finished."""
     progress: dict[str, ServiceProgress] = field(factory=dict)
@@ -178,8 +178,10 @@ class ReleaseMonitor:
 
 
 def _find_wanted_revision(view: StoreView, release: Release, step: ReleaseStep, service: Service) -> int:
-    """Return the service's revision if the step has got what it asked for even if that revision is an automatic
-    rollback. Otherwise return 0, so that any such rollback fails the step.
+    """Return the `wanted_revision` with which to judge a step. See `was_rolled_back_since`.
+
+    This is the service's current revision if the step accepts that revision even when an automatic rollback has created
+    it. Otherwise it is 0, so that any automatic rollback fails the step.
     """
     if release.phase is ReleasePhase.ROLLBACK:
         # The service may have undone the failed release by itself, before the step was applied.

@@ -4,7 +4,7 @@ The rules for an anonymous volume:
 
 - It belongs to one mount point of one slot, identified by the service's name and stack. That slot's next task gets it,
   even if the service was created again in between.
-- If it has only the unchanged files of an image, a task with another image gets a new one instead.
+- If it holds only an image's unchanged files, a task with a different image gets a new volume instead.
 - Without a container, it is deleted only if it is empty, has only such files, is a declared cache, or has expired.
 - It ages only while the leader confirms that its service is gone. Dates do not count, because a clock can jump, and
   nobody can export the data of a node that is off.
@@ -54,10 +54,10 @@ class LedgerEntry:
     """The ID of the image whose files `initial_fingerprint` describes, or empty if it is unknown."""
 
     def may_be_renewed(self, image_id: str | None) -> bool:
-        """Return True if this volume may make way for a new one with the image's files, provided that a fingerprint
-        shows it unchanged. An empty volume hides nothing, and a database stays even if nothing has written to it.
+        """Return True if a task with this image may replace the volume, provided that its fingerprint is unchanged.
 
-        An `image_id` of None stands for any other image.
+        A volume that started empty is kept, because it hides no older files. A database is kept even if nothing has
+        written to it. An `image_id` of None stands for any image other than the one that filled the volume.
         """
         mount = self.mount
         has_image_files = self.initial_fingerprint not in ("", EMPTY_FINGERPRINT)
@@ -166,7 +166,7 @@ class DataLedger:
             self.entries[record.id] = evolve(self.entries[record.id], mount=mount)
 
     def end_comparison(self, ids: Iterable[str], outdated_file: str = "") -> None:
-        """Record the result for those of these volumes that are being compared."""
+        """Record the result of a comparison. Volumes that are not being compared are skipped."""
         text = outdated_file.encode(errors="replace").decode()[:OUTDATED_FILE_LENGTH_MAX]
         for record in (it for it in self.list_records(ids) if it.is_comparing):
             mount = evolve(record, outdated_file=text, is_comparing=False)

@@ -94,14 +94,14 @@ def _is_reported_empty(view: StoreView, volume: Volume) -> bool:
 
 
 def is_comparing_files(view: StoreView, service: Service) -> bool:
-    """Return True if a ready node may be about to add to `list_outdated_file_warnings`."""
+    """Return True if a ready node is still comparing one of the service's volumes with the current revision's image."""
     records = view.data_mounts.list_for_service(service.spec.name)
     nodes = (view.node(it.node_id) for it in records if it.is_comparing and it.outdated_revision == service.revision)
     return any(node is not None and node.status.state is NodeState.READY for node in nodes)
 
 
 def list_outdated_file_warnings(view: StoreView, service: Service) -> list[str]:
-    """Describe the volumes that keep the current revision's tasks from seeing a change of their image."""
+    """Return a warning for each volume that hides a file that the current revision's image has changed."""
     warnings: dict[str, str] = {}
     for record in view.data_mounts.list_for_service(service.spec.name):
         if record.outdated_file and (record.service_id, record.outdated_revision) == (service.id, service.revision):

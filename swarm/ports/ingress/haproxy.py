@@ -315,7 +315,7 @@ class HAProxy:
         else:
             await self._get_api().replace_map(new_map.entries)
         self._is_map_synced = True
-        for key in removed:  # otherwise a route that returns would bring its old failures into the deploy's summary
+        for key in removed:  # if the route is added again, the deploy's summary must not count its old failures
             await self._get_api().clear_counters(key)
 
     async def _sync_certificates(self, files: ProxyFiles, bundles: Mapping[str, str]) -> None:

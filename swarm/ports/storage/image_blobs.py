@@ -24,7 +24,7 @@ READ_CHUNK_BYTES = 256 * 1024
 RESERVED_DISK_BYTES = 64 * 1024 * 1024
 """The number of bytes of disk space to keep free, because the node's own log also needs space."""
 EVICTED_BLOB_BYTES_MIN = 64 * 1024
-"""The size from which a blob is evicted to make room. Manifests are smaller, and a push reads them back afterward."""
+"""The minimum size of a blob that `make_room` deletes. It spares manifests, which are read back after a push."""
 UPLOAD_IDLE_TIMEOUT_S = 600.0
 """Seconds without data after which an upload is deleted."""
 UNKNOWN_SIZE_OR_DEPTH = -1
@@ -290,7 +290,7 @@ class BlobStore:
             self._pins -= Counter(digests)
 
     def make_room(self) -> int:
-        """Delete the cached layers that nothing is using, because the disk is needed. Return their size."""
+        """Free disk space by deleting the cached layers that are not in use. Return the number of bytes freed."""
         return self.drop_unused_blobs(0, EVICTED_BLOB_BYTES_MIN)
 
     def drop_unused_blobs(self, unused_s: float, size_bytes_min: int = 0) -> int:

@@ -37,8 +37,8 @@ class ImageStoreLocator:
         key = root, driver, socket
         if socket and key not in self._answers and (found := await _fetch_plugin_roots(socket, driver)):
             self._answers = {key: found}
-        # Engines before version 27 do not name the socket, and only root may use it. Any other socket than the system's
-        # normally belongs to a containerd that the engine has started, with its files in the engine's directory.
+        # Engines before version 27 do not name the socket, and only root may use it. Without an answer, guess: a socket
+        # other than the system's normally belongs to the engine's own containerd, whose files are in `root`.
         default = SYSTEM_CONTAINERD_DIRECTORY if socket in ("", *SYSTEM_CONTAINERD_SOCKETS) else root
         return self._answers.get(key, (default,))
 

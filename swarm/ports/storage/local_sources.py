@@ -107,7 +107,7 @@ class LocalSource:
         return f"{pluralize(self.file_count, 'file')}, {format_size(self.size_bytes)}"
 
     def drop_data(self) -> LocalSource:
-        """Return a source that has the same description and little memory, but must be read again to be shipped."""
+        """Return a copy without the files' data, to save memory. The path must be read again before it is shipped."""
         public, private = (tuple([evolve(it, data=b"") for it in entries]) for entries in (self.public, self.private))
         return evolve(self, public=public, private=private, dropped_bytes=self.size_bytes)
 

@@ -1,6 +1,7 @@
-"""Creates the missing source of a bind mount, unless a disk that belongs there may be unmounted. Every function blocks.
+"""Creates the missing source of a bind mount, unless its disk may not be mounted. Every function blocks.
 
-A directory on the wrong disk would start a service without its data, and the disk would hide what it then writes.
+If the directory were created below an unused mount point, the service would start without its data, and mounting the
+disk later would hide what the service has written.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ FSTAB = Path("/etc/fstab")
 UNIT_DIRECTORY = Path("/etc/systemd/system")
 MOUNT_TABLE = Path("/proc/self/mounts")
 EMPTY_BY_DEFAULT = frozenset({"/srv", "/opt", "/home", "/root", "/tmp", "/var/tmp", "/var/opt", "/var/local"})
-"""The directories that are empty on a new host, and that are meant to hold files and not mount points."""
+"""Standard directories that are normally empty on a new host. Any other empty directory may be an unused mount point."""
 DIRECTORY_MODE = 0o755
 _ESCAPE_PATTERN = re.compile(r"\\([0-7]{3})")
 
@@ -25,7 +26,7 @@ _ESCAPE_PATTERN = re.compile(r"\\([0-7]{3})")
 def create_source(directory: NewDirectory, owner: tuple[int, int], *, is_dry_run: bool) -> str:
     """Create a directory and its parents. Return the reason if that is unsafe or fails, and otherwise an empty string.
 
-    `owner` has the host's user and group IDs of a container's root.
+    `owner` holds the user and group IDs that a container's root user has on the host.
     """
     path = Path(directory.path)
     try:
@@ -43,7 +44,7 @@ def create_source(directory: NewDirectory, owner: tuple[int, int], *, is_dry_run
 
 
 def _find_obstacle(missing: list[Path], required_parents: tuple[str, ...]) -> str:
-    """Return why these directories, a path and then its missing parents, must not be created, or an empty string."""
+    """Return why a directory must not be created, or an empty string. `missing` lists it and then its missing parents."""
     path, parent = Path(os.path.realpath(missing[0])), missing[-1].parent.resolve()
     mounted = set(_read_mount_points(MOUNT_TABLE))
     for point in sorted({Path(os.path.realpath(it)) for it in _list_configured_mount_points()} - mounted):

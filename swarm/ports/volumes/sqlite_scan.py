@@ -64,9 +64,9 @@ def has_changed_since(root: str, path: str, since: float) -> bool:
 
 
 def has_changed_sqlite_file(root: str, known: Collection[str], since: float) -> bool:
-    """Return True if a mount's source has a SQLite file, or is one, that was modified after this time on the wall clock.
+    """Return True if `root`, or a file below it, is a SQLite file that was modified since the Unix time `since`.
 
-    `known` are paths below `root` at which such files were, and at which a missing file counts as modified.
+    `known` lists the paths below `root` at which SQLite files were seen before. If one is gone, it counts as modified.
     """
     if is_sqlite_file(*split(root)):
         return has_changed_since(*split(root), since)

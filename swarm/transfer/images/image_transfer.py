@@ -336,7 +336,7 @@ class ImageTransfer:
             except EngineError as error:
                 self._raise_download_error(layers)
                 if is_no_space_error(str(error)) and self._blobs.make_room():
-                    return await self._pull_image(digest, layers, on_progress)  # the cache is empty the next time
+                    return await self._pull_image(digest, layers, on_progress)  # ends once nothing more can be freed
                 raise
             # An image that lacks blobs still runs, so a failure to add them must not keep a task from starting.
             with suppress(EngineError, BlobError):

@@ -1,4 +1,4 @@
-"""Tells the tags that this process gives an image from those of the host's users.
+"""Distinguishes the times at which swarm has tagged an image from the times at which a user has.
 
 A deploy asks when an image was last built or tagged, in order to recognize a leftover. The engine keeps one such time
 for each image, which also changes when swarm shares, serves or fetches the image.
@@ -13,11 +13,11 @@ from pathlib import Path
 from swarm.ports.storage import disk
 
 IMAGES_MAX = 1000
-"""The number of images whose times are kept. A node's description has room for fewer."""
+"""The maximum number of images whose times are kept. It is more than a node's description can list."""
 
 
 class OwnTags:
-    """For each image ID, the time of swarm's last tag, and that of the user's last tag before it. It is kept in `path`."""
+    """Records when swarm last tagged each image, and when a user had last tagged it before that. Stored at `path`."""
 
     def __init__(self, path: Path | None = None) -> None:
         self._path = path
@@ -32,7 +32,7 @@ class OwnTags:
         return tagged_at if tagged_at > own_at else user_at
 
     def record(self, image_id: str, tagged_before: float, now: float) -> None:
-        """Record that swarm has just tagged an image. `tagged_before` is the time that the engine reported until then."""
+        """Record that swarm has just tagged an image. `tagged_before` is the engine's tag time from before that."""
         times = now, self.find_user_time(image_id, tagged_before)
         others = [item for item in self._times.items() if item[0] != image_id]
         self._times = dict([*others, (image_id, times)][-IMAGES_MAX:])

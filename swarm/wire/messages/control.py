@@ -181,7 +181,7 @@ class UpdateService(Request[ServiceWriteResult]):
     )
     """See `CreateService`."""
     is_restart: Unrestricted[bool] = field(default=False, metadata=ungated("it then counts as a forced update"))
-    """Whether a later rollback is to skip this update. It applies only if the spec changes nothing but `force_update`."""
+    """Whether this is a restart, which later rollbacks skip. Ignored if anything but `force_update` changes."""
 
 
 @wire_message("control.service.rollback", to="control", at=At.LEADER, roles=OPERATORS)

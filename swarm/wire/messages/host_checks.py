@@ -43,8 +43,9 @@ class CheckTasks(Request[tuple[HostFinding, ...]]):
 @class_since(Feature.CREATED_DIRECTORIES)
 @frozen
 class CreateDirectories(Request[tuple[str, ...]]):
-    """Create sources of bind mounts on the receiving node. The reply has, for each, the reason why it was not created
-    or an empty string.
+    """Create the sources of bind mounts on the receiving node.
+
+    The reply has one string for each directory: the reason why it was not created, or an empty string.
     """
 
     directories: tuple[NewDirectory, ...]

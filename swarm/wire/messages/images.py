@@ -101,7 +101,7 @@ class ImageInstructions:
     forget_pulled: tuple[str, ...] = ()
     """The digests of some pulled images to delete, unless a revision needs them."""
     keep: int = field(default=0, metadata=since(Feature.ROLLBACK_PRUNING))
-    """If set, the node deletes every image that `FindNeededImages` does not return for this value."""
+    """If not 0, the node deletes the images that are not needed with this value of `FindNeededImages.keep`."""
     obsolete_tasks: tuple[TaskId, ...] = field(default=(), metadata=since(Feature.ROLLBACK_PRUNING))
     """The finished tasks whose containers must be removed first, because they hold those images."""
 
@@ -199,7 +199,7 @@ class NewerImage:
     age_s: Shown[float]
     """The seconds since that release."""
     is_replacement: Shown[bool]
-    """Whether the other image is a leftover, rather than a build that has yet to be released."""
+    """Whether the image that the deploy has found is a leftover, rather than a build that has yet to be released."""
 
 
 @wire_message("images.find_newer", to="images", at=At.LEADER, roles=OPERATORS)

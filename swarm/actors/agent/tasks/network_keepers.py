@@ -264,7 +264,7 @@ class MeshKeeper:
             await self._actor.tell(PortsAssigned(change))
 
     async def _remove_stopping_backend(self, task_id: TaskId) -> None:
-        """Take a stopping task out of this node's packet tables. Its entry would otherwise last until it has exited."""
+        """Remove a stopping task from this node's packet tables, without waiting for the leader to remove its entry."""
         if self._actor is not None and self._table.is_stopping(task_id):
             with suppress(SwarmError):
                 change = MeshChange(gone=(format_stopping_id(task_id),), port=self._table.port)

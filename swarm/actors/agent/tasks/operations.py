@@ -79,7 +79,7 @@ CLIENT_GONE_MESSAGE = "the client of this one-off task has disconnected"
 WITHDRAWAL_REPORT_TIMEOUT_S = 10.0
 SESSION_POLL_INTERVAL_S = 0.25
 DATABASE_CHECK_TIMEOUT_S = 3.0
-"""The longest time by which the search for changed databases delays the report of a task's exit."""
+"""Seconds to wait for the check for changed databases, which delays the report of a task's exit."""
 
 OperationOutcome: TypeAlias = Running | Exit | ExecutorError | None
 """The result of a task operation. None means that the operation succeeded with nothing to report."""
@@ -197,7 +197,7 @@ class TaskOperations:
         return isinstance(controller, SupportsRestart) and await controller.is_running()
 
     async def has_written_database(self) -> bool | None:
-        """Return `TaskStatus.has_written_database` for a task that has exited."""
+        """Return whether the exited task may have changed a database in its mounts, or None if that is unknown."""
         controller = self._controller
         inner: object = controller.inner if isinstance(controller, LeasedController) else controller
         if isinstance(inner, ReportsDatabaseWrites):

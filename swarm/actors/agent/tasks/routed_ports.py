@@ -35,7 +35,7 @@ successor meanwhile, and the proxy holds them for only a limited time.
 
 class RoutedPorts:
     """The routed ports of one task. `table` is the node's copy of the routing mesh, which this class only reads.
-    `unroute` takes a stopping task out of the mesh completely.
+    `unroute` removes a stopping task from the mesh, so that the proxies can no longer ask for its version.
     """
 
     def __init__(
@@ -111,7 +111,7 @@ class RoutedPorts:
 
     async def wait_for_open_requests(self, status: TaskStatus) -> None:
         """Wait, for a limited time, until the proxies have no connection to the task. They close idle ones by themselves."""
-        await self._unroute(self._workload.task_id)  # until now, the task has served the scripts of its last pages
+        await self._unroute(self._workload.task_id)  # during its stop delay, the task still served scripts and styles
         began_s = trio.current_time()
         try:
             while await self._plane.has_open_connections(status.published_at, self._mappings):

@@ -147,7 +147,7 @@ class _ActiveOperation:
     is_farewell: bool = False
     """Whether this operation stops a task that receives traffic, and so must first wait until no node routes to it."""
     has_written_database: bool | None = None
-    """The value for the task's status, if the task has exited during this operation."""
+    """The new value of `TaskStatus.has_written_database`. It is set only if the task exited during this operation."""
 
 
 class TaskActor(Actor):
@@ -524,6 +524,6 @@ class TaskActor(Actor):
 
 
 def _has_exited(step: TaskStep | None, outcome: OperationOutcome) -> bool:
-    """Return True if the outcome ends a task that was not asked to stop."""
+    """Return True if the outcome shows that the task has exited or failed without being asked to stop."""
     is_run = step is not None and step.operation in (TaskOperation.START, TaskOperation.WAIT, TaskOperation.RESTART)
     return is_run and isinstance(outcome, Exit | ExecutorError) and not isinstance(outcome, TemporaryError)

@@ -1,7 +1,7 @@
-"""Holds back the last report of a deploy while a node still compares the new image with a volume.
+"""Delays a deploy's last progress report while a node is still comparing the new image with a volume.
 
-The comparison normally ends within a task's trial period. On a slow host it does not, and the client would exit without
-the warning. Only the waiting client is delayed: the update or release has ended.
+The comparison normally ends within a task's trial period. On a slow host it takes longer, and the client would exit
+without the warning about outdated files. Only the client waits, because the update or release has already ended.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ POLL_INTERVAL_S = 0.1
 
 
 async def wait_for_file_comparisons(view: StoreView, services: Collection[Service]) -> bool:
-    """Wait until the live `view` shows no comparison for these services. Return True if there was one."""
+    """Wait, for a limited time, until no node is comparing these services' files. Return True if any node was.
+
+    `view` must be the live view of the store, because this function polls it.
+    """
     if not (pending := [service for service in services if is_comparing_files(view, service)]):
         return False
     with trio.move_on_after(COMPARISON_WAIT_S_MAX):

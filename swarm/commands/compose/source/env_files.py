@@ -35,10 +35,10 @@ _TOO_LARGE_MESSAGE = (
 
 @define
 class VariableSources:
-    """The facts about variables that are noted while a stack's files are read. Files are keyed by their paths."""
+    """Records where a stack's variables are set and referenced, while its files are read. Files are keyed by path."""
 
     supplied: dict[str, set[str]] = field(factory=dict)
-    """For each env file that was read for interpolation, the variables that have their values from it."""
+    """For each env file that was read for interpolation, the variables whose values came from it."""
     optional_files: dict[str, set[str]] = field(factory=dict)
     """The variables of each optional `env_file` that exists."""
     missing_files: dict[str, set[str]] = field(factory=dict)
@@ -46,7 +46,7 @@ class VariableSources:
     referenced: set[str] = field(factory=set)
     """The variables that the files may refer to. A reference in a comment counts too."""
     unset: set[str] = field(factory=set)
-    """The variables that are not set, and that a reference without a default has replaced with an empty string."""
+    """The unset variables that were referenced without a default, and so were replaced with an empty string."""
 
     def note_references(self, text: str) -> None:
         """Note the variables that a file's text refers to."""
@@ -57,7 +57,7 @@ class VariableSources:
         return self.referenced.difference(environment, *self.supplied.values())
 
     def list_env_files(self, directory: str) -> tuple[EnvFile, ...]:
-        """Return the record of the env files that a release keeps. `directory` is the project directory."""
+        """Return the env files and their used variables, for `Release.env_files`. `directory` is the project directory."""
         used = [(path, names & self.referenced) for path, names in self.supplied.items()]
         files: dict[str, set[str]] = {}
         for path, names in (*used, *self.optional_files.items()):
@@ -66,7 +66,7 @@ class VariableSources:
 
 
 def name_env_file(path: str, directory: str) -> str:
-    """Return the name that the env file at an absolute path has in every checkout."""
+    """Return an env file's path relative to `directory`, or its base name if it is outside, so that checkouts agree."""
     name = relpath(path, directory)
     return basename(name) if name.startswith("../") else name
 

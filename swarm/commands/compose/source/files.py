@@ -55,8 +55,8 @@ def load_compose_files(
     """Load the files of the stack `name`, and return the merged tree, the variables and the warnings. Raises
     `ComposeError`.
 
-    `reads_dotenv` is false if `environment` already includes env files that replace the default one. Facts about
-    the variables are added to `variables`.
+    `reads_dotenv` is false if `environment` already includes env files that replace the default one. The sources of
+    the variables are recorded in `variables`.
     """
     problems: list[str] = []
     unset: dict[str, None] = {}

@@ -52,7 +52,7 @@ RESCAN_DELAY_MAX_S = 5.0
 FULL_RESCAN_DELAY_MAX_S = 60.0
 """The longest time for which any other scan is reused."""
 RENEWAL_CHECK_TIMEOUT_S = 2.0
-"""Seconds by which the search for unchanged volumes may delay a task. A volume that takes longer is kept."""
+"""Seconds for which the search for unchanged volumes may delay a task. Volumes that are not checked by then are kept."""
 
 
 class DockerInventory:
@@ -138,7 +138,9 @@ class DockerInventory:
         return await self._scanner.compute_fingerprint(await self._engine.find("volume", volume))
 
     def record_fingerprint(self, volume: str, fingerprint: str) -> None:
-        """Remember the fingerprint of a new volume, on which no task has run, until the volume gets its record."""
+        """Store the fingerprint of a new volume on which no task has run. `observe` later copies it to the volume's
+        record.
+        """
         self._fingerprints[volume] = fingerprint
 
     def has_record(self, volume: str) -> bool:
@@ -146,8 +148,9 @@ class DockerInventory:
         return bool(self._ledger.list_for_volume(volume))
 
     def predict_renewals(self, image: str, image_id: str) -> list[LedgerEntry]:
-        """Return the records of the volumes that were unchanged at their last scan, and whose running tasks have
-        another image of the same repository.
+        """Return the records of the volumes that an update to this image will probably renew.
+
+        Such a volume was unchanged at its last scan, and its running task has another image from the same repository.
         """
         repository = get_repository(image)
         entries = [it for id, it in self._ledger.entries.items() if self._repositories.get(id) == repository]
@@ -155,12 +158,14 @@ class DockerInventory:
         return self.list_renewal_candidates(volumes, image_id)
 
     def has_renewal_candidates(self, workload: Workload) -> bool:
-        """Return False if the task's slot has no volume that any image could renew. This asks no engine."""
+        """Return True if the task's slot has a volume that a different image might renew. This does not call the engine."""
         records = self._ledger.list_slot_records(workload.spec.name, workload.slot)
         return bool(self.list_renewal_candidates([it.source for it in records if it.is_anonymous], None))
 
     def list_renewal_candidates(self, volumes: Collection[str], image_id: str | None) -> list[LedgerEntry]:
-        """Return the records of those anonymous volumes that may have nothing but the files of another image."""
+        """Return the records of those anonymous `volumes` that may hold only the files of an image other than
+        `image_id`.
+        """
         # A second record means that someone has mounted the volume by its name.
         records = [found[0] for found in map(self._ledger.list_for_volume, volumes) if len(found) == 1]
         return [it for it in records if it.may_be_renewed(image_id) and it.mount.id not in self._touched]
@@ -192,10 +197,12 @@ class DockerInventory:
             await remove_unused_volume(self._engine, name)
 
     async def report_outdated_files(self, container: dict[str, Any], workload: Workload, old_image: str) -> None:
-        """Record the volumes that keep a started task from seeing what its image has changed since `old_image`."""
+        """Search a started task's volumes for files that its image has changed since `old_image`, and record the
+        results.
+        """
         spec = workload.spec.task.runtime
         assert isinstance(spec, ContainerSpec), "only a container has an image"
-        # These mounts never get the image's files, so nobody expects them there.
+        # The engine never copies the image's files into these mounts, so users do not expect the files there.
         excluded = {normpath(it.target) for it in spec.mounts if it.subpath or "nocopy" in it.options}
         inherited = parse_inherited_volumes(container["Config"]["Labels"])
         ids = [evolve(seen.mount, node_id=self._node_id).id for seen in list_used_directories(container, workload)]
