@@ -336,3 +336,29 @@ def test_site_of_a_deployer_returns() -> None:
         assert operator.list_images() == ["web:1"] and RETURNED in operator.run("stack history shop")
 
     operate(story, managers=2)
+
+
+def test_rollback_of_a_service_changes_nothing_if_it_was_scaled_while_it_returned() -> None:
+    def story(operator: Operator) -> None:
+        operator.deploy("1", **SITE)
+        operator.scripts["1"] = TaskScript(listens_s=30)
+        operator.run("svc update shop_web --image web:crash --no-resolve-image --detach")
+        operator.sleep(15)
+        operator.run("svc scale shop_web=2 --detach")
+        operator.sleep(120)
+        assert "changes nothing" in operator.run("svc rollback shop_web")
+
+    operate(story)
+
+
+def test_new_service_that_crashes_is_no_rollback_target_after_a_partial_deploy() -> None:
+    def story(operator: Operator) -> None:
+        crashing = {"worker": {"image": "worker:crash"}}
+        operator.deploy("1")
+        operator.deploy("1", code=1, others=crashing)
+        operator.deploy("2", "web", others=crashing)
+        operator.deploy("3", others={"worker": {"image": "worker:3"}})
+        operator.run("stack rollback shop --timeout=60s")
+        assert operator.list_images() == ["web:2"]
+
+    operate(story)

@@ -247,8 +247,12 @@ def is_rollback_done(view: StoreView, service: Service) -> bool:
     A script that runs `svc update || svc rollback` does not expect the outage rollback, and must not go back further. If
     the failed change was itself a rollback, the result is False, so that the user can try it again.
     """
-    failed = view.revision(service.id, RevisionNumber(service.revision - 1))
-    return bool(describe_ended_outage(view, service)) and failed is not None and failed.rollback is None
+    if not (outage := describe_ended_outage(view, service)):
+        return False
+    # Scaling during the rollback makes further revisions with the same outage.
+    earlier = (it for it in view.revisions_of(service.id) if not (it.rollback and it.rollback.outage == outage))
+    failed = max(earlier, key=lambda revision: revision.number, default=None)
+    return failed is not None and failed.rollback is None
 
 
 def can_roll_back(view: StoreView, service: Service) -> bool:

@@ -6,7 +6,7 @@ updates the stack. If it is refused, the staged parts are garbage, which `collec
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from attrs import evolve
 
@@ -14,7 +14,7 @@ from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Updat
 from swarm.model.cluster_files import list_used_files
 from swarm.model.ids import NEVER, IdGenerator, Instant, NodeId, is_id
 from swarm.model.labels import SHIPPED_LABEL, STACK_LABEL
-from swarm.model.objects import Network, Revision
+from swarm.model.objects import Network, Revision, Service
 from swarm.model.specs import ServiceSpec
 from swarm.model.specs.networks import NetworkSpec
 from swarm.model.specs.services import get_image
@@ -31,11 +31,11 @@ from swarm.model.stacks import (
     StackPart,
     StepVerb,
 )
-from swarm.model.states import PAUSED_UPDATE_STATES
 from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, is_in_stack
 from swarm.plan.images.needs import extract_digest, find_image_replicas
+from swarm.plan.progress.filters import STABLE_PERIOD_AFTER_FAILURE_S
 from swarm.plan.progress.progress import compute_service_progress
 from swarm.plan.requests.stack_registration import has_labeled_objects
 from swarm.plan.slices import run_to_completion
@@ -99,26 +99,40 @@ def delete_parts(part_ids: Iterable[str]) -> Transaction:
     return tuple([Delete(Kind.STACK_PART, id) for id in part_ids][:PART_DELETIONS_MAX])
 
 
-def find_failed_bystanders(view: StoreView, release: Release) -> set[str]:
-    """Return the names of the services that a partial deploy has left out and whose update or rollback is paused."""
-    services = view.stacks.list_services(release.stack) if release.selected else ()
-    paused = (it for it in services if it.update_status and it.update_status.state in PAUSED_UPDATE_STATES)
-    return {service.spec.name for service in paused}.difference(release.selected)
+def find_failed_bystanders(view: StoreView, name: str, now: Instant) -> set[str]:
+    """Return the names of the services that partial deploys have left out since a release failed to change them, and
+    that still have not converged. A running release counts as successful.
+    """
+    failed: set[str] = set()
+    is_partial = False
+    for release in view.stacks.list_releases(name):
+        if release.kind is ReleaseKind.OUTSIDE or release.result is ReleaseResult.ROLLED_BACK:
+            continue
+        if release.result in (ReleaseResult.SUCCEEDED, ReleaseResult.RUNNING):
+            is_partial = bool(release.selected)
+            failed = failed.difference(release.selected) if is_partial else set()
+        else:
+            is_partial = False
+            failed.update(step.name for step in release.changes if step.kind == "service")
+    services = [it for it in view.stacks.list_services(name) if is_partial and it.spec.name in failed]
+    return {service.spec.name for service in services if not _has_service_converged(view, service, now)}
 
 
 def take_snapshot(
-    view: StoreView, name: str, now: Instant, ids: IdGenerator, failed: Container[str] = ()
+    view: StoreView, name: str, now: Instant, ids: IdGenerator
 ) -> tuple[tuple[str, ...], list[StackPart]]:
     """Return the part IDs that describe the stack's current state, and the parts among them that are new.
 
-    An object that has not changed shares its part with the previous snapshot. The services in `failed` keep their
-    specs from that snapshot, because their current specs must not become a rollback target.
+    An object that has not changed shares its part with the previous snapshot. The services that
+    `find_failed_bystanders` returns stay as they are in that snapshot, or absent, so that their current specs do not
+    become a rollback target.
     """
     previous = next(filter(is_restorable, reversed(view.stacks.list_releases(name))), None)
     old_parts = filter(None, map(view.stacks.get_part, () if previous is None else previous.parts))
     shared = {get_fragment_key(part.content): part for part in old_parts}
-    earlier = {spec.name: spec for part in shared.values() for spec in part.content.services if spec.name in failed}
-    specs = [earlier.get(service.spec.name, service.spec) for service in view.stacks.list_services(name)]
+    earlier = {spec.name: spec for part in shared.values() for spec in part.content.services}
+    failed, current = find_failed_bystanders(view, name, now), [it.spec for it in view.stacks.list_services(name)]
+    specs = list(filter(None, (earlier.get(spec.name) if spec.name in failed else spec for spec in current)))
     local_digests = find_image_replicas(view)
     part_ids, new_parts = [], []
     for fragment in split_declaration(_describe_stack(view, name, specs)):
@@ -251,9 +265,14 @@ def find_baseline_entry(view: StoreView, name: str, now: Instant) -> Release | N
 
 def _has_converged(view: StoreView, name: str, now: Instant) -> bool:
     services = view.stacks.list_services(name)
-    return bool(services) and all(
-        run_to_completion(compute_service_progress(view, service.id, now)).converged for service in services
-    )
+    return bool(services) and all(_has_service_converged(view, service, now) for service in services)
+
+
+def _has_service_converged(view: StoreView, service: Service, now: Instant) -> bool:
+    """Return True if the service has converged, and is not merely running between two crashes."""
+    progress = run_to_completion(compute_service_progress(view, service.id, now))
+    has_just_restarted = bool(progress.last_error) and now - progress.began_at < STABLE_PERIOD_AFTER_FAILURE_S
+    return progress.converged and not has_just_restarted
 
 
 def record_entry(view: StoreView, entry: Release, now: Instant, ids: IdGenerator) -> tuple[Transaction, ...]:
@@ -262,7 +281,6 @@ def record_entry(view: StoreView, entry: Release, now: Instant, ids: IdGenerator
     stored, latest = view.stacks.get(name), view.stacks.get_latest_release(name)
     # What a failed release has left behind must not become a rollback target just because somebody touched it.
     is_sound = latest is None or is_restorable(latest) or latest.result is ReleaseResult.ROLLED_BACK
-    is_sound &= latest is None or not find_failed_bystanders(view, latest)
     part_ids, parts = take_snapshot(view, name, now, ids) if is_sound or _has_converged(view, name, now) else ((), [])
     stack = evolve(
         stored or Stack(name, created_at=now),

@@ -422,8 +422,7 @@ def _finish(view: StoreView, stack: Stack, ctx: StepContext) -> tuple[Transactio
     release, tracked = ctx.release, Update(history.track_services(stack, ctx.release))
     if release.phase is ReleasePhase.ROLLBACK:
         return ((*history.end_release(release, ReleaseResult.ROLLED_BACK, ctx.now), tracked),)
-    failed = history.find_failed_bystanders(view, release)
-    snapshot, parts = history.take_snapshot(view, stack.name, ctx.now, ctx.ids, failed)
+    snapshot, parts = history.take_snapshot(view, stack.name, ctx.now, ctx.ids)
     release = evolve(release, phase=ReleasePhase.ROLLOUT)
     if not release.is_restoring and view.versions.supports(Feature.RELEASE_WARNINGS):
         release = evolve(release, warnings=ctx.read_locks(view).warn_about_overrides(ctx.declaration))

@@ -272,3 +272,22 @@ def test_data_of_a_path_does_not_move_away_from_another_service(
         whole, path_records=(PathRecord("./conf", PathKind.VOLUME, "shop_conf", "./conf", origin=origin), old)
     )
     assert [it.services for it in selection.find_moved_paths(stack, whole.services)] == [("shop_db",)] * is_refused
+
+
+def test_rollback_after_scaling_undoes_the_partial_deploy_beside_a_failed_update(cluster: Cluster) -> None:
+    world = cluster.world
+    world.broken.add("worker:2")
+    assert deploy(cluster, 2, "mail.worker") == 1 and deploy(cluster, 3, "web") == 0
+    web = world.service("shop_web")
+    scaled = evolve(web.spec, mode=Replicated(2))
+    world.commit(*update_service(world.store, web.id, web.version, scaled, NodeId("a"), world.now))
+    world.pass_time(10)
+    releases.roll_back(cluster, "shop", None, False, WaitOptions())
+    assert "web:1" in list_images(cluster)
+
+
+def test_failed_migration_does_not_become_a_rollback_target(cluster: Cluster) -> None:
+    cluster.world.broken |= {"migrate:2", "web:4"}
+    assert deploy(cluster, 2) == 1 and deploy(cluster, 3, "mail.worker") == 0
+    assert deploy(cluster, 4, on_failure=FailurePolicy.ROLLBACK) == 1
+    assert "migrate:1" in list_images(cluster)
