@@ -25,14 +25,16 @@ from attrs import evolve
 from swarm.model.features import Feature
 from swarm.model.host_paths import get_host_path, list_created_paths, list_required_paths
 from swarm.model.ids import NodeId, Slot
+from swarm.model.path_records import is_within
 from swarm.model.reports.blockers import Blocker
 from swarm.model.reports.host_checks import NewDirectory, PathFacts
-from swarm.model.specs import ContainerSpec, Mount, Replicated, ServiceSpec
+from swarm.model.specs import Mount, Replicated, ServiceSpec
 from swarm.model.states import MountType, NodeState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import is_data_path
 from swarm.plan.blockers.forecast import find_data_nodes, may_create_path
 from swarm.plan.images.needs import iter_release_specs
+from swarm.plan.losses.locations import get_mounts
 from swarm.plan.nodes.host_paths import list_binding_nodes, may_have_engine
 from swarm.plan.scheduler.requirements import build_requirements
 
@@ -64,10 +66,10 @@ def plan_directories(
         node = after.node(nodes.pop()) if len(nodes) == 1 else None
         if node is None or node.description.version < Feature.CREATED_DIRECTORIES:
             continue
-        if path not in facts.get(node.id, PathFacts()).missing or any(_is_inside(it, path) for it in used):
+        if path not in facts.get(node.id, PathFacts()).missing or any(is_within(it, path) for it in used):
             continue
         if all(_may_start_empty(spec, path, specs) and not _replaces_data(before, spec, path) for spec in users):
-            parents = tuple(sorted(it for it in protected if _is_inside(path, it)))
+            parents = tuple(sorted(it for it in protected if is_within(path, it)))
             planned[node.id] = (*planned.get(node.id, ()), NewDirectory(path, parents))
     return planned
 
@@ -78,14 +80,14 @@ def assume_directories(
     """Return the nodes' path facts as they will be once the `created` directories and their parents exist."""
     updated = dict(facts)
     for id, paths in created.items():
-        new = [it for it in facts[id].missing if any(_is_inside(path, it) for path in paths)]
+        new = [it for it in facts[id].missing if any(is_within(path, it) for path in paths)]
         updated[id] = PathFacts((*facts[id].present, *new), tuple([it for it in facts[id].missing if it not in new]))
     return updated
 
 
 def explain_refusal(blocker: Blocker, specs: Sequence[ServiceSpec], refusals: Mapping[str, str]) -> Blocker:
     """Return the blocker, extended with the reason why its directory was not created if `refusals` has one."""
-    mounts = [mount for spec in specs if spec.name == blocker.service for mount in _list_mounts(spec)]
+    mounts = [mount for spec in specs if spec.name == blocker.service for mount in get_mounts(spec)]
     path = next((get_host_path(mount) for mount in mounts if mount.target == blocker.entry), "")
     if blocker.key != "volumes" or path not in refusals:
         return blocker
@@ -120,14 +122,19 @@ def _may_start_empty(spec: ServiceSpec, path: str, specs: Sequence[ServiceSpec])
     awaited = {dependency.service for dependency in spec.after}
     if any(may_create_path(other, path, specs) for other in specs if other.name in awaited):
         return False
-    mounts = [mount for mount in _list_mounts(spec) if get_host_path(mount) == path]
+    mounts = [mount for mount in get_mounts(spec) if get_host_path(mount) == path]
     is_allowed = is_data_path(path) or path.startswith(LOG_DIRECTORY)
     return is_allowed and bool(mounts) and all(map(_expects_directory, mounts))
 
 
 def _replaces_data(view: StoreView, spec: ServiceSpec, path: str) -> bool:
     """Return True if the service has had data from another source where it now mounts `path`."""
-    targets = {normpath(mount.target) for mount in _list_mounts(spec) if get_host_path(mount) == path}
+    targets = {normpath(mount.target) for mount in get_mounts(spec) if get_host_path(mount) == path}
+    service = view.get_service_by_name(spec.name)
+    shipped = {it.container_path for it in service.spec.task.files} if service else set()
+    shipped -= {it.container_path for it in spec.task.files}
+    if any(is_within(file, target) for file in shipped for target in targets):
+        return True
     return any(it.has_own_data and it.target in targets for it in view.data_mounts.list_for_service(spec.name))
 
 
@@ -138,12 +145,3 @@ def _expects_directory(mount: Mount) -> bool:
     has_extension = PurePosixPath(mount.target).suffix not in ("", ".d")
     is_configuration = mount.read_only and mount.target.startswith("/etc/")
     return mount.type is MountType.BIND and not (has_extension or is_configuration)
-
-
-def _list_mounts(spec: ServiceSpec) -> tuple[Mount, ...]:
-    return spec.task.runtime.mounts if type(spec.task.runtime) is ContainerSpec else ()
-
-
-def _is_inside(path: str, directory: str) -> bool:
-    """Return True if a normalized path is the directory or lies below it."""
-    return f"{path}/".startswith(f"{directory.rstrip('/')}/")

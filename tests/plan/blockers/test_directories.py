@@ -15,8 +15,9 @@ from swarm.model.features import Feature
 from swarm.model.host_paths import list_required_paths
 from swarm.model.ids import NodeId, Slot
 from swarm.model.reports.host_checks import NewDirectory, PathFacts
-from swarm.model.specs import Global, Mount, Placement, ServiceSpec
-from swarm.model.states import Availability, MountType, NodeState
+from swarm.model.specs import FileReference, Global, Mount, Placement, ServiceSpec
+from swarm.model.stacks import StackFile
+from swarm.model.states import Availability, FileKind, MountType, NodeState
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.plan.blockers.directories import plan_directories
@@ -98,6 +99,15 @@ def test_empty_directory_does_not_replace_the_data_of_a_service(kind: DataMountK
     world.commit(Create(DataMount(A, kind, source, spec.name, Slot(1), BIND.target, DirectoryContent.FILES)))
     assert plan(world, spec) == {}
     assert plan(world, pin(evolve(BIND, target="/other"))) == plan(world, pin(BIND, name="other")) == CREATED
+
+
+@pytest.mark.parametrize(("suffix", "is_replaced"), [("", True), ("/index.html", True), ("-other", False)])
+def test_empty_directory_does_not_replace_the_files_of_a_service(suffix: str, is_replaced: bool) -> None:
+    world, files = make_world(), (FileReference(FileKind.CONFIG, "shop_site", target=BIND.target + suffix),)
+    stored = pin()
+    stored = evolve(stored, task=evolve(stored.task, files=files))
+    world.ship(declare(stored, files=(StackFile(FileKind.CONFIG, "shop_site", b"hello", stored.labels),)))
+    assert plan(world, pin(BIND)) == ({} if is_replaced else CREATED)
 
 
 PATHS = st.lists(st.sampled_from(["a", "ab"]), max_size=3).map(lambda names: "/".join(["/srv", *names]))
