@@ -272,7 +272,7 @@ class NodeImages:
                 # answer waits for the lock in `bring`, finds the image gone, and fails before it stops a task.
                 async with self._deletion_lock:
                     if not await self._send_leader_request(FindNeededImages((digest,), instructions.keep)):
-                        log.info("deleting image %s: an operator has given up its version", digest)
+                        log.info("deleting image %s: `image prune --keep` no longer keeps it for a rollback", digest)
                         await self._call_transfer_process(transfer.ReleaseImage(digest))
                         await self._refresh_served_images()
         except (SwarmError, ExecutorError) as error:

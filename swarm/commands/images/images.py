@@ -194,7 +194,7 @@ def prune(context: Context, *, dry_run: bool, include_unmanaged: bool = False, k
         silent = answer.silent
     _show_prunable_images(context, prunable, dry_run=dry_run)
     if not (prunable or keep or context.json or context.quiet):
-        output.note("hint: to give up the rollbacks to all but the previous version, add `--keep 1`")
+        output.note("hint: older images are kept for rollbacks; to keep only the previous one, add `--keep 1`")
     if silent:
         exit_with_error(f"no response from {', '.join(silent)}: cannot determine which of their images to prune")
 

@@ -114,8 +114,8 @@ def _choose_variant(
     if not image.placement.platforms and 0 < sum(can_run_image(node, chosen.platform) for node in nodes) < len(nodes):
         display.end()
         output.note(
-            f"note: an upload has one platform, so {image.name} will run only on the {format_platform(chosen.platform)} "
-            "nodes; to use all nodes, push the image to a registry"
+            f"note: only one platform of an image can be uploaded, so {image.name} will run only on the "
+            f"{format_platform(chosen.platform)} nodes; to use all nodes, push the image to a registry"
         )
     return chosen
 

@@ -41,7 +41,7 @@ class PartialDeploy:
         """The services to build."""
         if (added := self.names[len(named) :]) and not context.quiet:
             keys = list_briefly(list(map(stack.get_service_key, added)), NAMES_SHOWN_MAX)
-            output.note(f"note: the deploy includes what these services wait for: {keys}; --no-deps leaves that out")
+            output.note(f"note: also deploying these dependencies: {keys}; use --no-deps to skip them")
 
     def limit_paths(self, stack: Stack) -> Stack:
         """Return the stack without the project paths that need not be resolved."""
