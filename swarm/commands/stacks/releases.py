@@ -26,7 +26,6 @@ from swarm.commands.common.progress import (
 )
 from swarm.commands.compose.blame import ServiceLocator
 from swarm.commands.compose.wording import KEYS_BY_FLAG, list_briefly, replace_flags_with_keys
-from swarm.commands.ingress.rollback_warnings import fetch_access_warnings
 from swarm.commands.ingress.waiting import wait_for_routes
 from swarm.commands.services.waiting import (
     fetch_placement_advice,
@@ -223,6 +222,8 @@ def roll_back(
     context: Context, name: str, number: int | None, plan: bool, wait: WaitOptions, *, is_confirmed: bool = False
 ) -> None:
     """Return a stack to an earlier release, and wait until it is running."""
+    from swarm.commands.ingress.rollback_warnings import fetch_access_warnings  # a deploy does not need it
+
     services = [view.service for view in context.ask(ListServices())]
     specs = [service.spec for service in services if service.spec.labels.get(STACK_LABEL) == name]
     confirm(fetch_access_warnings(context, specs), f"Roll back {name} anyway?", is_confirmed=plan or is_confirmed)
