@@ -108,7 +108,9 @@ def _describe_left_data(view: StoreView, service: Service, record: DataMount) ->
     node = format_node_name(view, volume.nodes[0] if volume is not None and len(volume.nodes) == 1 else record.node_id)
     kind = {DataMountKind.BIND: "host path", DataMountKind.NAMED: "volume"}.get(record.kind, "anonymous volume")
     place = f"{kind} {record.short_source}" + (f" (subpath {record.subpath})" if record.subpath else "")
-    if find_mount(service, record, view.data_mounts.list_for_slot(record.service_name, record.slot)) is not None:
+    if _is_renewed(view, record):
+        advice = f"a new volume has replaced it, so copy what you need with `{_format_export_command(record)}`"
+    elif find_mount(service, record, view.data_mounts.list_for_slot(record.service_name, record.slot)) is not None:
         advice = _format_return_advice(view, service, record)
     elif record.is_anonymous:
         advice = f"to go back, undo the change that replaced it at {record.target}"
@@ -116,6 +118,17 @@ def _describe_left_data(view: StoreView, service: Service, record: DataMount) ->
         advice = f"to go back, mount it at {record.target} again"
     content = record.description if record.has_any_database else "files"
     return f"service {service.spec.name} has left {content} in {place} on {node}; {advice}; newer writes are not merged"
+
+
+def _is_renewed(view: StoreView, record: DataMount) -> bool:
+    """Return True if the slot has a newer anonymous volume for the same node and mount point, and so will not return."""
+    records = view.data_mounts.list_for_slot_on_node(record.service_name, record.slot, record.node_id)
+    newer = (it for it in records if it.target == record.target and it.recency > record.recency)
+    return record.is_anonymous and any(it.is_anonymous for it in newer)
+
+
+def _format_export_command(record: DataMount) -> str:
+    return f"swarm volume export {record.short_source} -o FILE"
 
 
 def _format_return_advice(view: StoreView, service: Service, record: DataMount) -> str:
@@ -132,7 +145,7 @@ def _format_return_advice(view: StoreView, service: Service, record: DataMount) 
     if excluded := next((it for it in (owner, service) if not may_stay_on(node, it.spec)), None):
         return f"to go back, change the constraints of {excluded.spec.name} to require {name}"
     if _is_kept_away(view, owner, record.slot, node) or view.count_nodes_with_hostname(name) != 1:
-        export = f" with `swarm volume export {record.short_source} -o FILE`" if record.is_anonymous else ""
+        export = f" with `{_format_export_command(record)}`" if record.is_anonymous else ""
         return f"it cannot return there, so copy what you need from there{export}"
     if not all(fits_on_node(view, it, record.slot, node) for it in (owner, service)):
         return f"once its task fits on {name} again, {later}"

@@ -88,6 +88,18 @@ def test_failover_names_the_files_and_its_advice_ends_the_report(mount, place):
     assert world.where() == ["w1"] and not world.left()
 
 
+def test_volume_that_was_renewed_on_the_same_node_can_only_be_exported():
+    world = ReportingWorld(ANONYMOUS)
+    old = world.running("db")[0].id
+
+    def describe(task, mount):
+        return evolve(ReportingWorld.describe(world, task, mount), source="f00dw1" if task.id == old else "beef")
+
+    world.describe = describe
+    world.update(runtime=ContainerSpec("2", mounts=(ANONYMOUS,)))
+    assert "`swarm volume export f00dw1 -o FILE`" in world.left() and "to go back" not in world.left()
+
+
 def lose_sidecar(*owner_mounts):
     """Return a world in which `db`, a sidecar of `vpn`, has failed over from w1, and w1 has returned."""
     world = ReportingWorld(BIND)
