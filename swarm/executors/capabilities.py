@@ -354,6 +354,15 @@ class ReportsDatabaseWrites(Protocol):
 
 
 @runtime_checkable
+class RecordsReadiness(Protocol):
+    """A controller that needs to know whether its task has been ready. Only the agent knows that for a routed task."""
+
+    def record_readiness(self) -> None:
+        """Record that the task has become ready, so that whatever it writes counts as its slot's data."""
+        ...
+
+
+@runtime_checkable
 class SupportsSurvey(Protocol):
     """A controller whose task can verify a backup. The methods need a started task, and raise `ExecutorError`."""
 

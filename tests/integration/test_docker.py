@@ -5,6 +5,7 @@ The image is built locally (`busybox_image`), so no registry is needed.
 
 from __future__ import annotations
 
+import io
 import secrets
 from collections.abc import Iterator
 from typing import Any
@@ -104,6 +105,38 @@ def test_container_service_runs_logs_updates_and_is_removed(
 
     cluster.run("svc", "rm", "web", "--timeout", "120s", node="m")
     wait_until(lambda: not containers(engine, cluster, "web"), "its containers are removed")
+
+
+def test_rollback_leaves_the_files_of_a_failed_start_but_keeps_those_of_a_ready_task(
+    cluster: LocalCluster, engine: Any, busybox_image: str, request: pytest.FixtureRequest
+) -> None:
+    def build(version: str, script: str) -> str:
+        tag = f"{SECOND_TAG}-{version}"
+        file = f"FROM {busybox_image}\nRUN mkdir /app; echo {version} >/app/version\nVOLUME /app\nCMD {script}"
+        engine.images.build(fileobj=io.BytesIO(file.encode()), tag=tag, rm=True, network_mode="none")
+        request.addfinalizer(lambda: engine.images.remove(tag, force=True))
+        return tag
+
+    def read(path: str) -> str:
+        return cluster.run("exec", "app", "--", "cat", path, node="m").strip()
+
+    serve = "touch /healthy; exec sleep 600"
+    old, bad, good = (
+        build("old", serve),
+        build("bad", "touch /app/cache; exit 1"),
+        build("good", f"echo 1 >/app/saved; {serve}"),
+    )
+    flags = ["--health-cmd", "test -e /healthy", "--update-order", "stop-first", "--rollback-order", "stop-first"]
+    cluster.run("svc", "create", "--name", "app", "--image", old, "--stop-grace-period", "1s", *flags, node="m")
+    assert cluster.attempt("svc", "update", "app", "--image", bad, node="m").returncode == 1
+    cluster.run("svc", "rollback", "app", node="m")
+    assert read("/app/version") == "old"
+
+    cluster.run("svc", "update", "app", "--image", good, node="m")
+    cluster.run("svc", "rollback", "app", node="m")
+    assert read("/app/saved") == "1"
+    cluster.run("svc", "rm", "app", node="m")
+    wait_until(lambda: not containers(engine, cluster, "app"), "its containers are removed")
 
 
 def test_exited_container_shows_its_exit_code(cluster: LocalCluster, busybox_image: str) -> None:

@@ -370,6 +370,10 @@ class DockerController:
         known = list_served_databases(task.records) if task else []
         return await self._directories.has_changed_database(found, self._started_after, known)
 
+    def record_readiness(self) -> None:
+        """See `RecordsReadiness`."""
+        self._services.inventory.mark_proven(self._workload.task_id)
+
     # --- stopping --------------------------------------------------------------------------------------------------
     @_redact_errors
     async def shutdown(self) -> Exit:

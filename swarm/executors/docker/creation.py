@@ -181,7 +181,7 @@ class TaskContainer:
         await self._complete_container()
 
     async def renew_image_volumes(self) -> bool:
-        """Replace the inherited volumes that hold only another image's files. Return whether any was replaced.
+        """Replace the unchanged or unproven volumes that another image has filled. Return whether any was replaced.
 
         This recreates the container, so it applies only before the first start. `prepare` cannot do it, because the
         previous task may still write to a volume while it stops.
@@ -205,6 +205,9 @@ class TaskContainer:
         # Record the spares now. They count as inherited, so the slot's next container gets them even if this one never
         # runs, and it can renew them only if they have records.
         if (created := await self.inspect()) is not None:
+            renewed = {target for target, name in list_anonymous_volumes(container).items() if name in outdated}
+            mounted = list_anonymous_volumes(created)
+            self._services.inventory.mark_unproven([mounted[target] for target in mounted.keys() & renewed])
             self._services.inventory.observe(created, self._workload)
         await self._complete_container()
         self._renewal = None
@@ -218,7 +221,7 @@ class TaskContainer:
             inventory = self._services.inventory
             inherited = parse_inherited_volumes(container["Config"]["Labels"])
             candidates = inventory.list_renewal_candidates(inherited, container["Image"])
-            outdated = await inventory.find_untouched_volumes(candidates)
+            outdated = await inventory.find_replaceable_volumes(candidates)
         spares = {name: self._services.spare_volumes.find(name, container["Image"]) for name in sorted(outdated)}
         return (container, spares) if spares else None
 
@@ -262,7 +265,7 @@ class TaskContainer:
         inherited_volumes = await self._services.inventory.find_slot_volumes(self._workload, service_containers)
         for target, name in (await find_inherited_volumes(self._engine, self._workload, service_containers)).items():
             # If the slot's latest container is gone, an older container's volume may since have been replaced.
-            if inherited_volumes.get(target, name) == name or not await self._services.inventory.is_untouched(name):
+            if inherited_volumes.get(target, name) == name or not await self._services.inventory.is_replaceable(name):
                 inherited_volumes[target] = name
         try:
             await self._create_container(inherited_volumes)

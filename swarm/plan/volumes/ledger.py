@@ -5,6 +5,8 @@ The rules for an anonymous volume:
 - It belongs to one mount point of one slot, identified by the service's name and stack. That slot's next task gets it,
   even if the service was created again in between.
 - If it holds only an image's unchanged files, a task with a different image gets a new volume instead.
+- That new volume is *unproven* until a task is ready on it, or has run there for long. A different image replaces an
+  unproven volume even if it has changed, so that a failed start does not leave its files to the next version.
 - Without a container, it is deleted only if it is empty, has only such files, is a declared cache, or has expired.
 - It ages only while the leader confirms that its service is gone. Dates do not count, because a clock can jump, and
   nobody can export the data of a node that is off.
@@ -32,6 +34,8 @@ EXPIRY_DRIFT_MAX_S = 3600.0
 EMPTY_FINGERPRINT = sha256().hexdigest()
 """The fingerprint of an empty directory."""
 OUTDATED_FILE_LENGTH_MAX = 200
+FAILED_START_MAX_S = 600.0
+"""The longest run that counts as a failed start. A task that is never ready may still work, as on another port."""
 
 
 @frozen
@@ -52,9 +56,11 @@ class LedgerEntry:
     """For a bind mount, the host's mount point of the file system on which a database was last seen."""
     initial_image: str = ""
     """The ID of the image whose files `initial_fingerprint` describes, or empty if it is unknown."""
+    is_unproven: bool = False
+    """Whether the volume was created to renew another one, and only failed starts have used it so far."""
 
     def may_be_renewed(self, image_id: str | None) -> bool:
-        """Return True if a task with this image may replace the volume, provided that its fingerprint is unchanged.
+        """Return True if a task with this image may replace the volume, provided that it is unchanged or unproven.
 
         A volume that started empty is kept, because it hides no older files. A database is kept even if nothing has
         written to it. An `image_id` of None stands for any image other than the one that filled the volume.
@@ -117,6 +123,12 @@ class DataLedger:
             if mount.is_in_use and not running:
                 mount = evolve(mount, is_in_use=False, last_used_at=now)
             self.entries[id] = evolve(entry, mount=mount, tasks=tasks, running_tasks=running)
+
+    def mark_proven(self, task_id: TaskId) -> bool:
+        """Record that a task has started successfully on its volumes. Return True if any of them was unproven."""
+        entries = [it for it in self.entries.values() if it.is_unproven and task_id in it.tasks]
+        self.entries.update((it.mount.id, evolve(it, is_unproven=False)) for it in entries)
+        return bool(entries)
 
     def record_scan(
         self,

@@ -107,6 +107,45 @@ async def test_rollback_from_a_container_that_never_ran_gets_the_old_files(slot:
     assert await slot.run(old, "grep old /modules/lib", MODULES) == 0
 
 
+@pytest.mark.parametrize("next_word", ["old", "fixed"])
+async def test_files_of_a_failed_start_are_set_aside(slot: Slot, next_word: str) -> None:
+    images = {word: slot.build(f"echo {word} >lib") for word in ("old", "bad", next_word)}
+    assert await slot.run(images["old"], "true", MODULES) == 0
+    assert await slot.run(images["bad"], "grep bad /modules/lib && touch /modules/cache", MODULES) == 0
+    assert await slot.run(images["bad"], "test -e /modules/cache", MODULES) == 0
+    (written,) = (await inspect(slot.harness, slot.tasks[-1]))["Mounts"]
+    await slot.executor.inventory.refresh()
+    await trio.sleep(1)  # the engine lists creation times in seconds
+    assert await slot.run(images[next_word], f"grep {next_word} /modules/lib && touch /modules/own", MODULES) == 0
+    slot.harness.engine.api.remove_container(slot.tasks[-1].name)
+    assert await slot.run(images[next_word], "test -e /modules/own", MODULES) == 0
+    for task in slot.tasks[1:3]:
+        await slot.executor.controller(task).remove()
+    assert written["Name"] in {record.source for record in await slot.executor.inventory.refresh()}
+    await slot.executor.inventory.delete_volume(written["Name"])
+
+
+@pytest.mark.parametrize("ready_task", [1, 2])
+async def test_files_of_a_task_that_has_been_ready_stay_in_a_rollback(slot: Slot, ready_task: int) -> None:
+    old, new = slot.build("echo old >lib"), slot.build("echo new >lib")
+    for number, image in enumerate([old, new, new]):
+        assert await slot.run(image, "! grep new /modules/lib || echo precious >/modules/saved", MODULES) == 0
+        if number == ready_task:
+            slot.executor.controller(slot.tasks[-1]).record_readiness()
+    await trio.sleep(1)  # the engine lists creation times in seconds
+    assert await slot.run(old, "grep precious /modules/saved", MODULES) == 0
+
+
+async def test_files_of_a_long_run_stay_although_it_was_never_ready(
+    slot: Slot, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(inventory, "FAILED_START_MAX_S", 1)
+    old, new = slot.build("echo old >lib"), slot.build("echo new >lib")
+    assert await slot.run(old, "true", MODULES) == 0
+    assert await slot.run(new, "grep new /modules/lib && echo precious >/modules/saved && sleep 2", MODULES) == 0
+    assert await slot.run(old, "grep precious /modules/saved", MODULES) == 0
+
+
 @pytest.mark.parametrize("write", ["echo >new", "echo own >lib", "rm other", "mkdir sub/new", "chmod 600 lib"])
 async def test_volume_that_a_task_has_changed_is_kept(slot: Slot, write: str) -> None:
     old, new = slot.build("echo old >lib; touch other; mkdir sub"), slot.build("echo new >lib")

@@ -37,7 +37,7 @@ from swarm.executors.base import (
     TemporaryError,
     Workload,
 )
-from swarm.executors.capabilities import ReportsDatabaseWrites
+from swarm.executors.capabilities import RecordsReadiness, ReportsDatabaseWrites
 from swarm.executors.database_guard import LeftDatabase
 from swarm.executors.guarded import force_stop_task
 from swarm.executors.health import (
@@ -130,6 +130,7 @@ class TaskOperations:
         self._ports = ports
         self.executor = ports.executors.get(workload.spec.task.runtime_kind)
         """The task's executor, or None if this node has none for its runtime kind."""
+        self._was_ready = False
         self._controller: Controller | None = None
         self._controller_workload = workload
         """The workload that the controller was created for.
@@ -151,7 +152,7 @@ class TaskOperations:
             kind = self._workload.spec.task.runtime_kind
             raise ExecutorError(f"this node cannot run {kind} tasks: no executor for that runtime is available")
         controller = self.executor.controller(workload)
-        inner = controller.inner if isinstance(controller, LeasedController) else controller
+        inner = _unwrap_controller(controller)
         if self._probe_listener is not None and isinstance(inner, ReportsProbes):
             inner.report_probes_to(self._probe_listener)
         if self._health_listener is not None and isinstance(inner, MonitorsHealth):
@@ -196,10 +197,17 @@ class TaskOperations:
         controller: object = self._controller
         return isinstance(controller, SupportsRestart) and await controller.is_running()
 
+    def record_first_readiness(self) -> None:
+        """Tell the controller that the task has been ready. Further calls do nothing."""
+        if self._was_ready or self._controller is None:
+            return
+        self._was_ready = True
+        if isinstance(inner := _unwrap_controller(self._controller), RecordsReadiness):
+            inner.record_readiness()
+
     async def has_written_database(self) -> bool | None:
         """Return whether the exited task may have changed a database in its mounts, or None if that is unknown."""
-        controller = self._controller
-        inner: object = controller.inner if isinstance(controller, LeasedController) else controller
+        inner = _unwrap_controller(self._controller)
         if isinstance(inner, ReportsDatabaseWrites):
             with suppress(ExecutorError), trio.move_on_after(DATABASE_CHECK_TIMEOUT_S):
                 return await inner.has_written_database()
@@ -279,7 +287,7 @@ class TaskOperations:
 
     async def _attach_client(self, controller: Controller, session: OneOffSession) -> None:
         """Connect the client of a one-off task to the task's streams, unless an earlier attempt to start has done so."""
-        inner = controller.inner if isinstance(controller, LeasedController) else controller
+        inner = _unwrap_controller(controller)
         if not isinstance(inner, SupportsAttach):
             raise ExecutorError(f"the {self._workload.spec.task.runtime_kind} executor does not support one-off tasks")
         streams = session.streams = session.streams or await inner.attach()
@@ -404,3 +412,8 @@ def compute_next_status(old_status: TaskStatus, step: TaskStep, outcome: Operati
         case None:
             assert step.to is not None, "a step that runs an operation must have a target state"
             return advance_status(old_status, step.to, now)
+
+
+def _unwrap_controller(controller: Controller | None) -> object:
+    """Return the executor's own controller, which has the optional capabilities."""
+    return controller.inner if isinstance(controller, LeasedController) else controller

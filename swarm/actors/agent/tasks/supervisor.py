@@ -387,6 +387,8 @@ class TaskActor(Actor):
 
     async def _report_status_if_changed(self) -> None:
         """Send the task's status to the reporter if it has changed during this turn."""
+        if self.status.was_ready:  # first, because the report lets requests reach the task
+            self._operations.record_first_readiness()
         if self.status is not self._reported:
             self._reported = self.status
             if self._session is not None:

@@ -43,6 +43,13 @@ def parse_use_time(container: dict[str, Any]) -> Instant:
     return max(NEVER, Instant(datetime.fromisoformat(text).timestamp())) if text else NEVER
 
 
+def measure_last_run_s(container: dict[str, Any]) -> float:
+    """Return the duration of an exited container's last run, or 0 if it is running or has never run."""
+    started = container["State"].get("StartedAt")
+    started_at = datetime.fromisoformat(started).timestamp() if started else NEVER
+    return parse_use_time(container) - started_at if started_at > NEVER else 0.0
+
+
 def _describe_leftover(container: Mapping[str, Any]) -> list[LedgerEntry]:
     labels = container["Config"]["Labels"]
     service, _, slot = labels.get(LABEL_TASK_NAME, "").rpartition(".")[0].rpartition(".")

@@ -20,7 +20,7 @@ from swarm.executors.data_mounts import describe_data_mounts, has_scratch_volume
 from swarm.executors.docker.config import LABEL_NODE_ID, LABEL_TASK_ID, LABEL_TASK_NAME
 from swarm.executors.docker.connection.engine import Engine
 from swarm.executors.docker.inspection import CREATED_STATE, EXITED_STATES, NOT_RUNNING_STATES, is_running
-from swarm.executors.docker.inventory.containers import list_used_directories, parse_use_time
+from swarm.executors.docker.inventory.containers import list_used_directories, measure_last_run_s, parse_use_time
 from swarm.executors.docker.inventory.databases import DatabaseObserver
 from swarm.executors.docker.inventory.files import LedgerFiles
 from swarm.executors.docker.inventory.scanner import DirectoryScan, DirectoryScanner, VolumeInfo
@@ -41,7 +41,7 @@ from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.plan.networks.stacks import find_stack
 from swarm.plan.volumes.departed import describe_missing_database, find_expected_database, lacks_database
-from swarm.plan.volumes.ledger import DataLedger, LedgerEntry
+from swarm.plan.volumes.ledger import FAILED_START_MAX_S, DataLedger, LedgerEntry
 from swarm.ports import threads
 from swarm.ports.clock import Clock, SystemClock
 
@@ -76,6 +76,8 @@ class DockerInventory:
         """The time of each record's next scan, on Trio's clock. A record without an entry is due."""
         self._fingerprints: dict[str, str] = {}
         """The fingerprints of the new volumes whose containers have not started yet."""
+        self._new_unproven: set[str] = set()
+        """The volumes that are unproven, but have no records yet."""
         self._touched: set[str] = set()
         """The IDs of the records whose volumes have changed since creation. They are not fingerprinted again."""
         self._repositories: dict[str, str] = {}
@@ -143,6 +145,15 @@ class DockerInventory:
         """
         self._fingerprints[volume] = fingerprint
 
+    def mark_unproven(self, volumes: Collection[str]) -> None:
+        """Remember that these new volumes renew others. `observe` later sets `is_unproven` in their records."""
+        self._new_unproven.update(volumes)
+
+    def mark_proven(self, task_id: TaskId) -> None:
+        """Record that a task has started successfully, so that its slot keeps what it writes."""
+        if self._ledger.mark_proven(task_id):
+            self.on_change()
+
     def has_record(self, volume: str) -> bool:
         """Return True if a task has used the volume, so that only the inventory may delete it."""
         return bool(self._ledger.list_for_volume(volume))
@@ -163,29 +174,32 @@ class DockerInventory:
         return bool(self.list_renewal_candidates([it.source for it in records if it.is_anonymous], None))
 
     def list_renewal_candidates(self, volumes: Collection[str], image_id: str | None) -> list[LedgerEntry]:
-        """Return the records of those anonymous `volumes` that may hold only the files of an image other than
-        `image_id`.
+        """Return the records of those anonymous `volumes` that another image has filled, and that are unproven or may
+        be unchanged.
         """
         # A second record means that someone has mounted the volume by its name.
         records = [found[0] for found in map(self._ledger.list_for_volume, volumes) if len(found) == 1]
-        return [it for it in records if it.may_be_renewed(image_id) and it.mount.id not in self._touched]
+        renewable = (it for it in records if it.may_be_renewed(image_id))
+        return [it for it in renewable if it.is_unproven or it.mount.id not in self._touched]
 
-    async def is_untouched(self, name: str) -> bool:
-        """Return True if a volume is known to have only the files that its image put there."""
-        entries, volume = self._ledger.list_for_volume(name), await self._engine.find("volume", name)
-        return bool(entries) and volume is not None and await self._is_untouched(entries[0], volume)
+    async def is_replaceable(self, name: str) -> bool:
+        """Return True if a volume is unproven, or is known to have only the files that its image put there."""
+        volume, entries = await self._engine.find("volume", name), self._ledger.list_for_volume(name)
+        if not entries or volume is None:
+            return False
+        return entries[0].is_unproven or await self._is_untouched(entries[0], volume)
 
-    async def find_untouched_volumes(self, entries: Collection[LedgerEntry]) -> set[str]:
-        """Return the names of the volumes that no task has changed. A volume that a running container mounts is left
-        out, because that container may still write to it, even for days if it outlives a failed update.
+    async def find_replaceable_volumes(self, entries: Collection[LedgerEntry]) -> set[str]:
+        """Return the names of the volumes that are unchanged or unproven. A volume that a running container mounts is
+        left out, because that container may still write to it, even for days if it outlives a failed update.
         """
-        untouched: set[str] = set()
+        found: set[str] = set()
         with trio.move_on_after(RENEWAL_CHECK_TIMEOUT_S):
             for entry in entries:
                 list_users = methodcaller("containers", quiet=True, filters={"volume": entry.volume})
-                if not await self._engine.call(list_users, is_read=True) and await self.is_untouched(entry.volume):
-                    untouched.add(entry.volume)
-        return untouched
+                if not await self._engine.call(list_users, is_read=True) and await self.is_replaceable(entry.volume):
+                    found.add(entry.volume)
+        return found
 
     async def discard_unstarted_container(self, container: Mapping[str, Any]) -> None:
         """Remove a container that has never run, with the volumes that were created for it. Raises `TemporaryError`."""
@@ -193,7 +207,7 @@ class DockerInventory:
         await remove_container_only(self._engine, container["Id"])
         self._ledger.end_tasks((), {labels[LABEL_TASK_ID]}, self.clock.now())
         for name in sorted({*list_anonymous_volumes(container).values()} - {*parse_inherited_volumes(labels)}):
-            self._fingerprints.pop(name, None)
+            self._forget_new_volume(name)
             await remove_unused_volume(self._engine, name)
 
     async def report_outdated_files(self, container: dict[str, Any], workload: Workload, old_image: str) -> None:
@@ -229,8 +243,10 @@ class DockerInventory:
         for seen in list_used_directories(container, workload):
             mount = evolve(seen.mount, node_id=self._node_id)
             entry = evolve(seen, mount=mount)
-            if fingerprint := self._fingerprints.pop(seen.volume, ""):
+            if fingerprint := self._fingerprints.get(seen.volume, ""):
                 entry = evolve(entry, initial_fingerprint=fingerprint, initial_image=container["Image"])
+                entry = evolve(entry, is_unproven=seen.volume in self._new_unproven)
+            self._forget_new_volume(seen.volume)
             if workload is None:  # labels say less than the workload did
                 entry = self._ledger.entries.get(mount.id, entry)
             elif is_running(container):
@@ -239,6 +255,8 @@ class DockerInventory:
             if self._ledger.record_use(entry, task_id, parse_use_time(container), is_running=is_running(container)):
                 self._scan_deadlines.pop(mount.id, None)
                 self.on_change()
+            if self._ledger.entries[mount.id].is_unproven and measure_last_run_s(container) > FAILED_START_MAX_S:
+                self.mark_proven(task_id)
 
     async def remove_container(self, container: dict[str, Any], workload: Workload | None) -> None:
         """Kill and remove an inspected container, and those of its anonymous volumes that hold no data.
@@ -249,7 +267,7 @@ class DockerInventory:
         labels = container["Config"]["Labels"]
         names = list(list_anonymous_volumes(container).values()) if container.get("Mounts") else []
         for name in names:
-            self._fingerprints.pop(name, None)
+            self._forget_new_volume(name)
         if not any(map(self._ledger.list_for_volume, names)):
             await remove_container(self._engine, container["Id"], labels)
             return
@@ -327,6 +345,10 @@ class DockerInventory:
                 and (container := await self._engine.find("container", listed["Id"])) is not None
             ):
                 await self.remove_container(container, None)
+
+    def _forget_new_volume(self, name: str) -> None:
+        self._fingerprints.pop(name, None)
+        self._new_unproven.discard(name)
 
     def _compute_rescan_delay_s(self, mount: DataMount) -> float:
         """Return a delay that grows with the time since a start or stop, because a database initializes itself early."""
