@@ -474,7 +474,7 @@ class RollbackDetails:
     warnings: Redacted[tuple[str, ...]] = ()
     """The routes and access rules that were not restored."""
     outage: Redacted[str] = field(default="", metadata=since(Feature.OUTAGE_ROLLBACKS))
-    """For an outage rollback, the description of the update's failure. It is empty for any other rollback."""
+    """Why the update failed, if it was rolled back because it left a route without a task. Otherwise empty."""
 
     def format_warnings(self) -> str:
         """Return the warnings as a clause to append to a message, or an empty string."""

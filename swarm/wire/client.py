@@ -57,7 +57,9 @@ waiting.
 TRUSTED_SILENCE_S = 1.0
 """Seconds since a manager's last message during which its connection is reused without a test."""
 CONNECTION_TEST_TIMEOUT_S = 1.5
-"""Seconds that a manager gets to answer that test. A new connection waits as long before it tries the next manager."""
+"""Seconds that a manager gets to answer the test of an idle connection. A new connection waits as long before it tries
+the next manager.
+"""
 SINGLE_LANE_NAME = "single"
 _REFUSAL_CODES = frozenset({ErrorCode.NOT_FOUND, ErrorCode.INVALID, ErrorCode.DENIED, ErrorCode.PRECONDITION})
 

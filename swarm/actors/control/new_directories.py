@@ -22,14 +22,14 @@ class DirectoryOutcome:
 
     accepted: Mapping[NodeId, tuple[NewDirectory, ...]]
     refusals: Mapping[str, str]
-    """The reason for each directory that a node has not accepted, by path."""
+    """The nodes' reasons for refusing to create directories, by path."""
 
     @property
     def paths(self) -> dict[NodeId, list[str]]:
         return {id: [it.path for it in directories] for id, directories in self.accepted.items()}
 
     def describe(self, view: StoreView, *, is_plan: bool) -> list[str]:
-        """Return a note for each accepted directory."""
+        """Return a line for the user about each directory that was created, or with `is_plan`, would be created."""
         verb = "would create" if is_plan else "created"
         return [
             f"{verb} the empty directory {path} on {format_node_name(view, id)}"
@@ -55,7 +55,7 @@ async def request_directories(
 
 
 async def create_directories(manager: ManagerContext, checked: DirectoryOutcome) -> None:
-    """Create the directories that a dry run has accepted. Raises `SwarmError`."""
+    """Create the directories that the nodes agreed to create in a dry run. Raises `SwarmError`."""
     outcome = await request_directories(manager, checked.accepted, is_dry_run=False)
     for path, reason in outcome.refusals.items():
         text = f"nothing was deployed: {path} was not created, because {reason}"

@@ -178,8 +178,9 @@ class StacksApi(OperatorApiActor):
     async def _check_hosts(
         self, request: api.DeployStack, draft: Release, scratch: Store, proposal: validation.Proposal
     ) -> validation.Proposal:
-        """Add the blockers to a valid proposal, and withdraw its release if they stop it. Otherwise create its missing
-        directories, and store where its bind mounts are, so that its first tasks go there.
+        """Check whether the nodes can run a validated deploy, and withdraw its release if a blocker stops it. Otherwise
+        create its missing directories, and record which nodes have its bind mounts, so that its first tasks are placed
+        there.
         """
         result, specs = proposal.result, request.declaration.services
         may_ask = host_paths.may_bind(find_user(scratch, draft.author))

@@ -105,7 +105,7 @@ class ProxyActor(Actor):
         self._applied: _Applied | None = None
         """The result of the last successful operation, or None if the proxy is not known to be running."""
         self._port_states: tuple[frozenset[int], ...] = (frozenset(),) * 3
-        """The result of `_get_port_states` for the last operation."""
+        """The empty, held and mixed ports as of the last operation. See `_get_port_states`."""
         self._quick_exits = 0
         self._is_mesh_late = False
         self._subscription_id = ""

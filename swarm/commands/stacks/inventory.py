@@ -70,7 +70,7 @@ class DeployedStack:
 
     @cached_property
     def releases(self) -> list[Release]:
-        """The stack's history, newest first. It is empty if the cluster keeps none."""
+        """The stack's releases, newest first. Empty if the cluster keeps no history of them."""
         try:
             views = self._context.ask_or_raise(ListReleases(self._name), DAEMON_REQUEST_TIMEOUT_S)
         except SwarmError as error:

@@ -44,7 +44,7 @@ class PartialDeploy:
             output.note(f"note: also deploying these dependencies: {keys}; use --no-deps to skip them")
 
     def limit_paths(self, stack: Stack) -> Stack:
-        """Return the stack without the project paths that need not be resolved."""
+        """Return the stack with only the project paths that the selected services need."""
         return selection.limit_paths(stack, self.names)
 
     def select_objects(self, stack: Stack) -> Stack:

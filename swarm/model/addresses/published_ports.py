@@ -99,7 +99,7 @@ class TaskChoice(IntEnum):
 
     @property
     def destinations(self) -> IPv4Network:
-        """The addresses at which a proxy connects to make this choice."""
+        """The destination addresses through which a proxy asks for this kind of task."""
         return list(PROXY_DESTINATIONS.subnets(2))[self]
 
     @property

@@ -52,7 +52,7 @@ def _collect_references(specs: Iterable[ServiceSpec | None]) -> set[str]:
 
 
 def _merge_newest(versions: list[set[str]], count: int) -> set[str]:
-    """Return the union of the last `count` distinct sets."""
+    """Return the images of the newest `count` versions. Versions with the same images count as one."""
     distinct = list(dict.fromkeys(map(frozenset, reversed(versions))))
     return set[str]().union(*distinct[:count])
 

@@ -147,7 +147,7 @@ _TASK_CLIENT = f"""\
 {CONNECTION_OPTIONS}
     use-server pooled if TRUE
 {HTTP_SERVERS}"""
-"""The backend of the requests that skip the relay."""
+"""The HAProxy backend that sends requests directly to tasks, without the relay."""
 
 
 def _render_version_search(protocol: str, relay: str) -> str:

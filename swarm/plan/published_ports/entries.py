@@ -98,8 +98,8 @@ class StoppingBackend:
     """
 
     id: str
-    """The result of `format_stopping_id`. It differs from the task's ID, because the same change removes the task's
-    entry.
+    """An ID derived from the task's. It cannot be the same, because the change that adds this entry removes the task's
+    own.
     """
     backend: Backend
 

@@ -68,7 +68,7 @@ class PortTasks:
     running: Sequence[Backend]
     stopping: Sequence[Backend]
     current_revisions: Collection[int]
-    """The result of `list_current_revisions`. It is empty if the leader is older."""
+    """The revisions that count as the service's current version. Empty if the leader is too old to send them."""
 
     def list_candidates(self) -> dict[TaskChoice, list[Backend]]:
         """Return the tasks that each applicable choice may reach, the preferred ones first.

@@ -236,7 +236,7 @@ def build_rollback_spec(view: StoreView, service: Service, target: Revision) -> 
 
 
 def describe_ended_outage(view: StoreView, service: Service) -> str:
-    """Return the failure of the last update if the current revision is its outage rollback, or else an empty string."""
+    """Describe why the last update failed, if it was rolled back to end an outage. Otherwise return an empty string."""
     revision = view.revision(service.id, service.revision)
     return revision.rollback.outage if revision and revision.rollback else ""
 

@@ -36,7 +36,7 @@ def describe_downtime(
 
 
 def _find_task_before_gap(ctx: ServiceContext) -> Task | None:
-    """Return one of the service's ready tasks if the update stops all of them at once, and None otherwise."""
+    """Return a ready task of the service if its update has a gap, and None otherwise."""
     ready: list[Task] = []
     for task in (it for it in ctx.view.tasks_of_service(ctx.service.id) if it.is_ready):
         ready.append(task)

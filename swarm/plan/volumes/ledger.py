@@ -172,7 +172,7 @@ class DataLedger:
                 self.entries[record.id] = evolve(self.entries[record.id], mount=evolve(record, databases=databases))
 
     def begin_comparison(self, ids: Iterable[str], revision: RevisionNumber) -> None:
-        """Record that these volumes are being compared with a revision's image."""
+        """Record that the node is searching these volumes for files that a revision's image has changed."""
         for record in self.list_records(ids):
             mount = evolve(record, outdated_file="", outdated_revision=revision, is_comparing=True)
             self.entries[record.id] = evolve(self.entries[record.id], mount=mount)

@@ -186,7 +186,7 @@ class ImageUploads:
             )
 
     def _measure_free_bytes(self, image_directories: Sequence[str]) -> int:
-        """Return the free space of the fullest disk that an upload passes through."""
+        """Return the least free space among the disks to which an upload is written."""
         free = self._get_free_bytes(self._blobs.folder)
         for directory in image_directories:
             with suppress(OSError):  # the engine's directories may be invisible to this process

@@ -101,7 +101,7 @@ class ImageInstructions:
     forget_pulled: tuple[str, ...] = ()
     """The digests of some pulled images to delete, unless a revision needs them."""
     keep: int = field(default=0, metadata=since(Feature.ROLLBACK_PRUNING))
-    """If not 0, the node deletes the images that are not needed with this value of `FindNeededImages.keep`."""
+    """If not 0, the node deletes the images of all but this many earlier versions. See `FindNeededImages.keep`."""
     obsolete_tasks: tuple[TaskId, ...] = field(default=(), metadata=since(Feature.ROLLBACK_PRUNING))
     """The finished tasks whose containers must be removed first, because they hold those images."""
 

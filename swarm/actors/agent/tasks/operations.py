@@ -79,7 +79,7 @@ CLIENT_GONE_MESSAGE = "the client of this one-off task has disconnected"
 WITHDRAWAL_REPORT_TIMEOUT_S = 10.0
 SESSION_POLL_INTERVAL_S = 0.25
 DATABASE_CHECK_TIMEOUT_S = 3.0
-"""Seconds to wait for the check for changed databases, which delays the report of a task's exit."""
+"""The time limit for checking whether an exited task has changed a database. The exit is reported only afterward."""
 
 OperationOutcome: TypeAlias = Running | Exit | ExecutorError | None
 """The result of a task operation. None means that the operation succeeded with nothing to report."""

@@ -155,7 +155,7 @@ class DockerInventory:
             self.on_change()
 
     def has_record(self, volume: str) -> bool:
-        """Return True if a task has used the volume, so that only the inventory may delete it."""
+        """Return True if a task has used the volume. Only the inventory may delete such a volume."""
         return bool(self._ledger.list_for_volume(volume))
 
     def predict_renewals(self, image: str, image_id: str) -> list[LedgerEntry]:
