@@ -101,8 +101,8 @@ class Mesh(Actor):
         self._hidden_port_probes: dict[PortKey, trio.CancelScope] = {}
         """The hidden ports whose tasks are all unready or on unreachable nodes, each with the job that probes it."""
         self._silent_hidden_ports: set[PortKey] = set()
-        """The probed ports that count as unserved: they have refused connections for `NO_BACKEND_GRACE_S`, or were empty
-        and have not accepted a connection since.
+        """The probed ports that count as unserved: they have accepted no connection for `NO_BACKEND_GRACE_S`, or were
+        empty and have not accepted a connection since.
         """
         self._unbound_hidden_ports: set[PortKey] = set()
         self._mixed_hidden_ports: set[PortKey] = set()

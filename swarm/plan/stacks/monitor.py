@@ -110,7 +110,7 @@ class ReleaseStatus:
     """Whether an applied step may still finish."""
     failure: StepFailure | None = None
     is_failing: bool = False
-    """Whether a step has failed, and its service is still being rolled back. The failure is reported after that."""
+    """Whether a step has failed, and its service is still being rolled back to end an outage. That delays the report."""
     tolerated: StepFailure | None = None
     """A failure that holds back no other step. It fails the release once all other steps have finished."""
     progress: dict[str, ServiceProgress] = field(factory=dict)
