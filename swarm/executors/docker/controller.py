@@ -175,6 +175,7 @@ class DockerController:
         """The Trio time since which the starting container has had an open port."""
         self._directories = DirectoryReader(self._engine)
         self._is_database = False
+        self._was_ready = False
         self._started_after = 0.0
         """The Unix time just before this controller first started the container, or 0 if an earlier daemon did."""
         self.health_monitor = HealthMonitor(workload, self._has_database)
@@ -372,6 +373,7 @@ class DockerController:
 
     def record_readiness(self) -> None:
         """See `RecordsReadiness`."""
+        self._was_ready = True
         self._services.inventory.mark_proven(self._workload.task_id)
 
     # --- stopping --------------------------------------------------------------------------------------------------
@@ -527,6 +529,8 @@ class DockerController:
             container_info = await self._own.inspect()
         if container_info is not None:
             self._services.inventory.observe(container_info, self._workload)
+            if self._was_ready:  # after a crash of the daemon, the ledger may only now have learned of the task
+                self._services.inventory.mark_proven(self._workload.task_id)
             if is_running(
                 container_info
             ):  # it may have been started by an earlier version, or the recorder may have exited

@@ -57,7 +57,12 @@ class LedgerEntry:
     initial_image: str = ""
     """The ID of the image whose files `initial_fingerprint` describes, or empty if it is unknown."""
     is_unproven: bool = False
-    """Whether the volume was created to renew another one, and only failed starts have used it so far."""
+    """Whether the volume was created to renew another one, and no task is known to have started successfully on it."""
+
+    @property
+    def has_only_failed_starts(self) -> bool:
+        """Whether the volume is unproven, and every run on it is known to have ended."""
+        return self.is_unproven and not self.running_tasks
 
     def may_be_renewed(self, image_id: str | None) -> bool:
         """Return True if a task with this image may replace the volume, provided that it is unchanged or unproven.
@@ -120,6 +125,8 @@ class DataLedger:
             if (tasks, running) == (entry.tasks, entry.running_tasks):
                 continue
             mount = entry.mount
+            if mount.is_in_use and now - mount.last_used_at > FAILED_START_MAX_S:
+                entry = evolve(entry, is_unproven=False)
             if mount.is_in_use and not running:
                 mount = evolve(mount, is_in_use=False, last_used_at=now)
             self.entries[id] = evolve(entry, mount=mount, tasks=tasks, running_tasks=running)

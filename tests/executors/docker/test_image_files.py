@@ -136,6 +136,19 @@ async def test_files_of_a_task_that_has_been_ready_stay_in_a_rollback(slot: Slot
     assert await slot.run(old, "grep precious /modules/saved", MODULES) == 0
 
 
+async def test_readiness_counts_although_a_crash_has_lost_the_tasks_record(slot: Slot) -> None:
+    old, new = slot.build("echo old >lib"), slot.build("echo new >lib")
+    assert await slot.run(old, "true", MODULES) == 0
+    assert await slot.run(new, "false", MODULES) == 1
+    await slot.executor.inventory.refresh()  # the last time that the ledger is saved
+    task = await slot.start_saving_task(new)
+    async with running_executor(slot.harness.executor()) as slot.executor:
+        controller = slot.executor.controller(task)
+        controller.record_readiness()
+        await controller.shutdown()
+        assert await slot.run(old, "grep precious /modules/saved", MODULES) == 0
+
+
 async def test_files_of_a_long_run_stay_although_it_was_never_ready(
     slot: Slot, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -132,3 +132,12 @@ def test_only_ordinary_files_of_another_image_may_be_renewed(tmp_path: Path) -> 
         evolve(entry, mount=evolve(MOUNT, databases=(opened,))),
     ):
         assert not kept.may_be_renewed("new")
+
+
+@pytest.mark.parametrize("run_s", [1, 86_400])
+def test_long_run_proves_a_volume_although_nobody_saw_its_container_exit(run_s: float) -> None:
+    ledger, task = DataLedger(), TaskId("t")
+    ledger.record_use(LedgerEntry(MOUNT, "v", is_unproven=True), task, Instant(100), is_running=True)
+    assert not ledger.entries[MOUNT.id].has_only_failed_starts
+    ledger.end_tasks((), {task}, Instant(100 + run_s))
+    assert ledger.entries[MOUNT.id].has_only_failed_starts == (run_s == 1)

@@ -183,11 +183,11 @@ class DockerInventory:
         return [it for it in renewable if it.is_unproven or it.mount.id not in self._touched]
 
     async def is_replaceable(self, name: str) -> bool:
-        """Return True if a volume is unproven, or is known to have only the files that its image put there."""
+        """Return True if a volume is known to be unchanged, or to have been used only by failed starts."""
         volume, entries = await self._engine.find("volume", name), self._ledger.list_for_volume(name)
         if not entries or volume is None:
             return False
-        return entries[0].is_unproven or await self._is_untouched(entries[0], volume)
+        return entries[0].has_only_failed_starts or await self._is_untouched(entries[0], volume)
 
     async def find_replaceable_volumes(self, entries: Collection[LedgerEntry]) -> set[str]:
         """Return the names of the volumes that are unchanged or unproven. A volume that a running container mounts is
