@@ -55,6 +55,7 @@ MOVE_SEEDS = {
     "setting for a bound path": "42",
     "hint for a bound path": "169",
     "node cut off before it stops the new image": "91",
+    "image that moves the data, in the deploy that copies its path": "784841208",
 }
 
 

@@ -18,6 +18,7 @@ from swarm.model.volumes.mounts import expand_slot_source, is_writable_data_moun
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.services.keys import get_slot_id, list_slot_tasks
 from swarm.plan.services.slots import Slot
+from swarm.plan.volumes.copied_paths import project_copied_records
 
 RECORDS_MAX = 16
 """The maximum number of records in a task's `DataCheck`. The most recently used records are kept."""
@@ -40,6 +41,7 @@ def build_data_check(ctx: ServiceContext, slot: Slot, revision: RevisionNumber, 
     if not view.versions.supports(Feature.SERVED_DATABASES):
         return None
     records = [it for it in (*own, *_list_orphaned_records(ctx, spec, number)) if it.databases or it.departed_host]
+    records += project_copied_records(view, spec, records)
     records.sort(key=lambda record: (record.recency, record.id), reverse=True)
     stored = view.revision(ctx.service.id, revision)
     return DataCheck(DataChoice.KEEP if stored is None else stored.data_choice, tuple(records[:RECORDS_MAX]))
