@@ -18,7 +18,7 @@ from swarm.model.specs import Confinement, FileReference, Isolation, Mount, Reso
 from swarm.model.states import FileKind, MountType, NetworkMode
 from swarm.ports.storage.disk import make_directory, write_bytes
 from tests.executors.docker.cluster_networks.test_networks import workload as plain_workload
-from tests.executors.docker.world import prepared_controller, sh, started_controller
+from tests.executors.docker.world import inspect, prepared_controller, sh, started_controller
 from tests.model.access.test_table import NEEDS
 
 needs_engine = pytest.mark.needs("engine")
@@ -108,8 +108,12 @@ async def test_existing_volume_is_checked_against_its_actual_options(harness, na
 async def test_successor_does_not_inherit_an_anonymous_bind(harness, tmp_path):
     bind = Mount("/h", driver_options={"type": "none", "o": "bind", "device": str(tmp_path)})
     first = build(harness, bind, granted=("binds",))
-    async with prepared_controller(harness, first):
-        second = evolve(first, task_id=TaskId(harness.ids.new()), spec=build(harness, Mount("/h")).spec)
+    second = evolve(first, task_id=TaskId(harness.ids.new()), spec=build(harness, Mount("/h")).spec)
+    async with prepared_controller(harness, first) as controller:
+        async with prepared_controller(harness, second):  # a container that has never run passes on no new volume
+            (mount,) = (await inspect(harness, second))["Mounts"]
+            assert not (await harness.engine.find("volume", mount["Name"]))["Options"]
+        await controller.start()
         await refuse(harness, second, "binds")
 
 
