@@ -15,7 +15,7 @@ _HINT = "hint: restore the env file, name it with --env-file, or set the variabl
 
 
 def confirm_lost_variables(context: Context, project: Project, names: Collection[str], *, is_confirmed: bool) -> None:
-    """Ask before a deploy empties settings of these services. A script is warned, or refused if `is_refused` is set."""
+    """Ask before a deploy empties settings of these services. Without a terminal, warn or exit, depending on the loss."""
     stack, deployed = project.stack, DeployedStack(context, project.stack.name)
     finder = LossFinder(stack, project.variables, project.directory, project.absent_variables, project.read_again)
     running = [spec for spec in deployed.specs if spec.name in names]

@@ -181,7 +181,7 @@ class TaskContainer:
         await self._complete_container()
 
     async def renew_image_volumes(self) -> bool:
-        """Replace the unchanged or unproven volumes that another image has filled. Return whether any was replaced.
+        """Replace the inherited volumes that hold another image's files and no user data. Return whether any was replaced.
 
         This recreates the container, so it applies only before the first start. `prepare` cannot do it, because the
         previous task may still write to a volume while it stops.

@@ -57,11 +57,11 @@ class LedgerEntry:
     initial_image: str = ""
     """The ID of the image whose files `initial_fingerprint` describes, or empty if it is unknown."""
     is_unproven: bool = False
-    """Whether the volume was created to renew another one, and no task is known to have started successfully on it."""
+    """Whether this volume replaced one with an older image's files, and no task has yet started successfully on it."""
 
     @property
     def has_only_failed_starts(self) -> bool:
-        """Whether the volume is unproven, and every run on it is known to have ended."""
+        """Whether this is a replacement volume on which every task so far has failed to start, and none is running."""
         return self.is_unproven and not self.running_tasks
 
     def may_be_renewed(self, image_id: str | None) -> bool:
@@ -132,7 +132,7 @@ class DataLedger:
             self.entries[id] = evolve(entry, mount=mount, tasks=tasks, running_tasks=running)
 
     def mark_proven(self, task_id: TaskId) -> bool:
-        """Record that a task has started successfully on its volumes. Return True if any of them was unproven."""
+        """Clear `is_unproven` on the volumes of a task that has started successfully. Return True if any has changed."""
         entries = [it for it in self.entries.values() if it.is_unproven and task_id in it.tasks]
         self.entries.update((it.mount.id, evolve(it, is_unproven=False)) for it in entries)
         return bool(entries)

@@ -77,7 +77,7 @@ class DockerInventory:
         self._fingerprints: dict[str, str] = {}
         """The fingerprints of the new volumes whose containers have not started yet."""
         self._new_unproven: set[str] = set()
-        """The volumes that are unproven, but have no records yet."""
+        """The names of the replacement volumes that are not in the ledger yet. See `LedgerEntry.is_unproven`."""
         self._touched: set[str] = set()
         """The IDs of the records whose volumes have changed since creation. They are not fingerprinted again."""
         self._repositories: dict[str, str] = {}
@@ -146,7 +146,7 @@ class DockerInventory:
         self._fingerprints[volume] = fingerprint
 
     def mark_unproven(self, volumes: Collection[str]) -> None:
-        """Remember that these new volumes renew others. `observe` later sets `is_unproven` in their records."""
+        """Mark new volumes as replacements on which no task has started yet. See `LedgerEntry.is_unproven`."""
         self._new_unproven.update(volumes)
 
     def mark_proven(self, task_id: TaskId) -> None:
@@ -174,8 +174,8 @@ class DockerInventory:
         return bool(self.list_renewal_candidates([it.source for it in records if it.is_anonymous], None))
 
     def list_renewal_candidates(self, volumes: Collection[str], image_id: str | None) -> list[LedgerEntry]:
-        """Return the records of those anonymous `volumes` that another image has filled, and that are unproven or may
-        be unchanged.
+        """Return the records of those anonymous `volumes` that a task with this image might replace with new ones.
+        `find_replaceable_volumes` makes the final decision.
         """
         # A second record means that someone has mounted the volume by its name.
         records = [found[0] for found in map(self._ledger.list_for_volume, volumes) if len(found) == 1]
@@ -190,8 +190,9 @@ class DockerInventory:
         return entries[0].has_only_failed_starts or await self._is_untouched(entries[0], volume)
 
     async def find_replaceable_volumes(self, entries: Collection[LedgerEntry]) -> set[str]:
-        """Return the names of the volumes that are unchanged or unproven. A volume that a running container mounts is
-        left out, because that container may still write to it, even for days if it outlives a failed update.
+        """Return the names of the volumes that no task has changed, or that only failed starts have used. A volume
+        that a running container mounts is left out, because that container may still write to it, even for days if it
+        outlives a failed update.
         """
         found: set[str] = set()
         with trio.move_on_after(RENEWAL_CHECK_TIMEOUT_S):
