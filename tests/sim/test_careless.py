@@ -34,6 +34,10 @@ def test_mistakes_lose_no_write_in_a_bind_mount(seed):
     assert run_world(seed, CarelessStory(storages=[Storage.BIND])).violations == []
 
 
+def test_new_path_with_more_replicas_forks_no_database():
+    assert run_world("549278481", CarelessStory()).violations == []
+
+
 PATH_SEEDS = {"removed and deployed again": "12", "volume removed": "49", "declared by name, then a path again": "19"}
 
 

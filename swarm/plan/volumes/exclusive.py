@@ -40,10 +40,14 @@ class ReportedPath:
 
     path: DataPath
     records: tuple[DataMount, ...]
+    replaced: ReportedPath | None = None
+    """The database's directory that a change replaces with this one, in which the server would create another database."""
 
     @property
     def content(self) -> DirectoryContent:
-        """The database that the latest reports show, or UNKNOWN."""
+        """The database that the latest reports show here or in the replaced directory, or UNKNOWN."""
+        if self.replaced is not None:
+            return self.replaced.content
         latest = [it for it in self.records if it.is_in_use] or sorted(self.records, key=lambda it: it.recency)[-1:]
         return next((it.content for it in latest if it.is_database), DirectoryContent.UNKNOWN)
 
@@ -70,7 +74,8 @@ class ReportedPath:
     def describe_exclusivity(self) -> str:
         """Return why an exclusive directory is so, as in `volume data holds a PostgreSQL database`."""
         is_detected = self.content.is_database and self.path.writers is Writers.AUTO
-        return f"{self.path} holds {self.content.description}" if is_detected else f"{self.path} has `writers=one`"
+        verb = "holds" if self.replaced is None else f"replaces {self.replaced.path} and would hold"
+        return f"{self.path} {verb} {self.content.description}" if is_detected else f"{self.path} has `writers=one`"
 
 
 def list_slot_paths(view: StoreView, spec: ServiceSpec, slot: Slot, node_id: NodeId) -> list[ReportedPath]:

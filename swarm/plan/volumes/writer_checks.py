@@ -10,7 +10,7 @@ from enum import Enum, auto
 
 from attrs import evolve
 
-from swarm.model.canonical_form import can_keep_tasks
+from swarm.model.canonical_form import can_keep_tasks, normalize_path
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import ServiceId, Slot
@@ -28,6 +28,7 @@ from swarm.model.volumes.data_paths import (
     list_written_paths,
 )
 from swarm.model.volumes.mounts import find_owned_volumes
+from swarm.model.volumes.programs import is_same_server
 from swarm.plan.holds import check_node_holds
 from swarm.plan.volumes.colocation import find_candidate_services
 from swarm.plan.volumes.exclusive import (
@@ -109,16 +110,31 @@ def describe_replica_limit(view: StoreView, spec: ServiceSpec) -> str:
 def _check_replicas(
     view: StoreView, spec: ServiceSpec, old_spec: ServiceSpec | None, data: ReportedPath
 ) -> Iterator[str]:
+    had_path = _had_path(old_spec, data.path)
+    if old_spec and not had_path and not data.is_exclusive:
+        data = evolve(data, replaced=_find_replaced_database(view, spec, old_spec, data.path))
     if not data.is_exclusive:
         return
     counts = _count_tasks(view, spec)
-    allowed = _count_tasks(view, old_spec) if old_spec and _had_path(old_spec, data.path) else (1, 1)
+    allowed = _count_tasks(view, old_spec) if old_spec and had_path else (1, 1)
     count = max((new for new, old in zip(counts, allowed, strict=True) if new > max(1, old)), default=0)
     if count and _allows_one_replica(view, spec, data):
         text = f"service {spec.name} cannot run {count} tasks at once: {data.describe_exclusivity()}"
         hint = f"run one task; for separate data per replica, mount a volume with {{{{.Task.Slot}}}} in its name; {_SHARING_HINT}"
         raise SwarmError(ErrorCode.PRECONDITION, f"{text}, which a second server would corrupt or fork", {"hint": hint})
     yield from _warn_about_fork(view, spec, data)
+
+
+def _find_replaced_database(
+    view: StoreView, spec: ServiceSpec, old_spec: ServiceSpec, path: DataPath
+) -> ReportedPath | None:
+    """Return the directory at the same mount point as `path` whose database the same program serves, or None."""
+    if is_same_server(parse_service_program(spec), parse_service_program(old_spec)):
+        for old in list_service_paths(view, old_spec):
+            is_replaced = normalize_path(old.path.mount.target) == normalize_path(path.mount.target)
+            if is_replaced and old.content.is_database and find_database_role(view, old_spec, old).may_serve:
+                return old
+    return None
 
 
 def describe_forked_data(view: StoreView, spec: ServiceSpec) -> str:
@@ -157,7 +173,8 @@ def _allows_one_replica(view: StoreView, spec: ServiceSpec, data: ReportedPath) 
     if is_host_path and data.path.writers is Writers.AUTO and role in (DatabaseRole.UNKNOWN, DatabaseRole.COMPANION):
         # No start gate detects a replica that starts on an empty directory on another node, so allow only one replica.
         # That risk does not exist if every database in the directory belongs to another program.
-        return not {it for it in data.records if it.is_database}.issubset(list_foreign_records(view, spec, data))
+        databases = {it for it in data.records if it.is_database}
+        return data.replaced is not None or not databases.issubset(list_foreign_records(view, spec, data))
     return role.may_serve
 
 
@@ -175,7 +192,8 @@ def _find_layout(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> _Lay
     if _is_forked(view, spec, data):
         return _Layout.SEPARATE if is_asked else _Layout.FORKED
     if isinstance(spec.mode, Global | GlobalJob):  # one task per node is explicit, unless the mode is what changes
-        was_replicated = {bool(it.slot) for it in data.records if it.service_name == spec.name} == {True}
+        records = (data.replaced or data).records
+        was_replicated = {bool(it.slot) for it in records if it.service_name == spec.name} == {True}
         return _Layout.SINGLE if was_replicated else _Layout.SEPARATE
     return _Layout.SEPARATE if is_asked and _can_stay_apart(view, spec, path) else _Layout.SINGLE
 

@@ -109,6 +109,39 @@ def test_second_replica_of_a_database_is_refused(mount: Mount | None) -> None:
 
 
 @STORAGE
+@pytest.mark.parametrize(
+    "other", [Mount("/d", "other"), Mount("/d/", "/srv/other", MountType.BIND)], ids=["to named", "to bind"]
+)
+def test_other_storage_permits_no_second_replica_of_a_database(mount: Mount | None, other: Mount) -> None:
+    world = run(server(mount))
+    autoscaled = evolve(server(other), autoscale=Autoscale(1, 2, (ScaleMetric(MetricKind.COMMAND, 1, "id"),)))
+    for spec in (server(other, 2), server(other, 2, image="db:2"), autoscaled, evolve(server(other), mode=Global())):
+        with pytest.raises(SwarmError, match=r"other replaces .* would hold a PostgreSQL database"):
+            request(world, spec)
+    for spec in (
+        server(other),
+        server(other, 2, placement=APART),
+        server(other, 2, image="web:1"),
+        server(other, 2, env=("PGDATA=/d/{{.Task.Slot}}",)),
+        server(evolve(other, writers=Writers.MANY), 2),
+        server(Mount("/d", "data-{{.Task.Slot}}"), 2),
+    ):
+        request(world, spec)
+    request(run(server(mount), DirectoryContent.FILES), server(other, 2))
+    request(run(evolve(server(mount), mode=Global())), evolve(server(other), mode=Global()))
+    request(run(server()), server(evolve(other, target="/logs"), 2))
+
+
+@pytest.mark.parametrize("old", [server(Mount("/d", "data-{{.Task.Slot}}"), 2), server(BIND, 2, placement=APART)])
+def test_separate_databases_cannot_move_to_common_storage(old: ServiceSpec) -> None:
+    world = run(old)
+    for mount in (Mount("/d", "other"), Mount("/d", "/srv/other", MountType.BIND)):
+        with pytest.raises(SwarmError, match="at once"):
+            request(world, server(mount, 2))
+        request(world, server(mount, 2, placement=APART))
+
+
+@STORAGE
 @pytest.mark.parametrize(("content", "replicas"), [(DirectoryContent.REDIS, 1), (DirectoryContent.FILES, 3)])
 def test_autoscaler_adds_no_server(mount: Mount | None, content: DirectoryContent, replicas: int) -> None:
     world = run(server(mount), content)
