@@ -44,6 +44,8 @@ REMEDY_ROUNDS_MAX = 5
 """How often the operator asks `swarm doctor` for a remedy. One remedy may uncover the next problem."""
 SETTLE_S = 4.0
 """Seconds that the clusters get for the work that follows a command, such as applying a retention rule."""
+IDLE_ATTEMPTS = 45
+"""The number of such periods within which the clusters must stop using the bucket after a backup."""
 LOCK_EXPIRY_S = 2400.0
 """Seconds after which the restic locks of a lost machine are stale. No recovered cluster can delete a backup sooner."""
 SHORT_RULES, LONG_RULES = ("1", "2", "7d"), ("30d,12m", "10,30d")
@@ -210,7 +212,8 @@ class BackupOperator:
 
     def _step_damage(self) -> None:
         self._back_up(self._production)
-        self._settle()
+        # A bucket cannot list and delete in one step. Damage in between would make a correct deletion look wrong.
+        self._wait_for_idle_bucket()
         snapshots = {
             id: it for id, it in self._ledger.snapshots.items() if it.repository.startswith(VOLUME_REPOSITORIES)
         }
@@ -308,6 +311,14 @@ class BackupOperator:
         self._site.sleep(SETTLE_S)
         self._auditor.check_bucket()
         self._end_if_failed()
+
+    def _wait_for_idle_bucket(self) -> None:
+        for _ in range(IDLE_ATTEMPTS):
+            calls = self._site.count_calls()
+            self._settle()
+            if self._site.count_calls() == calls:
+                return
+        self._fail(f"never idle: the clusters still use the bucket {IDLE_ATTEMPTS * SETTLE_S:g} s after a backup")
 
     def _check_nothing_written(self, twin: Cluster) -> None:
         if self._site.has_written(twin.name):

@@ -99,6 +99,9 @@ class Site(Protocol):
     def list_deleters(self) -> Mapping[str, str]:
         """Return the name of the cluster that deleted each snapshot."""
 
+    def count_calls(self) -> int:
+        """Return how often the clusters have started restic."""
+
     def has_written(self, cluster: str) -> bool:
         """Return whether the cluster has changed the bucket."""
 

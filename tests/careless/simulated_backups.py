@@ -99,6 +99,9 @@ class SimulatedSite:
     def list_deleters(self) -> Mapping[str, str]:
         return {id: _get_cluster_name(call) for call in reversed(self._storage.calls) for id in call.forgotten}
 
+    def count_calls(self) -> int:
+        return len(self._storage.calls)
+
     def has_written(self, cluster: str) -> bool:
         methods = {call.method for call in self._storage.calls if _get_cluster_name(call) == cluster}
         return not methods.isdisjoint({*WRITING_METHODS, "remove_stale_locks", "ensure_repository"})

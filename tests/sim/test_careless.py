@@ -86,6 +86,7 @@ BACKUP_STEPS = {
     "twin": ("1", "twin"),
     "reinstall": ("3", "reinstall"),
     "backup after a lost pack": ("1", "damage"),
+    "lost snapshot soon after a backup has expired": ("549278445", "shorten", "damage"),
     "recovery with a job's unused volume": ("1", "add-job", "recover"),
     "rehearsal with a changed password": ("1", "change-password", "rehearse"),
 }

@@ -100,6 +100,9 @@ class LabSite:
         calls = [(name, words) for name, *words in self._read_calls() if "forget" in words]
         return {id[:SHORT_ID_DIGITS]: name for name, words in reversed(calls) for id in words[words.index("forget") :]}
 
+    def count_calls(self) -> int:
+        return len(self._read_calls())
+
     def has_written(self, cluster: str) -> bool:
         if any(name == cluster and DELETING_COMMANDS.intersection(words) for name, *words in self._read_calls()):
             return True
