@@ -238,6 +238,13 @@ def find_database_role(view: StoreView, spec: ServiceSpec, data: ReportedPath) -
     return DatabaseRole.COMPANION if is_tool else DatabaseRole.UNKNOWN
 
 
+def is_own_database(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> bool:
+    """Return True if the service is the server of the directory's database, or may be and has been seen to use it."""
+    role = find_database_role(view, spec, data)
+    is_seen = any(any(_list_observations(view, it)) for it in data.records if it.service_name == spec.name)
+    return role is DatabaseRole.SERVER or (role.may_serve and is_seen)
+
+
 def list_foreign_records(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> list[DataMount]:
     """Return the directory's records that belong to existing services with other programs."""
     owners = ((it, view.service(it.service_id)) for it in data.records if it.service_name != spec.name)

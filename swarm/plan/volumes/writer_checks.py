@@ -39,6 +39,7 @@ from swarm.plan.volumes.exclusive import (
     are_rival_servers,
     find_database_role,
     find_directory_users,
+    is_own_database,
     list_foreign_records,
     list_service_paths,
     parse_service_program,
@@ -132,7 +133,7 @@ def _find_replaced_database(
     if is_same_server(parse_service_program(spec), parse_service_program(old_spec)):
         for old in list_service_paths(view, old_spec):
             is_replaced = normalize_path(old.path.mount.target) == normalize_path(path.mount.target)
-            if is_replaced and old.content.is_database and find_database_role(view, old_spec, old).may_serve:
+            if is_replaced and old.content.is_database and is_own_database(view, old_spec, old):
                 return old
     return None
 

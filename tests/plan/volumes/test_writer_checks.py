@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-from swarm.model.changes import Create, Update
+from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.errors import SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import Instant, NodeId
@@ -62,6 +62,11 @@ def server(
     )
 
 
+def known_server(*args: Any, tag: str = "1", **fields: Any) -> ServiceSpec:
+    """Return a server that the leader can recognize: by its image's name if the nodes observe nothing."""
+    return server(*args, **{"image": f"{'db' if NODES['observe_databases'] else 'postgres'}:{tag}", **fields})
+
+
 def report_content(world: World, content: DirectoryContent = DirectoryContent.POSTGRESQL) -> None:
     """Store the records that the nodes would report for the running tasks of `db`."""
     for task in world.running("db"):
@@ -113,32 +118,37 @@ def test_second_replica_of_a_database_is_refused(mount: Mount | None) -> None:
     "other", [Mount("/d", "other"), Mount("/d/", "/srv/other", MountType.BIND)], ids=["to named", "to bind"]
 )
 def test_other_storage_permits_no_second_replica_of_a_database(mount: Mount | None, other: Mount) -> None:
-    world = run(server(mount))
-    autoscaled = evolve(server(other), autoscale=Autoscale(1, 2, (ScaleMetric(MetricKind.COMMAND, 1, "id"),)))
-    for spec in (server(other, 2), server(other, 2, image="db:2"), autoscaled, evolve(server(other), mode=Global())):
+    world = run(known_server(mount))
+    autoscaled = evolve(known_server(other), autoscale=Autoscale(1, 2, (ScaleMetric(MetricKind.COMMAND, 1, "id"),)))
+    for spec in (
+        known_server(other, 2),
+        known_server(other, 2, tag="2"),
+        autoscaled,
+        evolve(known_server(other), mode=Global()),
+    ):
         with pytest.raises(SwarmError, match=r"other replaces .* would hold a PostgreSQL database"):
             request(world, spec)
     for spec in (
-        server(other),
-        server(other, 2, placement=APART),
-        server(other, 2, image="web:1"),
-        server(other, 2, env=("PGDATA=/d/{{.Task.Slot}}",)),
-        server(evolve(other, writers=Writers.MANY), 2),
-        server(Mount("/d", "data-{{.Task.Slot}}"), 2),
+        known_server(other),
+        known_server(other, 2, placement=APART),
+        known_server(other, 2, image="web:1"),
+        known_server(other, 2, env=("PGDATA=/d/{{.Task.Slot}}",)),
+        known_server(evolve(other, writers=Writers.MANY), 2),
+        known_server(Mount("/d", "data-{{.Task.Slot}}"), 2),
     ):
         request(world, spec)
-    request(run(server(mount), DirectoryContent.FILES), server(other, 2))
-    request(run(evolve(server(mount), mode=Global())), evolve(server(other), mode=Global()))
-    request(run(server()), server(evolve(other, target="/logs"), 2))
+    request(run(known_server(mount), DirectoryContent.FILES), known_server(other, 2))
+    request(run(evolve(known_server(mount), mode=Global())), evolve(known_server(other), mode=Global()))
+    request(run(known_server()), known_server(evolve(other, target="/logs"), 2))
 
 
-@pytest.mark.parametrize("old", [server(Mount("/d", "data-{{.Task.Slot}}"), 2), server(BIND, 2, placement=APART)])
-def test_separate_databases_cannot_move_to_common_storage(old: ServiceSpec) -> None:
-    world = run(old)
+@pytest.mark.parametrize(("old", "placement"), [(Mount("/d", "data-{{.Task.Slot}}"), None), (BIND, APART)])
+def test_separate_databases_cannot_move_to_common_storage(old: Mount, placement: Placement | None) -> None:
+    world = run(known_server(old, 2, placement=placement))
     for mount in (Mount("/d", "other"), Mount("/d", "/srv/other", MountType.BIND)):
         with pytest.raises(SwarmError, match="at once"):
-            request(world, server(mount, 2))
-        request(world, server(mount, 2, placement=APART))
+            request(world, known_server(mount, 2))
+        request(world, known_server(mount, 2, placement=APART))
 
 
 @STORAGE
@@ -425,6 +435,35 @@ def test_application_that_mounts_another_services_database_is_no_server(source: 
     world.declare(updated)
     world.settle()
     assert len(world.live("web")) == 2
+
+
+@pytest.mark.parametrize("source", ["/srv", "/srv/db"])
+@pytest.mark.parametrize("state", ["running", "stopped", "removed", "outside the cluster"])
+@pytest.mark.parametrize("image", ["postgres:17", "db:1"])
+def test_application_can_move_a_path_with_another_servers_database(source: str, state: str, image: str) -> None:
+    world = run(server(BIND, image=image), nodes="a")
+    (record,) = world.store.data_mounts.all()
+    world.create(server(evolve(BIND, source=source), name="web", image="web:1"))
+    own = evolve(record, source=source, service_name="web", service_id=world.service("web").id, databases=())
+    world.commit(Create(own), Update(evolve(record, is_in_use=state == "running")))
+    if state in ("removed", "outside the cluster"):
+        world.remove("db")
+        world.run()
+    if state == "outside the cluster":
+        world.commit(Delete(Kind.DATA_MOUNT, record.id))
+    request(world, server(evolve(BIND, source="/mnt/new"), 3, name="web", image="web:1"))
+
+
+def test_successor_of_a_well_known_server_gets_no_second_replica_on_other_storage(monkeypatch) -> None:
+    monkeypatch.setitem(NODES, "observe_databases", True)
+    world = run(server(BIND), nodes="a")
+    (record,) = world.store.data_mounts.all()
+    world.create(server(BIND, 0, name="old", image="postgres:17"))
+    old = world.service("old")
+    seen = tuple(evolve(it, service_id=old.id, revision=old.revision) for it in record.databases)
+    world.commit(Create(evolve(record, service_name="old", service_id=old.id, databases=seen, is_in_use=False)))
+    with pytest.raises(SwarmError, match="would hold"):
+        request(world, server(evolve(BIND, source="/mnt/new"), 2))
 
 
 def test_rename_with_a_new_start_script_needs_prune() -> None:
