@@ -111,13 +111,16 @@ def describe_replica_limit(view: StoreView, spec: ServiceSpec) -> str:
 def _check_replicas(
     view: StoreView, spec: ServiceSpec, old_spec: ServiceSpec | None, data: ReportedPath
 ) -> Iterator[str]:
-    had_path = _had_path(old_spec, data.path)
-    if old_spec and not had_path and not data.is_exclusive:
-        data = evolve(data, replaced=_find_replaced_database(view, spec, old_spec, data.path))
+    keeps_layout = _had_path(old_spec, data.path)
+    if old_spec and not keeps_layout and not data.is_exclusive:
+        replaced = _find_replaced_database(view, spec, old_spec, data.path)
+        # Replicas that the old spec kept apart would be new to a common directory. Others only move along.
+        keeps_layout = replaced is not None and _find_layout(view, old_spec, replaced) is not _Layout.SEPARATE
+        data = evolve(data, replaced=replaced)
     if not data.is_exclusive:
         return
     counts = _count_tasks(view, spec)
-    allowed = _count_tasks(view, old_spec) if old_spec and had_path else (1, 1)
+    allowed = _count_tasks(view, old_spec) if old_spec and keeps_layout else (1, 1)
     count = max((new for new, old in zip(counts, allowed, strict=True) if new > max(1, old)), default=0)
     if count and _allows_one_replica(view, spec, data):
         text = f"service {spec.name} cannot run {count} tasks at once: {data.describe_exclusivity()}"

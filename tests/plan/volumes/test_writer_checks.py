@@ -151,6 +151,13 @@ def test_separate_databases_cannot_move_to_common_storage(old: Mount, placement:
         request(world, known_server(mount, 2, placement=APART))
 
 
+def test_existing_replicas_can_move_to_another_path_but_not_grow() -> None:
+    world, moved = run(known_server(BIND, 2)), evolve(BIND, source="/mnt/new")
+    request(world, known_server(moved, 2))
+    with pytest.raises(SwarmError, match="3 tasks at once"):
+        request(world, known_server(moved, 3))
+
+
 @STORAGE
 @pytest.mark.parametrize(("content", "replicas"), [(DirectoryContent.REDIS, 1), (DirectoryContent.FILES, 3)])
 def test_autoscaler_adds_no_server(mount: Mount | None, content: DirectoryContent, replicas: int) -> None:
