@@ -38,6 +38,10 @@ def test_new_path_with_more_replicas_forks_no_database():
     assert run_world("549278481", CarelessStory()).violations == []
 
 
+def test_drain_leaves_a_server_that_is_creating_its_database():
+    assert run_world("549278588", CarelessStory()).violations == []
+
+
 PATH_SEEDS = {"removed and deployed again": "12", "volume removed": "49", "declared by name, then a path again": "19"}
 
 

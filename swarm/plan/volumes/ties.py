@@ -27,9 +27,11 @@ from swarm.model.specs import ContainerSpec, Mount, Replicated, ReplicatedJob, S
 from swarm.model.states import MountType, NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.data_paths import count_concurrent_tasks
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.model.volumes.mounts import expand_slot_source, expand_volume_names, find_bind_sources
+from swarm.model.volumes.server_directories import describe_server
 from swarm.plan.volumes.departed import is_reported_by_other_node, locate_departed_data
 from swarm.plan.volumes.directories import is_unmanaged_volume
 from swarm.plan.volumes.local_state import LocalState, LocalStateKind, classify_mount, list_loopback_ports
@@ -146,13 +148,30 @@ class TieFinder:
             return None
         strength = TieStrength.WHILE_AVAILABLE if self._is_single and record.has_own_data else TieStrength.PREFERRED
         # Data inside a cache or a network share is not part of anything that the cluster promises to keep together.
-        if has_slot_database(self._view, record, runs_alone=self._runs_alone) or (
-            record.has_data
-            and record.parent_volume
-            and record.parent_volume in expand_volume_names(self._spec, self._service_id, slot)
+        if (
+            has_slot_database(self._view, record, runs_alone=self._runs_alone)
+            or self._is_creating_database(slot, record)
+            or (
+                record.has_data
+                and record.parent_volume
+                and record.parent_volume in expand_volume_names(self._spec, self._service_id, slot)
+            )
         ):
             strength = TieStrength.REQUIRED
         return NodeTie(record.node_id, state, strength, record)
+
+    def _is_creating_database(self, slot: Slot, record: DataMount) -> bool:
+        """Return whether a well-known server runs on the directory, and its node has not reported its database yet.
+
+        Redis is exempt, because a cache may never write a file.
+        """
+        server = describe_server(self._spec, slot) if record.is_in_use else None
+        if server is None or server.content is DirectoryContent.REDIS:
+            return False
+        targets = filter(PurePosixPath(server.directory).is_relative_to, (record.target, *self._mounts))
+        records = self._view.data_mounts.list_for_slot_on_node(self._spec.name, slot, record.node_id)
+        is_found = any(it.is_in_use and (it.is_database or it.is_served) for it in records)
+        return max(targets, key=len, default=None) == record.target and not is_found
 
     def _has_rejoined_since(self, record: DataMount, task: Task) -> bool:
         """Return whether the volume was last used after this task was created, and before its host rejoined."""

@@ -11,7 +11,7 @@ from swarm.model.changes import Create, Delete, Kind, Update
 from swarm.model.objects import Task
 from swarm.model.one_off import OneOff
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Isolation, Mount, Placement, Port, UpdateConfig
-from swarm.model.states import Availability, NodeState, TaskState, UpdateOrder, UpdateState
+from swarm.model.states import Availability, MountType, NodeState, TaskState, UpdateOrder, UpdateState
 from swarm.model.volumes.inventory import DataMount, DataMountKind, ServedDatabase
 from swarm.plan.progress.drain import compute_drain_progress
 from swarm.plan.rebalance import find_rebalance_moves, start_task_move
@@ -106,6 +106,46 @@ def test_database_waits_for_its_lost_node(kind, content):
     world.pass_time(3600)
     assert list(world.wrote["db"]) == ["w1"]
     assert "the database in" in world.error() and "which is down; to give that data up" in world.error()
+
+
+def make_server_spec(kind, image="postgres:17", directory=TARGET, mounts=()):
+    spec = make_spec()
+    runtime = ContainerSpec(image, env=(f"PGDATA={directory}",), dir=directory, mounts=(*MOUNTS[kind], *mounts))
+    return evolve(spec, task=evolve(spec.task, runtime=runtime))
+
+
+@every_kind
+@pytest.mark.parametrize("content", [EMPTY, FILES])
+@pytest.mark.parametrize("change", [{"availability": Availability.DRAIN}, {"state": NodeState.DOWN}])
+def test_server_stays_while_it_creates_its_database(kind, content, change):
+    world = TieWorld(kind, content, make_server_spec(kind, directory=f"{TARGET}/pg"), is_in_use=True)
+    world.change_node(**change)
+    world.pass_time(3600)
+    assert list(world.wrote["db"]) == ["w1"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_in_use"),
+    [
+        ({}, False),
+        ({"image": "redis:7"}, True),
+        ({"directory": "/elsewhere"}, True),
+        ({"directory": f"{TARGET}/pg", "mounts": (Mount(f"{TARGET}/pg", type=MountType.TMPFS),)}, True),
+    ],
+    ids=["scanned after the stop", "cache", "other directory", "inner mount"],
+)
+def test_server_leaves_a_directory_that_will_not_hold_its_database(fields, is_in_use):
+    world = TieWorld(content=FILES, spec=make_server_spec(DataMountKind.BIND, **fields), is_in_use=is_in_use)
+    world.change_node(availability=Availability.DRAIN)
+    assert world.where() == ["w2"]
+
+
+def test_server_that_was_found_to_use_another_directory_is_not_tied_by_its_spec():
+    world = TieWorld(content=FILES, spec=make_server_spec(DataMountKind.BIND), is_in_use=True)
+    share = DataMount("w1", DataMountKind.BIND, "/nfs", "db", 1, "/real", DATABASE, is_in_use=True, is_shared=True)
+    world.commit(Create(share))
+    world.change_node(availability=Availability.DRAIN)
+    assert world.where() == ["w2"]
 
 
 @pytest.mark.parametrize(("databases", "node"), [((), "w2"), (SERVED_SQLITE, "")])
