@@ -37,6 +37,9 @@ from swarm.plan.volumes.directories import is_unmanaged_volume
 from swarm.plan.volumes.local_state import LocalState, LocalStateKind, classify_mount, list_loopback_ports
 from swarm.plan.volumes.placement import has_task_ever_run
 
+_OPTIONAL_DATABASES = (DirectoryContent.REDIS, DirectoryContent.PROMETHEUS)
+"""The databases whose servers may run without ever creating one: Redis as a cache, and Prometheus as an agent."""
+
 
 class TieStrength(IntEnum):
     """How firmly a slot is tied to a node."""
@@ -163,10 +166,11 @@ class TieFinder:
     def _is_creating_database(self, slot: Slot, record: DataMount) -> bool:
         """Return whether a well-known server runs on the directory, and its node has not reported its database yet.
 
-        Redis is exempt, because a cache may never write a file.
+        An anonymous volume counts only once it has files, because an image declares it even if the data is elsewhere.
         """
-        server = describe_server(self._spec, slot) if record.is_in_use else None
-        if server is None or server.content is DirectoryContent.REDIS:
+        is_candidate = record.is_in_use and (record.has_own_data or not record.is_anonymous)
+        server = describe_server(self._spec, slot) if is_candidate else None
+        if server is None or server.content in _OPTIONAL_DATABASES:
             return False
         targets = filter(PurePosixPath(server.directory).is_relative_to, (record.target, *self._mounts))
         records = self._view.data_mounts.list_for_slot_on_node(self._spec.name, slot, record.node_id)

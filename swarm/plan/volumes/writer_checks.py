@@ -114,9 +114,8 @@ def _check_replicas(
     keeps_layout = _had_path(old_spec, data.path)
     if old_spec and not keeps_layout and not data.is_exclusive:
         replaced = _find_replaced_database(view, spec, old_spec, data.path)
-        # Replicas that the old spec kept apart would be new to a common directory. Others only move along.
-        keeps_layout = replaced is not None and _find_layout(view, old_spec, replaced) is not _Layout.SEPARATE
         data = evolve(data, replaced=replaced)
+        keeps_layout = replaced is not None and not _brings_replicas_together(view, old_spec, replaced, data)
     if not data.is_exclusive:
         return
     counts = _count_tasks(view, spec)
@@ -127,6 +126,11 @@ def _check_replicas(
         hint = f"run one task; for separate data per replica, mount a volume with {{{{.Task.Slot}}}} in its name; {_SHARING_HINT}"
         raise SwarmError(ErrorCode.PRECONDITION, f"{text}, which a second server would corrupt or fork", {"hint": hint})
     yield from _warn_about_fork(view, spec, data)
+
+
+def _brings_replicas_together(view: StoreView, old_spec: ServiceSpec, old: ReportedPath, new: ReportedPath) -> bool:
+    """Return True if the old spec, or their nodes' own disks, kept the replicas apart, and the new directory may not."""
+    return _find_layout(view, old_spec, old) is _Layout.SEPARATE or (new.is_on_network and not old.is_on_network)
 
 
 def _find_replaced_database(

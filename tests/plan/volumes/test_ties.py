@@ -114,8 +114,7 @@ def make_server_spec(kind, image="postgres:17", directory=TARGET, mounts=()):
     return evolve(spec, task=evolve(spec.task, runtime=runtime))
 
 
-@every_kind
-@pytest.mark.parametrize("content", [EMPTY, FILES])
+@pytest.mark.parametrize(("kind", "content"), [(DataMountKind.BIND, EMPTY), *((kind, FILES) for kind in MOUNTS)])
 @pytest.mark.parametrize("change", [{"availability": Availability.DRAIN}, {"state": NodeState.DOWN}])
 def test_server_stays_while_it_creates_its_database(kind, content, change):
     world = TieWorld(kind, content, make_server_spec(kind, directory=f"{TARGET}/pg"), is_in_use=True)
@@ -129,13 +128,21 @@ def test_server_stays_while_it_creates_its_database(kind, content, change):
     [
         ({}, False),
         ({"image": "redis:7"}, True),
+        ({"image": "prometheus:3"}, True),
         ({"directory": "/elsewhere"}, True),
         ({"directory": f"{TARGET}/pg", "mounts": (Mount(f"{TARGET}/pg", type=MountType.TMPFS),)}, True),
     ],
-    ids=["scanned after the stop", "cache", "other directory", "inner mount"],
+    ids=["scanned after the stop", "cache", "agent", "other directory", "inner mount"],
 )
 def test_server_leaves_a_directory_that_will_not_hold_its_database(fields, is_in_use):
     world = TieWorld(content=FILES, spec=make_server_spec(DataMountKind.BIND, **fields), is_in_use=is_in_use)
+    world.change_node(availability=Availability.DRAIN)
+    assert world.where() == ["w2"]
+
+
+def test_empty_volume_of_a_servers_image_ties_nothing():
+    """A configuration file may put the database on a CSI volume, which no node reports."""
+    world = TieWorld(DataMountKind.IMAGE, EMPTY, make_server_spec(DataMountKind.IMAGE), is_in_use=True)
     world.change_node(availability=Availability.DRAIN)
     assert world.where() == ["w2"]
 

@@ -156,6 +156,9 @@ def test_existing_replicas_can_move_to_another_path_but_not_grow() -> None:
     request(world, known_server(moved, 2))
     with pytest.raises(SwarmError, match="3 tasks at once"):
         request(world, known_server(moved, 3))
+    share = Mount("/d", "share", driver_options={"type": "nfs", "o": "addr=nas", "device": ":/db"})
+    with pytest.raises(SwarmError, match="2 tasks at once"):
+        request(world, known_server(share, 2))
 
 
 @STORAGE
