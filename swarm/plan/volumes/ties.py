@@ -167,8 +167,10 @@ class TieFinder:
         """Return whether a well-known server runs on the directory, and its node has not reported its database yet.
 
         An anonymous volume counts only once it has files, because an image declares it even if the data is elsewhere.
+        A directory that the node cannot read does not count, because it may be a network share.
         """
-        is_candidate = record.is_in_use and (record.has_own_data or not record.is_anonymous)
+        is_in_use = record.is_in_use and record.content is not DirectoryContent.UNKNOWN
+        is_candidate = is_in_use and (record.has_own_data or not record.is_anonymous)
         server = describe_server(self._spec, slot) if is_candidate else None
         if server is None or server.content in _OPTIONAL_DATABASES:
             return False

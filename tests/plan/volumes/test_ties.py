@@ -12,6 +12,7 @@ from swarm.model.objects import Task
 from swarm.model.one_off import OneOff
 from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Isolation, Mount, Placement, Port, UpdateConfig
 from swarm.model.states import Availability, MountType, NodeState, TaskState, UpdateOrder, UpdateState
+from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.inventory import DataMount, DataMountKind, ServedDatabase
 from swarm.plan.progress.drain import compute_drain_progress
 from swarm.plan.rebalance import find_rebalance_moves, start_task_move
@@ -140,9 +141,13 @@ def test_server_leaves_a_directory_that_will_not_hold_its_database(fields, is_in
     assert world.where() == ["w2"]
 
 
-def test_empty_volume_of_a_servers_image_ties_nothing():
-    """A configuration file may put the database on a CSI volume, which no node reports."""
-    world = TieWorld(DataMountKind.IMAGE, EMPTY, make_server_spec(DataMountKind.IMAGE), is_in_use=True)
+@pytest.mark.parametrize(
+    ("kind", "content"),
+    [(DataMountKind.IMAGE, EMPTY), (DataMountKind.BIND, DirectoryContent.UNKNOWN)],
+    ids=["data on a CSI volume", "NFS with root_squash"],
+)
+def test_server_whose_database_is_never_reported_can_move(kind, content):
+    world = TieWorld(kind, content, make_server_spec(kind), is_in_use=True)
     world.change_node(availability=Availability.DRAIN)
     assert world.where() == ["w2"]
 
