@@ -239,7 +239,10 @@ def find_database_role(view: StoreView, spec: ServiceSpec, data: ReportedPath) -
 
 
 def is_own_database(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> bool:
-    """Return True if the service is the server of the directory's database, or may be and has been seen to use it."""
+    """Return True if the service serves the database in this directory, and does not merely mount it.
+
+    If the service's role is unknown, a node must have seen its tasks use the database.
+    """
     role = find_database_role(view, spec, data)
     is_seen = any(any(_list_observations(view, it)) for it in data.records if it.service_name == spec.name)
     return role is DatabaseRole.SERVER or (role.may_serve and is_seen)

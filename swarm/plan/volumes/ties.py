@@ -164,9 +164,9 @@ class TieFinder:
         return NodeTie(record.node_id, state, strength, record)
 
     def _is_creating_database(self, slot: Slot, record: DataMount) -> bool:
-        """Return whether a well-known server runs on the directory, and its node has not reported its database yet.
+        """Return whether a server such as PostgreSQL has started on this directory, but no scan shows its database yet.
 
-        An anonymous volume counts only once it has files, because an image declares it even if the data is elsewhere.
+        An anonymous volume counts only once it has files, because an image's `VOLUME` exists even if it is unused.
         A directory that the node cannot read does not count, because it may be a network share.
         """
         is_in_use = record.is_in_use and record.content is not DirectoryContent.UNKNOWN

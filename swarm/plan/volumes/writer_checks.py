@@ -129,7 +129,10 @@ def _check_replicas(
 
 
 def _brings_replicas_together(view: StoreView, old_spec: ServiceSpec, old: ReportedPath, new: ReportedPath) -> bool:
-    """Return True if the old spec, or their nodes' own disks, kept the replicas apart, and the new directory may not."""
+    """Return True if replicas with separate directories could end up sharing the new one.
+
+    That is so if the old spec asked for a directory per replica, or if local disks are replaced by a network share.
+    """
     return _find_layout(view, old_spec, old) is _Layout.SEPARATE or (new.is_on_network and not old.is_on_network)
 
 
