@@ -49,6 +49,7 @@ from swarm.model.specs import (
     TaskSpec,
     UpdateConfig,
 )
+from swarm.model.specs.services import get_ready_command
 from swarm.model.states import FileKind
 
 T = TypeVar("T")
@@ -119,7 +120,7 @@ def has_equivalent_tasks(spec: ServiceSpec, other: ServiceSpec) -> bool:
     """Return True if the two specs differ in nothing that affects a running task, so that existing tasks need not be
     replaced.
     """
-    if spec.at_most_one is not other.at_most_one:
+    if spec.at_most_one is not other.at_most_one or get_ready_command(spec) != get_ready_command(other):
         return False
     if list_hidden_ports(spec) != list_hidden_ports(other):
         return False

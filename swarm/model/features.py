@@ -214,6 +214,10 @@ class Feature(IntEnum):
     """Pruning the images of old rollback targets. An older leader or node would keep them."""
     CREATED_DIRECTORIES = 14
     """A deploy creates the missing source of a bind mount. An older node does not know the request."""
+    MEMBERS = 14
+    """Services whose replicas keep each other's data. An older leader would stop several, and an older node would not
+    check whether one is ready.
+    """
 
 
 VERSION = int(max(Feature))

@@ -99,7 +99,9 @@ def build_one_off_spec(spec: ServiceSpec, one_off: OneOff | None = None) -> Serv
         runtime = evolve(runtime, health=health, stop_grace_s=grace_s)
     task = evolve(spec.task, runtime=runtime, placement=evolve(spec.task.placement, max_replicas=0))
     mode = Replicated(1) if isinstance(spec.mode, Replicated) else spec.mode
-    return evolve(spec, task=task, mode=mode, ports=(), routes=(), after=(), schedule=None, autoscale=None)
+    return evolve(
+        spec, task=task, mode=mode, ports=(), routes=(), after=(), schedule=None, autoscale=None, members=None
+    )
 
 
 def apply_overrides(spec: ServiceSpec, overrides: OneOffSpec) -> ServiceSpec:

@@ -35,7 +35,7 @@ def can_complete_early(spec: ServiceSpec) -> bool:
 
     Ports and a health check do not rule that out, because a one-shot service often copies the settings of a server.
     """
-    return is_restart_open(spec) and not spec.routes and spec.autoscale is None
+    return is_restart_open(spec) and not spec.routes and spec.autoscale is None and spec.members is None
 
 
 def may_be_one_shot(spec: ServiceSpec) -> bool:

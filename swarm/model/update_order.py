@@ -89,6 +89,7 @@ def _shares_only_mounts(spec: ServiceSpec) -> bool:
         isinstance(runtime, ContainerSpec)
         and _is_routed_container(spec)
         and not spec.at_most_one
+        and spec.members is None
         and not list_host_ports(spec)
         and not (runtime.devices or runtime.isolation.gpus or runtime.isolation.network_of)
         and not spec.task.resources.reservations.generic

@@ -29,6 +29,7 @@ BUDGETS_WORDS = {
     "reference/compose": 5500,
     "reference/conditions": 3000,
     "reference/storage": 3000,
+    "reference/members": 1200,
     "reference/permissions": 1300,
     "reference/faults": 800,
     "reference/guarantees": 2300,

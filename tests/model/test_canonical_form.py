@@ -26,6 +26,7 @@ from swarm.model.specs import (
     HealthCheck,
     Isolation,
     LogDriver,
+    Members,
     MetricKind,
     Mount,
     NetworkAttachment,
@@ -204,6 +205,7 @@ SERVICE: Final[dict[str, list[Any]]] = {
     ],
     "at_most_one": [False, True],
     "may_complete": [None, False, True],
+    "members": [None, Members(), Members(ready=("a",)), Members(verify=("a",))],
     "routes": [
         (Route("a.example", 80, auth="logins", allow=("10.0.0.0/8", "::1/128")), Route("b.example", 80)),
         (

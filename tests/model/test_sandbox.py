@@ -19,7 +19,7 @@ from swarm.model.states import FileKind, MountType, NetworkMode, PidMode
 
 OTHER_FIELDS = {
     ServiceSpec: """task mode update rollback ports replace_after_s endpoint_mode after schedule autoscale at_most_one
-        time_limit_s routes may_complete""",
+        time_limit_s routes may_complete members""",
     TaskSpec: "runtime resources restart placement log_driver force_update networks",
     specs.Placement: "preferences max_replicas",
     specs.ResourceRequirements: "limits reservations",

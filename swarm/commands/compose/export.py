@@ -17,6 +17,7 @@ from swarm.commands.common.streams import escape_controls
 from swarm.commands.compose.backups import BACKUP_KEY, export_backup_policy
 from swarm.commands.compose.deploy import UNLIMITED_SWAP_BYTES
 from swarm.commands.compose.gpus import export_gpu_request
+from swarm.commands.compose.members import export_members
 from swarm.commands.compose.routes import ROUTES_KEY, export_route
 from swarm.commands.compose.scaling import export_scaling_keys
 from swarm.commands.compose.stack import MTU_OPTION
@@ -283,6 +284,7 @@ def _export_service(stack: str, spec: ServiceSpec) -> YamlMapping:
         "x-time-limit": _format_duration(spec.time_limit_s),
         "deploy": _export_deploy(spec),
         **export_scaling_keys(spec),
+        **export_members(spec),
     }
     return _drop_empty(_add_plain_keys(service, container))
 

@@ -123,6 +123,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
             **{
                 "x-routes": "the [hosts](#routes) under which the service is served over HTTPS",
                 "x-autoscale": "the service [scales automatically](../services.md#scale-automatically)",
+                "x-members": "the replicas [keep each other's data](members.md)",
                 "x-time-limit": "a duration: a job's run that takes longer is stopped and fails",
                 "x-at-most-one": "a task [never overlaps with its replacement](faults.md#at-most-one-instance)",
             },
@@ -174,6 +175,7 @@ SECTIONS: dict[str, ComposeKeyTable] = {
         "host path port protocol share auth allow redirect tls auth_scope allow_scope strip_prefix timeout compress"
     ),
     "services.NAME.x-autoscale": _mark_supported("", replicas="`2..10`", metrics="same syntax as `--autoscale-on`"),
+    "services.NAME.x-members": _mark_supported("ready verify"),
     "services.NAME.depends_on.SERVICE": _mark_supported(
         "required",
         condition="`service_started`, `service_healthy` or `service_completed_successfully`",

@@ -14,6 +14,7 @@ from swarm.commands.common.gpus import replace_gpu_request
 from swarm.commands.compose import attachments, cron, deploy, network_mode, order, routes, scaling
 from swarm.commands.compose.blame import find_error_cause
 from swarm.commands.compose.gpus import parse_device_requests
+from swarm.commands.compose.members import MEMBERS_KEY, parse_members
 from swarm.commands.compose.scope import ComposeScope, qualify_name, read_file_content
 from swarm.commands.compose.source.env_files import parse_env_file, parse_raw_env_file
 from swarm.commands.compose.source.text import SourceText, Value
@@ -120,6 +121,7 @@ def _parse_spec(element: ComposeValue, key: str, scope: ComposeScope) -> Service
         time_limit_s=fields[cron.TIME_LIMIT_KEY].read(parse.parse_duration_s, None),
         autoscale=scaling.parse_autoscale(fields[scaling.AUTOSCALE_KEY]),
         at_most_one=fields[scaling.AT_MOST_ONE_KEY].read_bool(),
+        members=parse_members(fields[MEMBERS_KEY]),
         routes=routes.parse_routes(fields, deploy_fields, scope),
         may_complete=None
         if is_awaited

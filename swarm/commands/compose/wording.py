@@ -28,6 +28,7 @@ KEYS_BY_FLAG = {
     "--image": "image",
     "--limit-memory": "deploy.resources.limits.memory",
     "--log-driver": "logging",
+    "--members": "x-members",
     "--mode": "deploy.mode",
     "--mount": "volumes",
     "--network": "network_mode",

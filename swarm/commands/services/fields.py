@@ -11,6 +11,7 @@ from operator import itemgetter
 from swarm.commands.common.listing import format_labels
 from swarm.commands.services.after import format_dependencies
 from swarm.commands.services.cron import format_schedule
+from swarm.commands.services.members import build_member_fields
 from swarm.commands.services.network_uses import format_networks
 from swarm.commands.services.scaling import build_scaling_fields
 from swarm.commands.services.secret_uses import format_file_references
@@ -80,6 +81,7 @@ def build_spec_fields(spec: ServiceSpec) -> Iterable[tuple[str, str]]:
     if spec.replace_after_s is not None:
         yield "Replace", f"{spec.replace_after_s:g} s after its node stops responding"
     yield from build_scaling_fields(spec)
+    yield from build_member_fields(spec.members)
     for name, config in (("Updates", spec.update), ("Rollbacks", spec.rollback)):
         if config is not None:
             yield name, _format_update_config(config)

@@ -165,6 +165,13 @@ SERVICE_FLAGS = _add_plain_flags(
             FlagValueKind.SWITCH,
             "Never run a task concurrently with its replacement: an isolated node stops its tasks before they are replaced",
         ),
+        ServiceFlag(
+            "--members",
+            FlagValueKind.SWITCH,
+            "The replicas keep each other's data: stop one only while all others are ready",
+        ),
+        ServiceFlag("--member-ready", FlagValueKind.TEXT, "Command that exits with 0 while a member has caught up"),
+        ServiceFlag("--member-verify", FlagValueKind.TEXT, "Command that serves a member's backup without the others"),
         *_make_list_flags("--label", "a service label", "NAME=VALUE", "name", "-l"),
         *_make_list_flags(
             "--after", "a start dependency on another service", "NAME[=started|healthy|healthy:N|completed]", "name"

@@ -28,6 +28,7 @@ from swarm.commands.services.flag_values import (
     index_by_flag_key,
     parse_duration_or_default,
 )
+from swarm.commands.services.members import apply_member_flags
 from swarm.commands.services.network_uses import apply_network_flags
 from swarm.commands.services.routes import apply_route_flags
 from swarm.commands.services.scaling import apply_scaling_flags
@@ -221,6 +222,7 @@ def _apply_service_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
         after=apply_after_flags(flags, spec.after),
         schedule=apply_schedule_flags(flags, spec.schedule),
         time_limit_s=apply_value_flag(flags, "time_limit", parse_time_limit_s, spec.time_limit_s),
+        members=apply_member_flags(flags, spec.members),
         may_complete=False if spec.may_complete and "restart_condition" in flags else spec.may_complete,
     )
     return apply_scaling_flags(apply_route_flags(changed, flags), flags)

@@ -46,6 +46,7 @@ from swarm.model.specs import (
     ImagePlatforms,
     Isolation,
     LogDriver,
+    Members,
     MetricKind,
     Mount,
     NetworkAttachment,
@@ -240,7 +241,7 @@ SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
     ServiceSpec: {
         **allow_fields("replace_after_s time_limit_s endpoint_mode at_most_one may_complete"),
         **dict.fromkeys(
-            ("task", "mode", "update", "rollback", "ports", "after", "schedule", "autoscale", "routes"),
+            ("task", "mode", "update", "rollback", "ports", "after", "schedule", "autoscale", "routes", "members"),
             NESTED_FIELDS_RULE,
         ),
         "name": require_own_names("--name", "service"),
@@ -313,6 +314,7 @@ SPEC_FIELD_RULES: Mapping[type, Mapping[str, FieldRule]] = {
     },
     LogDriver: allow_fields("name options"),  # checked together, as `TaskSpec.log_driver`
     Autoscale: {"metrics": NESTED_FIELDS_RULE, **allow_fields("replicas_min replicas_max")},
+    Members: allow_fields("ready verify"),
     ScaleMetric: {
         "source": FieldRule(FieldRuleKind.LISTED_VALUES, _check_autoscale_metric),
         **allow_fields("measure target"),

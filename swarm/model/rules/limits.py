@@ -77,6 +77,8 @@ _FIELD_DISPLAY_NAMES = {
     ("Mount", "options"): "mount options",
     ("CronSchedule", "times"): "schedule",
     ("Dependency", "service"): "after",
+    ("Members", "ready"): "member ready command",
+    ("Members", "verify"): "member verify command",
     ("ScaleMetric", "source"): "autoscale metric",
     ("FileReference", "name"): "secret/config",
     ("NetworkAttachment", "name"): "network",
@@ -222,6 +224,8 @@ def _iter_limited_lists(spec: ServiceSpec) -> Iterator[tuple[str, Sized, int]]:
     yield "dependencies", spec.after, DEPENDENCIES_MAX
     if spec.autoscale is not None:
         yield "autoscale metrics", spec.autoscale.metrics, AUTOSCALE_METRICS_MAX
+    if spec.members is not None:
+        yield "words in the member commands", (*spec.members.ready, *spec.members.verify), LIST_ENTRIES_MAX
     yield "ports", spec.ports, PORTS_MAX
     yield "routes", spec.routes, ROUTES_PER_SERVICE_MAX
     yield "labels", spec.labels, LIST_ENTRIES_MAX

@@ -24,6 +24,7 @@ from swarm.model.rules.containers import find_container_setting_problems, find_l
 from swarm.model.rules.ingress_settings import find_ingress_settings_problems
 from swarm.model.rules.limits import TASKS_PER_SERVICE_MAX as TASKS_PER_SERVICE_MAX
 from swarm.model.rules.limits import find_length_problems
+from swarm.model.rules.members import find_member_problems
 from swarm.model.rules.network_rules import find_network_attachment_problems, find_resolver_problems, is_ip_address
 from swarm.model.rules.route_rules import find_routes_problems
 from swarm.model.rules.scaling import find_at_most_one_problems, find_autoscale_problems
@@ -167,6 +168,7 @@ def _check_service(spec: ServiceSpec) -> Iterator[str]:
         yield f"the replace-after delay is {spec.replace_after_s:g} s; it cannot be negative"
     yield from find_autoscale_problems(spec)
     yield from find_at_most_one_problems(spec)
+    yield from find_member_problems(spec)
     try:
         parse_stop_delay_s(spec.labels)
     except ValueError as error:

@@ -10,6 +10,7 @@ from swarm.model.specs.autoscale import Autoscale, MetricKind, ScaleMetric
 from swarm.model.specs.confinement import Confinement
 from swarm.model.specs.cron import CronSchedule, OverlapPolicy
 from swarm.model.specs.csi_volumes import CsiPluginDescription, CsiVolumeSpec, Topology
+from swarm.model.specs.members import Members
 from swarm.model.specs.nodes import (
     FIRST_PROTOCOL_VERSION,
     NEW_CLUSTER_HEARTBEAT_S,
@@ -110,6 +111,7 @@ __all__ = [
     "Isolation",
     "Labels",
     "LogDriver",
+    "Members",
     "MetricKind",
     "Mount",
     "NetworkAttachment",

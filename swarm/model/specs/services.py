@@ -12,6 +12,7 @@ from swarm.model.ids import FileNumber
 from swarm.model.specs.autoscale import Autoscale
 from swarm.model.specs.confinement import Confinement
 from swarm.model.specs.cron import CronSchedule
+from swarm.model.specs.members import Members
 from swarm.model.specs.routes import Route
 from swarm.model.specs.runtimes import ContainerSpec, GenericSpec, Labels, ProcessSpec, RuntimeSpec
 from swarm.model.specs.start_order import Dependency
@@ -371,6 +372,8 @@ class ServiceSpec:
 
     None has the effect of False. Earlier releases stored it for both kinds of file.
     """
+    members: Shown[Members | None] = field(default=None, metadata=since(Feature.MEMBERS, needs=Reader.NODE))
+    """Set if the replicas keep each other's data. See `plan/members`."""
 
     def format_task_suffix(self, slot: int, node: str) -> str:
         """Return the suffix of a task's name. This is the slot number, which starts at 0 for jobs, or the node for a
@@ -382,6 +385,11 @@ class ServiceSpec:
 def is_job(spec: ServiceSpec) -> bool:
     """Return True if the service's tasks run to completion."""
     return isinstance(spec.mode, ReplicatedJob | GlobalJob)
+
+
+def get_ready_command(spec: ServiceSpec) -> tuple[str, ...]:
+    """Return the command that tells whether a member is ready, or an empty tuple if the service has none."""
+    return () if spec.members is None else spec.members.ready
 
 
 def get_image(spec: ServiceSpec) -> str:

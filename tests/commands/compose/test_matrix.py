@@ -35,6 +35,7 @@ AROUND = {
     "services.NAME.x-routes[]": "{host: a.example, path: /p, port: 80, auth: theirs, allow: 192.0.2.7}",
     "services.NAME.x-autoscale": "{replicas: 1..5, metrics: [cpu=70%]}",
     f"{GPU}.discrete_resource_spec": "{kind: gpu, value: 1}",
+    "services.NAME.x-members": "{ready: a, verify: b}",
     "services.NAME.x-schedule": "{times: '@daily'}",
     "services.NAME.ulimits.LIMIT": "{soft: 1, hard: 2}",
     "services.NAME.env_file[]": "{path: none.env}",
@@ -81,13 +82,14 @@ VALUES: dict[str, str] = {
         dns: 192.0.2.53, dns_search: [a.example], dns_opt: ['timeout:1'], pid: host, oom_score_adj: 9,
         devices: [/dev/fuse], privileged: true, ipc: host, uts: host, userns_mode: host, cgroup: host, runtime: runsc, gpus: all,
         extends: other, build: ., depends_on: [other], links: [other], x-at-most-one: true, x-time-limit: 1m,
-        volumes_from: [other], x-routes: ['a.example:80'], container_name: box
+        volumes_from: [other], x-routes: ['a.example:80'], container_name: box, x-members: true
     }""",
     "services.NAME.x-routes[]": """{
         host: b.example, path: /api, port: 81, protocol: h2c, share: 10, auth: undeclared, allow: [10.0.0.0/8], tls: off,
         redirect: c.example, auth_scope: /a, allow_scope: [/b], strip_prefix: true, timeout: 10m, compress: true
     }""",
     "services.NAME.x-autoscale": "{replicas: 1..6, metrics: [cpu=80%]}",
+    "services.NAME.x-members": "{ready: [c], verify: [d]}",
     "services.NAME.depends_on.SERVICE": "{condition: service_healthy, required: false, restart: true}",
     "services.NAME.x-schedule": """{
         times: '@hourly', time_zone: Europe/Berlin, overlap: allow, deadline: 1m, paused: true
@@ -239,6 +241,9 @@ def build_document(section: str, key: str, value: Value) -> str:
         here.pop(SourceText("networks"), None)
     if section.startswith("volumes.NAME.x-cluster-spec"):
         top[SourceText("volumes")][SourceText("vol")][SourceText("driver")] = SourceText("disk")
+    if "x-members" in (key, section.rpartition(".")[2]):
+        (service,) = (it for name, it in top[SourceText("services")].items() if name != "other")
+        service[SourceText("scale")] = tree("3")
     if value is not None:
         here[SourceText(key)] = value
     return to_yaml(top)
