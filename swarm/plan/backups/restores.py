@@ -30,6 +30,7 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.backups.series import map_restored_lineages
 from swarm.plan.volumes.colocation import find_colocated_names, find_consumer_services
+from swarm.plan.volumes.member_sets import find_member_set
 from swarm.plan.volumes.migration import is_node_lost
 from swarm.plan.volumes.swap import (
     build_swap_transaction,
@@ -127,6 +128,9 @@ def queue_restore(
     )
     if taken := _find_taken_name(view, operation):
         raise SwarmError(ErrorCode.PRECONDITION, f"volume {taken} already exists", {"hint": "choose another name"})
+    if members := find_member_set(view, *names):
+        text = f"volume {names[0]} belongs to a member of {members.service.spec.name}, whose peers would undo a restore"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "restore into a new volume with --as"})
     check_swap(view, names, node_id)
     return (Create(operation),)
 

@@ -30,12 +30,14 @@ from swarm.plan.requests.volumes import find_volume
 from swarm.plan.volumes.colocation import find_consumer_services
 from swarm.plan.volumes.consumers import find_unfinished_consumers, list_untracked_mounts
 from swarm.plan.volumes.directories import find_directory
+from swarm.plan.volumes.member_sets import find_member_set, list_counterparts
 from swarm.plan.volumes.migration import is_node_lost
 from swarm.plan.volumes.node_rules import parse_quarantine_name
 from swarm.plan.volumes.placement import describe_move_or_failover
 from swarm.plan.volumes.readiness import find_volume_problem
 from swarm.plan.volumes.swap import build_swap_transaction, check_swap, choose_staging_node, get_staging_id
 from swarm.plan.volumes.uncovered import find_backup_obstacle
+from swarm.plan.volumes.usage import is_used
 
 _ACTION_VERBS = {
     ArchiveAction.EXPORT: "export",
@@ -171,6 +173,7 @@ def split_volume_path(path: str) -> tuple[str, ...]:
 
 def _choose_import_node(view: StoreView, name: str, spec: VolumeArchiveSpec) -> tuple[NodeId, Generation | None]:
     check_destination_name(name)
+    _refuse_single_member(view, name)
     volume = view.volumes.get_by_name(name)
     if volume is not None and not volume.is_unlisted:
         _require_settled(view, volume)
@@ -182,6 +185,18 @@ def _choose_import_node(view: StoreView, name: str, spec: VolumeArchiveSpec) -> 
     if not spec.is_confirmed and volume is not None and (effects := _describe_replacement(view, volume, node_id)):
         raise SwarmError(ErrorCode.PRECONDITION, effects, {CONFIRMATION_DETAIL: "1", "hint": "add --yes to confirm"})
     return node_id, _find_replaced_generation(volume, node_id)
+
+
+def _refuse_single_member(view: StoreView, name: str) -> None:
+    """Raise PRECONDITION if other members have data, with which they would overwrite an import into this volume."""
+    members, others = find_member_set(view, name), map(view.volumes.get_by_name, list_counterparts(view, name)[1:])
+    if members is not None and (filled := [it.name for it in others if it is not None and is_used(it)]):
+        text = (
+            f"cannot import into volume {name}: it belongs to a member of service {members.service.spec.name}, which "
+            f"would take its data from {format_list(filled)} again"
+        )
+        hint = "load the data with the service's own client, or import it before the service first starts"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint})
 
 
 def _list_stack_siblings(view: StoreView, name: str) -> list[str]:

@@ -1,0 +1,96 @@
+"""Finds the volumes in which the members of a service keep the same data. Pure.
+
+A member's volumes are the per-slot volumes that it writes. Those of all slots form the *member set*, which is backed up
+and restored as one. Its backups are filed under the names of slot 1, whichever member they were taken from.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm.classes import frozen
+from swarm.model.ids import Slot
+from swarm.model.objects import Service, Volume
+from swarm.model.specs import ContainerSpec, Replicated
+from swarm.model.store.view import StoreView
+from swarm.model.volumes.mounts import (
+    expand_slot_source,
+    find_candidate_slots,
+    find_local_volumes,
+    is_slot_in_volume_name,
+)
+from swarm.plan.volumes.colocation import find_candidate_services
+
+FIRST_SLOT = Slot(1)
+
+
+@frozen
+class MemberSet:
+    """The volumes of a service's members."""
+
+    service: Service
+    sources: tuple[str, ...]
+    """The mount sources of a member's volumes, sorted."""
+
+    def list_names(self, slot: Slot) -> tuple[str, ...]:
+        """Return the names of one member's volumes, in the order of `sources`."""
+        return tuple([expand_slot_source(it, self.service.spec, self.service.id, slot) for it in self.sources])
+
+    def find_slot(self, name: str) -> Slot | None:
+        """Return the slot whose volume has this name, whether or not the slot exists, or None."""
+        return next((it for it in sorted(find_candidate_slots(name)) if it and name in self.list_names(it)), None)
+
+    def translate(self, name: str, slot: Slot = FIRST_SLOT) -> str:
+        """Return the name of the volume that `slot` mounts in place of a member's volume. Other names are unchanged."""
+        own = self.find_slot(name)
+        return name if own is None else self.list_names(slot)[self.list_names(own).index(name)]
+
+    def list_slots(self, view: StoreView) -> list[Slot]:
+        """Return the sorted slots that have tasks, or that the service will have if it has none."""
+        mode = self.service.spec.mode
+        count = mode.replicas if isinstance(mode, Replicated) else 0
+        existing = view.slots_of_service(self.service.id)
+        slots = [slot for slot, tasks in existing.items() if any(task.is_live for task in tasks)]
+        missing = [slot for slot in map(Slot, range(1, count + 1)) if slot not in slots]
+        return sorted([*slots, *missing[: max(0, count - len(slots))]])
+
+    def list_current_names(self, view: StoreView) -> list[str]:
+        """Return the names of the volumes of slot 1 and of the current slots, in order of slot."""
+        return [name for slot in sorted({FIRST_SLOT, *self.list_slots(view)}) for name in self.list_names(slot)]
+
+    def list_volumes(self, view: StoreView) -> list[Volume]:
+        """Return the set's stored volumes by name, including those of slots that scaling has removed."""
+        prefixes = tuple([source.partition("{{")[0] for source in self.sources])
+        volumes = [it for it in view.volumes.all() if it.name.startswith(prefixes) and self.find_slot(it.name)]
+        return sorted(volumes, key=lambda it: it.name)
+
+
+def find_member_set(view: StoreView, *names: str) -> MemberSet | None:
+    """Return the member set to which one of these volumes belongs, or None."""
+    for name in names:
+        for service in find_candidate_services(view, name):
+            runtime = service.spec.task.runtime
+            if service.spec.members is not None and isinstance(runtime, ContainerSpec):
+                written = find_local_volumes(service.spec) & {it.source for it in runtime.mounts if not it.read_only}
+                members = MemberSet(service, tuple(sorted(filter(is_slot_in_volume_name, written))))
+                if members.find_slot(name):
+                    return members
+    return None
+
+
+def list_counterparts(view: StoreView, name: str) -> list[str]:
+    """Return the name, followed by those of the volumes that other members have in its place."""
+    members = find_member_set(view, name)
+    if members is None:
+        return [name]
+    first = members.translate(name)
+    names = [first, *members.list_current_names(view), *(it.name for it in members.list_volumes(view))]
+    return list(dict.fromkeys([name, *(it for it in names if members.translate(it) == first)]))
+
+
+def list_other_members(view: StoreView, names: Iterable[str]) -> list[str]:
+    """Return the sorted names of the other volumes in the member set of these, whether or not they exist yet."""
+    members = find_member_set(view, *(names := list(names)))
+    if members is None:
+        return []
+    return sorted({*members.list_current_names(view), *(it.name for it in members.list_volumes(view))} - set(names))
