@@ -26,7 +26,7 @@ from swarm.model.health import ProbeStage
 from swarm.model.ids import NO_NODE, NodeId, ServiceId, TaskId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Network, Node, Service, Task, TaskAddress, make_revision_key
-from swarm.model.specs import NetworkAttachment, ServiceSpec
+from swarm.model.specs import Global, NetworkAttachment, ServiceSpec
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.versions import compute_network_version
@@ -455,6 +455,13 @@ def holds_addresses(task: Task, node: Node | None) -> bool:
     return node is not None and task.is_on_node and (task.is_live or node.status.state is not NodeState.DOWN)
 
 
+def _is_lost_global_task(task: Task, spec: ServiceSpec, node: Node) -> bool:
+    """Return True for a global service's task on a DOWN node. It is never given up, so its clients would wait for the
+    node although the service's other tasks serve.
+    """
+    return isinstance(spec.mode, Global) and task.one_off is None and node.status.state is NodeState.DOWN
+
+
 def _build_task_entries(view: StoreView, task: Task, stranded: StrandedTasks) -> OwnedEntries:
     is_placed = task.node_id != NO_NODE and task.is_on_node
     spec = view.spec_of(task) if is_placed or task.is_live else None
@@ -479,7 +486,7 @@ def _build_task_entries(view: StoreView, task: Task, stranded: StrandedTasks) ->
         task_address = addresses.get(key)
         if task_address is not None and task_address.address:
             lines.append((key, _build_task_endpoint(view, task, spec, use, task_address)))
-        elif node is not None and holds_addresses(task, node):
+        elif node is not None and holds_addresses(task, node) and not _is_lost_global_task(task, spec, node):
             others = _build_starting_entry(view, task, node, spec, use), _build_unlisted_entry(view, task, spec, use)
             lines += [(key, entry) for entry in others if entry is not None]
     return tuple(lines)

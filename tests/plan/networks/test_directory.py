@@ -65,7 +65,7 @@ class Reader:
 class Cluster:
     """A store that feeds its events to a directory, as the dispatcher does."""
 
-    def __init__(self, *, at_most_one: bool = False) -> None:
+    def __init__(self, **settings: object) -> None:
         self.store, self.directory = Store(), NetworkDirectory()
         self.readers = {id: Reader(id) for id in NODES}
         self.due: set[str] = set()
@@ -73,7 +73,7 @@ class Cluster:
             Node(id, number=NodeNumber(number), status=NodeStatus(NodeState.READY, address=f"192.168.0.{number}"))
             for number, id in enumerate(NODES, 1)
         ]
-        services = [Service(ServiceId(name), evolve(spec(name), at_most_one=at_most_one)) for name in USES]
+        services = [Service(ServiceId(name), evolve(spec(name), **settings)) for name in USES]
         revisions = [Revision(service.id, RevisionNumber(1), service.spec) for service in services]
         assert self.apply(*map(Create, (BACKEND, FRONT, *nodes, *services, *revisions)))
 

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from swarm.model.changes import Advance
 from swarm.model.objects import NodeStatus, TaskAddress, TaskStatus
+from swarm.model.specs import Global
 from swarm.model.states import NodeState
 from swarm.plan.networks.lost_peers import NEW_HOLDER_S, AddressHolders, is_remote_container
 from swarm.plan.networks.names import NameTable
@@ -84,6 +85,18 @@ def test_task_that_is_given_up_with_its_node_holds_no_address(it):
     it.change_node(NODES[1], status=NodeStatus(NodeState.DOWN))
     it.wants("t2", S.SHUTDOWN)
     assert read_table(it).get("backend").map_address_holders() == {}
+
+
+def test_clients_do_not_wait_for_a_lost_global_task_while_another_one_serves():
+    it = Cluster(mode=Global())
+    for id, node, address in (("t1", NODES[0], "10.64.1.2"), ("t2", NODES[1], OLD)):
+        it.task(id, node=node, slot=0)
+        assert it.runs(id, address)
+    it.change_node(NODES[1], status=NodeStatus(NodeState.DOWN))
+    assert OLD not in read_table(it).get("backend").map_address_holders()
+    it.task("starting", node=NODES[0], slot=0)  # keeps the first node on the network
+    assert it.runs("t1", "", S.FAILED)
+    assert read_table(it).get("backend").map_address_holders() == {OLD: "t2"}, "the last one may still be serving"
 
 
 def test_only_containers_of_other_nodes_can_be_lost():
