@@ -18,11 +18,12 @@ from typing import Any
 from attrs import frozen
 
 from tests.lab.cache import build_once
-from tests.lab.host import run_long
-from tests.lab.trees import APT_UPDATE, INSIDE, bootstrap, download_wheels
+from tests.lab.host import ROOT, run_long
+from tests.lab.trees import APT_UPDATE, INSIDE, bootstrap, download_wheels, run_in_tree
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 PGDATA = "/var/lib/postgresql/data"
+POSTGRES_HA = ROOT / "examples/postgres-ha"
 MANIFEST_TYPE = "application/vnd.docker.distribution.manifest.v2+json"
 _ARCHITECTURE = {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
 _UNUSED_PACKAGES = re.compile(r"libllvm|libz3|libperl|perl|locales|libc-l10n|dpkg|debconf|postgresql-.*common|systemd")
@@ -125,6 +126,25 @@ def build_postgres_18() -> Image:
         ExposedPorts={"5432/tcp": {}},
         StopSignal="SIGINT",
     )
+
+
+def build_postgres_ha_base() -> Image:
+    """Return the base image on which a machine can build `examples/postgres-ha` from its real Dockerfile.
+
+    The Dockerfile's first `RUN` has already run in it, with Debian's archive. Repeating that installs nothing.
+    """
+    dockerfile = (POSTGRES_HA / "Dockerfile").read_text().replace("\\\n", "")
+    reference, install = (re.findall(rf"^{word} (.+)", dockerfile, re.MULTILINE)[0] for word in ("FROM", "RUN"))
+    unused = "usr/share/doc usr/share/man usr/share/locale usr/lib/*/libLLVM* usr/lib/*/libz3* var/cache/apt"
+
+    def fill(root: Path) -> None:
+        run_long("cp", "--archive", f"{bootstrap()}/.", str(root))
+        run_in_tree(root, f"echo 'Acquire::Check-Valid-Until false;' >/etc/apt/apt.conf.d/lab && {install}")
+        run_in_tree(root, f"rm -rf {unused} usr/lib/postgresql/*/lib/bitcode")
+        for program in ("apt-get", "useradd", "localedef"):
+            (root / "usr/local/bin" / program).symlink_to("/usr/bin/true")
+
+    return build_image(reference, fill, install, unused, Cmd=["bash"])
 
 
 def build_redis() -> Image:
