@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, TypeVar
 
+from attrs import evolve
+
 from swarm.model import baseline
 from swarm.model.backups.verification import VerificationTask
 from swarm.model.dns_names import get_container_name
@@ -17,6 +19,7 @@ from swarm.model.specs import (
     ANYWHERE_VOLUME_OPTION,
     EXTERNAL_VOLUME_OPTION,
     ContainerSpec,
+    HealthCheck,
     Isolation,
     LogDriver,
     Mount,
@@ -57,9 +60,13 @@ def build_sandbox_spec(spec: ServiceSpec, verification: VerificationTask) -> Ser
     """Return the spec of a task that runs a container service in isolation, on copies of its volumes."""
     task, resources = spec.task, spec.task.resources
     assert isinstance(task.runtime, ContainerSpec), "only containers mount volumes"
+    container = _build_container(spec, task.runtime, dict(verification.copies))
+    if spec.members is not None and spec.members.verify:
+        # The health check is that of the member's own command, and may need the other members.
+        container = evolve(container, command=spec.members.verify, args=(), health=HealthCheck(("NONE",)))
     sandbox = _keep(
         task,
-        runtime=_build_container(spec, task.runtime, dict(verification.copies)),
+        runtime=container,
         resources=_keep(resources, limits=_keep(resources.limits), reservations=_keep(resources.reservations)),
         placement=_keep(task.placement),
         log_driver=_LOCAL_LOGS,

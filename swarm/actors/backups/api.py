@@ -22,6 +22,7 @@ from swarm.plan.requests.authorization import find_author
 from swarm.plan.requests.backup_policies import find_target
 from swarm.plan.requests.transactions import check_manager_versions, make_out_of_date_error
 from swarm.plan.requests.volumes import find_local_volume_view, find_volume
+from swarm.plan.volumes.member_sets import list_counterparts
 from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Turn
@@ -167,7 +168,7 @@ class BackupApi(OperatorApiActor):
     @handles(api.ListVolumeBackups)
     def list_backups(self, request: api.ListVolumeBackups, turn: Turn[tuple[api.VolumeBackupView, ...]]) -> None:
         def build_reply(view: StoreView) -> tuple[api.VolumeBackupView, ...]:
-            if not view.backups.list_volume_repositories(request.name):
+            if not any(map(view.backups.list_volume_repositories, list_counterparts(view, request.name))):
                 backup_policies.refuse_unsupported_volume(view, request.name)
                 find_volume(view, request.name)  # a mistyped name is an error, not an empty list
             return backup_views.list_volume_backups(view, request.name, find_author(view, self._get_author(turn)))

@@ -73,13 +73,14 @@ def _describe_wait(view: StoreView, operation: BackupOperation) -> str:
 def _build_job(
     view: StoreView, target: BackupTarget, repository: BackupRepository, operation: BackupOperation
 ) -> BackupJob:
-    volumes = repository.volumes if operation.kind is OperationKind.BACK_UP_VOLUMES else ()
+    directories = operation.member_volumes or repository.volumes
+    volumes = directories if operation.kind is OperationKind.BACK_UP_VOLUMES else ()
     is_image_backup = operation.kind is OperationKind.BACK_UP_IMAGE
     return BackupJob(
         operation.id,
         operation.kind,
         target.grant_access(repository.path),
-        volumes=repository.volumes,
+        volumes=directories,
         generations=tuple([_get_generation(view.volumes.get_by_name(name)) for name in volumes]),
         replica=operation.replica,
         snapshot=operation.snapshot,
@@ -105,6 +106,7 @@ def _map_snapshot_volumes(view: StoreView) -> defaultdict[NodeId, set[str]]:
     for group in list_backup_groups(view) if view.backups.list_targets() else ():
         target, nodes = view.backups.get_target(group.target), group.volumes[0].nodes
         is_writable = target is not None and not target.is_read_only
-        if is_writable and len(nodes) == 1 and find_uploading_replica(view, group.volumes) is None:
-            names[nodes[0]].update(group.names)
+        is_local = bool(group.first_slot_names) or find_uploading_replica(view, group.volumes) is None
+        if is_writable and len(nodes) == 1 and is_local:
+            names[nodes[0]].update(volume.name for volume in group.volumes)
     return names

@@ -71,7 +71,7 @@ def restore(context: Context, name: str, options: RestoreOptions, wait: WaitOpti
     _follow_restore(context, name, view.operation.id, wait, OperationPhase.DONE, hint, is_new=bool(options.new_name))
     view = context.ask(InspectRestore(view.operation.id))
     context.show(view, filter(None, view.operation.destinations), lambda: output.print_lines(_describe_result(view)))
-    return () if options.new_name else view.operation.destinations
+    return () if options.new_name else (*view.operation.destinations, *(it.name for it in view.preview.emptied))
 
 
 def cancel(context: Context, name: str, options: RestoreOptions) -> None:
@@ -205,7 +205,12 @@ def describe_swap(preview: SwapPreview) -> Iterator[str]:
         else:
             state = ", which is unavailable," if volume.is_node_lost else ""
             yield f"Volume {volume.name} on {volume.node}{state} will be replaced by a volume on {preview.node}."
-    if any(volume.node for volume in preview.volumes):
+    if preview.emptied:
+        yield "ALL members stop. The others start EMPTY, and copy the restored data:"
+    for volume in preview.emptied:
+        state = ", which is unavailable" if volume.is_node_lost else ""
+        yield f"  {volume.name} on {volume.node}{state}" if volume.node else f"  {volume.name}"
+    if any(volume.node for volume in (*preview.volumes, *preview.emptied)):
         yield "Nothing is deleted: the replaced data is kept on its node as the volume NAME.lost-DATE."
     if preview.unchanged:
         yield f"These volumes are used by the same tasks, and keep their current data: {', '.join(preview.unchanged)}."
@@ -215,5 +220,7 @@ def describe_swap(preview: SwapPreview) -> Iterator[str]:
 
 def _describe_result(view: RestoreView) -> Iterator[str]:
     yield f"restored {_format_volumes(view)} on {view.preview.node} from backup {view.operation.snapshot}"
+    if view.preview.emptied:
+        yield f"the other members start empty: {', '.join(volume.name for volume in view.preview.emptied)}"
     if view.set_aside:
         yield f"the replaced data is kept on {view.preview.node} as {', '.join(view.set_aside)}"

@@ -121,7 +121,11 @@ def promote(
             for other in group.unchanged
         )
 
-    effects = describe_promotion(view, directories, chosen, directory, companions, now)
+    effects = [*describe_promotion(view, directories, chosen, directory, companions, now)]
+    if group is not None and group.emptied:
+        effects.append(
+            f"These members' volumes have no data from that moment, and will start EMPTY: {', '.join(group.emptied)}."
+        )
     output.warn(_iter_unfenced_warnings(context, view))
     confirm(
         () if is_confirmed and context.quiet else effects,

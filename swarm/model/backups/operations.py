@@ -110,6 +110,8 @@ class BackupOperation:
     """The snapshots in `expired_snapshots` that were marked as damaged when a user asked to remove them. Each is
     removed only if it is still damaged after a repair, and is otherwise dropped from `expired_snapshots`.
     """
+    member_volumes: Shown[tuple[str, ...]] = field(default=(), metadata=since(Feature.MEMBERS))
+    """The `Backup.member_volumes` of the snapshot that a started backup writes, or that a restore reads."""
 
     @property
     def is_finished(self) -> bool:

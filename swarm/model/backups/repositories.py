@@ -126,6 +126,10 @@ class Backup:
     """Whether the repository has lost data that the backup needs."""
     restore_size: Shown[DiskUsage] = field(default=NO_USAGE, metadata=ungated("without it, no shortage is reported"))
     """The disk space that a restore needs on the node that made the backup. Zero if it is unknown."""
+    member_volumes: Shown[tuple[str, ...]] = field(default=(), metadata=since(Feature.MEMBERS))
+    """For a backup of a service's members, the volume that was read for each of `BackupRepository.volumes`. The
+    snapshot's directories have these names.
+    """
 
     @property
     def id(self) -> str:

@@ -47,6 +47,8 @@ class PromotionPreview:
     """The volumes that return to the same moment, each with the ID of its directory."""
     unchanged: Shown[tuple[str, ...]] = ()
     """The volumes that have no directory from that moment, and keep their current data."""
+    emptied: Shown[tuple[str, ...]] = ()
+    """The volumes of other members that have no directory from that moment, and start empty."""
 
 
 def describe_override(*, offers_choice: bool) -> str:

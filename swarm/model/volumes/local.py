@@ -8,12 +8,15 @@ from swarm.classes import frozen
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.backups.recovery import VolumeRecovery
 from swarm.model.features import Feature, class_since, since, ungated
-from swarm.model.ids import NEVER, Instant, NodeId, Version
+from swarm.model.ids import NEVER, Instant, NodeId, TaskId, Version
 from swarm.model.states import VolumeMovePhase
 from swarm.model.union_tags import union_tag
 from swarm.model.visibility import Masked, Redacted, Shown
 from swarm.model.volumes.markers import Generation, PromotionSource, VolumeDirectory, VolumePromotion
 from swarm.model.volumes.replicas import NO_REPLICATION, ReplicationState
+
+EMPTIED_VOLUME_ID = "emptied"
+"""The `Volume.removed_id` of a member's volume that must start empty on whichever node its task gets."""
 
 
 @frozen(weakref_slot=False)
@@ -133,6 +136,8 @@ class DataReplacement:
     """The ID of the directory that became the primary because another volume of the group was promoted, if any."""
     lineage: Shown[str] = field(default="", metadata=since(Feature.BACKUP_ORIGINS))
     """The lineage of the replaced data, to which the volume returns if that data is promoted."""
+    stopped_tasks: Shown[tuple[TaskId, ...]] = field(default=(), metadata=since(Feature.MEMBERS))
+    """If the data of all members of a service was replaced, the tasks that had the old data."""
 
 
 @frozen(weakref_slot=False)
@@ -215,6 +220,11 @@ class Volume:
     @property
     def id(self) -> str:
         return self.name
+
+    @property
+    def is_emptied(self) -> bool:
+        """Whether the volume has no node, and must start empty whatever data the nodes have under its name."""
+        return self.removed_id == EMPTIED_VOLUME_ID
 
     @property
     def nodes(self) -> list[NodeId]:

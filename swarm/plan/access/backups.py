@@ -16,6 +16,7 @@ from swarm.model.users import User, owns_name
 from swarm.plan.access.volumes import find_linked_foreign_volume
 from swarm.plan.volumes.colocation import find_colocated_names, find_consumer_services
 from swarm.plan.volumes.consumers import list_untracked_mounts
+from swarm.plan.volumes.member_sets import list_other_members
 
 DEPLOYER_BACKUPS_PER_HOUR_MAX = 4
 """The maximum number of times per hour that a deployer's schedule may fire. Every backup loads a node and the target, which
@@ -28,10 +29,13 @@ def require_own_group(view: StoreView, user: User, name: str, action: str) -> No
 
     `action` is the verb phrase that precedes the volume in the error message.
     """
-    if foreign := find_linked_foreign_volume(view, user, [name]):
+    names = [name, *list_other_members(view, [name])]
+    if foreign := next(
+        (it for it in names[1:] if not owns_name(user, it)), find_linked_foreign_volume(view, user, names)
+    ):
         reason = f"it is backed up together with volume {foreign} of another stack"
     else:
-        group = find_colocated_names(view, [name])
+        group = find_colocated_names(view, names)
         services = find_consumer_services(view, *group)
         services += [service for member in group for service, _ in list_untracked_mounts(view, member)]
         foreign = min([it.spec.name for it in services if not owns_name(user, it.spec.name)], default="")

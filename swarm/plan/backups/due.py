@@ -26,6 +26,7 @@ from swarm.plan.backups.schedule import (
     find_next_time,
     is_misdated,
 )
+from swarm.plan.backups.series import list_lineages
 from swarm.plan.volumes.usage import has_data
 
 VOLUME_RETRY_DELAYS_S = (300.0, 6 * 3600.0)
@@ -141,6 +142,9 @@ def find_prune_obstacle(
     """Return the reason why the repository must not be pruned and its backups must not expire, or an empty string."""
     if not may_delete(view, target, repository, group):
         return "all backups of the repository are kept"
+    # The other members keep adding backups, which would displace those of every lineage.
+    if group is not None and group.first_slot_names and not list_lineages(view, group.names):
+        return f"volume {group.names[0]} has no data, so it is not known which backups are of the current data"
     if target.other_writer is not None:
         return f"another cluster writes to {target.name}"
     # Old backups may be the only intact ones, and unreferenced data may be needed for a repair.

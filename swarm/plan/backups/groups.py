@@ -2,6 +2,9 @@
 
 Volumes that are used together form one snapshot, so a policy on one of them covers the whole group. A member that no
 task has used yet is left out until it has data (`plan/volumes/usage.py`).
+
+The members of a service (`plan/volumes/member_sets.py`) form one group instead, which has no other volumes. Its
+repository is that of slot 1, and each snapshot has the volumes of one member.
 """
 
 from __future__ import annotations
@@ -18,10 +21,12 @@ from swarm.model.objects import Service, StoreObject, Volume
 from swarm.model.reports.backups import describe_ended_backups
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import expand_volume_names, find_local_volumes
+from swarm.plan.backups.recovery_state import is_volume_recovering
 from swarm.plan.slices import Slices
 from swarm.plan.store_copy import build_store_copy
 from swarm.plan.volumes.colocation import find_colocated_names, find_volume_group
-from swarm.plan.volumes.usage import select_used_volumes
+from swarm.plan.volumes.member_sets import FIRST_SLOT, MemberSet, find_member_set, list_other_members
+from swarm.plan.volumes.usage import has_data, select_used_volumes
 
 
 @frozen
@@ -35,10 +40,15 @@ class BackupGroup:
     """The volumes' policies that name this target. A backup is made when any is due, and kept while any keeps it."""
     unused: tuple[Volume, ...] = ()
     """The members that are not in `volumes`, because they have no data while others do."""
+    first_slot_names: tuple[str, ...] = ()
+    """For a member set, the sorted names of slot 1's volumes. `volumes` are then those of the member that was backed up
+    last, and `unused` those of the others.
+    """
 
     @property
     def names(self) -> tuple[str, ...]:
-        return tuple([volume.name for volume in self.volumes])
+        """The `BackupRepository.volumes` of the group's repository."""
+        return self.first_slot_names or tuple([volume.name for volume in self.volumes])
 
     @property
     def covered_names(self) -> tuple[str, ...]:
@@ -62,7 +72,9 @@ class BackupGroup:
 
 def find_backup_groups(view: StoreView, volume: Volume) -> list[BackupGroup]:
     """Return the volume's group once for each target that a member's policy names, sorted by target."""
-    members = find_volume_group(view, volume)
+    if member_set := find_member_set(view, volume.name):
+        return _find_member_groups(view, member_set)
+    members = tuple([it for it in find_volume_group(view, volume) if find_member_set(view, it.name) is None])
     policies = [member.backup for member in members if member.backup is not None]
     used = select_used_volumes(members)
     unused = tuple([member for member in members if member not in used])
@@ -70,6 +82,38 @@ def find_backup_groups(view: StoreView, volume: Volume) -> list[BackupGroup]:
         BackupGroup(used, target, tuple([policy for policy in policies if policy.target == target]), unused)
         for target in sorted({policy.target for policy in policies})
     ]
+
+
+def _find_member_groups(view: StoreView, members: MemberSet) -> list[BackupGroup]:
+    listed = {it.name: it for it in members.list_volumes(view) if not it.is_unlisted}
+    policies = [it.backup for it in listed.values() if it.backup is not None]
+    names, groups = tuple(sorted(members.list_names(FIRST_SLOT))), []
+    for target in sorted({policy.target for policy in policies}):
+        latest = view.backups.find_latest_backup(build_repository_id(target, build_volume_repository_path(names)))
+        slots = sorted({slot for name in listed if (slot := members.find_slot(name))})
+        options = [tuple([listed[it] for it in sorted(members.list_names(slot)) if it in listed]) for slot in slots]
+        volumes = max(
+            options,
+            key=lambda own: (
+                all(has_data(it) and not is_volume_recovering(it) for it in own),
+                latest is not None and own[0].name in latest.member_volumes,
+            ),
+        )
+        others = tuple([it for it in listed.values() if it not in volumes])
+        groups.append(
+            BackupGroup(volumes, target, tuple([it for it in policies if it.target == target]), others, names)
+        )
+    return groups
+
+
+def find_repository_group(view: StoreView, repository_id: str, name: str) -> BackupGroup | None:
+    """Return the group of the volume `name` that is backed up to this repository, or None."""
+    volume = view.volumes.get_by_name(name)
+    if (volume is None or volume.is_unlisted) and find_member_set(view, name) is None:
+        return None
+    return next(
+        (it for it in find_backup_groups(view, volume or Volume(name)) if it.repository_id == repository_id), None
+    )
 
 
 def list_backup_groups(view: StoreView, names: Iterable[str] | None = None) -> list[BackupGroup]:
@@ -81,6 +125,12 @@ def list_backup_groups(view: StoreView, names: Iterable[str] | None = None) -> l
             groups += find_backup_groups(view, volume)
             covered.update(groups[-1].covered_names)
     return groups
+
+
+def find_grouped_names(view: StoreView, names: Iterable[str]) -> list[str]:
+    """Return the sorted names of these volumes, and of all that may be in a group with one of them."""
+    colocated = find_colocated_names(view, names)
+    return sorted(colocated.union(*(list_other_members(view, [name]) for name in colocated)))
 
 
 def list_regrouped_volumes(event: Event) -> list[str | None]:
@@ -118,5 +168,5 @@ def preview_ended_backups(
 
 def _find_backed_up_names(view: StoreView, names: Iterable[str]) -> set[str]:
     """Return the names that a policy covers, among these volumes and those that are used together with them."""
-    groups = list_backup_groups(view, sorted(find_colocated_names(view, names)))
+    groups = list_backup_groups(view, find_grouped_names(view, names))
     return {name for group in groups for name in group.covered_names}

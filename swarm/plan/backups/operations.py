@@ -76,7 +76,8 @@ def finish_operation(
         return tuple(changes)
     if backup is not None and view.backups.get(Kind.BACKUP, backup.id) is None:
         writer = list_writers(view)[0].id if records_origins(view) else ""
-        changes.append(Create(evolve(backup, writer=writer, lineages=operation.lineages)))
+        origin = evolve(backup, writer=writer, lineages=operation.lineages, member_volumes=operation.member_volumes)
+        changes.append(Create(origin))
     changes += [Delete(Kind.BACKUP, f"{repository.id}@{forgotten}") for forgotten in operation.expired_snapshots]
     changed = _record_success(repository, operation.kind, now)
     if records_origins(view):

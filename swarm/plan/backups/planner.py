@@ -21,12 +21,18 @@ from swarm.model.objects import Node, Task, Volume
 from swarm.model.stacks import BACKUP_STEP_KIND, Release
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import find_local_volumes
-from swarm.plan.backups.groups import BackupGroup, find_backup_groups, list_backup_groups, list_regrouped_volumes
+from swarm.plan.backups.groups import (
+    BackupGroup,
+    find_grouped_names,
+    find_repository_group,
+    list_backup_groups,
+    list_regrouped_volumes,
+)
 from swarm.plan.backups.operations import list_unfinished_operations
 from swarm.plan.backups.repository_step import RepositoryStep, count_jobs_by_node, is_occupying_node
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
-from swarm.plan.volumes.colocation import find_candidate_services, find_colocated_names
+from swarm.plan.volumes.colocation import find_candidate_services
 from swarm.plan.volumes.usage import is_used
 
 GROUPS_KEY = "groups"
@@ -116,7 +122,7 @@ class BackupsPlanner:
         if GROUPS_KEY in keys or ALL_KEY in keys:
             memory, again = _index_groups(view, memory, None)
         elif regrouped:
-            memory, again = _index_groups(view, memory, sorted(find_colocated_names(view, regrouped)))
+            memory, again = _index_groups(view, memory, find_grouped_names(view, regrouped))
         if ALL_KEY in keys:
             again |= _list_all_repositories(view, memory)
         transactions: list[Transaction] = []
@@ -179,10 +185,7 @@ def _find_group(view: StoreView, memory: BackupsMemory, repository_id: str) -> B
         names: Iterable[str] = repository.volumes
     else:
         names = [name for name, ids in memory.repositories_by_volume.items() if repository_id in ids]
-    volume = view.volumes.get_by_name(next(iter(names), ""))
-    if volume is None or volume.is_unlisted:
-        return None
-    return next((group for group in find_backup_groups(view, volume) if group.repository_id == repository_id), None)
+    return find_repository_group(view, repository_id, next(iter(names), ""))
 
 
 def _list_unblocked_repositories(event: Event, memory: BackupsMemory) -> list[str]:

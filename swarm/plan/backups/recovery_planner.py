@@ -7,6 +7,8 @@ tasks from starting; the volume's primary without a node does that. For each gro
 2. It queues one restore at a time, so that the group's later restores choose the same node as the first.
 3. It retries a failed restore with backoff. It falls back to an older backup only if the newer one is damaged.
 4. It cancels the restore if a volume gets data in any other way.
+
+Of a service's members, only slot 1 is restored. That restore starts the others empty.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from swarm.model.backups.operations import BackupOperation, OperationPhase
 from swarm.model.backups.recovery import RecoveryState, VolumeRecovery, is_within_time_limit
 from swarm.model.backups.repositories import Backup, BackupRepository, OperationFailure
 from swarm.model.changes import Change, Kind, Transaction, Update
-from swarm.model.errors import SwarmError
+from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.events import Event
 from swarm.model.ids import NEVER, IdGenerator, Instant
 from swarm.model.objects import Volume
@@ -33,6 +35,7 @@ from swarm.plan.backups.schedule import is_misdated
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
 from swarm.plan.volumes.colocation import find_volume_group
+from swarm.plan.volumes.member_sets import list_other_members, translate_to_first_slot
 from swarm.plan.volumes.readiness import check_restore_verification
 
 RETRY_DELAY_S = 5.0
@@ -128,7 +131,15 @@ def _plan_group(view: StoreView, group: Sequence[Volume], now: Instant, ids: IdG
     for volume in group:
         recoveries[volume.name] = _record_outcome(view, volume, recoveries[volume.name], operations[volume.name])
     missing = [volume.name for volume in group if recoveries[volume.name].is_pending and not _has_node(view, volume)]
-    result = _plan_next_restore(view, {name: recoveries[name] for name in missing}, now, ids)
+    firsts = {name: translate_to_first_slot(view, name) for name in missing}
+    result = _plan_next_restore(view, {name: recoveries[name] for name in missing if firsts[name] == name}, now, ids)
+    for name in [name for name in missing if firsts[name] != name]:
+        first = view.volumes.get_by_name(firsts[name])
+        shown = first.recovery if first is not None and is_volume_recovering(first) else None
+        state, reason = (RecoveryState.NO_BACKUP, "") if shown is None else (shown.state, shown.reason)
+        recoveries[name] = evolve(recoveries[name], state=state, reason=reason)
+        if state is not RecoveryState.NO_BACKUP and result.wake_at is None:
+            result = evolve(result, wake_at=Instant(now + RETRY_DELAY_S))  # slot 1's volume has another key
     return evolve(result, recoveries=recoveries | result.recoveries)
 
 
@@ -181,6 +192,7 @@ def _plan_next_restore(
     assert repository is not None, "a backup is found through its repository"
     destinations = [name if backups.get(name) == backup else "" for name in repository.volumes]
     try:
+        _require_lost_members(view, destinations)
         node, operation_id = choose_restore_node(view, destinations), ids.new()
         changes = queue_restore(view, backup, destinations, node.id, operation_id, now, is_confirmed=True)
     except SwarmError as error:
@@ -189,6 +201,17 @@ def _plan_next_restore(
     for name, recovery in _set_state(found, RecoveryState.RESTORING).items():
         recoveries[name] = evolve(recovery, operation=operation_id if name in destinations else "")
     return _GroupPlan(recoveries, changes)
+
+
+def _require_lost_members(view: StoreView, names: Sequence[str]) -> None:
+    """Raise PRECONDITION if another member has its data again. That is newer than the backup, so an operator must choose."""
+    for volume in filter(None, map(view.volumes.get_by_name, list_other_members(view, filter(None, names)))):
+        if _has_node(view, volume):
+            text = (
+                f"the member with volume {volume.name} has its data again; join the machines with the other members' "
+                f"disks, or run `swarm volume restore {volume.name}` to return all members to the backup"
+            )
+            raise SwarmError(ErrorCode.PRECONDITION, text)
 
 
 def _set_state(

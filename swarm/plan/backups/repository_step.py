@@ -215,6 +215,7 @@ class RepositoryStep:
             phase=OperationPhase.RUNNING,
             node_id=source.node_id,
             replica=source.replica,
+            member_volumes=source.member_volumes or operation.member_volumes,
             outdated_replica="",
             started_at=self._now,
         )

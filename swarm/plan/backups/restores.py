@@ -8,6 +8,8 @@ DOWNLOADED to its end. The operation's ID is also the ID of its staged data.
 A download can take hours, so the swap is validated again before it begins. The swap must not do more than was
 requested: it never undoes a move, never replaces data that was unreachable at the time, and never restarts the services
 of a volume that has joined the group since. Until SWAPPING, a failure leaves the volumes untouched.
+
+A restore into a member's volumes always fills slot 1, and empties the other members (`plan/volumes/member_swap.py`).
 """
 
 from __future__ import annotations
@@ -25,12 +27,13 @@ from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Volume
 from swarm.model.path_records import build_copy_step
-from swarm.model.states import NodeState
+from swarm.model.states import Availability, NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.mounts import strip_digits
 from swarm.plan.backups.series import map_restored_lineages
 from swarm.plan.volumes.colocation import find_colocated_names, find_consumer_services
-from swarm.plan.volumes.member_sets import find_member_set
+from swarm.plan.volumes.member_sets import list_other_members, translate_to_first_slot
 from swarm.plan.volumes.migration import is_node_lost
 from swarm.plan.volumes.swap import (
     build_swap_transaction,
@@ -39,7 +42,9 @@ from swarm.plan.volumes.swap import (
     describe_untracked_consumer,
     find_swap_obstacle,
     get_staging_id,
+    list_member_nodes,
 )
+from swarm.plan.volumes.usage import is_used
 
 CONFIRMATION_TIMEOUT_S = 86400.0
 """Seconds for which a download waits for its confirmation. The downloaded data occupies disk space on the node
@@ -59,6 +64,12 @@ def list_unfinished_restores(view: StoreView) -> list[BackupOperation]:
 def list_destinations(operation: BackupOperation) -> list[str]:
     """Return the names of the volumes that a restore writes to."""
     return [name for name in operation.destinations if name]
+
+
+def list_replaced_volumes(view: StoreView, operation: BackupOperation) -> list[str]:
+    """Return the destinations of a restore, followed by the volumes of other members that it empties."""
+    names = list_destinations(operation)
+    return [*names, *list_other_members(view, names)]
 
 
 def map_retained_stagings(view: StoreView) -> dict[NodeId, tuple[str, ...]]:
@@ -83,9 +94,15 @@ def choose_restore_node(
     beside: Sequence[str] = (),
     allows_unsuitable: bool = False,
 ) -> Node:
-    """Return the node that should download a backup for these volumes. See `choose_staging_node` for the rules."""
+    """Return the node that should download a backup for these volumes. See `choose_staging_node` for the rules.
+
+    If a member's own node cannot run it, the member takes the node of another one, which must then find a new node.
+    """
     arriving = {name: other.node_id for other in list_unfinished_restores(view) for name in list_destinations(other)}
     names = [name for name in destinations if name]
+    if alternatives := list_member_nodes(view, names):
+        own = (view.node(id) for _, id in _find_live_primaries(view, names))
+        return next((it for it in own if it and it.spec.availability is Availability.ACTIVE), alternatives[0])
     return choose_staging_node(view, names, beside=beside, arriving=arriving, allows_unsuitable=allows_unsuitable)
 
 
@@ -103,13 +120,14 @@ def queue_restore(
     """Return the transaction that creates a restore of `backup` on a node. Raises PRECONDITION if it could not succeed.
 
     `destinations` names the volume that receives each of the repository's volumes; an empty name skips that volume. A
-    destination that differs from the name in the backup must be a new volume.
+    destination that differs from the name in the backup must be a new volume, or slot 1's in place of another member's.
     """
     names = [name for name in destinations if name]
+    emptied = list_other_members(view, names)
     for other in list_unfinished_restores(view):
         # A swap that is stuck must not prevent the restore that replaces it.
         is_stuck = other.phase is OperationPhase.SWAPPING and bool(other.error)
-        if not is_stuck and (shared := sorted(set(names) & set(other.destinations))):
+        if not is_stuck and (shared := sorted({*names, *emptied} & set(other.destinations))):
             hint = f"wait for it, or run `swarm volume restore {shared[0]} --cancel`"
             raise SwarmError(ErrorCode.PRECONDITION, f"volume {shared[0]} is already being restored", {"hint": hint})
     operation = BackupOperation(
@@ -120,18 +138,18 @@ def queue_restore(
         snapshot=backup.snapshot,
         destinations=tuple(destinations),
         size_bytes=backup.size_bytes,
-        affected_volumes=tuple(sorted(find_colocated_names(view, names))),
-        replaced_nodes=tuple(sorted({node_id for _, node_id in _find_live_primaries(view, names)})),
+        affected_volumes=tuple(sorted(find_colocated_names(view, [*names, *emptied]))),
+        replaced_nodes=tuple(sorted({node_id for _, node_id in _find_live_primaries(view, [*names, *emptied])})),
         is_confirmed=is_confirmed,
         requested_by=requested_by,
         created_at=now,
+        member_volumes=backup.member_volumes,
     )
     if taken := _find_taken_name(view, operation):
         raise SwarmError(ErrorCode.PRECONDITION, f"volume {taken} already exists", {"hint": "choose another name"})
-    if members := find_member_set(view, *names):
-        text = f"volume {names[0]} belongs to a member of {members.service.spec.name}, whose peers would undo a restore"
-        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "restore into a new volume with --as"})
-    check_swap(view, names, node_id)
+    if reason := _describe_former_members(view, operation):
+        raise SwarmError(ErrorCode.PRECONDITION, reason)
+    check_swap(view, names, node_id, emptied)
     return (Create(operation),)
 
 
@@ -167,23 +185,41 @@ def advance_restore(view: StoreView, operation: BackupOperation, now: Instant, i
 def _find_obstacle(view: StoreView, operation: BackupOperation) -> str:
     """Return why a downloaded restore can no longer do what was requested, or an empty string if it can."""
     names = list_destinations(operation)
+    emptied = list_other_members(view, names)
     if view.backups.get_repository(operation.repository) is None:
         return "the backup target was removed"
     if taken := _find_taken_name(view, operation):
         return f"volume {taken} was created during the restore"
-    for name, node_id in _find_live_primaries(view, names):
-        if node_id not in (operation.node_id, *operation.replaced_nodes):
+    for name, node_id in _find_live_primaries(view, [*names, *emptied]):
+        if node_id not in operation.replaced_nodes and (node_id != operation.node_id or name in emptied):
             return f"volume {name} is on {format_node_name(view, node_id)} now, and was not when the restore began"
-    if added := sorted(find_colocated_names(view, names) - set(operation.affected_volumes)):
+    if added := sorted(find_colocated_names(view, [*names, *emptied]) - set(operation.affected_volumes)):
         return f"volume {added[0]} is now used together with {', '.join(names)}, and was not when the restore began"
-    return find_swap_obstacle(view, names, operation.node_id)
+    return _describe_former_members(view, operation) or find_swap_obstacle(view, names, operation.node_id, emptied)
+
+
+def _describe_former_members(view: StoreView, operation: BackupOperation) -> str:
+    """Describe the volumes that would undo the restore of a member whose service was removed, or return an empty string.
+
+    Without the service, only their names tell that they belong together, which is not enough to empty them.
+    """
+    repository = view.backups.get_repository(operation.repository)
+    for name in repository.volumes if repository is not None and operation.member_volumes else ():
+        if name in operation.destinations and not find_consumer_services(view, name):
+            alike = (it for it in view.volumes.all() if it.name != name and strip_digits(it.name) == strip_digits(name))
+            if others := sorted(it.name for it in alike if is_used(it) and it.name not in operation.destinations):
+                return (
+                    f"volume {name} was a member's, and {', '.join(others)} would keep their data; deploy the service "
+                    "first, so that all members are restored, or restore into a new volume with --as"
+                )
+    return ""
 
 
 def _find_taken_name(view: StoreView, operation: BackupOperation) -> str:
     """Return a destination that must be a new volume but exists or is mounted by a service, or an empty string."""
     repository = view.backups.get_repository(operation.repository)
     for source, name in zip(() if repository is None else repository.volumes, operation.destinations, strict=False):
-        if name and name != source:
+        if name and name not in (source, translate_to_first_slot(view, source)):
             volume = view.volumes.get_by_name(name)
             if (volume is not None and not volume.is_unlisted) or find_consumer_services(view, name):
                 return name
@@ -198,7 +234,9 @@ def _find_live_primaries(view: StoreView, names: Sequence[str]) -> Iterator[tupl
 
 def _start_swap(view: StoreView, operation: BackupOperation, now: Instant, ids: IdGenerator) -> Transaction:
     names, lineages = list_destinations(operation), map_restored_lineages(view, operation)
-    swap = build_swap_transaction(view, names, operation.node_id, operation.id, now, ids, lineages)
+    swap = build_swap_transaction(
+        view, names, operation.node_id, operation.id, now, ids, lineages, list_other_members(view, names)
+    )
     volumes = [change.object for change in swap if isinstance(change, Create | Update)]
     tokens = [
         primary.generation.token
@@ -226,7 +264,7 @@ def _follow_swap(view: StoreView, operation: BackupOperation, now: Instant) -> T
         elif not any(token in (generation.token, *generation.includes) for generation in generations):
             return _finish(operation, now, f"volume {name} was removed or given other data before the swap completed")
     if not errors:
-        return _finish(operation, now)
+        return _follow_emptied_members(view, operation, now)
     node = view.node(operation.node_id)
     if node is None:
         return _finish(operation, now, "the node left the cluster before it completed the swap; run the restore again")
@@ -237,6 +275,20 @@ def _follow_swap(view: StoreView, operation: BackupOperation, now: Instant) -> T
         error = f"node {hostname} runs an older version of swarm; upgrade it to complete the swap"
     error = f"node {hostname} is down, and completes the swap when it returns" if is_node_lost(node) else error
     return () if error == operation.error else (Update(evolve(operation, error=error)),)
+
+
+def _follow_emptied_members(view: StoreView, operation: BackupOperation, now: Instant) -> Transaction:
+    """Return the change that ends the operation once the other members' nodes, if they are up, have set their data aside."""
+    volumes = filter(None, map(view.volumes.get_by_name, list_other_members(view, list_destinations(operation))))
+    errors = [
+        it.promotion.error and f"node {it.hostname} cannot set volume {volume.name} aside: {it.promotion.error}"
+        for volume in volumes
+        for it in volume.homes
+        if it.promotion is not None and not is_node_lost(view.node(it.node_id))
+    ]
+    if not errors:
+        return _finish(operation, now)
+    return () if max(errors) == operation.error else (Update(evolve(operation, error=max(errors))),)
 
 
 def _finish(operation: BackupOperation, now: Instant, error: str = "") -> Transaction:

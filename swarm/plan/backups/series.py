@@ -61,11 +61,12 @@ def is_current(view: StoreView, backup: Backup) -> bool:
 
 
 def describe_backup(view: StoreView, repository: BackupRepository, backup: Backup) -> str:
-    """Return a few words on what sets a backup apart from a good one of the current data, or an empty string."""
+    """Return a few words on what sets a backup apart from a good one of the current data, and on its member, or ""."""
     notes = {
         "damaged": backup.is_damaged,
         "may be damaged": repository.needs_repair and not backup.is_damaged,
         "other cluster": backup.is_foreign,
         "earlier data": not backup.is_foreign and is_other_data(view, repository, backup),
+        f"from {', '.join(backup.member_volumes)}": bool(backup.member_volumes),
     }
     return ", ".join(note for note, applies in notes.items() if applies)

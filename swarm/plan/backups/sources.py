@@ -6,6 +6,8 @@ A backup of volumes is made in one of two ways:
   new replica. The round begins after the backup was queued, so the replica has every write acknowledged before then.
 - Otherwise the primary node takes a local snapshot and uploads it.
 
+A backup of a service's members is always a local snapshot, of one member that is ready when the backup starts.
+
 A condition that ends by itself, such as a move, delays the operation. Anything that needs an operator fails it.
 """
 
@@ -29,6 +31,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.replicas import ReplicationRound, VolumeReplica
 from swarm.plan.backups.operations import LEADER_KINDS, RESTORE_KINDS
 from swarm.plan.backups.recovery_state import is_volume_recovering
+from swarm.plan.volumes.member_sets import FIRST_SLOT, MemberSet, find_member_set
 from swarm.plan.volumes.readiness import find_volume_problem
 from swarm.plan.volumes.replication import find_common_replicas, merge_replication_rules
 from swarm.plan.volumes.uncovered import find_backup_obstacle
@@ -48,6 +51,7 @@ class Ready:
 
     node_id: NodeId = NO_NODE
     replica: str = ""
+    member_volumes: tuple[str, ...] = ()
 
 
 @frozen
@@ -82,6 +86,8 @@ def check_readiness(view: StoreView, repository: BackupRepository, operation: Ba
     if operation.kind in LEADER_KINDS:
         return Ready()
     if operation.kind is OperationKind.BACK_UP_VOLUMES:
+        if members := find_member_set(view, *repository.volumes):
+            return _choose_member(view, members, repository, deadline)
         return _check_volume_backup(view, repository, operation, deadline)
     if operation.kind in RESTORE_KINDS and not view.backups.get(Kind.BACKUP, f"{repository.id}@{operation.snapshot}"):
         return Blocked(f"backup {operation.snapshot} no longer exists in {repository.target}: choose another backup")
@@ -128,11 +134,29 @@ def start_backup_round(operation: BackupOperation, step: NeedsRound, transfer_to
     return (*changes, Update(waiting))
 
 
-def _check_volume_backup(
-    view: StoreView, repository: BackupRepository, operation: BackupOperation, deadline: Instant
-) -> Readiness:
+def _choose_member(view: StoreView, members: MemberSet, repository: BackupRepository, deadline: Instant) -> Readiness:
+    """Prefer the member of the latest backup, whose node reads only what has changed. A failure passes the turn on."""
+    service, slots = members.service.spec.name, members.list_ready_slots(view)
+    if not set(repository.volumes) <= set(members.list_names(FIRST_SLOT)):
+        return Blocked(f"the members of service {service} are now backed up together: try again")
+    latest, failure = view.backups.find_latest_backup(repository.id), repository.backup_failure
+    options = [tuple([members.translate(name, slot) for name in repository.volumes]) for slot in slots]
+    options.sort(key=lambda names: latest is None or names != latest.member_volumes)
+    turn = failure.count % len(options) if failure is not None and options else 0
+    obstacles: list[Readiness] = []
+    for names in options[turn:] + options[:turn]:
+        volumes = _check_volumes(view, names, deadline)
+        result = _check_node(view, volumes[0].nodes[0], deadline) if isinstance(volumes, list) else volumes
+        if isinstance(result, Ready):
+            return evolve(result, member_volumes=names)
+        obstacles.append(result)
+    return next(iter(obstacles), Blocked(f"no member of service {service} is ready; see `swarm svc why {service}`"))
+
+
+def _check_volumes(view: StoreView, names: Sequence[str], deadline: Instant) -> list[Volume] | Waiting | Blocked:
+    """Return the named volumes, or the reason why they cannot be read as one snapshot."""
     volumes: list[Volume] = []
-    for name in repository.volumes:
+    for name in names:
         volume = view.volumes.get_by_name(name)
         if volume is None or volume.is_unlisted:
             return Blocked(f"volume {name} was removed")
@@ -144,6 +168,15 @@ def _check_volume_backup(
         return Blocked(f"volumes that are used together are on different nodes ({where}): use `swarm volume move`")
     if uncovered := find_backup_obstacle(view, volumes):
         return Blocked(uncovered)
+    return volumes
+
+
+def _check_volume_backup(
+    view: StoreView, repository: BackupRepository, operation: BackupOperation, deadline: Instant
+) -> Readiness:
+    volumes = _check_volumes(view, repository.volumes, deadline)
+    if not isinstance(volumes, list):
+        return volumes
     # The new replica has arrived, so the primary node is no longer needed.
     for replica in find_common_replicas(volumes) if operation.outdated_replica else ():
         is_new = replica.node_id == operation.node_id and replica.moment != operation.outdated_replica

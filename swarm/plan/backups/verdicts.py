@@ -175,6 +175,15 @@ def judge_start(
     )
 
 
+def judge_completion(*, has_check: bool) -> VerificationResult:
+    """Return the verdict if a member's verify command has exited with 0, instead of serving the data."""
+    if has_check:
+        text = "the check command did not run, because the verify command had already exited"
+        return VerificationResult(VerificationOutcome.INCONCLUSIVE, text, "make the verify command keep running")
+    limit = "the verify command exited with 0, so its server was not observed"
+    return VerificationResult(VerificationOutcome.STARTED, limits=(limit,))
+
+
 def judge_failed_start(service: str, error: str, report: StartReport) -> VerificationResult:
     """Return the verdict on a task that has exited or become unhealthy, provided that isolation is not the cause."""
     return evolve(
@@ -231,7 +240,7 @@ def list_limits(
         subject = "only jobs mount" if consumers else "no service mounts"
         yield f"{subject} {format_list(list(copies))}, so only the files were checked"
     elif result.outcome is VerificationOutcome.STARTED:
-        if not result.has_health_check:
+        if not result.has_health_check and started.service.spec.members is None:
             yield f"service {result.service} has no health check, so it only had to keep running"
         if others := [it.service.spec.name for it in consumers if it is not started]:
             yield f"not started: {format_list(others)}"

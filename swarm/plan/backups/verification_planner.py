@@ -20,10 +20,10 @@ from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Task, Volume
 from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
-from swarm.plan.backups.groups import find_backup_groups
+from swarm.plan.backups.groups import find_repository_group
 from swarm.plan.backups.recovery_state import is_repository_recovering
 from swarm.plan.backups.restores import list_unfinished_restores
-from swarm.plan.backups.schedule import find_earliest, find_latest_valid_backup
+from swarm.plan.backups.schedule import find_latest_valid_backup
 from swarm.plan.backups.verification_schedule import find_next_attempt_time
 from swarm.plan.backups.verifications import (
     VerificationStep,
@@ -33,6 +33,7 @@ from swarm.plan.backups.verifications import (
 )
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
+from swarm.plan.volumes.member_sets import translate_to_first_slot
 
 ALL_KEY = "all"
 """The key that replans all repositories. It cannot be a repository's ID, which contains a slash."""
@@ -90,7 +91,8 @@ class VerificationsPlanner:
         busy = {operation.node_id for operation in list_unfinished_restores(view)}
         for key in keys:
             if key.startswith(VOLUME_KEY_PREFIX):
-                again += [it.id for it in view.backups.list_volume_repositories(key.removeprefix(VOLUME_KEY_PREFIX))]
+                name = translate_to_first_slot(view, key.removeprefix(VOLUME_KEY_PREFIX))
+                again += [it.id for it in view.backups.list_volume_repositories(name)]
                 continue
             operations = [it for it in view.backups.list_operations(key) if _is_open(it)]
             (memory.running.add if operations else memory.running.discard)(key)
@@ -126,11 +128,10 @@ def _plan_schedule(
     A node has one scheduled copy at a time, and none during a restore. `busy` gains the node that is chosen.
     """
     repository = view.backups.get_repository(id)
-    volume = None if repository is None else view.volumes.get_by_name(next(iter(repository.volumes), ""))
-    if repository is None or volume is None or volume.is_unlisted:
+    group = None if repository is None else find_repository_group(view, id, next(iter(repository.volumes), ""))
+    if repository is None or group is None:
         return (), None
-    groups = [group for group in find_backup_groups(view, volume) if group.repository_id == id]
-    due_at = find_earliest(find_next_attempt_time(view, group, repository, now) for group in groups)
+    due_at = find_next_attempt_time(view, group, repository, now)
     backup = find_latest_valid_backup(view, id, now)
     if due_at is None or backup is None or due_at > now:
         return (), due_at

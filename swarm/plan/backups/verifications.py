@@ -213,10 +213,24 @@ class VerificationStep:
             return self._decide(failure)
         if consumer is None:
             return self._decide(VerificationResult(VerificationOutcome.RESTORED))
+        if obstacle := self._find_member_obstacle(consumer.service.spec):
+            return self._decide(obstacle)
         settings = verdicts.build_task_settings(consumer, self._copies, self._operation.id, self._verification.command)
         if reason := self._find_denial(build_sandbox_spec(consumer.service.spec, settings)):
             return self._decide(_give_up(reason, "ask an admin"))
         return self._start_task(consumer, settings)
+
+    def _find_member_obstacle(self, spec: ServiceSpec) -> VerificationResult | None:
+        """Return the result if the task would run a member's own command, which waits for the other members forever."""
+        node = self._view.node(self._operation.node_id)
+        if spec.members is not None and not spec.members.verify:
+            remedy = "set `verify` in x-members, or --member-verify, to a command that serves one member's data"
+            return _give_up(f"a member of service {spec.name} cannot start without the others", remedy)
+        if spec.members is not None and node is not None and node.description.version < Feature.MEMBERS:
+            return _give_up(
+                f"node {node.description.hostname} runs an older version of swarm", "upgrade it, or use --node"
+            )
+        return None
 
     def _find_denial(self, spec: ServiceSpec) -> str:
         """Return why the task would exceed the rights of its author or, on a schedule, the quota of its stack's owners."""
@@ -269,6 +283,8 @@ class VerificationStep:
             return self._decide(
                 suspicion or verdicts.judge_start(consumer, self._copies, report, has_waited=has_waited)
             )
+        if consumer.service.spec.members is not None and status.exit_code == 0 and not report.has_started:
+            return self._decide(suspicion or verdicts.judge_completion(has_check=bool(self._verification.command)))
         missing = verdicts.list_missing_dependencies(self._view, consumer, self._copies)
         if suspicion is not None:
             return self._decide(evolve(verdicts.judge_isolation(consumer, self._copies, missing), output=report.output))

@@ -26,6 +26,7 @@ from swarm.model.cluster import BackupWriter, Cluster
 from swarm.model.features import Feature
 from swarm.model.ids import NEVER, Instant
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.mounts import strip_digits
 
 CLUSTER_TAG = "cluster"
 """The snapshot tag that holds the cluster's ID, in the `cluster` repository."""
@@ -33,6 +34,8 @@ WRITER_TAG = "writer"
 UPLOAD_TAG = "upload"
 LINEAGE_TAG = "lineage"
 """The snapshot tag that holds `Backup.lineages`, separated by spaces."""
+MEMBER_TAG = "member"
+"""The snapshot tag that holds `Backup.member_volumes`, separated by spaces."""
 IN_PLACE_TAG = "in-place"
 """The tag of a snapshot that was read from the volumes' own files. Only its node can tell that they stayed unchanged."""
 WRITERS_MAX = 16
@@ -71,6 +74,7 @@ def build_origin_tags(view: StoreView, operation: BackupOperation) -> dict[str, 
     if not records_origins(view):
         return {}
     tags = {WRITER_TAG: list_writers(view)[0].id, UPLOAD_TAG: operation.id, LINEAGE_TAG: " ".join(operation.lineages)}
+    tags[MEMBER_TAG] = " ".join(operation.member_volumes)
     return {name: value for name, value in tags.items() if value}
 
 
@@ -87,6 +91,13 @@ def record_origin(
     backup = evolve(
         backup, writer=get_snapshot_writer(tags), lineages=lineages if len(lineages) == len(repository.volumes) else ()
     )
+    # A restore uses these names as paths, so they must be those of another slot and nothing else.
+    names = tags.get(MEMBER_TAG, "")[
+        : len(" ".join(repository.volumes)) + ID_LENGTH_MAX * len(repository.volumes)
+    ].split()
+    is_valid = [*map(strip_digits, names)] == [*map(strip_digits, repository.volumes)]
+    if is_valid and view.versions.supports(Feature.MEMBERS):
+        backup = evolve(backup, member_volumes=tuple(names))
     return evolve(backup, is_foreign=_is_foreign(view, target, repository, backup, tags.get(UPLOAD_TAG, "")))
 
 

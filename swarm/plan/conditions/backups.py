@@ -23,6 +23,7 @@ from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, condition
 from swarm.plan.conditions.subjects import BACKUPS, CLUSTER, SERVICE
 from swarm.plan.formatting import LISTED_NAMES_MAX, format_list
 from swarm.plan.volumes.colocation import find_consumer_services
+from swarm.plan.volumes.member_sets import translate_to_first_slot
 from swarm.plan.volumes.usage import has_data
 
 BACKUP_GRACE_S = 600.0
@@ -161,7 +162,7 @@ def assess_unprotected_volumes(view: StoreView, cluster: Cluster, now: Instant) 
         if volume.name not in covered and has_data(volume)
         if any(service.id not in partly_covered for service in find_consumer_services(view, volume.name))
     )
-    if names:
+    if names := list(dict.fromkeys(translate_to_first_slot(view, name) for name in names)):  # members share one policy
         commands = [f"swarm volume update {quote_for_shell(it)} --backup {quote_for_shell(target)}" for it in names]
         text = f"the cluster has a backup target, but these volumes are not backed up: {format_list(names)}"
         yield Problem(Level.SUGGESTION, "not backed up", text, "\n".join(commands[:LISTED_NAMES_MAX]))

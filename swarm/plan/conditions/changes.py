@@ -23,10 +23,9 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.inventory import DataMount
 from swarm.model.volumes.local import Volume
-from swarm.plan.backups.groups import list_covered_volumes, list_regrouped_volumes
+from swarm.plan.backups.groups import find_grouped_names, list_covered_volumes, list_regrouped_volumes
 from swarm.plan.conditions.catalog import ObjectKey, list_objects
 from swarm.plan.conditions.subjects import CLUSTER_ID
-from swarm.plan.volumes.colocation import find_colocated_names
 from swarm.plan.volumes.usage import is_used
 
 SCOPE_PREFIX = "@"
@@ -136,7 +135,7 @@ def expand_scope(view: StoreView, subject: SubjectType, scope: str) -> list[str]
     if scope.startswith(_ROUTES_SCOPE):
         return [use.service_id for use in view.routes.list_uses(scope.removeprefix(_ROUTES_SCOPE))]
     if scope.startswith(_GROUP_SCOPE):
-        return sorted(find_colocated_names(view, [scope.removeprefix(_GROUP_SCOPE)]))
+        return find_grouped_names(view, [scope.removeprefix(_GROUP_SCOPE)])
     if scope.startswith(_SERVICE_SCOPE):
         service = view.service(ServiceId(scope.removeprefix(_SERVICE_SCOPE)))
         return [] if service is None else list_covered_volumes(view, service)
@@ -149,5 +148,5 @@ def expand_scope(view: StoreView, subject: SubjectType, scope: str) -> list[str]
         ]
     if subject is SubjectType.BACKUP and (repository := view.backups.get_repository(id)) is not None:
         # Any of the volumes may be the one that names the group. The others have nothing to report.
-        return sorted(find_colocated_names(view, repository.volumes)) or [repository.id]
+        return find_grouped_names(view, repository.volumes) or [repository.id]
     return [object_id for _, object_id in list_objects(view, subject)]

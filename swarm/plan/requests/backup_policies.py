@@ -26,6 +26,7 @@ from swarm.plan.rehearsals import is_rehearsal, make_rehearsal_error
 from swarm.plan.requests.volumes import find_volume
 from swarm.plan.volumes.consumers import list_untracked_mounts
 from swarm.plan.volumes.directories import build_volume_transaction
+from swarm.plan.volumes.member_sets import list_counterparts
 from swarm.plan.volumes.usage import has_data
 
 _UNSUPPORTED_HINT = "only named volumes on the nodes' own disks are backed up"
@@ -51,17 +52,36 @@ class SetBackupPolicyParameters(Protocol):
 
 
 def set_backup_policy(view: StoreView, request: SetBackupPolicyParameters, now: Instant) -> Transaction:
-    """Return the transaction that changes a volume's backup policy. Existing backups are not touched."""
+    """Return the transaction that changes a volume's backup policy, which the volumes of a service's members share.
+    Existing backups are not touched.
+    """
     refuse_unsupported_volume(view, request.name)
     if problem := find_volume_name_problem(request.name):
         raise SwarmError(ErrorCode.INVALID, problem)
     stored = view.volumes.get_by_name(request.name) if request.may_create else find_volume(view, request.name)
     volume = evolve(stored or Volume(request.name, created_at=now), is_unlisted=False)
-    policy = _merge_backup_policy(volume.backup, request)
-    transaction = build_volume_transaction(stored, apply_backup_policy(view, volume, policy, now))
-    if volume.backup is not None and (policy is None or policy.target != volume.backup.target):
-        return (*transaction, *protect_shared_backups(view, [volume.name], now))
-    return transaction
+    peers = [
+        it
+        for it in map(view.volumes.get_by_name, list_counterparts(view, volume.name)[1:])
+        if it and not it.is_unlisted
+    ]
+    policy = _merge_backup_policy(next((it.backup for it in (volume, *peers) if it.backup), None), request)
+    changes = [*build_volume_transaction(stored, apply_backup_policy(view, volume, policy, now))]
+    for peer in peers:
+        changes += build_volume_transaction(
+            peer, apply_backup_policy(view, peer, _keep_cutoff(peer, policy, request), now)
+        )
+    leaving = [
+        it.name for it in (volume, *peers) if it.backup and (policy is None or policy.target != it.backup.target)
+    ]
+    return (*changes, *protect_shared_backups(view, leaving, now))
+
+
+def _keep_cutoff(peer: Volume, policy: BackupPolicy | None, request: SetBackupPolicyParameters) -> BackupPolicy | None:
+    """Return another member's new policy for `peer`. A cutoff that only the peer has keeps protecting older backups."""
+    if policy is None or peer.backup is None or _applies_to_all_backups(request):
+        return policy
+    return evolve(policy, keeps_before=max(policy.keeps_before, peer.backup.keeps_before))
 
 
 def _merge_backup_policy(old: BackupPolicy | None, request: SetBackupPolicyParameters) -> BackupPolicy | None:
@@ -72,16 +92,19 @@ def _merge_backup_policy(old: BackupPolicy | None, request: SetBackupPolicyParam
             raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "add --backup TARGET"})
         return None
     base = old or BackupPolicy(target)
-    # A deploy or a setup script names the target each time it runs, so a retention rule applies to older backups only
-    # if the request names no target.
-    applies_to_all = request.keep is not None and request.target is None
     return BackupPolicy(
         target,
         base.schedule if request.schedule is None else request.schedule,
         base.keep if request.keep is None else request.keep,
-        keeps_before=NEVER if applies_to_all else base.keeps_before,
+        keeps_before=NEVER if _applies_to_all_backups(request) else base.keeps_before,
         verify=base.verify if request.verify is None else request.verify,
     )
+
+
+def _applies_to_all_backups(request: SetBackupPolicyParameters) -> bool:
+    # A deploy or a setup script names the target each time it runs, so a retention rule applies to older backups only
+    # if the request names no target.
+    return request.keep is not None and request.target is None
 
 
 def apply_backup_policy(view: StoreView, volume: Volume, policy: BackupPolicy | None, now: Instant) -> Volume:

@@ -21,19 +21,21 @@ def add_backup_statuses(view: StoreView, volumes: tuple[VolumeView, ...], now: I
     for group in list_backup_groups(view):
         if members := names.intersection(group.covered_names):
             status = _build_status(view, group, now)
-            statuses |= {name: (*statuses.get(name, ()), _adapt_to_member(status, name)) for name in sorted(members)}
+            statuses |= {
+                name: (*statuses.get(name, ()), _adapt_to_member(group, status, name)) for name in sorted(members)
+            }
     return tuple([evolve(it, backups=statuses[it.volume.name]) if it.volume.name in statuses else it for it in volumes])
 
 
 def add_volume_backup_statuses(view: StoreView, entry: VolumeView, now: Instant) -> VolumeView:
     """Return one local volume's view, including its backup status. Only the volumes used together with it are read."""
-    statuses = [_build_status(view, group, now) for group in find_backup_groups(view, entry.volume)]
-    return evolve(entry, backups=tuple([_adapt_to_member(status, entry.volume.name) for status in statuses]))
+    name, groups = entry.volume.name, find_backup_groups(view, entry.volume)
+    return evolve(entry, backups=tuple([_adapt_to_member(it, _build_status(view, it, now), name) for it in groups]))
 
 
-def _adapt_to_member(status: BackupStatus, name: str) -> BackupStatus:
+def _adapt_to_member(group: BackupGroup, status: BackupStatus, name: str) -> BackupStatus:
     """Return a group's status as it applies to one member. An unused member has the policies, but is in no backup."""
-    if name in status.volumes:
+    if name in status.volumes or group.first_slot_names:
         return status
     return evolve(status, latest=None, checked_at=NEVER, verifications=VerificationHistory())
 

@@ -12,6 +12,7 @@ from swarm.plan.backups.passwords import may_have_former_key
 from swarm.plan.backups.schedule import find_latest_valid_backup, find_newest_backup
 from swarm.plan.backups.series import describe_backup, is_other_data
 from swarm.plan.backups.storage_problems import describe_other_writer
+from swarm.plan.volumes.member_sets import list_counterparts
 
 
 def build_target_view(view: StoreView, target: BackupTarget, now: Instant | None = None) -> BackupTargetView:
@@ -56,13 +57,15 @@ def list_target_volumes(view: StoreView, name: str) -> list[str]:
 
 
 def list_volume_backups(view: StoreView, name: str, user: User | None) -> tuple[VolumeBackupView, ...]:
-    """Return the backups that hold a volume, newest first, including those of earlier groups and targets.
+    """Return the backups that hold a volume, newest first, including those of earlier groups and targets. A
+    member's volume has those of all members.
 
     `user` is None for an operator on a node. A deployer sees only backups in which every volume is their own.
     """
+    stored = {it.id: it for own in list_counterparts(view, name) for it in view.backups.list_volume_repositories(own)}
     backups = [
         VolumeBackupView(backup, repository.target, repository.volumes, describe_backup(view, repository, backup))
-        for repository in view.backups.list_volume_repositories(name)
+        for repository in stored.values()
         if user is None or user.access is UserRole.ADMIN or all(owns_name(user, it) for it in repository.volumes)
         for backup in view.backups.list_backups(repository.id)
     ]

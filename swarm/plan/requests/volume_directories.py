@@ -42,6 +42,8 @@ from swarm.plan.volumes.directories import (
 )
 from swarm.plan.volumes.first_use import holds_usable_data
 from swarm.plan.volumes.lineage import record_lineage
+from swarm.plan.volumes.member_sets import list_other_members
+from swarm.plan.volumes.member_swap import choose_member_directories, empty_members, list_member_tasks
 from swarm.plan.volumes.migration import cancel_move, find_volumes_moving_together, is_node_lost
 from swarm.plan.volumes.promotion import derive_promoted_generation, replace_primaries
 from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obstacle, find_reason_to_keep_directory
@@ -123,10 +125,13 @@ def promote_directory(
         raise SwarmError(ErrorCode.PRECONDITION, text)
     if chosen is not None and request.token not in (None, chosen.token):
         raise SwarmError(ErrorCode.OUT_OF_DATE, f"directory {request.directory} has changed; inspect the volume again")
-    choices, id = _choose_group_directories(view, volume, chosen), ids.new()
-    companions = _map_companions(view, volume, choices)
+    members, id = choose_member_directories(view, volume, chosen), ids.new()
+    choices = _choose_group_directories(view, volume, chosen)
+    companions = _map_companions(view, volume, members or choices)
     if request.companions not in (None, companions):
         raise SwarmError(ErrorCode.OUT_OF_DATE, f"the group of volume {volume.name} has changed; try again")
+    if members:
+        return _promote_members(view, members, companions, id, ids)
     if request.companions is None and chosen is not None and chosen.marker.role is not DirectoryRole.REPLICA:
         choices = [(volume, chosen)]  # An older client has not told its user about the other volumes.
     promoted: dict[str, Volume] = {}
@@ -149,9 +154,31 @@ def promote_directory(
     return tuple(dict.fromkeys(changes))
 
 
+def _promote_members(
+    view: StoreView,
+    choices: Sequence[tuple[Volume, VolumeDirectory]],
+    companions: Mapping[str, str],
+    id: str,
+    ids: IdGenerator,
+) -> Transaction:
+    """Return the transaction that gives members their chosen directories, each on its own node, and empties the others."""
+    names = [member.name for member, _ in choices]
+    emptied = list_other_members(view, names)
+    replacement, promoted = DataReplacement(id, stopped_tasks=list_member_tasks(view, [*names, *emptied])), []
+    for member, directory in choices:
+        after = _promote_directory_on_node(view, member, find_node(view, directory.node_id), directory, ids)
+        record = evolve(replacement, promoted_with_group=companions.get(member.name, ""))
+        promoted.append(record_replacement(view, member, record_lineage(view, member, after), record))
+    others = empty_members(view, emptied, promoted, replacement, max(it.changed_at for it in promoted), ids)
+    return (*map(Update, promoted), *others)
+
+
 def preview_promotion(view: StoreView, volume: Volume, directory_id: str) -> PromotionPreview:
     """Return what a promotion does to the other volumes of the group. An empty ID stands for a new, empty directory."""
     chosen = _find_directory_by_id(view, volume, directory_id) if directory_id else None
+    if members := choose_member_directories(view, volume, chosen):
+        emptied = list_other_members(view, [member.name for member, _ in members])
+        return PromotionPreview(_map_companions(view, volume, members), emptied=tuple(emptied))
     changed = _map_companions(view, volume, _choose_group_directories(view, volume, chosen))
     others = [it.name for it in find_volume_group(view, volume) if it.homes and it.name != volume.name]
     keeps_data = chosen is not None and chosen.is_mounted_path and chosen.node_id in volume.nodes

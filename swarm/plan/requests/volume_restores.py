@@ -40,12 +40,19 @@ from swarm.plan.backups.restores import (
     cancel_restore,
     choose_restore_node,
     list_destinations,
+    list_replaced_volumes,
     list_unfinished_restores,
     queue_restore,
 )
 from swarm.plan.requests.backup_views import list_volume_backups
 from swarm.plan.requests.lookup import find_node
 from swarm.plan.requests.volume_archives import check_destination_name
+from swarm.plan.volumes.member_sets import (
+    find_member_set,
+    list_counterparts,
+    list_other_members,
+    translate_to_first_slot,
+)
 from swarm.plan.volumes.swap import SwapPreview, preview_swap
 
 
@@ -88,14 +95,19 @@ def start_restore(
 ) -> Transaction:
     """Return the transaction that creates the restore `id`. `user` is None for an operator on a node."""
     chosen = select_backup(view, request.name, request.at, request.snapshot, now)
-    destinations = name_destinations(chosen.volumes, request.name, request.new_name)
+    name = _find_name_in_backup(view, request.name, chosen)
+    destinations = name_destinations(chosen.volumes, name, request.new_name)
     authorize_restore(view, user, chosen.volumes, destinations)
     # A restore into a new volume replaces nothing, so its warning is enough.
     if request.at is None and not request.snapshot and not request.new_name:
-        _refuse_doubtful_choice(view, request.name, chosen.backup)
+        _refuse_doubtful_choice(view, name, chosen.backup)
     if not request.new_name:
-        bystanders = find_bystanders(view, request.name, destinations)
-        destinations = tuple(["" if name in bystanders else name for name in destinations])
+        destinations = _choose_replaced_volumes(view, name, chosen.volumes)
+    elif taken := [it for it in destinations if find_member_set(view, it)]:
+        text = f"cannot restore as {taken[0]}: that name belongs to a member of a service"
+        raise SwarmError(
+            ErrorCode.PRECONDITION, text, {"hint": "choose another name, or omit --as to restore in place"}
+        )
     node = find_named_node(view, user, request.node) or choose_restore_node(view, destinations, beside=chosen.volumes)
     is_confirmed = request.is_confirmed or bool(request.new_name)
     queued = queue_restore(
@@ -111,6 +123,22 @@ def start_restore(
         for change in cancel_restore(view, other, f"canceled to make way for a restore by {author}", now)
     ]
     return (*(Update(stored) for stored in guarded if stored is not None), *canceled, *queued)
+
+
+def _find_name_in_backup(view: StoreView, name: str, chosen: VolumeBackupView) -> str:
+    """Return the name that one of a volume's listed backups has for it, which may be another member's."""
+    return next(it for it in list_counterparts(view, name) if it in chosen.volumes)
+
+
+def _choose_replaced_volumes(view: StoreView, name: str, volumes: Sequence[str]) -> tuple[str, ...]:
+    """Return the destinations for a restore in place of `name`, from a backup of `volumes`."""
+    # A backup from before the service had members may hold further volumes, and even those of several slots.
+    if members := find_member_set(view, name):
+        return tuple(
+            [members.translate(it) if members.find_slot(it) == members.find_slot(name) else "" for it in volumes]
+        )
+    bystanders = find_bystanders(view, name, volumes)
+    return tuple(["" if it in bystanders or find_member_set(view, it) else it for it in volumes])
 
 
 def find_named_node(view: StoreView, user: User | None, name: str) -> Node | None:
@@ -151,6 +179,10 @@ def select_backup(view: StoreView, name: str, at: Instant | None, snapshot: str,
         if not matches:
             raise SwarmError(ErrorCode.NOT_FOUND, f"volume {name} has no backup {quote_input(snapshot)}", details)
         return matches[0]
+    # Backups that other slots made before they became members may hold other data, so they are only the last resort.
+    first = translate_to_first_slot(view, name)
+    if own := tuple([it for it in backups if first in it.volumes]):
+        name, backups = first, own
     if at is None:
         newest = choose_volume_backup(view, name, [it.backup for it in backups], now)
         return next(it for it in backups if it.backup is newest)
@@ -185,7 +217,7 @@ def name_destinations(volumes: Sequence[str], name: str, new_name: str) -> tuple
 def confirm_restore(view: StoreView, name: str, operation_id: str, user: User | None) -> Transaction:
     """Return the transaction that allows a restore to replace its volumes. Raises PRECONDITION if it has failed."""
     operation = find_restore(view, operation_id, user)
-    if name not in list_destinations(operation):  # the audit record names this volume
+    if name not in list_replaced_volumes(view, operation):  # the audit record names this volume
         raise SwarmError(ErrorCode.INVALID, f"the restore does not replace volume {quote_input(name)}")
     if operation.phase is OperationPhase.FAILED:
         raise SwarmError(ErrorCode.PRECONDITION, f"the restore has failed: {operation.error}")
@@ -200,8 +232,8 @@ def cancel_restores(
     """
     operations = [it for it in list_unfinished_restores(view) if operation_id in ("", it.id)]
     # A restore into the volume takes precedence over the rehearsals that only read its backups.
-    matches = [it for it in operations if name in list_destinations(it)] or [
-        it for it in operations if name in list_sources(view, it)
+    matches = [it for it in operations if name in list_replaced_volumes(view, it)] or [
+        it for it in operations if is_reading_volume(view, it, name)
     ]
     if not matches:
         raise SwarmError(ErrorCode.NOT_FOUND, f"volume {quote_input(name)} is not being restored")
@@ -225,13 +257,13 @@ def find_restore(view: StoreView, operation_id: str, user: User | None) -> Backu
 
 def build_restore_view(view: StoreView, operation: BackupOperation) -> RestoreView:
     """Describe a restore for the command."""
-    backups = view.backups.list_backups(operation.repository)
+    backups, names = view.backups.list_backups(operation.repository), list_destinations(operation)
     return RestoreView(
         operation,
         operation.repository.partition("/")[0],
         list_sources(view, operation),
         next((backup.at for backup in backups if backup.snapshot == operation.snapshot), NEVER),
-        preview_swap(view, list_destinations(operation), operation.node_id),
+        preview_swap(view, names, operation.node_id, list_other_members(view, names)),
         tuple(_find_set_aside_volumes(view, operation)),
         _build_notice(view, operation),
     )
@@ -265,6 +297,11 @@ def list_sources(view: StoreView, operation: BackupOperation) -> tuple[str, ...]
     """Return the names of the volumes in the backup that a restore reads."""
     repository = view.backups.get_repository(operation.repository)
     return () if repository is None else repository.volumes
+
+
+def is_reading_volume(view: StoreView, operation: BackupOperation, name: str) -> bool:
+    """Return whether a restore reads one of the volume's backups."""
+    return not set(list_counterparts(view, name)).isdisjoint(list_sources(view, operation))
 
 
 def authorize_restore(

@@ -29,7 +29,13 @@ from swarm.plan.backups.verifications import (
 )
 from swarm.plan.requests.authorization import find_author
 from swarm.plan.requests.refusals import refuse_requirements
-from swarm.plan.requests.volume_restores import authorize_restore, find_named_node, list_sources, select_backup
+from swarm.plan.requests.volume_restores import (
+    authorize_restore,
+    find_named_node,
+    is_reading_volume,
+    list_sources,
+    select_backup,
+)
 
 COMMAND_BYTES_MAX = 8192
 """The maximum size of a check command, which is stored."""
@@ -110,7 +116,7 @@ def cancel_verifications(
     view: StoreView, name: str, author: NodeId, now: Instant
 ) -> tuple[tuple[VerificationView, ...], Transaction]:
     """Return a volume's unfinished verifications, and the transaction that cancels them. Raises NOT_FOUND."""
-    ids = [it.id for it in list_running_verifications(view) if name in list_sources(view, it)]
+    ids = [it.id for it in list_running_verifications(view) if is_reading_volume(view, it, name)]
     if not ids:
         raise SwarmError(ErrorCode.NOT_FOUND, f"no backup of volume {quote_input(name)} is being verified")
     operations = [find_verification(view, id, find_author(view, author)) for id in ids]

@@ -14,6 +14,7 @@ from swarm.classes import frozen
 from swarm.model.changes import Change, Transaction
 from swarm.model.ids import IdGenerator, Instant
 from swarm.model.objects import Node, Task, Volume, VolumePrimary
+from swarm.model.states import NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.markers import (
@@ -25,6 +26,7 @@ from swarm.model.volumes.markers import (
 )
 from swarm.model.volumes.mounts import expand_volume_names, find_owned_volumes
 from swarm.plan.formatting import format_list
+from swarm.plan.nodes.fencing import is_fenced
 from swarm.plan.volumes.consumers import find_unfinished_consumers
 from swarm.plan.volumes.directories import (
     build_volume_transaction,
@@ -40,6 +42,7 @@ from swarm.plan.volumes.placement import (
     has_task_ever_run,
     may_add_primary,
 )
+from swarm.plan.volumes.promotion import promote_new_data
 from swarm.plan.volumes.readiness import (
     check_restore_verification,
     find_unreported_nodes,
@@ -101,17 +104,17 @@ def admit_task(
             [directory for directory in scanned_directories if directory.volume == name],
         )
         volume = reconcile_volume(view, volume, now, ids)
-        reason = _find_wait_reason(view, volume, node, is_owned=source in owned, is_replica=task.one_off is None)
+        is_owned = source in owned or volume.is_emptied
+        reason = _find_wait_reason(view, volume, node, is_owned=is_owned, is_replica=task.one_off is None)
+        is_decided = bool(volume.homes) or volume.is_emptied
         # Search before the container is created: afterward, the image's files look like existing data.
-        if unmarked is not None and not (reason or volume.homes or is_starting or has_task_ever_run(task)):
-            volume, reason = search_existing_data(
-                view, volume, node, spec, unmarked, now, ids, is_owned=source in owned
-            )
+        if unmarked is not None and not (reason or is_decided or is_starting or has_task_ever_run(task)):
+            volume, reason = search_existing_data(view, volume, node, spec, unmarked, now, ids, is_owned=is_owned)
             if await_backup_scan and not (reason or reasons) and find_directory(volume, node.id) is None:
                 scan, reason = await_backup_scan(view, name, now, ids)
                 reports += scan
         reports += build_volume_transaction(stored, volume)
-        if not reason and source in owned and node.id not in volume.nodes:
+        if not reason and is_owned and node.id not in volume.nodes:
             volume = inherit_backup_policy(view, _add_primary(view, volume, node, ids, is_starting=is_starting), now)
         claims += build_volume_transaction(stored, volume)
         reasons += filter(None, [reason])
@@ -122,7 +125,7 @@ def admit_task(
 
 
 def _find_wait_reason(view: StoreView, volume: Volume, node: Node, *, is_owned: bool, is_replica: bool) -> str:
-    if transition := describe_move_or_failover(view, volume):
+    if transition := describe_move_or_failover(view, volume) or _describe_stopping_member(view, volume):
         return transition
     if not volume.homes or (not is_owned and is_unmanaged_volume(volume)):
         return _check_first_use(view, volume, node, is_owned=is_owned)
@@ -141,6 +144,18 @@ def _find_wait_reason(view: StoreView, volume: Volume, node: Node, *, is_owned: 
         )
     if any(lost.node_id == node.id and not lost.is_set_aside for lost in volume.copies.lost):
         return f"waiting for the stale data of volume {volume.name} on this node to be set aside"
+    return ""
+
+
+def _describe_stopping_member(view: StoreView, volume: Volume) -> str:
+    """Describe a member that may still run on replaced data, and could pass it on, or return an empty string."""
+    for task in filter(None, (view.task(id) for it in volume.replacements for id in it.stopped_tasks)):
+        if task.is_on_node and (node := view.node(task.node_id)) is not None and not is_fenced(node):
+            name = format_node_name(view, node.id)
+            advice = (
+                f"; if it is switched off, run `swarm node fence {name}`" if node.status.state is NodeState.DOWN else ""
+            )
+            return f"the data of all members is being replaced: waiting for the old task on {name} to stop{advice}"
     return ""
 
 
@@ -192,6 +207,8 @@ def is_promotion_due(view: StoreView, volume: Volume, primary: VolumePrimary) ->
 
 def _add_primary(view: StoreView, volume: Volume, node: Node, ids: IdGenerator, *, is_starting: bool) -> Volume:
     """Record the first use of a volume on this node."""
+    if volume.is_emptied:
+        return promote_new_data(view, volume, node.id, VolumePromotion(PromotionSource.EMPTY), ids)
     directory = find_directory(volume, node.id)
     role, generation = (None, None) if directory is None else (directory.marker.role, directory.marker.generation)
     # Leftover data is quarantined before the container is created, so that the engine populates the volume from the image.

@@ -153,7 +153,7 @@ def _is_held_back(task: Task) -> bool:
 
 
 def _has_candidates(view: StoreView, volume: Volume) -> bool:
-    if volume.homes or volume.is_unlisted:
+    if volume.homes or volume.is_unlisted or volume.is_emptied:
         return False
     return any(holds_usable_data(volume, it) for it in volume.directories) or bool(_list_backup_targets(view, volume))
 

@@ -4,6 +4,7 @@
     is used for the first time, also after `volume rm`             is new: the volume ID of its generation
     moves, or fails over                                           stays
     starts empty (`promote --empty`), or is imported               is new
+    starts empty beside a ready member, which fills it again       stays
     is restored from a backup                                      becomes that of the backup
     returns to a directory that was set aside (`promote`, undo)    becomes that of the directory
 
@@ -19,6 +20,7 @@ from swarm.model.features import Feature
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.local import Volume, VolumeLineage
 from swarm.model.volumes.markers import Generation, PromotionSource
+from swarm.plan.volumes.member_sets import has_ready_peer
 
 FORMER_LINEAGES_MAX = 8
 """The number of earlier lineages that a volume remembers."""
@@ -62,6 +64,8 @@ def record_lineage(view: StoreView, before: Volume, after: Volume, restored: str
     elif primary.promotion.source is PromotionSource.DIRECTORY:
         token = primary.promotion.token
         lineage = next((it.lineage for it in before.replacements if it.token == token), "") or get_lineage(after)
+    elif primary.promotion.source is PromotionSource.EMPTY and before.homes and has_ready_peer(view, before.name):
+        lineage = get_lineage(before)
     else:
         lineage = primary.generation.token
     if lineage in ("", UNMARKED_LINEAGE):  # an untagged backup, restored where no lineage is known yet

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from swarm.classes import frozen
 from swarm.model.ids import Slot
-from swarm.model.objects import Service, Volume
+from swarm.model.objects import Service, Task, Volume
 from swarm.model.specs import ContainerSpec, Replicated
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import (
@@ -20,6 +20,7 @@ from swarm.model.volumes.mounts import (
     is_slot_in_volume_name,
 )
 from swarm.plan.volumes.colocation import find_candidate_services
+from swarm.plan.volumes.consumers import is_task_active
 
 FIRST_SLOT = Slot(1)
 
@@ -54,6 +55,11 @@ class MemberSet:
         missing = [slot for slot in map(Slot, range(1, count + 1)) if slot not in slots]
         return sorted([*slots, *missing[: max(0, count - len(slots))]])
 
+    def list_ready_slots(self, view: StoreView) -> list[Slot]:
+        """Return the sorted slots whose member is ready."""
+        slots = view.slots_of_service(self.service.id)
+        return sorted(slot for slot, tasks in slots.items() if any(_is_ready(view, task) for task in tasks))
+
     def list_current_names(self, view: StoreView) -> list[str]:
         """Return the names of the volumes of slot 1 and of the current slots, in order of slot."""
         return [name for slot in sorted({FIRST_SLOT, *self.list_slots(view)}) for name in self.list_names(slot)]
@@ -76,6 +82,22 @@ def find_member_set(view: StoreView, *names: str) -> MemberSet | None:
                 if members.find_slot(name):
                     return members
     return None
+
+
+def _is_ready(view: StoreView, task: Task) -> bool:
+    return task.is_ready and is_task_active(view, task)
+
+
+def has_ready_peer(view: StoreView, name: str) -> bool:
+    """Return whether the volume is a member's, and another member is ready."""
+    members = find_member_set(view, name)
+    return members is not None and any(slot != members.find_slot(name) for slot in members.list_ready_slots(view))
+
+
+def translate_to_first_slot(view: StoreView, name: str) -> str:
+    """Return the name under which a volume is backed up and restored: that of slot 1's volume for a member's."""
+    members = find_member_set(view, name)
+    return name if members is None else members.translate(name)
 
 
 def list_counterparts(view: StoreView, name: str) -> list[str]:

@@ -35,6 +35,7 @@ from swarm.plan.volumes.consumers import (
     is_task_active,
 )
 from swarm.plan.volumes.directories import find_data_node, find_directory, is_unmanaged_volume
+from swarm.plan.volumes.member_sets import find_member_set
 from swarm.plan.volumes.readiness import VolumeProblem, find_volume_problem
 from swarm.plan.volumes.spreading import count_volume_instances
 
@@ -122,6 +123,8 @@ def _compute_single_volume_affinity(
 ) -> VolumeAffinity | None:
     stored = view.volumes.get_by_name(volume.name)
     if stored is not None:
+        if stored.is_emptied:
+            return _exclude_nodes_of_other_members(view, service, volume)
         if volume.is_external and is_unmanaged_volume(stored):
             return None
         if transition := describe_move_or_failover(view, stored):
@@ -248,6 +251,21 @@ def _exclude_nodes_with_stale_data(view: StoreView, volume: Volume | None) -> Vo
     where = format_list(sorted(format_node_name(view, id) for id in excluded))
     return VolumeAffinity(
         frozenset([node.id for node in view.nodes()]) - excluded, f"volume {volume.name} has stale data on {where}"
+    )
+
+
+def _exclude_nodes_of_other_members(view: StoreView, service: Service, volume: LocalVolume) -> VolumeAffinity | None:
+    """Return an affinity that keeps an empty member from taking the place of one whose task is restarting, or None."""
+    members, limit = find_member_set(view, volume.name), service.spec.task.placement.max_replicas
+    if members is None or not limit:
+        return None
+    others = [view.volumes.get_by_name(members.translate(volume.name, slot)) for slot in members.list_slots(view)]
+    taken = [id for other in filter(None, others) for id in other.nodes]
+    free = frozenset([node.id for node in view.nodes() if taken.count(node.id) < limit])
+    return VolumeAffinity(
+        free,
+        f"volume {volume.name} starts empty on a node that has room beside the other members",
+        "has another member's volume",
     )
 
 

@@ -11,8 +11,18 @@ from collections.abc import Iterable
 
 from attrs import evolve
 
+from swarm.model.ids import IdGenerator, NodeId
 from swarm.model.objects import Volume, VolumePrimary
-from swarm.model.volumes.markers import DirectoryRole, Generation, VolumeDirectory, derive_generation
+from swarm.model.store.node_names import format_node_name
+from swarm.model.store.view import StoreView
+from swarm.model.volumes.markers import (
+    DirectoryRole,
+    Generation,
+    VolumeDirectory,
+    VolumePromotion,
+    derive_generation,
+    start_generation,
+)
 from swarm.plan.volumes.directories import find_newest_generations, list_reported_generations
 
 
@@ -56,6 +66,32 @@ def derive_promoted_generation(
 def _find_older_snapshots(volume: Volume, snapshot: str) -> list[str]:
     snapshots = [copy.moment for copy in volume.copies.kept]  # newest first
     return snapshots[snapshots.index(snapshot) + 1 :] if snapshot in snapshots else []
+
+
+def promote_new_data(
+    view: StoreView, volume: Volume, node_id: NodeId, promotion: VolumePromotion, ids: IdGenerator
+) -> Volume:
+    """Return the volume with a primary on this node whose data includes nothing of its earlier generations."""
+    replaced = find_replaced_primary(volume, node_id)
+    parents = [] if replaced is None else [replaced]
+    if replaced is not None and replaced.generation is None:
+        # A generation without ancestors would count as the origin of all unmarked leftovers, which could then be pruned.
+        parents = [evolve(replaced, generation=start_generation(ids.new()))]
+    primary = VolumePrimary(
+        node_id,
+        format_node_name(view, node_id),
+        generation=derive_promoted_generation(volume, parents, None, "", ids.new()),
+        promotion=promotion,
+        is_extra=replaced is not None and replaced.is_extra,
+    )
+    primaries = [primary, *(other for other in volume.homes if other is not replaced)]
+    return replace_primaries(volume, tuple(sorted(primaries, key=lambda other: other.is_extra)))
+
+
+def find_replaced_primary(volume: Volume, node_id: NodeId) -> VolumePrimary | None:
+    """Return the primary on this node, or else the first one. Other service replicas keep their separate data."""
+    on_node = [primary for primary in volume.homes if primary.node_id == node_id]
+    return next(iter(on_node or volume.homes), None)
 
 
 def replace_primaries(volume: Volume, primaries: tuple[VolumePrimary, ...]) -> Volume:

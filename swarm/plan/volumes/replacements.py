@@ -26,7 +26,8 @@ def record_replacement(view: StoreView, before: Volume, after: Volume, replaceme
     A restore or an import is recorded even if it creates the volume, and so replaces no primary.
     """
     old = next((primary for primary in before.homes if primary not in after.homes), None)
-    if (old is None and not replacement.is_restore) or not view.versions.supports(Feature.DATA_SAFETY):
+    is_needed = old is not None or replacement.is_restore or replacement.stopped_tasks
+    if not is_needed or not view.versions.supports(Feature.DATA_SAFETY):
         return after
     if old is not None:
         token = "" if old.generation is None else old.generation.token
@@ -41,7 +42,7 @@ def find_counterpart(volume: Volume, chosen: VolumeDirectory, member: Volume) ->
     id = next((it.id for it in volume.replacements if it.token and it.token == chosen.token), None)
     if id is not None:
         token = next((it.token for it in member.replacements if it.id == id), "")
-        return _find_former_primary(member, token, chosen.node_id)
+        return find_replaced_directory(member, token, chosen.node_id)
     # A move leaves each volume of the group in place on the source node.
     if chosen.is_mounted_path and chosen.node_id not in volume.nodes and member.nodes == volume.nodes:
         left = (it for it in member.directories if it.node_id == chosen.node_id and it.is_mounted_path)
@@ -52,10 +53,11 @@ def find_counterpart(volume: Volume, chosen: VolumeDirectory, member: Volume) ->
 def find_data_before_restore(volume: Volume) -> VolumeDirectory | None:
     """Return the directory that the latest restore or import replaced, unless the data was replaced again since."""
     latest = next(iter(volume.replacements), None)
-    return _find_former_primary(volume, latest.token) if latest is not None and latest.is_restore else None
+    return find_replaced_directory(volume, latest.token) if latest is not None and latest.is_restore else None
 
 
-def _find_former_primary(volume: Volume, token: str, node_id: NodeId | None = None) -> VolumeDirectory | None:
+def find_replaced_directory(volume: Volume, token: str, node_id: NodeId | None = None) -> VolumeDirectory | None:
+    """Return the directory in which the generation with this token was written, or None if no node reports it."""
     # Replicas have the token of their primary, and keep their snapshot's ID if they are set aside.
     candidates = [
         directory

@@ -43,7 +43,7 @@ def _mark_unverified(view: StoreView, volume: Volume) -> Volume:
         directories=(),
         verification=RestoreVerification(tuple(_find_nodes_holding_volume(view, volume))) if volume.homes else None,
         deletions=(),
-        removed_id="",
+        removed_id=volume.removed_id if volume.is_emptied else "",  # a member must not find its replaced data again
     )
 
 

@@ -12,8 +12,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from attrs import evolve
-
 from swarm.classes import frozen
 from swarm.model.changes import Advance, Change, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
@@ -26,17 +24,22 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.visibility import Shown
 from swarm.model.volumes.local import DataReplacement
-from swarm.model.volumes.markers import DirectoryRole, PromotionSource, VolumePromotion, start_generation
+from swarm.model.volumes.markers import DirectoryRole, PromotionSource, VolumePromotion
 from swarm.plan.nodes.fencing import is_fenced
 from swarm.plan.volumes.colocation import find_colocated_names
 from swarm.plan.volumes.consumers import find_desired_consumers, find_unfinished_consumers, list_untracked_mounts
 from swarm.plan.volumes.directories import build_volume_transaction, find_directory, has_reported_directories
 from swarm.plan.volumes.lineage import record_lineage
+from swarm.plan.volumes.member_sets import find_member_set, list_other_members
+from swarm.plan.volumes.member_swap import empty_members, find_member_obstacle, list_member_tasks
 from swarm.plan.volumes.migration import cancel_move, find_volumes_moving_together, is_node_lost
-from swarm.plan.volumes.promotion import derive_promoted_generation, replace_primaries
+from swarm.plan.volumes.promotion import (
+    find_replaced_primary,
+    promote_new_data,
+)
 from swarm.plan.volumes.readiness import find_volume_problem, is_awaiting_first_use
 from swarm.plan.volumes.replacements import record_replacement
-from swarm.plan.volumes.targets import MoveTargets, supports_volume_transfer
+from swarm.plan.volumes.targets import MoveTargets, filter_eligible_nodes, supports_volume_transfer
 
 
 @frozen
@@ -62,6 +65,8 @@ class SwapPreview:
     """The names of the services whose tasks restart, or start if they are waiting for the volumes."""
     unchanged: Shown[tuple[str, ...]] = ()
     """The volumes that are used together with these, but keep their data."""
+    emptied: Shown[tuple[ReplacedVolume, ...]] = ()
+    """If the volumes are a member's, the other volumes of the service's members. All members stop, and these start empty."""
 
 
 def choose_staging_node(
@@ -112,17 +117,29 @@ def choose_staging_node(
     raise SwarmError(ErrorCode.PRECONDITION, f"{text}: {reasons[best.id]}", {"hint": "choose a node with --node"})
 
 
-def check_swap(view: StoreView, names: Sequence[str], node_id: NodeId) -> None:
+def list_member_nodes(view: StoreView, names: Sequence[str]) -> list[Node]:
+    """Return the nodes of other members that could take the new data of these volumes, because those members start empty."""
+    members, others = find_member_set(view, *names), _find_live_primary_nodes(view, list_other_members(view, names))
+    usable = {it.id: it for it in others if not _explain_unusable_node(view, names, it.id)}
+    return [] if members is None else [usable[id] for id in filter_eligible_nodes(view, members.service, [*usable])]
+
+
+def check_swap(view: StoreView, names: Sequence[str], node_id: NodeId, emptied: Sequence[str] = ()) -> None:
     """Raise PRECONDITION unless the volumes can be replaced with data that is staged on this node."""
-    if reason := find_swap_obstacle(view, names, node_id):
+    if reason := find_swap_obstacle(view, names, node_id, emptied):
         raise SwarmError(ErrorCode.PRECONDITION, reason)
 
 
-def find_swap_obstacle(view: StoreView, names: Sequence[str], node_id: NodeId) -> str:
-    """Return why the volumes cannot be replaced with data that is staged on this node, or an empty string if they can."""
+def find_swap_obstacle(view: StoreView, names: Sequence[str], node_id: NodeId, emptied: Sequence[str] = ()) -> str:
+    """Return why the volumes cannot be replaced with data that is staged on this node, or an empty string if they can.
+
+    `emptied` is as for `build_swap_transaction`.
+    """
     if not view.versions.supports(Feature.BACKUPS):
         return "a manager runs an older version of swarm; upgrade all managers first"
     if reason := _explain_unusable_node(view, names, node_id) or describe_untracked_consumer(view, names, node_id):
+        return reason
+    if emptied and (reason := _find_member_swap_obstacle(view, names, node_id, emptied)):
         return reason
     relocated: list[Volume] = []
     for volume in (_get_volume(view, name) for name in names):
@@ -137,8 +154,8 @@ def find_swap_obstacle(view: StoreView, names: Sequence[str], node_id: NodeId) -
             return f"volume {volume.name} is moving to {target}; try again when the move has finished"
         if get_staging_id(volume.homes[0]):
             return f"the data of volume {volume.name} is being replaced; try again when that has finished"
-        relocated += [] if node_id in volume.nodes else [volume]
-    for name in sorted(find_colocated_names(view, names) - set(names)):
+        relocated += [] if node_id in volume.nodes or emptied else [volume]
+    for name in sorted(find_colocated_names(view, names) - {*names, *emptied}):
         nodes = [node.id for node in _find_live_primary_nodes(view, [name])]
         if nodes and node_id not in nodes:
             return (
@@ -146,6 +163,22 @@ def find_swap_obstacle(view: StoreView, names: Sequence[str], node_id: NodeId) -
                 f"and not on {format_node_name(view, node_id)}"
             )
     return MoveTargets(view).check(relocated, node_id) if relocated else ""
+
+
+def _find_member_swap_obstacle(view: StoreView, names: Sequence[str], node_id: NodeId, emptied: Sequence[str]) -> str:
+    members, node = find_member_set(view, *names), view.node(node_id)
+    assert members is not None and node is not None, "only a swap of members on a usable node empties volumes"
+    if reason := find_member_obstacle(view, members):
+        return reason
+    for other in _find_live_primary_nodes(view, emptied):
+        if reason := describe_untracked_consumer(view, emptied, other.id):
+            return reason
+    # The other members start empty, so the service has no data until this one runs.
+    if node.spec.availability is not Availability.ACTIVE:
+        return f"node {format_node_name(view, node_id)} is not active, so the restored member could not start there"
+    if node in (*_find_live_primary_nodes(view, names), *list_member_nodes(view, names)):
+        return ""
+    return MoveTargets(view).check([_get_volume(view, name) for name in names], node_id)
 
 
 def describe_untracked_consumer(view: StoreView, names: Sequence[str], node_id: NodeId) -> str:
@@ -164,11 +197,11 @@ def describe_untracked_consumer(view: StoreView, names: Sequence[str], node_id: 
     return ""
 
 
-def preview_swap(view: StoreView, names: Sequence[str], node_id: NodeId) -> SwapPreview:
+def preview_swap(view: StoreView, names: Sequence[str], node_id: NodeId, emptied: Sequence[str] = ()) -> SwapPreview:
     """Return the data that a swap on this node would replace, and the services that it would restart."""
     replaced: list[ReplacedVolume] = []
-    for name in names:
-        primary = _find_replaced_primary(_get_volume(view, name), node_id)
+    for name in (*names, *emptied):
+        primary = find_replaced_primary(_get_volume(view, name), node_id)
         if primary is None or not primary.node_id or is_awaiting_first_use(primary):
             replaced.append(ReplacedVolume(name))
         else:
@@ -176,12 +209,13 @@ def preview_swap(view: StoreView, names: Sequence[str], node_id: NodeId) -> Swap
             is_unfenced = node is not None and is_node_lost(node) and not is_fenced(node)
             node_name = primary.hostname if node is None else format_node_name(view, node.id)
             replaced.append(ReplacedVolume(name, node_name, is_node_lost(node), is_unfenced))
-    service_ids = {task.service_id for name in names for task in find_desired_consumers(view, name)}
+    service_ids = {task.service_id for name in (*names, *emptied) for task in find_desired_consumers(view, name)}
     return SwapPreview(
         format_node_name(view, node_id),
-        tuple(replaced),
+        tuple(replaced[: len(names)]),
         tuple(sorted(service.spec.name for id in service_ids if (service := view.service(id)) is not None)),
-        tuple(sorted(find_colocated_names(view, names) - set(names))),
+        tuple(sorted(find_colocated_names(view, [*names, *emptied]) - {*names, *emptied})),
+        tuple(replaced[len(names) :]),
     )
 
 
@@ -193,59 +227,40 @@ def build_swap_transaction(
     now: Instant,
     ids: IdGenerator,
     lineages: Mapping[str, str] | None = None,
+    emptied: Sequence[str] = (),
 ) -> Transaction:
     """Return the transaction that commits staged data as the new generation of the volumes, and stops their tasks.
 
     Volumes that the store does not have are created. The caller must have called `check_swap`. `lineages` has the
-    lineage that a restored backup records for each volume. Any other volume begins a new one.
+    lineage that a restored backup records for each volume. Any other volume begins a new one. `emptied` names the other
+    volumes of their member set, if the swap replaces the data of all members (`member_swap.py`).
     """
+    stopped = list_member_tasks(view, [*names, *emptied]) if emptied else ()
+    replacement, filled = DataReplacement(staging_id, is_restore=True, stopped_tasks=stopped), list[Volume]()
     changes: list[Change] = []
     moving: dict[str, Volume] = {}
     stops: dict[str, Advance] = {}
     for name in names:
         stored = view.volumes.get_by_name(name)
         volume = stored or Volume(name, created_at=now)
-        after = _promote_staged_data(view, volume, node_id, staging_id, ids)
+        after = promote_new_data(view, volume, node_id, VolumePromotion(PromotionSource.STAGED, staging_id), ids)
         after = record_lineage(view, volume, after, (lineages or {}).get(name))
-        after = record_replacement(view, volume, after, DataReplacement(staging_id, is_restore=True))
-        changes += build_volume_transaction(stored, after)
+        filled.append(record_replacement(view, volume, after, replacement))
+        changes += build_volume_transaction(stored, filled[-1])
         moving |= {other.name: other for other in find_volumes_moving_together(view, volume)}
         reason = TaskReason(ReasonCode.CONSTRAINT, f"the data of volume {name} was replaced")
         # The `volumes` planner stops the tasks on nodes that no longer have a primary.
         for task in find_unfinished_consumers(view, name):
             if task.is_live and task.node_id == node_id:
                 stops.setdefault(task.id, Advance(task.id, TaskState.SHUTDOWN, reason=reason))
-    changes += [Update(cancel_move(other)) for other in moving.values() if other.move and other.name not in names]
-    return (*changes, *stops.values())
+    changes += [Update(cancel_move(it)) for it in moving.values() if it.move and it.name not in names]
+    return (*changes, *(empty_members(view, emptied, filled, replacement, now, ids) if emptied else stops.values()))
 
 
 def get_staging_id(primary: VolumePrimary) -> str:
     """Return the ID of the staged data that the primary's pending promotion needs, or an empty string."""
     promotion = primary.promotion
     return promotion.location if promotion is not None and promotion.source is PromotionSource.STAGED else ""
-
-
-def _promote_staged_data(view: StoreView, volume: Volume, node_id: NodeId, staging_id: str, ids: IdGenerator) -> Volume:
-    replaced = _find_replaced_primary(volume, node_id)
-    parents = [] if replaced is None else [replaced]
-    if replaced is not None and replaced.generation is None:
-        # A generation without ancestors would count as the origin of all unmarked leftovers, which could then be pruned.
-        parents = [evolve(replaced, generation=start_generation(ids.new()))]
-    primary = VolumePrimary(
-        node_id,
-        format_node_name(view, node_id),
-        generation=derive_promoted_generation(volume, parents, None, "", ids.new()),
-        promotion=VolumePromotion(PromotionSource.STAGED, staging_id),
-        is_extra=replaced is not None and replaced.is_extra,
-    )
-    primaries = [primary, *(other for other in volume.homes if other is not replaced)]
-    return replace_primaries(volume, tuple(sorted(primaries, key=lambda other: other.is_extra)))
-
-
-def _find_replaced_primary(volume: Volume, node_id: NodeId) -> VolumePrimary | None:
-    """Return the primary on this node, or else the first one. Other service replicas keep their separate data."""
-    on_node = [primary for primary in volume.homes if primary.node_id == node_id]
-    return next(iter(on_node or volume.homes), None)
 
 
 def _get_volume(view: StoreView, name: str) -> Volume:

@@ -24,7 +24,7 @@ from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.backups.targets import BackupTarget
 from swarm.model.events import Event
 from swarm.testing.checks.checkers import Checkers
-from swarm.testing.checks.volumes import DataLossCause, VolumeRules, WriteBranch
+from swarm.testing.checks.volumes import DataLossCause, VolumeRules, WriteBranch, list_mounted_volumes
 from swarm.testing.doubles.restic import BackupStorage, ResticCall, StoredSnapshot
 from swarm.testing.sim.volume_directories import decode_writes
 from swarm.testing.sim.volume_disk import SimDirectory, VolumeDisk, Writes
@@ -152,10 +152,16 @@ class BackupRules:
         repository = self._checkers.store.backups.get_repository(operation.repository)
         assert repository is not None, "a repository is kept while it has operations"
         directories, disk = self._snapshots[operation.snapshot].directories, self._volumes.disk_of(operation.node_id)
-        names = {name: source for source, name in zip(repository.volumes, operation.destinations, strict=True) if name}
-        replaces_data = any(name == source for name, source in names.items())
-        if replaces_data and self._confirmed.isdisjoint([operation.id, *names]):
+        sources = operation.member_volumes or repository.volumes
+        names = {name: source for source, name in zip(sources, operation.destinations, strict=True) if name}
+        peers = self._list_other_members(names)
+        replaces_data = bool(peers) or any(name in repository.volumes for name in names)
+        volumes = filter(None, map(self._checkers.store.volumes.get_by_name, names))
+        is_recovery = any(it.recovery is not None and it.recovery.operation == operation.id for it in volumes)
+        if replaces_data and not is_recovery and self._confirmed.isdisjoint([operation.id, *names, *peers]):
             self._checkers.fail(f"a restore replaces {', '.join(names)} without an operator's confirmation")
+        with self._volumes.announce_loss(DataLossCause.RESTORE, [(name, SimDirectory()) for name in peers]):
+            pass  # the swap is already committed
         chosen = [(name, SimDirectory(decode_writes(directories[source]))) for name, source in names.items()]
         with self._volumes.announce_loss(DataLossCause.RESTORE, chosen, disk):
             self._replaced[operation.id] = [
@@ -164,6 +170,16 @@ class BackupRules:
                 if disk is not None and (tree := disk.find_mounted(name)) is not None and tree.writes - restored.writes
                 if not self._has_swapped(operation, tree)
             ]
+
+    def _list_other_members(self, names: Collection[str]) -> list[str]:
+        """Return the other volumes of the members to which one of these volumes belongs."""
+        store = self._checkers.store
+        for service in store.services():
+            slots = sorted({1, *store.slots_of_service(service.id)}) if service.spec.members is not None else []
+            mounted = [name for slot in slots for name in list_mounted_volumes(service.spec, slot)]
+            if not set(mounted).isdisjoint(names):
+                return [name for name in mounted if name not in names]
+        return []
 
     def _has_swapped(self, operation: BackupOperation, tree: SimDirectory) -> bool:
         """Return whether a restored cluster is repeating a swap that the node has already made."""

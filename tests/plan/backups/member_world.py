@@ -6,7 +6,7 @@ from attrs import evolve
 
 from swarm.model.backups.operations import OperationKind, OperationPhase
 from swarm.model.changes import Update
-from swarm.model.objects import Task
+from swarm.model.readiness import Readiness
 from swarm.model.specs import Members, Mount, Placement, Replicated
 from swarm.model.states import NodeState, TaskState
 from swarm.plan.backups.recovery_planner import RecoveryPlanner
@@ -37,35 +37,36 @@ class _WorldWithPlanners(World):
 
 
 class MemberWorld(PlannerWorld, BackupWorld, _WorldWithPlanners):
-    """A world in which slot N runs on wN. It fails if members ever run on data from before and after a restore."""
+    """A world in which slot N runs on wN."""
 
     def __init__(self, spec=None, nodes="w1 w2 w3", **policy):
-        self.eras = {}
-        """The number of restores and undos that preceded each task's start."""
-        self.era = 0
+        self.contents = {}
+        """For the token of each generation that began with an existing directory, that directory's token."""
         super().__init__(nodes)
-        self.checks.append(MemberWorld._check_eras)
         self.create(spec or make_members())
         self.run()
         self.add_target()
         for volume in [*self.store.volumes.all()]:
             self.set_policy(volume.name, **{"schedule": "", **policy})
         self.run()
-        assert [self.homes(name) for name in NAMES] == [["w1"], ["w2"], ["w3"]]
+        assert all(it.nodes == [f"w{it.name[-1]}"] for it in self.store.volumes.all())
 
-    def _check_eras(self, event):
-        before, after = event.before, event.after
-        if event.object.id == "data-1" and before and after and before.replacements[:1] != after.replacements[:1]:
-            self.era += any(it.replacements[:1] != () for it in map(self.volume, NAMES[1:]) if it)
-        if isinstance(after, Task) and after.status.state is TaskState.RUNNING and after.id not in self.eras:
-            self.eras[after.id] = self.era
-            running = [it for it in self.tasks("db") if it.status.state is TaskState.RUNNING]
-            reachable = [it for it in running if self.store.node(it.node_id).status.state is not NodeState.DOWN]
-            assert len({self.eras[it.id] for it in reachable if it.node_id not in self.silent or it.is_live}) <= 1
+    def _promote(self, node, order):
+        if order.promotion.source == "directory":
+            self.contents[order.generation.token] = self.get_content(order.promotion.token)
+        super()._promote(node, order)
 
-    def lose(self, node):
+    def get_content(self, token):
+        """Return the token of the generation in which a generation's data was created or restored."""
+        return self.contents.get(token, token)
+
+    def set_unready(self, slot):
+        (task,) = [it for it in self.running("db") if it.slot == slot]
+        self.report(task.id, TaskState.RUNNING, readiness=Readiness(closed_ports=(80,)))
+
+    def lose(self, node, *, is_fenced=True):
         self.silent.add(node)
-        self.set_node(node, state=NodeState.DOWN)
+        self.fence(node) if is_fenced else self.set_node(node, state=NodeState.DOWN)
         self.pass_time(60)
 
     def revive(self, node):
@@ -101,6 +102,6 @@ class MemberWorld(PlannerWorld, BackupWorld, _WorldWithPlanners):
     def restore_now(self, name="data-1", **fields):
         return self.download(self.request(name, is_confirmed=True, **fields))
 
-    def map_tokens(self):
-        """Return the generation token of the directory that each running member has mounted, by slot."""
-        return {it.slot: self.marker(it.node_id, name=f"data-{it.slot}").generation.token for it in self.running("db")}
+    def map_generations(self):
+        """Return the generation of the directory that each running member has mounted, by slot."""
+        return {it.slot: self.marker(it.node_id, name=f"data-{it.slot}").generation for it in self.running("db")}

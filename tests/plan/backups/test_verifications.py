@@ -12,7 +12,16 @@ from swarm.model.backups.verification import DatabaseDirectory, StartReport, Ver
 from swarm.model.changes import Create, Update
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
-from swarm.model.specs import Dependency, Mount, Replicated, ReplicatedJob, ResourceRequirements, Resources
+from swarm.model.specs import (
+    Dependency,
+    HealthCheck,
+    Members,
+    Mount,
+    Replicated,
+    ReplicatedJob,
+    ResourceRequirements,
+    Resources,
+)
 from swarm.model.states import MountType, TaskState
 from swarm.model.users import Quota, User, UserRole
 from swarm.model.volumes.contents import DirectoryContent
@@ -27,6 +36,7 @@ from swarm.plan.requests.backup_policies import set_backup_policy
 from swarm.plan.requests.volume_verifications import start_verification
 from swarm.wire.messages.backups import SetBackupPolicy
 from swarm.wire.messages.volume_restores import VerifyBackup
+from tests.plan.backups.member_world import make_members
 from tests.plan.backups.test_restores import mounting
 from tests.plan.backups.world import BackupWorld
 from tests.plan.volumes.world import World, database
@@ -263,3 +273,49 @@ def test_deployer_stays_within_their_stacks_and_quota():
     result = world.verify(FILES, author="@dana")
     assert result.outcome is INCONCLUSIVE and "quota" in result.reason
     assert world.verify(FILES, [FILES]).outcome is STARTED
+
+
+# --- members -------------------------------------------------------------------------------------------------------
+def make_member_world(*verify):
+    """Return a world whose backup is filed under slot 1, and whose requests name slot 2."""
+    spec = make_members(members=Members(verify=verify))
+    runtime = evolve(spec.task.runtime, command=("serve",), args=("--peers",), health=HealthCheck(("CMD", "quorum")))
+    world = VerifyWorld(evolve(spec, task=evolve(spec.task, runtime=runtime)), "data-1")
+    world.name = "data-2"
+    return world
+
+
+def test_member_is_verified_with_its_own_command_and_without_its_health_check():
+    world = make_member_world("serve", "--alone")
+    world.request()
+    world.download(DATABASE)
+    runtime = world.store.spec_of(world.task(world.operation(world.id).verification.task_id)).task.runtime
+    assert (runtime.command, runtime.args, runtime.health.test) == (("serve", "--alone"), (), ("NONE",))
+    world.end_task(OPENED)
+    assert get_result(world.store, world.operation(world.id)).outcome is STARTED
+    assert world.verify(DATABASE, ()).outcome is FAILED
+
+
+@pytest.mark.parametrize(("check", "outcome"), [((), STARTED), (("psql",), INCONCLUSIVE)])
+def test_verify_command_may_exit_with_success_unless_a_check_command_needs_it(check, outcome):
+    world = make_member_world("dump")
+    world.request(command=check)
+    world.download(DATABASE)
+    task_id = world.operation(world.id).verification.task_id
+    world.report(task_id, TaskState.FAILED, start_report=StartReport(), exit_code=0)
+    world.run()
+    assert get_result(world.store, world.operation(world.id)).outcome is outcome
+
+
+def test_member_without_a_verify_command_gets_an_inconclusive_verdict_at_once():
+    world = make_member_world()
+    result = world.verify(DATABASE)
+    assert result.outcome is INCONCLUSIVE and "set `verify` in x-members" in result.remedy
+    assert world.verify(EMPTY).outcome is FAILED
+
+
+def test_older_node_does_not_verify_a_member():
+    world = make_member_world("serve")
+    world.add_node("w4", version=Feature.MEMBERS - 1)
+    world.run()
+    assert "older version" in world.verify(DATABASE, node="w4").reason
