@@ -8,18 +8,21 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from attrs import evolve
+
 from swarm.classes import frozen
 from swarm.model.ids import Slot
 from swarm.model.objects import Service, Task, Volume
 from swarm.model.specs import ContainerSpec, Replicated
+from swarm.model.specs.members import MEMBERS_MIN
+from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import (
     expand_slot_source,
-    find_candidate_slots,
     find_local_volumes,
     is_slot_in_volume_name,
 )
-from swarm.plan.volumes.colocation import find_candidate_services
+from swarm.plan.volumes.colocation import find_candidate_services, find_consumer_services
 from swarm.plan.volumes.consumers import is_task_active
 
 FIRST_SLOT = Slot(1)
@@ -32,14 +35,16 @@ class MemberSet:
     service: Service
     sources: tuple[str, ...]
     """The mount sources of a member's volumes, sorted."""
+    slots: tuple[Slot, ...] = ()
+    """The sorted slots whose volumes are in the set: slot 1, the current slots, and those that scaling has removed."""
 
     def list_names(self, slot: Slot) -> tuple[str, ...]:
         """Return the names of one member's volumes, in the order of `sources`."""
         return tuple([expand_slot_source(it, self.service.spec, self.service.id, slot) for it in self.sources])
 
     def find_slot(self, name: str) -> Slot | None:
-        """Return the slot whose volume has this name, whether or not the slot exists, or None."""
-        return next((it for it in sorted(find_candidate_slots(name)) if it and name in self.list_names(it)), None)
+        """Return the slot whose volume has this name, or None."""
+        return next((slot for slot in self.slots if name in self.list_names(slot)), None)
 
     def translate(self, name: str, slot: Slot = FIRST_SLOT) -> str:
         """Return the name of the volume that `slot` mounts in place of a member's volume. Other names are unchanged."""
@@ -51,7 +56,9 @@ class MemberSet:
         mode = self.service.spec.mode
         count = mode.replicas if isinstance(mode, Replicated) else 0
         existing = view.slots_of_service(self.service.id)
-        slots = [slot for slot, tasks in existing.items() if any(task.is_live for task in tasks)]
+        slots = [
+            slot for slot, tasks in existing.items() if any(task.desired is not TaskState.REMOVE for task in tasks)
+        ]
         missing = [slot for slot in map(Slot, range(1, count + 1)) if slot not in slots]
         return sorted([*slots, *missing[: max(0, count - len(slots))]])
 
@@ -60,15 +67,10 @@ class MemberSet:
         slots = view.slots_of_service(self.service.id)
         return sorted(slot for slot, tasks in slots.items() if any(_is_ready(view, task) for task in tasks))
 
-    def list_current_names(self, view: StoreView) -> list[str]:
-        """Return the names of the volumes of slot 1 and of the current slots, in order of slot."""
-        return [name for slot in sorted({FIRST_SLOT, *self.list_slots(view)}) for name in self.list_names(slot)]
-
     def list_volumes(self, view: StoreView) -> list[Volume]:
-        """Return the set's stored volumes by name, including those of slots that scaling has removed."""
-        prefixes = tuple([source.partition("{{")[0] for source in self.sources])
-        volumes = [it for it in view.volumes.all() if it.name.startswith(prefixes) and self.find_slot(it.name)]
-        return sorted(volumes, key=lambda it: it.name)
+        """Return the set's stored volumes, sorted by name."""
+        names = sorted(name for slot in self.slots for name in self.list_names(slot))
+        return [*filter(None, map(view.volumes.get_by_name, names))]
 
 
 def find_member_set(view: StoreView, *names: str) -> MemberSet | None:
@@ -79,9 +81,25 @@ def find_member_set(view: StoreView, *names: str) -> MemberSet | None:
             if service.spec.members is not None and isinstance(runtime, ContainerSpec):
                 written = find_local_volumes(service.spec) & {it.source for it in runtime.mounts if not it.read_only}
                 members = MemberSet(service, tuple(sorted(filter(is_slot_in_volume_name, written))))
+                members = evolve(members, slots=_list_member_slots(view, members))
                 if members.find_slot(name):
                     return members
     return None
+
+
+def _list_member_slots(view: StoreView, members: MemberSet) -> tuple[Slot, ...]:
+    """Return `MemberSet.slots`. A name alone proves nothing: `data-17` may be another database beside `data-SLOT`."""
+    service, current = members.service, {FIRST_SLOT, *members.list_slots(view)}
+    records = view.data_mounts.list_for_service(service.spec.name)
+    former = {it.slot for it in records if it.source in members.list_names(it.slot)} | {
+        *map(Slot, range(1, MEMBERS_MIN + 1))
+    }
+    unclaimed = [
+        slot
+        for slot in former - current
+        if all(it.id == service.id for it in find_consumer_services(view, *members.list_names(slot)))
+    ]
+    return tuple(sorted([*current, *unclaimed]))
 
 
 def _is_ready(view: StoreView, task: Task) -> bool:
@@ -105,9 +123,7 @@ def list_counterparts(view: StoreView, name: str) -> list[str]:
     members = find_member_set(view, name)
     if members is None:
         return [name]
-    first = members.translate(name)
-    names = [first, *members.list_current_names(view), *(it.name for it in members.list_volumes(view))]
-    return list(dict.fromkeys([name, *(it for it in names if members.translate(it) == first)]))
+    return list(dict.fromkeys([name, *(members.translate(name, slot) for slot in members.slots)]))
 
 
 def list_other_members(view: StoreView, names: Iterable[str]) -> list[str]:
@@ -115,4 +131,4 @@ def list_other_members(view: StoreView, names: Iterable[str]) -> list[str]:
     members = find_member_set(view, *(names := list(names)))
     if members is None:
         return []
-    return sorted({*members.list_current_names(view), *(it.name for it in members.list_volumes(view))} - set(names))
+    return sorted({name for slot in members.slots for name in members.list_names(slot)} - set(names))

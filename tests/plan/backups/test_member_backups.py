@@ -10,10 +10,7 @@ from swarm.model.backups.operations import OperationKind, OperationPhase
 from swarm.model.backups.policy import Retention
 from swarm.model.backups.repositories import Backup
 from swarm.model.changes import Update
-from swarm.model.errors import SwarmError
 from swarm.model.states import Availability
-from swarm.model.users import User, UserRole
-from swarm.plan.access.backups import require_own_group
 from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.backups.health import assess_all_backups
 from swarm.plan.backups.writers import build_origin_tags, record_origin
@@ -28,7 +25,6 @@ from swarm.wire.messages.volumes import PromoteDirectory
 from tests.plan.backups.member_world import NAMES, MemberWorld, make_members
 from tests.plan.backups.planner_world import DAY_S
 from tests.plan.backups.world import TARGET
-from tests.plan.volumes.world import database
 
 BACK_UP = OperationKind.BACK_UP_VOLUMES
 
@@ -174,13 +170,3 @@ def test_sync_learns_the_member_from_the_tags_and_accepts_no_other_path(tag, nam
     target, repository = world.store.backups.get_target(TARGET), world.repository("data-1")
     found = record_origin(world.store, target, repository, Backup(repository.id, "bbbbbbbb", world.now), tags)
     assert found.member_volumes == names
-
-
-def test_deployer_needs_the_rights_to_every_member():
-    spec = make_members("shop_data")
-    world = MemberWorld(evolve(spec, name="shop_db"))
-    dana = User("dana", UserRole.DEPLOYER, ("shop",))
-    require_own_group(world.store, dana, "shop_data-1", "restore")
-    world.create(database("other_reader", "shop_data-3", read_only=True))
-    with pytest.raises(SwarmError, match="other_reader of another stack"):
-        require_own_group(world.store, dana, "shop_data-1", "restore")

@@ -3,21 +3,28 @@
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 
 from swarm.actors.backups.job_lists import build_jobs_by_node
+from swarm.actors.control.user_permissions import authorize_message
 from swarm.commands.backups.restore import describe_swap
 from swarm.model.backups.operations import OperationPhase
 from swarm.model.backups.recovery import RecoveryState
+from swarm.model.changes import Create
 from swarm.model.errors import SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node
 from swarm.model.states import Availability, Role
+from swarm.model.users import User, UserRole
 from swarm.model.versions import compute_transaction_version
 from swarm.model.volumes.archives import ArchiveAction, VolumeArchiveSpec
+from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.model.volumes.markers import VolumeMarker
+from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.backups.lost_cluster import RecoveryOptions
 from swarm.plan.backups.restores import advance_restore, list_unfinished_restores
+from swarm.plan.rehearsals import separate_volumes
 from swarm.plan.requests.volume_archives import choose_archive_node
 from swarm.plan.requests.volume_directories import preview_promotion, promote_directory
 from swarm.plan.requests.volume_restores import build_restore_view, cancel_restores, confirm_restore
@@ -30,6 +37,7 @@ from swarm.wire.messages.volumes import PromoteDirectory
 from tests.plan.backups.member_world import NAMES, MemberWorld, make_members
 from tests.plan.backups.world import TARGET, BackupWorld
 from tests.plan.volumes.marker_world import OPAQUE
+from tests.plan.volumes.world import database
 
 IMPORT = VolumeArchiveSpec(ArchiveAction.IMPORT, is_confirmed=True)
 DONE = OperationPhase.DONE
@@ -143,12 +151,36 @@ def test_slot_that_scaling_has_removed_does_not_bring_old_data_back():
     world.scale(4, "db")
     world.pass_time(60)
     old = world.map_generations()
+    world.commit(Create(DataMount("w4", DataMountKind.NAMED, "data-4", "db", 4, "/data")))
     world.scale(3, "db")
     world.pass_time(60)
     assert world.restore_now().phase is DONE
     world.scale(4, "db")
     world.pass_time(60)
     assert_replaced(world, old, {1: "w1", 2: "w2", 3: "w3", 4: "w4"})
+
+
+@pytest.mark.parametrize("was_member", [False, True])
+def test_volume_of_another_service_is_no_member_although_its_name_fits(was_member):
+    world, _ = make_world()
+    if was_member:
+        world.commit(Create(DataMount("w1", DataMountKind.NAMED, "data-17", "db", 17, "/data")))
+    world.create(database("old", "data-17"))
+    world.run()
+    world.set_policy("data-17", "")
+    homes = world.volume("data-17").homes
+    assert [group.covered_names for group in list_backup_groups(world.store)] == [NAMES, ("data-17",)]
+    assert world.restore_now().phase is DONE and world.volume("data-17").homes == homes
+
+
+def test_stopped_members_are_restored_together():
+    world, old = make_world()
+    world.scale(0, "db")
+    world.pass_time(60)
+    assert world.restore_now().phase is DONE
+    world.scale(3, "db")
+    world.pass_time(60)
+    assert_replaced(world, old, {1: "w1", 2: "w2", 3: "w3"})
 
 
 def test_earlier_backup_of_another_slot_is_restored_into_slot_1():
@@ -171,7 +203,7 @@ def test_restore_under_a_new_name_leaves_the_members_alone():
     assert world.download(world.request("data-2", new_name="copy")).phase is DONE
     assert world.homes("copy") and world.map_generations() == old
     with pytest.raises(SwarmError, match="belongs to a member"):
-        world.request(new_name="data-7")
+        world.request(new_name="data-3")
 
 
 def test_restore_of_one_slot_fails_if_the_slots_have_become_members_since():
@@ -206,6 +238,21 @@ def test_import_is_refused_once_other_members_have_data():
     world = BackupWorld()
     world.create(make_members())
     assert choose_archive_node(world.store, "data-1", IMPORT) == ("w1", None)
+
+
+def test_deployer_may_restore_and_undo_unless_another_stack_uses_a_member():
+    world, dana = (
+        MemberWorld(evolve(make_members("shop_data"), name="shop_db")),
+        User("dana", UserRole.DEPLOYER, ("shop",)),
+    )
+    world.back_up("shop_data-2")
+    assert world.restore_now("shop_data-2", user=dana).phase is DONE
+    request = PromoteDirectory("shop_data-1", "w1:shop_data-1.lost-2026-12-26")
+    authorize_message(world.store, dana, request)
+    world.create(database("other_reader", "shop_data-3", read_only=True))
+    for attempt in (lambda: world.request("shop_data-1", dana), lambda: authorize_message(world.store, dana, request)):
+        with pytest.raises(SwarmError, match="other_reader of another stack"):
+            attempt()
 
 
 # --- undo ----------------------------------------------------------------------------------------------------------
@@ -283,6 +330,16 @@ def test_recovery_without_a_backup_starts_no_member():
     recover(world)
     finish_syncs(world)
     assert list_states(world) == [RecoveryState.NO_BACKUP] * 3 and world.where() == []
+
+
+def test_rehearsal_restores_slot_1_and_starts_the_others_beside_it_if_the_placement_allows():
+    world, old = make_world(make_members(per_node=0))
+    recover(world, is_read_only=True, is_rehearsal=True)
+    world.apply(separate_volumes(world.store, world.ids))
+    finish_syncs(world)
+    (restore,) = list_unfinished_restores(world.store)
+    world.download(restore.id)
+    assert_replaced(world, old, {1: "n1", 2: "n1", 3: "n1"})
 
 
 @pytest.mark.parametrize("is_downloading", [False, True])

@@ -15,7 +15,7 @@ from swarm.model.features import Feature
 from swarm.model.ids import Instant
 from swarm.model.objects import Volume
 from swarm.model.reports.releases import DeployResult
-from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Mount, TaskSpec
+from swarm.model.specs import ANYWHERE_VOLUME_OPTION, ContainerSpec, Members, Mount, TaskSpec
 from swarm.model.stack_fragments import batch_declaration, join_fragments
 from swarm.model.stacks import FailurePolicy, ReleaseResult, StackDeclaration, StackPart, VolumeBackup
 from swarm.model.users import USER_PREFIX, User, UserRole
@@ -230,3 +230,20 @@ def test_release_that_only_adds_a_service_changes_the_policy_only_if_it_succeeds
     assert failed.error and world.policy() == policy
     release = world.ship(evolve(declaration, services=(*declaration.services, service("cache", "cache:1"))))
     assert release.result is ReleaseResult.SUCCEEDED and world.policy() != policy
+
+
+def test_deploy_gives_members_one_policy_and_its_plan_names_the_deleted_backups_once() -> None:
+    def declare_members(keep: Retention) -> StackDeclaration:
+        declaration = database(evolve(DAILY, name=template, keep=keep), volumes=template, replicas=3)
+        return evolve(declaration, services=(evolve(declaration.services[0], members=Members()),))
+
+    world, template = PolicyWorld(), "shop_d{{.Task.Slot}}"
+    world.ship(declare_members(Retention(daily=7)))
+    (group,) = list_backup_groups(world.store)
+    assert (group.names, len(group.policies)) == (("shop_d1",), 3)
+    world.pass_time(8 * 86400)
+    world.add_daily_backups(5, ("shop_d1",))
+    assert list_steps(world.deploy(declare_members(Retention(daily=7)), plan_only=True)) == []
+    plan = world.deploy(declare_members(Retention(daily=2)), plan_only=True)
+    assert ["deletes 3 existing backups of shop_d1" in loss.text for loss in plan.losses] == [True]
+    assert world.policy("shop_d2") == world.policy("shop_d3")
