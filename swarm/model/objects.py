@@ -48,6 +48,7 @@ from swarm.model.ids import (
     Version,
 )
 from swarm.model.in_place_restarts import InPlaceRestarts
+from swarm.model.members import MemberStatus
 from swarm.model.one_off import OneOff
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult
@@ -166,6 +167,8 @@ class TaskStatus:
 
     A node checks this only when a routed task of an update exits.
     """
+    member: Shown[MemberStatus | None] = field(default=None, metadata=since(Feature.MEMBERS))
+    """The result of a member's `ready` command, or None if the task has none."""
 
     @property
     def is_unhealthy(self) -> bool:
@@ -174,20 +177,23 @@ class TaskStatus:
 
     @property
     def is_unready(self) -> bool:
-        """Whether the task is unhealthy, or its routed ports were not ready when they were last checked."""
+        """Whether the task is unhealthy, or has failed the last check of its routed ports or its `ready` command."""
+        if self.member is not None and not self.member.is_ready:
+            return True
         return self.is_unhealthy or (self.readiness is not None and not self.readiness.is_ready)
 
     def describe_unreadiness(self) -> str:
         """Return why a running task is not ready, as a phrase that follows its name, or an empty string."""
         if self.is_unhealthy and self.failed_probe is not None:
             return self.failed_probe.describe_recovery()
-        return "" if self.readiness is None else self.readiness.describe()
+        ports = "" if self.readiness is None else self.readiness.describe()
+        return ports or ("" if self.member is None else self.member.describe())
 
     @property
     def was_ready(self) -> bool:
         """Whether the task is ready, or has been at some time."""
         has_run = self.state == RUNNING or bool(self.running_at)
-        return has_run and (self.readiness is None or self.readiness.was_ready)
+        return has_run and all(check is None or check.was_ready for check in (self.readiness, self.member))
 
 
 INITIAL_TASK_STATUS = TaskStatus()
@@ -331,7 +337,7 @@ class Task:
 
     @property
     def is_ready(self) -> bool:
-        """Whether the task is up, healthy and, if it has routes, serves them. This is unrelated to the state READY."""
+        """Whether the task is up and passes all of its node's checks. This is unrelated to the state READY."""
         return self.is_up and not self.status.is_unready
 
     @property

@@ -29,6 +29,7 @@ from swarm.plan.stalls import StallsPlanner
 from swarm.plan.start_order.planner import StartOrderPlanner
 from swarm.plan.volumes.csi.planner import CsiVolumesPlanner
 from swarm.plan.volumes.inventory import DataMountsPlanner
+from swarm.plan.volumes.member_replacement import MembersPlanner
 from swarm.plan.volumes.migration_planner import MovesPlanner
 from swarm.plan.volumes.planner import VolumesPlanner
 from swarm.plan.volumes.replication_planner import ReplicationPlanner
@@ -60,4 +61,5 @@ PLANNERS: tuple[Callable[[], Planner[Any]], ...] = (
     ImageBackupsPlanner,
     RecoveryPlanner,
     FailoverDelayPlanner,
+    MembersPlanner,
 )

@@ -163,6 +163,8 @@ def can_rebalance(service: Service, *, is_named: bool) -> bool:
     spec, status = service.spec, service.update_status
     if get_network_owner(spec):
         return False  # a sidecar follows the tasks whose network namespace it shares
+    if spec.members is not None:
+        return False  # an even load is not worth a member's restart
     if not isinstance(spec.mode, Replicated) or (
         status is not None and status.state in (*ACTIVE_UPDATE_STATES, *PAUSED_UPDATE_STATES)
     ):

@@ -44,6 +44,7 @@ from swarm.model.specs import (
     ProcessSpec,
     Resources,
 )
+from swarm.model.specs.services import get_ready_command
 from swarm.model.states import PublishMode
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.mounts import is_writable_data_mount
@@ -312,8 +313,16 @@ class SimulatedController:
         return SimulatedLogStream(self._machine, self._workload.task_id, options)
 
     async def run_program(self, program: ExecSpec) -> SimulatedProgram:
-        """Start a `SimulatedProgram`. Its exit is recorded in the host's history as `left`."""
+        """Start a `SimulatedProgram`. Its exit is recorded in the host's history as `left`.
+
+        A member's `ready` command exits at once, and is not recorded.
+        """
         self._machine.ask()
+        if program.command and program.command == get_ready_command(self._workload.spec):
+            probe = SimulatedProgram(lambda: None)
+            for line in [b"exit 0"] if self._load_task().has_caught_up else [b"behind", b"exit 1"]:
+                await probe.send(line)
+            return probe
         self._machine.record_event("entered", self._workload.task_id)
         return SimulatedProgram(partial(self._machine.record_event, "left", self._workload.task_id))
 

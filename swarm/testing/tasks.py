@@ -44,6 +44,8 @@ class TaskScript:
     """The ports on which the task listens, or None for all."""
     responds: bool = field(default=True, kw_only=True)
     """Whether the task answers the requests that it accepts."""
+    ready_s: float | None = field(default=0.0, kw_only=True)
+    """Seconds until a member's `ready` command passes, or None for never."""
     database_directory: str = field(default="", kw_only=True)
     """The directory in which the image makes a server keep its database, whatever the spec says."""
     database_content: DirectoryContent | None = field(default=None, kw_only=True)
@@ -79,6 +81,14 @@ class SimulatedTask:
     """The time at which the host sends the stop signal, because the lease is about to expire."""
     published_at: str = field(default="", kw_only=True)
     """The address at which the host reaches the task's container. Empty for a process, which uses the host's addresses."""
+    is_behind: bool = field(default=False, kw_only=True)
+    """Whether a member's `ready` command fails, whatever its script says."""
+
+    @property
+    def has_caught_up(self) -> bool:
+        if self.started_at is None or self.script.ready_s is None or self.is_behind:
+            return False
+        return self.is_running and trio.current_time() >= self.started_at + self.script.ready_s
 
     @property
     def exit_time(self) -> float:

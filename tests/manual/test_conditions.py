@@ -17,7 +17,7 @@ from swarm.model.reports.conditions import Check
 from swarm.plan.alerts import no_leader
 from swarm.plan.backups.events import BackupAction
 from swarm.plan.cluster_events import RELEASE_ACTIONS, RUN_ACTIONS, TASK_ACTIONS, EventAction, EventSubject
-from swarm.plan.conditions import backups, catalog, certificates, nodes, services, task_volumes, volumes
+from swarm.plan.conditions import backups, catalog, certificates, members, nodes, services, task_volumes, volumes
 from swarm.plan.conditions.rules import RULES, Rule
 from swarm.plan.ingress.certificate_events import CertificateAction
 from swarm.plan.volumes.events import VolumeAction
@@ -41,6 +41,8 @@ ALERT_DELAYS_S = {
     "data-left-behind": task_volumes.LEFT_DATA_GRACE_S,
     "disk-low": nodes.DISK_GRACE_S,
     "ingress-down": nodes.INGRESS_GRACE_S,
+    "majority-lost": members.MAJORITY_GRACE_S,
+    "members-unready": members.UNREADY_GRACE_S,
     "node-down": nodes.NODE_GRACE_S,
     "reboot-unfinished": nodes.REBOOT_GRACE_S,
     "release-failed": 0,

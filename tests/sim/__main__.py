@@ -11,7 +11,7 @@ from attrs import evolve
 
 from swarm.testing.sim.machine import WireLevel
 from tests.sim.plants import plants
-from tests.sim.runner import BLIPS, CARELESS_STORIES, GENERAL, VOLUMES, Setting, Totals
+from tests.sim.runner import BLIPS, CARELESS_STORIES, GENERAL, MEMBERS, VOLUMES, Setting, Totals
 from tests.sim.storm.features.catalog import FEATURES, RANDOM, select_features
 from tests.sim.trace import print_trace
 
@@ -77,10 +77,10 @@ def parse_arguments(words: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--brief", action="store_true", help="cheaper stories, which end once the cluster has healed")
     parser.add_argument(
         "--story",
-        choices=(GENERAL, VOLUMES, BLIPS, *CARELESS_STORIES),
+        choices=(GENERAL, VOLUMES, BLIPS, MEMBERS, *CARELESS_STORIES),
         default=GENERAL,
         help="general (default); volumes: cheap stories about local volumes, with optional volume-backups, registry "
-        "and reboots; blips: passing faults, which must stop no task; "
+        "and reboots; blips: passing faults, which must stop no task; members: maintenance of a replicated database; "
         "careless, moves, releases or backups: an operator's mistakes with a database, its location, a routed service "
         "or a bucket, "
         "where the seed chooses the nodes and the duration",

@@ -20,11 +20,12 @@ from tests.careless.simulated_backups import BackupsStory
 from tests.careless.simulated_site import ReleasesStory, UploadsStory
 from tests.sim.storm.blip_storm import BlipStorm
 from tests.sim.storm.features.catalog import NONE, select_features
+from tests.sim.storm.member_storm import MemberStorm
 from tests.sim.storm.storm import Storm
 from tests.sim.storm.volume_storm import VolumeStorm, select_optional_features, select_volume_features
 
 GENERAL, VOLUMES, BLIPS, CARELESS, RELEASES, BACKUPS = "general", "volumes", "blips", "careless", "releases", "backups"
-MOVES, UPLOADS = "moves", "uploads"
+MOVES, UPLOADS, MEMBERS = "moves", "uploads", "members"
 """The kinds of random scenarios."""
 CARELESS_STORIES = {
     CARELESS: CarelessStory,
@@ -73,6 +74,8 @@ class Setting:
             )
         if story is None and self.story == BLIPS:
             story = BlipStorm(self.managers, self.workers, self.minutes)
+        if story is None and self.story == MEMBERS:
+            story = MemberStorm(self.managers, self.workers, self.minutes)
         if story is None and self.story in CARELESS_STORIES:
             story = CARELESS_STORIES[self.story](self.log)
         whole = story or Storm(self.managers, self.workers, self.minutes, self.features, self.is_brief)
@@ -109,8 +112,8 @@ class Setting:
         command = f"python -m tests.sim {shlex.quote(seed)} --nodes {nodes} --minutes {self.minutes:g}"
         if self.idle:
             command += " --idle"
-        elif self.story == BLIPS:
-            command += f" --story {BLIPS}"
+        elif self.story in (BLIPS, MEMBERS):
+            command += f" --story {self.story}"
         elif self.story == GENERAL:
             command += f" --features {','.join(select_features(self.features, seed)) or NONE}"
         else:

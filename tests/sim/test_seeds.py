@@ -12,7 +12,7 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.faults import heal
 from swarm.testing.sim.machine import WireLevel
 from swarm.testing.world import World, run_world
-from tests.sim.runner import BACKUPS, BLIPS, CARELESS, MOVES, RELEASES, UPLOADS, VOLUMES, Setting, Totals
+from tests.sim.runner import BACKUPS, BLIPS, CARELESS, MEMBERS, MOVES, RELEASES, UPLOADS, VOLUMES, Setting, Totals
 from tests.sim.storm.features.catalog import RANDOM
 from tests.sim.storm.limits import LIMITS
 from tests.sim.storm.storm import Storm
@@ -27,6 +27,7 @@ STORIES = {
     "reboots": (Setting(1, 3, 1.0, features="reboots", story=VOLUMES), 20),
     "blips-alone": (Setting(1, 0, 3.0, story=BLIPS), 10),
     "blips": (Setting(3, 1, 2.0, story=BLIPS), 15),
+    "members": (Setting(3, 1, 4.0, story=MEMBERS), 30),
     # In these, the seed chooses the nodes and the duration.
     "careless": (Setting(0, 0, 0.0, story=CARELESS), 120),
     "moves": (Setting(0, 0, 0.0, story=MOVES), 60),

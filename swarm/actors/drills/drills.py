@@ -29,6 +29,7 @@ from swarm.model.objects import StoreObject
 from swarm.model.states import NodeState
 from swarm.plan.drills import DrillReport, DrillTracker, describe_quorum_loss, list_drill_blockers
 from swarm.plan.formatting import format_list
+from swarm.plan.members.quorum import list_node_obstacles
 from swarm.runtime.actor import Actor, handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.message import Request
@@ -98,6 +99,9 @@ class Drills(Actor):
         if blockers := list_drill_blockers(view):
             text = f"cannot start a drill while the cluster is already degraded: {'; '.join(blockers)}"
             raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "run `swarm doctor` for suggested fixes"})
+        if obstacle := next(list_node_obstacles(view, [node.id], manager.clock.now()), None):
+            hint = f"run `swarm svc why {obstacle.service}`"
+            raise SwarmError(ErrorCode.PRECONDITION, f"cannot start a drill: {obstacle.text}", {"hint": hint})
         if not request.accepts_data_loss:
             await self._check_no_data_loss(manager, view.dump(), view.version, node.id)
         if self._drill_lock.locked():

@@ -149,6 +149,7 @@ def set_availability(
     stop_pinned_tasks: bool = False,
     *,
     is_confirmed: bool = False,
+    stops_members: bool = False,
 ) -> None:
     """Activate, pause or drain nodes. When draining, wait until the nodes' tasks have moved to nodes that are not in
     `names`.
@@ -161,7 +162,11 @@ def set_availability(
         for id in _resolve_node_ids(context, names):
             update_node_spec(context, id, _pause_if_active)
     drained = _update_node_specs(
-        context, names, lambda spec: evolve(spec, availability=availability, stops_stuck=stop_pinned_tasks)
+        context,
+        names,
+        lambda spec: evolve(
+            spec, availability=availability, stops_stuck=stop_pinned_tasks, stops_members=stops_members
+        ),
     )
     if availability is Availability.DRAIN and not wait.detach:
         from swarm.commands.cluster.drain import wait_for_drain

@@ -66,7 +66,9 @@ def _format_summary(prediction: WhatIfResult, request: RunWhatIf) -> Iterator[st
         where = f"moves from {move.origin} to {move.to}" if move.to else f"stays behind on {move.origin}"
         yield f"volume {move.volume} {where}."
     for outage in prediction.outages:
-        if outage.seconds is None:
+        if outage.lacks_majority:
+            yield f"{outage.service} is down until a majority of its members is ready again."
+        elif outage.seconds is None:
             yield f"{outage.service} has no running task until an operator intervenes."
         else:
             yield f"{outage.service} has no running task for about {outage.seconds:.0f} s."

@@ -97,7 +97,7 @@ async def run_reboot(request: RebootRequest) -> RebootPlan:
         node_ids = await _resolve_names(cluster, state, request.names)
         members = {str(member.node_id): member for member in cluster.require_members(state, node_ids)}
         run = name_run(None if request.names is None else node_ids)
-        rebooter = Rebooter(cluster, request.options, run)
+        rebooter = Rebooter(cluster, request.options, run, request.ignored_services)
         spared_ids = await _read_spared_nodes(cluster, rebooter)
         ordered = [members[node.id] for node in order_nodes(state, node_ids, spared_ids)]
         plan = await _build_plan(cluster, state, ordered, rebooter, run)

@@ -25,8 +25,10 @@ from swarm.plan.servers.reboot_effects import (
     RebootEffects,
     RebootPolicy,
     TaskFacts,
+    format_member_remedy,
     list_failover_volumes,
     list_loss_obstacles,
+    list_member_obstacles,
     list_stranded_services,
     list_unfinished_departures,
     list_unfinished_returns,
@@ -80,10 +82,13 @@ class Forecast:
 class Rebooter:
     """Performs the steps of each node's reboot. `run` identifies the selection of nodes (`name_run`)."""
 
-    def __init__(self, cluster: Cluster, options: RebootOptions, run: str) -> None:
+    def __init__(
+        self, cluster: Cluster, options: RebootOptions, run: str, ignored_services: Sequence[str] = ()
+    ) -> None:
         self._cluster = cluster
         self._options = options
         self._run = run
+        self._ignored_services = tuple(ignored_services)
         self._announced: Member | None = None
         """The member that has been marked, but not yet told to reboot."""
         self.ended_services: set[str] = set()
@@ -101,6 +106,7 @@ class Rebooter:
             availability=settings[node_id].chosen_availability,
             is_supported=all(settings[node.id].knows_planned_reboots for node in state.nodes if node.is_manager),
             loses_quorum=bool(describe_quorum_gap(state, [node_id])),
+            ignored_services=self._ignored_services,
         )
         local = [task for task in tasks if task.node_id == node_id]
         drain = await self._ask(parse_drain_forecast, "node", "drain", "--plan", node_id) if local else DrainForecast()
@@ -116,6 +122,8 @@ class Rebooter:
         for text, remedy in forecast.obstacles:  # They have appeared since the run began.
             raise StepFailed(member.server, SET_MARKER.title, "", remedy, text)
         effects, options = forecast.effects, self._options
+        if effects.member_waits:
+            await self._wait_for_members(member, options.timeout_s)
         self.ended_services.update(effects.ended)
         await member.server.run(SET_MARKER)
         self._announced = member
@@ -131,6 +139,21 @@ class Rebooter:
             output.warn(f"{name} could not leave {member.name}, and stops for the reboot" for name in stuck)
         else:
             await self._mark(member, None)
+
+    async def _wait_for_members(self, member: Member, timeout_s: float) -> None:
+        """Wait until the replicated databases can do without the node."""
+        policy, remedy = RebootPolicy(ignored_services=self._ignored_services), ""
+
+        async def find_obstacle() -> str:
+            nonlocal remedy
+            drain = await self._ask(parse_drain_forecast, "node", "drain", "--plan", member.node_id)
+            obstacles = list_member_obstacles(drain, policy)
+            remedy = "; ".join(map(format_member_remedy, obstacles))
+            return "; ".join(it.text for it in obstacles)
+
+        title = "waiting for members"
+        if obstacle := await wait_until_clear(member, title, find_obstacle, timeout_s):
+            raise StepFailed(member.server, title, "", remedy, obstacle)
 
     async def _drain(self, member: Member) -> None:
         timeout_s = self._options.timeout_s
@@ -168,6 +191,9 @@ class Rebooter:
     async def reboot(self, member: Member, unlock_key: bytes) -> None:
         """Reboot the machine, and wait until it has booted."""
         await self._mark(member, "drain" if self._options.drains else None)
+        # The mark keeps the leader from stopping another member, so this check stays valid.
+        if any(task.is_member for task in await self._read_tasks("--node", member.node_id)):
+            await self._wait_for_members(member, BROKEN_AFTER_S)
         self._announced = None  # From here on, the machine may be going down even if the step seems to fail.
         try:
             result = await member.server.attempt(REBOOT)

@@ -98,12 +98,15 @@ def _set_availability(
     stop_pinned_tasks: bool = False,
     *,
     yes: bool = False,
+    force: bool = False,
 ) -> None:
     from swarm.commands.cluster import nodes
     from swarm.model.states import Availability
 
     wait = wait or build_wait_options(True, None, context.quiet)
-    nodes.set_availability(context, names, Availability[state], wait, stop_pinned_tasks, is_confirmed=yes)
+    nodes.set_availability(
+        context, names, Availability[state], wait, stop_pinned_tasks, is_confirmed=yes, stops_members=force
+    )
 
 
 @app.command("drain")
@@ -122,6 +125,9 @@ def node_drain(
         ),
     ] = False,
     yes: Yes = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Stop a member of a replicated database even while others are not ready")
+    ] = False,
 ) -> None:
     """Move all tasks off nodes and stop scheduling new ones there."""
     if plan:
@@ -129,7 +135,7 @@ def node_drain(
 
         drain(socket=context.socket, format=context.format, quiet=context.quiet, names=names)
         return
-    _set_availability(context, names, "DRAIN", wait, stop_pinned, yes=yes)
+    _set_availability(context, names, "DRAIN", wait, stop_pinned, yes=yes, force=force)
 
 
 @app.command("reboot")

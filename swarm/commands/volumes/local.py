@@ -89,11 +89,11 @@ def _format_replicas(view: VolumeView, now: float) -> str:
 
 
 def describe_node_volumes(context: Context, node: str, now: float) -> list[str]:
-    """Describe each volume whose only primary is on `node`, as in `volume pgdata (newest copy: w2, 3 minutes old)`."""
+    """Describe each volume whose data only `node` has, as in `volume pgdata (newest copy: w2, 3 minutes old)`."""
     return [
         f"volume {view.volume.name} ({f'newest copy: {_format_replicas(view, now)}' if view.volume.copies.kept else 'no copy'})"
         for view in context.ask(ListVolumes())
-        if [primary.node_id for primary in view.volume.homes] == [node]
+        if [primary.node_id for primary in view.volume.homes] == [node] and not view.is_redundant
     ]
 
 

@@ -65,6 +65,8 @@ class VolumeView:
     """The action that an operator can take to fix `problem`. Empty if waiting is enough."""
     backups: Shown[tuple[BackupStatus, ...]] = ()
     """The state of the backups in each target. Only the replies to `ListVolumes` and `InspectVolume` have it."""
+    is_redundant: Shown[bool] = False
+    """Whether the volume is a member's, and a majority of ready members on other nodes has its data."""
 
 
 @frozen

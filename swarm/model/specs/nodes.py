@@ -93,6 +93,8 @@ class NodeSpec:
     """
     stops_stuck: Shown[bool] = field(default=False, metadata=since(Feature.STUCK_TASKS_STOP, needs=Reader.STORE))
     """Whether draining the node stops a task that fits on no other node, instead of leaving it running."""
+    stops_members: Shown[bool] = field(default=False, metadata=since(Feature.MEMBERS, needs=Reader.STORE))
+    """Whether draining the node stops its members even while other members are not ready."""
 
 
 @frozen(weakref_slot=False)

@@ -23,7 +23,7 @@ from swarm.model.features import Feature
 from swarm.model.health import omit_probe_output
 from swarm.model.hidden import redact_mount_passwords
 from swarm.model.ids import IdGenerator, Instant, ServiceId
-from swarm.model.objects import Task
+from swarm.model.objects import Service, Task
 from swarm.model.reports.conditions import SubjectType
 from swarm.model.store.view import StoreView
 from swarm.plan.base import Plan
@@ -70,6 +70,8 @@ class AlertsMemory:
     """The time of this leader's first plan."""
     running_task_ids: dict[str, str] = field(factory=dict)
     """The `Healthy.running_task_id` of each healthy service, by key."""
+    member_service_ids: set[str] = field(factory=set)
+    """The services with members, in which every task counts."""
 
 
 class AlertsPlanner:
@@ -80,11 +82,18 @@ class AlertsPlanner:
 
     def start(self, view: StoreView, quarantined_ids: Collection[str] = ()) -> tuple[AlertsMemory, Iterable[str]]:
         """Return the initial memory and the keys of all objects, including removed ones that still have a firing alert."""
-        return AlertsMemory(quarantined_ids=frozenset(quarantined_ids)), list(_list_keys(list_objects(view)))
+        memory = AlertsMemory(quarantined_ids=frozenset(quarantined_ids))
+        memory.member_service_ids.update(it.id for it in view.services() if it.spec.members is not None)
+        return memory, list(_list_keys(list_objects(view)))
 
     def dirty(self, event: Event, memory: AlertsMemory) -> Iterable[str]:
         """Return the keys of the conditions whose result the event may change."""
         object = event.object
+        if isinstance(object, Task) and object.service_id in memory.member_service_ids:
+            return tuple(_list_keys(list_affected_objects(event)))
+        if isinstance(object, Service):
+            has_members = event.after is not None and object.spec.members is not None
+            (memory.member_service_ids.add if has_members else memory.member_service_ids.discard)(object.id)
         if isinstance(object, Task):
             key = f"{AlertKind.SERVICE_DOWN}/{object.service_id}"
             if _is_unhealthy(event.before) != _is_unhealthy(event.after):

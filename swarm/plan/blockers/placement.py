@@ -74,7 +74,7 @@ def find_placement_blockers(view: StoreView, forecast: ServiceForecast) -> list[
     nodes.sort(key=lambda node: [_has_failed(node, it) for it in _EXCLUDING_FILTERS])
     closest = view.node(nodes[0].node_id)
     assert closest is not None, "the explanation was computed from this view"
-    is_partial = bool(forecast.placed) and task is not None and not task.node_id
+    is_partial = bool(forecast.placed or spec.members) and task is not None and not task.node_id
     subject = f"{pluralize(len(forecast.unplaced), 'replica')} of {spec.name}" if is_partial else spec.name
     summary = f"{subject} cannot run on every node" if task and task.node_id else f"no node can run {subject}"
     # A shortage that the deploy does not cause must not keep a fix from the other tasks and services.

@@ -19,6 +19,7 @@ from swarm.plan.conditions import (  # noqa: F401
     certificates,
     jobs,
     leases,
+    members,
     nodes,
     one_shot,
     rehearsals,

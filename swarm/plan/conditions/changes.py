@@ -87,7 +87,7 @@ def _list_affected_by_node(event: Event, node: Node) -> Iterator[ObjectKey]:
         yield SubjectType.BACKUP, SCOPE_PREFIX
     if event.before is None:
         return
-    if event.alters(Node, lambda it: it.status.state is NodeState.DOWN):
+    if event.alters(Node, lambda it: (it.status.state, it.description.silent, it.description.stalled)):
         yield SubjectType.SERVICE, SCOPE_PREFIX + node.id
     if event.alters(Node, lambda it: (it.status.state is NodeState.DOWN, it.volume_report, it.description.version)):
         yield SubjectType.VOLUME, SCOPE_PREFIX + node.id

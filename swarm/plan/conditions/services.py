@@ -100,11 +100,16 @@ def _describe_outage(view: StoreView, service: Service, now: Instant, *, is_star
 
 @condition("tasks-missing", SERVICE, Check.SERVICE)
 def assess_task_count(view: StoreView, service: Service, now: Instant) -> Iterator[Problem]:
-    """Report a service or job that runs fewer tasks than it should, unless `service-down` covers it."""
+    """Report a service or job that runs fewer tasks than it should, unless `service-down` or `members-unready` covers it."""
     counts, is_job = count_service_tasks(view, service), not isinstance(service.spec.mode, Replicated | Global)
     missing = counts.desired - counts.running - (0 if is_job else counts.completed)
     is_updating = service.update_status is not None and service.update_status.state in ACTIVE_UPDATE_STATES
-    if missing <= 0 or is_updating or isinstance(assess_outage(view, service, now), Problem):
+    if (
+        missing <= 0
+        or is_updating
+        or service.spec.members is not None
+        or isinstance(assess_outage(view, service, now), Problem)
+    ):
         return
     if is_job and service.runs and service.runs[-1].state is RunState.FAILED:
         return
@@ -221,7 +226,7 @@ def _explain_outage(view: StoreView, tasks: Iterable[Task]) -> str:
             return task.wait_text
         if task.is_up and task.status.is_unhealthy:
             return ""  # the probe's output may contain secrets
-        if task.is_up and task.status.readiness is not None and task.status.is_unready:
+        if task.is_up and task.status.readiness is not None and not task.status.readiness.is_ready:
             return f"its task {task.status.readiness.describe()}"
         if task.status.error and (task.is_live or _has_failed(task)):
             return task.status.error

@@ -23,6 +23,7 @@ from swarm.plan.volumes.csi.node_affinity import format_volume_status
 from swarm.plan.volumes.csi.steps import explain_blocked_volume
 from swarm.plan.volumes.directories import DirectoryRelation, classify_directory, find_conflicts, find_data_node
 from swarm.plan.volumes.failover import find_lost_primary
+from swarm.plan.volumes.members import describe_other_copies
 from swarm.plan.volumes.pruning import find_obsolete_directories, find_prune_obstacle
 from swarm.plan.volumes.readiness import find_volume_problem
 from swarm.plan.volumes.replica_health import assess_replicas
@@ -70,6 +71,8 @@ def assess_primary_nodes(view: StoreView, volume: Volume, now: Instant) -> Itera
     if lost := [primary for primary, node in nodes if node is None or node.status.state is NodeState.DOWN]:
         is_needed = len(lost) == len(volume.homes) and bool(find_consumer_services(view, volume.name))
         text = f"is on {format_list([it.hostname or it.node_id for it in lost])}, which the cluster has lost"
+        if copies := describe_other_copies(view, volume):
+            is_needed, text = False, f"{text}; {copies}"
         yield _make_problem(
             volume, Level.ERROR if is_needed else Level.NOTICE, "node down", text, [it.node_id for it in lost]
         )

@@ -69,9 +69,13 @@ def is_failing_repeatedly(view: StoreView, service: Service, now: Instant) -> bo
 
 
 def _count_running_tasks(view: StoreView, tasks: Iterable[Task]) -> int:
-    """Count the running tasks, excluding unhealthy ones and those on DOWN nodes, whose reported state may be stale."""
+    """Count the running tasks, excluding unhealthy ones, unready members, and those on DOWN nodes, whose reported state
+    may be stale.
+    """
     return sum(
         1
         for task in tasks
-        if task.is_healthy and ((node := view.node(task.node_id)) is None or node.status.state is not NodeState.DOWN)
+        if task.is_healthy
+        and (task.status.member is None or task.status.member.is_ready)
+        and ((node := view.node(task.node_id)) is None or node.status.state is not NodeState.DOWN)
     )

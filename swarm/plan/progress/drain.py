@@ -6,13 +6,14 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import TypeAlias
 
-from swarm.model.ids import NodeId, ServiceId, Slot
+from swarm.model.ids import NEVER, NodeId, ServiceId, Slot
 from swarm.model.objects import Node, Task, Volume
 from swarm.model.placement_reasons import ReasonCode
 from swarm.model.reports.progress import DrainProgress
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.plan.members.quorum import describe_stop_wait, find_stop_obstacle, is_working_member
 from swarm.plan.nodes.fencing import describe_needed_fence
 from swarm.plan.progress.waits import describe_stalled_node
 from swarm.plan.volumes.left_behind import list_drain_warnings
@@ -151,13 +152,18 @@ def _list_tracked_volumes(view: StoreView, task: Task) -> list[Volume]:
 
 
 def _is_replacement_awaited(view: StoreView, node: Node | None, slot: ServiceSlot) -> bool:
-    """Return False if the slot has no replacement, or if `--stop-pinned` accepts that it cannot start."""
+    """Return False if the slot has no replacement, or need not start because it is a member or `--stop-pinned` says so."""
     task = _find_replacement(view, slot)
     if task is None or node is None or (node.spec.stops_stuck and _is_replacement_stuck(view, slot)):
         return False
-    if not node.spec.stops_stuck or task.node_id or not task.status.error:
+    if not (node.spec.stops_stuck or _is_member(view, slot)) or task.node_id or not task.status.error:
         return True
     return any(node.id not in volume.nodes for volume in _list_tracked_volumes(view, task))
+
+
+def _is_member(view: StoreView, slot: ServiceSlot) -> bool:
+    service = view.service(slot[0])
+    return service is not None and service.spec.members is not None
 
 
 def _find_failed_attempt(view: StoreView, slot: ServiceSlot) -> Task | None:
@@ -179,6 +185,9 @@ def _describe_abandoned_slots(view: StoreView, slots: Iterable[ServiceSlot]) -> 
     for slot in slots:
         if _is_replacement_stuck(view, slot):
             yield f"{_format_service_name(view, slot[0])}.{slot[1]} is down: {_explain_replacement(view, slot)}"
+        elif _is_member(view, slot) and _find_replacement(view, slot) is not None:
+            name = f"{_format_service_name(view, slot[0])}.{slot[1]}"
+            yield f"member {name} fits on no other node, and is down until this one is activated or another is added"
         for task in _list_slot_tasks(view, slot)[-1:]:
             has_failed = task.status.state is not TaskState.COMPLETE
             if has_failed and task.reason is not None and task.reason.code is ReasonCode.NOT_RESTARTED:
@@ -189,6 +198,11 @@ def _explain_remaining_task(view: StoreView, task: Task) -> str:
     """Say why a task is still on the node. Return an empty string if the line of a moving volume says it."""
     if not task.is_live:
         return "stopping"
+    # The return of a node explains only seconds of waiting, so no clock is needed.
+    if obstacle := find_stop_obstacle(view, task, NEVER):
+        return f"waiting: {describe_stop_wait(obstacle)}; to stop it anyway, add --force"
+    if is_working_member(view, task) and not any(volume.move for volume in _list_tracked_volumes(view, task)):
+        return "about to leave"
     is_replica = task.slot and task.job_iteration is None and not task.one_off
     volumes = [volume for volume in _list_tracked_volumes(view, task) if volume.nodes == [task.node_id]]
     if is_replica and volumes:

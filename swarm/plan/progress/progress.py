@@ -36,6 +36,7 @@ from swarm.model.states import (
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quantities import pluralize
+from swarm.plan.members.quorum import count_majority, list_members
 from swarm.plan.progress.serving import SlotCounts, count_slots
 from swarm.plan.progress.stall_detection import describe_stall, has_failed_to_start, is_held_at_gate, is_unschedulable
 from swarm.plan.progress.waits import collect_wait_reasons, describe_stalled_node, format_slot_name
@@ -74,18 +75,18 @@ cycle.
 
 
 def compute_service_progress(
-    view: StoreView, service_id: ServiceId, now: Instant, wanted_revision: int = 0
+    view: StoreView, service_id: ServiceId, now: Instant, wanted_revision: int = 0, *, accepts_majority: bool = False
 ) -> Slices[ServiceProgress]:
     """Compute the service's progress, in slices of a few milliseconds. A removed service is reported until its last
     task is deleted.
 
     If the service changes while its tasks are being listed, it is reported as neither converged nor failed. See
-    `was_rolled_back_since` for `wanted_revision`.
+    `was_rolled_back_since` for `wanted_revision`. With `accepts_majority`, a service with members need not have all.
     """
     # A waiting service needs the progress of its dependencies. Users control the depth of that chain, so use an
     # explicit stack instead of recursion.
     progress_cache: ProgressingServices = {}
-    stack = [_examine_service(view, service_id, now, progress_cache, wanted_revision)]
+    stack = [_examine_service(view, service_id, now, progress_cache, wanted_revision, accepts_majority)]
     while True:
         try:
             dependency = next(stack[-1])
@@ -104,13 +105,18 @@ def compute_service_progress(
             continue
         if dependency is not None:
             # A dependency only has to run, whichever version that is.
-            stack.append(_examine_service(view, dependency, now, progress_cache, ANY_REVISION))
+            stack.append(_examine_service(view, dependency, now, progress_cache, ANY_REVISION, accepts_majority=False))
         if dependency is None or len(progress_cache) % SERVICES_PER_SLICE == 0:
             yield
 
 
 def _examine_service(
-    view: StoreView, service_id: ServiceId, now: Instant, progress_cache: ProgressingServices, wanted_revision: int
+    view: StoreView,
+    service_id: ServiceId,
+    now: Instant,
+    progress_cache: ProgressingServices,
+    wanted_revision: int,
+    accepts_majority: bool,
 ) -> Generator[ServiceId | None, None, ServiceProgress]:
     """Compute and return the progress of one service, as a generator.
 
@@ -129,6 +135,8 @@ def _examine_service(
         return _build_dormant_progress(view, service)
     tasks = yield from list_tasks_in_slices(view, service_id)
     is_steady = view.get_task_change_count(service_id) == changes
+    if accepts_majority and (degraded := _build_majority_progress(view, service)):
+        return degraded
     ctx = make_read_only_context(view, service, now)
     count = SlotCounts()
     for examined, _ in enumerate(chain(count_slots(ctx, tasks, count), collect_wait_reasons(ctx, count)), 1):
@@ -179,6 +187,17 @@ def _examine_service(
         failed_job=blocker.failed_job,
         completed=count.completed,
     )
+
+
+def _build_majority_progress(view: StoreView, service: Service) -> ServiceProgress | None:
+    """Return the converged progress of a service that lacks some members but works, or None for any other service."""
+    members = list_members(view, service) if service.spec.members is not None else []
+    ready = sum(member.is_ready for member in members)
+    if not count_majority(service) <= ready < len(members):
+        return None
+    text = f"{ready} of {len(members)} members ready"
+    note = f"{service.spec.name} works with only {text}; see `swarm svc why {service.spec.name}`"
+    return ServiceProgress(service.id, _MODE_NAMES[Replicated], len(members), ready, True, text=text, notes=(note,))
 
 
 def _describe_stranded_replicas(ctx: ServiceContext, counts: SlotCounts) -> str:

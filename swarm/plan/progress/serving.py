@@ -175,7 +175,7 @@ def _is_running_up_to_date(ctx: ServiceContext, task: Task) -> bool:
 
 def _get_start_time(task: Task) -> Instant:
     """Return when a running task became ready, by a leader's clock."""
-    if task.status.readiness is not None:
+    if task.status.readiness is not None or task.status.member is not None:
         return task.status.applied_at
     return task.status.running_at or task.status.applied_at or task.status.at
 

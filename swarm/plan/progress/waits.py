@@ -13,6 +13,7 @@ from swarm.model.states import NodeState, TaskState, UpdateState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.durations import format_exact_duration
+from swarm.plan.members.quorum import describe_stop_wait, find_stop_obstacle
 from swarm.plan.nodes.fencing import describe_needed_fence
 from swarm.plan.progress.serving import SlotCounts
 from swarm.plan.services.completion import has_succeeded
@@ -60,6 +61,8 @@ def _record_wait_reason(ctx: ServiceContext, task: Task, waits: dict[str, None])
         waits[f"pulling {format_image_name(request.image)} on {node} before the old task stops{delay}"] = None
     elif task.is_up and task.status.is_unready:
         waits[f"{format_slot_name(ctx, task)} {task.status.describe_unreadiness()}"] = None
+    elif not ctx.is_clean(task) and (obstacle := find_stop_obstacle(ctx.view, task, ctx.now)):
+        waits[describe_stop_wait(obstacle)] = None
     elif needs := _describe_startup_delay(ctx, task):
         state = task.status.state.name.lower()
         waits[f"{state} on {format_node_name(ctx.view, task.node_id)}: {needs}"] = None

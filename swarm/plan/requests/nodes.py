@@ -30,6 +30,7 @@ from swarm.plan.requests.lookup import find_node, require_cluster
 from swarm.plan.requests.transactions import make_out_of_date_error
 from swarm.plan.volumes.failover import abandon_node_volumes, list_volumes_only_on
 from swarm.plan.volumes.inventory import keep_required_records
+from swarm.plan.volumes.members import describe_other_copies
 
 
 def update_node(view: StoreView, id: NodeId, version: Version, spec: NodeSpec) -> Transaction:
@@ -59,8 +60,8 @@ def update_node(view: StoreView, id: NodeId, version: Version, spec: NodeSpec) -
         check_promotion(view, node)
     elif is_demotion(node, spec):
         check_demotion(view, node)
-    if spec.availability is not Availability.DRAIN:  # the flag applies to a single drain
-        spec = evolve(spec, stops_stuck=False)
+    if spec.availability is not Availability.DRAIN:  # the flags apply to a single drain
+        spec = evolve(spec, stops_stuck=False, stops_members=False)
     changed = Update(evolve(node, spec=spec))
     return (changed, Update(require_cluster(view))) if is_demotion(node, spec) else (changed,)
 
@@ -124,7 +125,9 @@ def remove_node(
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": hint, **cause})
     if not force and (
         volumes := [
-            volume.name for volume in list_volumes_only_on(view, node) if view.volumes.get_consumers(volume.name)
+            volume.name
+            for volume in list_volumes_only_on(view, node)
+            if view.volumes.get_consumers(volume.name) and not describe_other_copies(view, volume)
         ]
     ):
         text = f"node {name} has the only copy of volume{'s' * (len(volumes) > 1)} {format_list(volumes)}"

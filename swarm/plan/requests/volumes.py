@@ -38,6 +38,7 @@ from swarm.plan.volumes.explain import find_departed_node_problem
 from swarm.plan.volumes.failover import fail_over_to_node
 from swarm.plan.volumes.first_use import find_undecided_volume_problem
 from swarm.plan.volumes.lineage import remember_lineage
+from swarm.plan.volumes.members import describe_other_copies
 from swarm.plan.volumes.migration import cancel_move, check_move_source, find_colocated_volumes, start_move
 from swarm.plan.volumes.readiness import VolumeProblem, find_volume_problem
 from swarm.plan.volumes.replication import find_replication_error, merge_replication_rules
@@ -92,6 +93,7 @@ def build_volume_view(view: StoreView, volume: Volume) -> VolumeView:
         None,
         problem.text,
         problem.remedy,
+        is_redundant=bool(describe_other_copies(view, volume)),
     )
 
 

@@ -33,6 +33,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.text.quantities import format_size
 from swarm.plan.base import Plan
 from swarm.plan.formatting import format_cores
+from swarm.plan.members.quorum import RECHECK_S, build_stop_guard, find_stop_obstacle
 from swarm.plan.nodes.leases import get_strictest_spec
 from swarm.plan.nodes.runtimes import waits_indefinitely
 from swarm.plan.quarantine import working_on
@@ -106,13 +107,18 @@ class ConstraintEnforcer:
             if node is not None and node.spec.availability is Availability.ACTIVE:
                 with working_on(key):
                     unfit = find_unfit_tasks(node, view, memory.aside, vacancies)
-                groups += [(make_rejection(task, error, now, get_strictest_spec(view, task)),) for task, error in unfit]
+                for task, error in unfit:
+                    if find_stop_obstacle(view, task, now):
+                        wake[key] = Instant(now + RECHECK_S)
+                        continue
+                    rejection = make_rejection(task, error, now, get_strictest_spec(view, task))
+                    groups.append((rejection, *build_stop_guard(view, task)))
             if key in memory.changed:
                 until = memory.changed[key] = min(memory.changed[key], Instant(now + PLACEMENT_RACE_WINDOW_S))
                 if until <= now:
                     del memory.changed[key]
                 else:
-                    wake[key] = until
+                    wake[key] = min(until, wake.get(key, until))
         return Plan(memory=memory, groups=tuple(groups), wake=wake)
 
 

@@ -181,7 +181,9 @@ def _is_running_replica(view: Any) -> bool:
 
 
 def _is_unready(status: Any) -> bool:
-    readiness = status.get("readiness")
+    readiness, member = status.get("readiness"), status.get("member")
+    if member and not member["is_ready"]:
+        return True
     return bool(status.get("is_withdrawn") or (readiness and (readiness["closed_ports"] or readiness["trial_since"])))
 
 

@@ -12,8 +12,19 @@ from typing import Any
 from attrs import field
 
 from swarm.classes import frozen
+from swarm.model.members import MemberObstacle
 from swarm.model.objects import UNLIMITED_LEASE_S
-from swarm.model.specs import ContainerSpec, Global, Mount, Port, Replicated, RestartPolicy, ServiceSpec, TaskSpec
+from swarm.model.specs import (
+    ContainerSpec,
+    Global,
+    Members,
+    Mount,
+    Port,
+    Replicated,
+    RestartPolicy,
+    ServiceSpec,
+    TaskSpec,
+)
 from swarm.model.states import MountType, RestartCondition, TaskState
 from swarm.plan.volumes.local_state import LocalStateKind, list_local_state
 from swarm.plan.volumes.reboots import can_leave_before_reboot
@@ -52,6 +63,7 @@ class TaskFacts:
     has_volume: bool = False
     """Whether it mounts a named volume, which keeps its successors on the node."""
     has_untracked_state: bool = False
+    is_member: bool = False
 
     @property
     def is_running(self) -> bool:
@@ -72,6 +84,7 @@ class DrainForecast:
     """The data that tasks would start without on another node."""
     volumes: tuple[str, ...] = ()
     """The volumes that would move."""
+    member_obstacles: tuple[MemberObstacle, ...] = ()
 
 
 @frozen
@@ -84,6 +97,7 @@ class RebootPolicy:
     is_supported: bool = True
     """Whether all managers know `swarm.reboot`."""
     loses_quorum: bool = False
+    ignored_services: tuple[str, ...] = ()
 
 
 @frozen
@@ -98,6 +112,8 @@ class RebootEffects:
     """The services that have no task until the node returns."""
     ended: tuple[str, ...] = ()
     """The services whose tasks on the node do not start again by themselves."""
+    member_waits: tuple[str, ...] = ()
+    """The reasons why the node's members cannot stop yet."""
 
 
 def parse_tasks(services: Any, tasks: Any) -> tuple[TaskFacts, ...]:
@@ -132,6 +148,7 @@ def _parse_task(view: Mapping[str, Any], service_view: Mapping[str, Any]) -> Tas
         replace_after_s=service["spec"]["replace_after_s"],
         has_volume=bool(kinds & _TRACKED_KINDS),
         has_untracked_state=bool(kinds - _TRACKED_KINDS or task["status"]["image_volumes"]),
+        is_member=spec.members is not None,
     )
 
 
@@ -155,6 +172,7 @@ def _parse_spec(spec: Mapping[str, Any]) -> ServiceSpec:
         TaskSpec(ContainerSpec("", mounts=mounts), restart=RestartPolicy(condition)),
         Replicated() if spec["mode"]["type"] == "replicated" else Global(),
         ports=tuple(Port(port["target"], address=port.get("address", "")) for port in spec["ports"]),
+        members=None if spec.get("members") is None else Members(),
     )
 
 
@@ -165,6 +183,9 @@ def parse_drain_forecast(document: Any) -> DrainForecast:
         unplaced=tuple((task["name"], task["text"]) for task in tasks if not task["to"]),
         abandoned=tuple(f"the {state} of {task['name']}" for task in tasks for state in task["left_behind"]),
         volumes=tuple(move["volume"] for move in document["moves"] if move["to"]),
+        member_obstacles=tuple(
+            MemberObstacle(it["service"], it["text"], it["is_lasting"]) for it in document.get("member_obstacles", ())
+        ),
     )
 
 
@@ -202,7 +223,18 @@ def predict_effects(
             it for it in (*staying, *leased) if it.service not in available and it.service not in ended
         ),
         ended=ended,
+        member_waits=tuple(it.text for it in list_member_obstacles(drain, policy)),
     )
+
+
+def list_member_obstacles(drain: DrainForecast, policy: RebootPolicy) -> list[MemberObstacle]:
+    """Return the reasons not to stop the node's members, except for the services that the user has chosen to ignore."""
+    return [it for it in drain.member_obstacles if it.service not in policy.ignored_services]
+
+
+def format_member_remedy(obstacle: MemberObstacle) -> str:
+    name = obstacle.service
+    return f"see `swarm svc why {name}`; if the service may be down, add `--ignore-service {name}`"
 
 
 def _moves(task: TaskFacts, drain: DrainForecast, policy: RebootPolicy) -> bool:
@@ -228,7 +260,7 @@ def list_loss_obstacles(
             *((f"draining {name} would abandon {data}", remedy) for data in drain.abandoned),
             *((f"{task} cannot leave {name}: {reason}", remedy) for task, reason in drain.unplaced if task in names),
         ]
-    obstacles = []
+    obstacles = [(it.text, format_member_remedy(it)) for it in list_member_obstacles(drain, policy) if it.is_lasting]
     if not policy.is_supported:
         remedy = "run `swarm cluster upgrade` first: managers of the last release cannot tell a reboot from a failure"
         risks = [f"volume {volume} could fail over to an older copy" for volume in failover_volumes]
@@ -285,6 +317,7 @@ def describe_effects(effects: RebootEffects, *, waits_for_jobs: bool) -> list[st
     """Return the lines of the plan for one node."""
     groups = {
         "waits for jobs" if waits_for_jobs else "interrupts jobs": effects.jobs,
+        "waits first": effects.member_waits,
         "moves away first": (*effects.moved, *(f"volume {name}" for name in effects.moved_volumes)),
         "down meanwhile": effects.down,
         "stops, and does not start again": effects.ended,

@@ -22,6 +22,7 @@ from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.prefetch import PrefetchState, make_update_prefetch_id
 from swarm.model.published_ports import list_hidden_ports
 from swarm.model.specs import ContainerSpec, GlobalJob, Placement, ReplicatedJob, ServiceSpec, TaskSpec, UpdateConfig
+from swarm.model.specs.services import get_ready_command
 from swarm.model.states import (
     ACTIVE_UPDATE_STATES,
     PAUSED_UPDATE_STATES,
@@ -125,6 +126,8 @@ class ServiceContext:
     is_halted: bool = field(init=False)
     """Whether an update or rollback is paused, in which case it replaces no task."""
     rolling_back: bool = field(init=False)
+    has_stopped_member: bool = field(default=False, init=False)
+    """Whether this call has stopped a working member, which the view does not show yet."""
     _seen: dict[NodeId, _NodeOutlook] = field(factory=dict, init=False)
     _matches: dict[RevisionNumber, Callable[[Task], bool]] = field(factory=dict, init=False)
     _need: NodeRequirements | None = field(default=None, init=False)
@@ -355,6 +358,8 @@ class ServiceContext:
         """Return a predicate that tells whether a task created from the spec `old_spec` matches the current spec."""
         # A node decides whether a task needs a lease when it starts the task, so the flag only applies to a new task.
         if old_spec is None or old_spec.at_most_one != self.spec.at_most_one:
+            return lambda task: False
+        if get_ready_command(old_spec) != get_ready_command(self.spec):
             return lambda task: False
         if can_keep_tasks(old_spec, self.spec):
             return lambda task: True

@@ -9,6 +9,7 @@ from swarm.model.placement_reasons import ReasonCode
 from swarm.model.states import RestartCondition, TaskOrigin, TaskState
 from swarm.plan.services.context import NodeCondition, ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.handover import can_hand_over, is_standby_prepared
+from swarm.plan.services.members import schedule_member_recheck
 from swarm.plan.services.order import (
     is_ready_to_take_over,
 )
@@ -21,6 +22,8 @@ from swarm.plan.services.successor import (
     make_task_creation_change,
 )
 from swarm.plan.services.takeover import may_take_over
+from swarm.plan.volumes.members import list_member_volumes
+from swarm.plan.volumes.migration import find_drain_moves
 from swarm.plan.volumes.placement import is_on_sole_primary
 from swarm.plan.volumes.reboots import is_preparing_reboot
 from swarm.plan.volumes.ties import NodeTie, describe_tied_data, find_required_tie, format_release_advice
@@ -56,7 +59,10 @@ def replace_moving_tasks(
     for task in reversed(moving_tasks):
         code, cause = _get_move_reason(ctx, task)
         successors = fresh if ctx.is_clean(task) else usable_tasks
-        if any(may_take_over(ctx, successor, task) for successor in successors) or (
+        if ctx.spec.members is not None and task.is_up and code is not ReasonCode.NODE_DOWN:
+            _move_member(ctx, slot, task, repair, has_replacement=has_replacement or bool(usable_tasks))
+            has_replacement = True
+        elif any(may_take_over(ctx, successor, task) for successor in successors) or (
             successors and not _is_worth_keeping(ctx, task, successors)
         ):
             repair.stop(task, code, f"{cause}; {shorten_id(successors[-1].id)} is active in the same slot")
@@ -90,6 +96,23 @@ def replace_moving_tasks(
         else:
             outcome = f"{shorten_id(final.id)} {describe_termination(final)} and is not restarted"
             repair.mark_waiting(task, f"{cause}; not moved again: {outcome}")
+
+
+def _move_member(ctx: ServiceContext, slot: Slot, task: Task, repair: SlotRepair, *, has_replacement: bool) -> None:
+    """Stop a member whether or not another node can take it, because the other members do its work.
+
+    If its volumes can move, the `moves` planner stops it once they have been copied.
+    """
+    code, cause = _get_move_reason(ctx, task)
+    volumes = list_member_volumes(ctx.view, ctx.service, task.slot)
+    if any(it.move for it in volumes) or any(
+        it in move.volumes for move in find_drain_moves(ctx.view) for it in volumes
+    ):
+        schedule_member_recheck(ctx)
+    elif has_replacement:
+        repair.stop(task, code, cause)
+    else:
+        move_task(ctx, slot, task, repair, stop_immediately=True)
 
 
 def _is_worth_keeping(ctx: ServiceContext, task: Task, successors: list[Task]) -> bool:

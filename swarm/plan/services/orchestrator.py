@@ -174,6 +174,7 @@ class Orchestrator(ABC):
                 or (after.desired is TaskState.READY and bool(before.waits_for) and not after.waits_for)
                 or after.status.prefetch != before.status.prefetch
                 or after.status.readiness != before.status.readiness
+                or after.status.member != before.status.member
                 or after.status.is_unhealthy != before.status.is_unhealthy
                 or after.status.writer_conflict != before.status.writer_conflict
                 # A prepared successor may be waiting for a live task to stop (see `is_ready_to_take_over`).

@@ -45,6 +45,8 @@ def describe_overlap_ban(ctx: ServiceContext, task: Task, successor: Task | None
     """Return why a task must end before the next task of its slot starts, whatever the spec's order, or an empty string."""
     if ctx.spec_of(task).at_most_one or ctx.spec.at_most_one:
         return "the service has --at-most-one"
+    if ctx.spec.members is not None:
+        return "a member runs only once"
     if successor is not None and is_held_back_by(successor, task):
         return "its data allows only one writer"
     return next((data.describe_exclusivity() for data in _list_contested_paths(ctx, task)), "")

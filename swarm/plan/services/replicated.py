@@ -24,6 +24,7 @@ from swarm.model.specs import Replicated
 from swarm.model.states import TaskState
 from swarm.plan.services.context import ServiceContext, make_task_reason
 from swarm.plan.services.keys import FULL_RESCAN_SLOT, SlotId, list_slot_tasks
+from swarm.plan.services.members import pace_member_stops
 from swarm.plan.services.orchestrator import Orchestrator
 from swarm.plan.services.repair import is_slot_settled
 from swarm.plan.services.rollout import advance_rollout, follow_rollout, repair_single_slot
@@ -68,6 +69,8 @@ class ReplicatedPlanner(Orchestrator):
             surplus = scan.serving_count - _get_desired_replicas(work.ctx)
             # Choose the slots to remove first, so that no repair or update step is spent on them.
             removed = (yield from choose_slots_to_remove(scan.candidates.values(), surplus)) if surplus > 0 else []
+            if work.ctx.spec.members is not None:  # members know each other by their numbers
+                removed = sorted(scan.candidates, key=int, reverse=True)[: len(removed)]
             removed_ids = frozenset(removed)
             waiting = deque(scan.iter_slots_needing(SlotNeed.UPDATE_LATER, excluded=removed_ids))
             rollout = Rollout(load_slot, waiting, scan.ran_at_max)
@@ -123,9 +126,9 @@ def _remove_slot_tasks(work: ServiceWork, slots: Iterable[SlotId], reason_text: 
         if work.draft.is_budget_spent:
             yield
         work.draft.slots_left -= 1
-        work.draft.add_slot_changes(
-            *(make_stop_change(task, reason, TaskState.REMOVE) for task in load_slot(work.ctx, slot_id).tasks)
-        )
+        tasks = load_slot(work.ctx, slot_id).tasks
+        stops: list[Change] = [make_stop_change(task, reason, TaskState.REMOVE) for task in tasks]
+        work.draft.add_slot_changes(*pace_member_stops(work.ctx, stops))
 
 
 # --- scanning all slots --------------------------------------------------------------------------------------------

@@ -15,6 +15,7 @@ from swarm.model.changes import Change
 from swarm.model.objects import Task
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.services.keys import FULL_RESCAN_SLOT, RESUME_SLOT, SERVICE_ITSELF_SLOT, SlotId
+from swarm.plan.services.members import pace_member_stops
 from swarm.plan.services.readiness import find_failed_prefetch, reject_update_step
 from swarm.plan.services.repair import compute_repair, is_update_attempted
 from swarm.plan.services.slots import Slot, is_slot_serving
@@ -44,8 +45,14 @@ def repair_single_slot(ctx: ServiceContext, slot: Slot) -> bool:
     renewal = _replace_outdated_pending_task(ctx, slot)
     if renewal is None and (not is_slot_serving(ctx, slot) or _needs_update(ctx, slot)):
         return False
-    ctx.draft.add(*(renewal or compute_repair(ctx, slot)).changes)
+    ctx.draft.add(*(renewal or _compute_paced_repair(ctx, slot)).changes)
     return True
+
+
+def _compute_paced_repair(ctx: ServiceContext, slot: Slot) -> SlotRepair:
+    repair = compute_repair(ctx, slot)
+    repair.changes = pace_member_stops(ctx, repair.changes)
+    return repair if repair.changes else SlotRepair()
 
 
 def advance_rollout(ctx: ServiceContext, rollout: Rollout, slots: list[Slot], *, is_full_scan: bool) -> bool:
@@ -64,7 +71,9 @@ def advance_rollout(ctx: ServiceContext, rollout: Rollout, slots: list[Slot], *,
                 draft.again.update((remaining.key, None) for remaining in slots[position:])
             break
         slot_repair = (
-            _replace_outdated_pending_task(ctx, slot) or _record_failed_pull(ctx, slot) or compute_repair(ctx, slot)
+            _replace_outdated_pending_task(ctx, slot)
+            or _record_failed_pull(ctx, slot)
+            or _compute_paced_repair(ctx, slot)
         )
         is_image_missing |= slot_repair.is_image_missing
         if slot_repair.changes:
@@ -130,7 +139,7 @@ def _start_update_steps(ctx: ServiceContext, rollout: Rollout, step: UpdateStep,
     draft, more = ctx.draft, step.more
     draft.changes_left -= len(step.start)
     for slot in step.start:
-        changes += replace_slot(ctx, slot)
+        changes += pace_member_stops(ctx, replace_slot(ctx, slot))
     begun = [slot.id for slot in step.start]
     started = frozenset(begun)
     while more and rollout.waiting:

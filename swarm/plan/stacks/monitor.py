@@ -50,9 +50,10 @@ class StepFailure:
 class _ServiceMonitor:
     """The cached progress of one service."""
 
-    def __init__(self, service: Service, timeout_s: float, wanted_revision: int) -> None:
+    def __init__(self, service: Service, timeout_s: float, wanted_revision: int, *, is_unchanged: bool) -> None:
         self.id = service.id
         self.wanted_revision = wanted_revision
+        self._is_unchanged = is_unchanged
         self.progress: ServiceProgress | None = None
         self.is_outdated = True
         """Whether the service has changed since its last examination began."""
@@ -81,7 +82,9 @@ class _ServiceMonitor:
     def examine(self, view: StoreView, now: Instant) -> bool:
         """Do one slice of an examination. Return True if it has finished."""
         if self._work is None:
-            self._work = compute_service_progress(view, self.id, now, self.wanted_revision)
+            self._work = compute_service_progress(
+                view, self.id, now, self.wanted_revision, accepts_majority=self._is_unchanged
+            )
             self._slices, self.is_outdated = 0, False
         try:
             next(self._work)
@@ -149,7 +152,9 @@ class ReleaseMonitor:
                 continue
             if service.id not in self._monitors:
                 wanted_revision = _find_wanted_revision(view, release, step, service)
-                self._monitors[service.id] = _ServiceMonitor(service, release.timeout_s, wanted_revision)
+                self._monitors[service.id] = _ServiceMonitor(
+                    service, release.timeout_s, wanted_revision, is_unchanged=step.verb is StepVerb.WAIT
+                )
             monitor = self._monitors[service.id]
             watched.append((index, service, monitor))
             is_examined = not monitor.is_due(now)

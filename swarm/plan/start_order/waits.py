@@ -26,6 +26,7 @@ from swarm.model.specs.services import is_job
 from swarm.model.states import NodeState, TaskOrigin, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.cron.run_status import evaluate_run
+from swarm.plan.members.quorum import count_majority
 from swarm.plan.nodes.liveness import DISCOVERY_PERIOD_MIN_S, LEADER_DISCOVERY_PERIODS
 from swarm.plan.services.context import make_read_only_context
 from swarm.plan.services.stranded import count_stranded_replicas
@@ -257,6 +258,10 @@ class DependencyChecker:
             is_met = running or self._count_completed_tasks(service)
             is_waived = not is_met and wait_s is not None and not self._is_recovering(service, wait_s)
             return NO_START_BLOCKER if is_met or is_waived else StartBlocker(f"{name}: 0 of {required} running")
+        if service.spec.members is not None:
+            required = dependency.healthy or count_majority(service)
+            ready = self._count_healthy_tasks(it for it in self.view.tasks_of_service(service.id) if it.is_ready)
+            return StartBlocker(f"{name}: {ready} of {required} ready") if ready < required else NO_START_BLOCKER
         if dependency.healthy:
             required = dependency.healthy
         elif 0 < running < required and isinstance(service.spec.mode, Replicated):

@@ -17,6 +17,7 @@ from swarm.plan.nodes.leases import needs_fencing
 from swarm.plan.volumes.consumers import find_unfinished_consumers
 from swarm.plan.volumes.directories import find_data_node
 from swarm.plan.volumes.failover import find_failover_replica, find_lost_primary, is_replica_too_old
+from swarm.plan.volumes.members import describe_other_copies, format_replacement_advice
 from swarm.plan.volumes.placement import find_blocking_problem, find_usable_primaries
 from swarm.plan.volumes.readiness import VolumeProblem, format_promotion_advice
 from swarm.plan.volumes.reboots import format_reboot_advice, is_rebooting
@@ -63,6 +64,8 @@ def find_departed_node_problem(view: StoreView, volume: Volume) -> VolumeProblem
         return None
     node_names = format_list([primary.hostname or primary.node_id for primary in primaries])
     text, group = f"volume {volume.name} is on {node_names}, which left the cluster", find_used_group(view, volume)
+    if copies := describe_other_copies(view, volume):
+        return VolumeProblem(f"{text}; {copies}", format_replacement_advice(node_names, is_removed=True))
     given_up = [
         primary for member in group if (primary := find_lost_primary(view, member)) is not None and primary.is_given_up
     ]
@@ -84,6 +87,8 @@ def _describe_loss(view: StoreView, volume: Volume, now: Instant) -> VolumeLoss:
         f"has been lost for {format_span(now - node.status.since)}" if node is not None else "left the cluster"
     )
     text = f"volume {volume.name} is on {node_name}, which {node_status}"
+    if copies := describe_other_copies(view, volume):
+        return VolumeLoss(f"{text}; {copies}", format_replacement_advice(node_name, is_removed=node is None))
     if not replicas:
         recovery_hint = f"bring node {node_name} back" if node is not None else "restore the data on a node"
         is_unfenced = any(map(needs_fencing, find_unfinished_consumers(view, volume.name)))

@@ -12,13 +12,13 @@ their tasks stop once, and either all of them arrive or none does.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from attrs import evolve
 
 from swarm.backoff import compute_backoff_delay_s
 from swarm.classes import frozen
-from swarm.model.changes import Advance, Transaction, Update
+from swarm.model.changes import Advance, Change, Transaction, Update
 from swarm.model.ids import NEVER, IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Task, Volume, VolumeMove, VolumePrimary
 from swarm.model.placement_reasons import ReasonCode, TaskReason
@@ -30,6 +30,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.local import VolumeMoveFailure
 from swarm.model.volumes.markers import PromotionSource, VolumePromotion, continue_generation, start_generation
 from swarm.model.volumes.mounts import expand_volume_names
+from swarm.plan.members.quorum import RECHECK_S, build_stop_guard, describe_stop_wait, find_stop_obstacle
 from swarm.plan.quarantine import working_on
 from swarm.plan.volumes.colocation import find_consumer_services, find_volume_group
 from swarm.plan.volumes.consumers import find_unfinished_consumers
@@ -140,16 +141,15 @@ def plan_move_step(view: StoreView, volume: Volume, now: Instant) -> MoveStepPla
             return MoveStepPlan()  # a drain lets jobs finish
         if (held := _hold_for_target(view, group, moves[0], now)) is not None:
             return held
+        if obstacle := next(filter(None, (find_stop_obstacle(view, task, now) for task in writers)), ""):
+            changes = _record_group_error(group, f"the task keeps running: {describe_stop_wait(obstacle)}")
+            return MoveStepPlan(changes, Instant(now + RECHECK_S))
         deadline = _compute_deadline(view, moves[0], writers, now)
         waiting = [member for member in group if member.move is not None and member.move.step is VolumeMovePhase.COPIED]
-        return MoveStepPlan(
-            tuple(
-                [
-                    Update(_update_move(member, step=VolumeMovePhase.STOPPING, deadline=deadline, error=""))
-                    for member in waiting
-                ]
-            )
-        )
+        updates = [
+            Update(_update_move(it, step=VolumeMovePhase.STOPPING, deadline=deadline, error="")) for it in waiting
+        ]
+        return MoveStepPlan((*updates, *_stop_members(view, group, writers)))
     deadline_at = min((move.deadline for move in moves if move.deadline), default=None)
     return MoveStepPlan(_stop_writers_or_start_final_copy(view, group, writers), deadline_at)
 
@@ -173,12 +173,29 @@ def _hold_for_target(view: StoreView, group: Sequence[Volume], move: VolumeMove,
                 f"the tasks keep running until the Docker Engine on {format_node_name(view, node.id)} responds again"
             )
     if error:
-        return MoveStepPlan(
-            tuple([Update(_update_move(it, error=error)) for it in group if it.move and it.move.error != error])
-        )
+        return MoveStepPlan(_record_group_error(group, error))
     if error := MoveTargets(view, rechecked=group).check(group, move.target):
         return MoveStepPlan(tuple([Update(_abort_move(member, error, now)) for member in group]))
     return None
+
+
+def _record_group_error(group: Sequence[Volume], error: str) -> Transaction:
+    return tuple([Update(_update_move(it, error=error)) for it in group if it.move and it.move.error != error])
+
+
+def _stop_members(view: StoreView, group: Sequence[Volume], writers: Sequence[Task]) -> Iterator[Change]:
+    """Yield the stops of the members among the writers. They cannot wait for the next step, which checks nothing."""
+    for task in writers:
+        if task.is_live and (service := view.service(task.service_id)) and service.spec.members is not None:
+            yield Advance(task.id, TaskState.SHUTDOWN, reason=_make_stop_reason(view, group))
+            yield from build_stop_guard(view, task)
+
+
+def _make_stop_reason(view: StoreView, group: Sequence[Volume]) -> TaskReason:
+    move = group[0].move
+    assert move is not None, "every volume in the group must have a move"
+    text = f"volume {group[0].name} is moving to {format_node_name(view, move.target)}"
+    return TaskReason(ReasonCode.CONSTRAINT, text)
 
 
 def _stop_writers_or_start_final_copy(view: StoreView, group: Sequence[Volume], writers: Sequence[Task]) -> Transaction:
@@ -190,11 +207,7 @@ def _stop_writers_or_start_final_copy(view: StoreView, group: Sequence[Volume], 
             volume for volume in group if volume.move is not None and volume.move.step is VolumeMovePhase.STOPPING
         ]
         return tuple([Update(_update_move(volume, step=VolumeMovePhase.LAST, error="")) for volume in stopped])
-    move = group[0].move
-    assert move is not None, "every volume in the group must have a move"
-    reason = TaskReason(
-        ReasonCode.CONSTRAINT, f"volume {group[0].name} is moving to {format_node_name(view, move.target)}"
-    )
+    reason = _make_stop_reason(view, group)
     # A task may have been assigned just before the stop. Admission keeps it from starting; without markers it may have written.
     repeated = [
         volume

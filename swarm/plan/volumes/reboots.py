@@ -12,48 +12,20 @@ also works while an upgrade holds the cluster at an older protocol version.
 
 from __future__ import annotations
 
-import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
-from swarm.classes import frozen
 from swarm.model.objects import Node, Task
 from swarm.model.placement.constraints import satisfies_constraints
 from swarm.model.specs import Replicated, ServiceSpec
 from swarm.model.states import Availability, NodeState, RestartCondition
 from swarm.model.store.view import StoreView
-from swarm.plan.nodes.fencing import is_fenced
+from swarm.plan.nodes.reboot_marks import REBOOT_LABEL as REBOOT_LABEL
+from swarm.plan.nodes.reboot_marks import RebootMark as RebootMark
+from swarm.plan.nodes.reboot_marks import find_reboot_mark as find_reboot_mark
+from swarm.plan.nodes.reboot_marks import is_rebooting as is_rebooting
 from swarm.plan.volumes.local_state import list_local_state, list_loopback_ports
 from swarm.plan.volumes.placement import has_task_ever_run
 from swarm.plan.volumes.ties import NodeTie
-
-REBOOT_LABEL = "swarm.reboot"
-_MARK_PATTERN = re.compile(r"(\d{1,12})\.(active|pause|drain)\.(active|pause|drain)")
-
-
-@frozen
-class RebootMark:
-    """The value of `swarm.reboot`."""
-
-    at: int
-    """The server's time when the label was written."""
-    prior: str
-    """The availability that the user had chosen."""
-    imposed: str
-    """The availability that the command has set."""
-
-    def __str__(self) -> str:
-        return f"{self.at}.{self.prior}.{self.imposed}"
-
-
-def find_reboot_mark(labels: Mapping[str, str]) -> RebootMark | None:
-    """Return the mark in a node's labels, or None. A label of that name with any other value is the user's own."""
-    match = _MARK_PATTERN.fullmatch(labels.get(REBOOT_LABEL, ""))
-    return match and RebootMark(int(match[1]), match[2], match[3])
-
-
-def is_rebooting(node: Node) -> bool:
-    """Return True if a reboot of the node has been announced, and the node is expected back."""
-    return find_reboot_mark(node.spec.labels) is not None and not is_fenced(node)
 
 
 def is_preparing_reboot(node: Node) -> bool:
@@ -66,6 +38,7 @@ def can_leave_before_reboot(spec: ServiceSpec, task: Task | None = None) -> bool
     return (
         isinstance(spec.mode, Replicated)
         and spec.task.restart.condition is not RestartCondition.NONE
+        and spec.members is None
         and not list_local_state(spec, task)
         and not list_loopback_ports(spec)
     )

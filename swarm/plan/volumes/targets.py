@@ -17,6 +17,7 @@ from swarm.plan.scheduler.filters import Filter, describe_filter_failure, find_s
 from swarm.plan.scheduler.requirements import build_placement_demand, build_requirements
 from swarm.plan.volumes.colocation import find_consumer_services
 from swarm.plan.volumes.consumers import find_desired_consumers
+from swarm.plan.volumes.members import list_member_nodes
 
 
 def supports_volume_transfer(node: Node) -> bool:
@@ -71,10 +72,13 @@ class MoveTargets:
 
     def choose(self, volumes: Sequence[Volume]) -> NodeId | None:
         """Return the suitable node with the fewest tasks, or None if no node is suitable. A node that was the target of
-        an aborted move, or whose engine has stalled, is chosen only as a last resort.
+        an aborted move, or whose engine has stalled, is chosen only as a last resort. A node never gets a second member.
         """
         services = _find_dependent_services(self._view, volumes)
         sources = {id for volume in volumes for id in volume.nodes}
+        for service in (it for it in services if it.spec.members is not None):
+            sources |= list_member_nodes(self._view, service)
+            sources |= {node_id for node_id, service_id in self._arriving.values() if service_id == service.id}
         failed = {volume.move_failure.target for volume in volumes if volume.move_failure is not None}
         suitable = [
             id for id in self._capacities if id not in sources and not self._check_target_for_services(services, id)

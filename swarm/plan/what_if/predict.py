@@ -15,12 +15,19 @@ from attrs import evolve
 from swarm.classes import frozen
 from swarm.model.changes import Advance, Change, Create, Update
 from swarm.model.ids import IdGenerator, Instant, NodeId, NodeNumber, ServiceId, TaskId, Version
-from swarm.model.objects import Node, NodeStatus, StoreObject, Task, TaskStatus, Volume
+from swarm.model.objects import Node, NodeStatus, Service, StoreObject, Task, TaskStatus, Volume
 from swarm.model.states import Availability, NodeState, Role, TaskState
 from swarm.model.store.node_names import format_node_name, format_task_name
 from swarm.model.store.store import Store
 from swarm.model.volumes.replicas import FailoverPolicy
 from swarm.plan.ingress.nodes import list_ingress_nodes
+from swarm.plan.members.quorum import (
+    count_majority,
+    describe_stop_wait,
+    find_stop_obstacle,
+    is_member_ready,
+    list_node_obstacles,
+)
 from swarm.plan.nodes.fencing import describe_fence_wait
 from swarm.plan.nodes.grace_period import get_replace_after_s
 from swarm.plan.nodes.leases import LeaseTracker, compute_replacement_delay_s, get_strictest_spec, needs_fencing
@@ -83,6 +90,7 @@ def predict_scenario(
     survivors = [node for node in managers if node.status.state is NodeState.READY and node.id not in scenario.lost]
     result = WhatIfResult(managers=len(managers), managers_left=len(survivors))
     result = _add_lost_proxies(result, store, scenario)
+    result = evolve(result, member_obstacles=tuple(list_node_obstacles(store, scenario.drained, now)))
     before = [task for id in sorted(scenario.lost | scenario.drained) for task in _iter_active_tasks(store, id)]
     waiting = [task for task in store.pending_tasks() if task.is_live] if scenario.added else []
     running = {id: _list_running_tasks(store, id) for id in dict.fromkeys(task.service_id for task in before)}
@@ -309,6 +317,9 @@ def _collect_task_outcomes(
         elif after is not None and after.is_up and after.reason is not None and find_required_tie(store, after):
             source = format_node_name(store, task.node_id)
             tasks.append(PredictedTask(format_task_name(store, task), source, "", text=after.reason.text))
+        elif after is not None and _is_drained(store, task) and (obstacle := find_stop_obstacle(store, after, now)):
+            source, text = format_node_name(store, task.node_id), f"keeps running: {describe_stop_wait(obstacle)}"
+            tasks.append(PredictedTask(format_task_name(store, task), source, "", text=text))
         elif after is not None and after.is_live:
             staying += 1
         else:
@@ -316,6 +327,11 @@ def _collect_task_outcomes(
         if number % TASKS_PER_SLICE == 0:
             yield
     return tasks, ending, staying
+
+
+def _is_drained(store: Store, task: Task) -> bool:
+    node = store.node(task.node_id)
+    return node is not None and node.spec.availability is Availability.DRAIN
 
 
 def _waits_for_lost_node(store: Store, task: Task) -> bool:
@@ -388,14 +404,29 @@ def _list_running_tasks(store: Store, id: ServiceId) -> list[Task]:
 def _find_outages(
     store: Store, running_tasks: dict[ServiceId, list[Task]], scenario: WhatIfScenario, now: Instant
 ) -> Iterator[PredictedOutage]:
-    """Yield an outage for each service that lost all of its healthy tasks or, if it had none, all of its running tasks."""
+    """Yield an outage for each service that lost all of its healthy tasks or, if it had none, all of its running tasks.
+    A service with members needs a majority.
+    """
     for id, tasks in running_tasks.items():
+        if (service := store.service(id)) is not None and service.spec.members is not None:
+            yield from _find_majority_loss(store, service, tasks, scenario)
+            continue
         needed = [task for task in tasks if task.is_healthy] or tasks
         if needed and all(task.node_id in scenario.lost for task in needed):
             service, former = store.service(id), {task.id for task in tasks}
             starts = [_get_start_time(task) for task in _list_running_tasks(store, id) if task.id not in former]
             seconds = min(starts) - now + _estimate_startup_s(tasks) if starts else None
             yield PredictedOutage(service.spec.name if service is not None else id, seconds)
+
+
+def _find_majority_loss(
+    store: Store, service: Service, tasks: Sequence[Task], scenario: WhatIfScenario
+) -> Iterator[PredictedOutage]:
+    """Yield an outage if the scenario's losses leave too few ready members. Replacements cannot form a majority."""
+    left = [task for task in tasks if task.node_id not in scenario.lost]
+    ready = {task.slot for task in left if is_member_ready(store, task)}
+    if len(left) < len(tasks) and len(ready) < count_majority(service):
+        yield PredictedOutage(service.spec.name, None, lacks_majority=True)
 
 
 def _estimate_startup_s(tasks: Sequence[Task]) -> float:

@@ -6,6 +6,7 @@ They are separate from `predict.py` because every node needs the message types, 
 from __future__ import annotations
 
 from swarm.classes import frozen
+from swarm.model.members import MemberObstacle
 from swarm.model.text.quantities import format_span
 from swarm.model.visibility import Redacted, Shown
 
@@ -62,6 +63,8 @@ class PredictedOutage:
     """The estimated duration, including the tasks' usual startup time. None if the outage lasts until an operator
     intervenes.
     """
+    lacks_majority: Shown[bool] = False
+    """Whether the service has members, of which too few are ready. Some may still run."""
 
 
 @frozen
@@ -90,6 +93,8 @@ class WhatIfResult:
     """
     proxies_left: Shown[int] = 0
     """The number of nodes that still serve routes, or 0 if the cluster has no routes."""
+    member_obstacles: Shown[tuple[MemberObstacle, ...]] = ()
+    """The reasons not to stop the members on the drained nodes all at once, as a reboot does."""
 
     @property
     def has_quorum(self) -> bool:

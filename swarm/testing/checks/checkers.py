@@ -47,6 +47,7 @@ from swarm.testing.checks.completion import check_completion
 from swarm.testing.checks.convergence import WaitExemption
 from swarm.testing.checks.files import FileRules
 from swarm.testing.checks.jobs import JobRules
+from swarm.testing.checks.member_stops import MemberStopRules
 from swarm.testing.checks.networks import find_attachment_problem
 from swarm.testing.checks.one_off import OneOffRules
 from swarm.testing.checks.raft import DURABLE_REPLY_KINDS as DURABLE_REPLY_KINDS  # released here
@@ -105,6 +106,7 @@ class Checkers:
     files: FileRules = field(factory=FileRules)
     jobs: JobRules = field(factory=JobRules, kw_only=True)
     releases: ReleaseRules = field(factory=ReleaseRules, kw_only=True)
+    member_stops: MemberStopRules = field(factory=MemberStopRules, kw_only=True)
     excuses: list[WaitExemption] = field(factory=list, kw_only=True)
     """Predicates that allow a task to keep waiting in a converged cluster, for example because of a start order."""
     _requested: set[str] = field(factory=set, init=False)
@@ -273,7 +275,7 @@ class Checkers:
                 self.fail(objection)
             for objection in check_completion(self.store, event):
                 self.fail(objection)
-            for rules in (self.files, self.jobs, self.releases):
+            for rules in (self.files, self.jobs, self.releases, self.member_stops):
                 for objection in rules.check_event(self.store, event):
                     self.fail(objection)
             if isinstance(stored_object, Node) and stored_object.spec.availability is Availability.PAUSE:
@@ -456,6 +458,7 @@ class Checkers:
         self.files.reset_after_restore(self.store)
         self.jobs.reset_after_restore()
         self.releases.reset_after_restore()
+        self.member_stops.reset_after_restore(self.store)
         self._touched = {self.store.version: list(self.store.dump())}
         for listener in self.on_restore:
             listener(index)

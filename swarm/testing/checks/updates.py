@@ -51,6 +51,7 @@ def find_parallelism_violation(
         or service is None
         or new_task.origin is not TaskOrigin.UPDATE
         or new_task.revision != service.revision
+        or service.spec.members is not None  # `member_stops.py` has their rule
     ):
         return ""
     config = _get_update_config(service)

@@ -498,6 +498,15 @@ class VolumeRules:
             if disk is not None and history.is_held_by(disk):
                 self._permit_failover(loss, history, disk)
 
+    def _permit_empty_members(self, node_id: NodeId) -> None:
+        """Allow the members whose data was on a removed node to start empty."""
+        disk, settled_at = self.disk_of(node_id), trio.current_time() + DECISION_DELAY_MAX_S
+        for service in (it for it in self._store.services() if it.spec.members is not None):
+            slots = self._store.slots_of_service(service.id)
+            for history in (self.get_history(it) for slot in slots for it in list_mounted_volumes(service.spec, slot)):
+                if disk is not None and history.is_held_by(disk):
+                    history.permits.append(DataLossPermit(DataLossCause.REMOVE_NODE, NO_WRITES.__eq__, settled_at))
+
     def _permit_automatic_failovers(self, nodes: Iterable[Node] | None = None) -> None:
         """Allow the volumes with `--on-loss copy` to fail over from these nodes. The default is all nodes that are DOWN."""
         if nodes is None:
@@ -551,6 +560,7 @@ class VolumeRules:
         if after is None:
             if before.id in self._forced:
                 self._abandon_node_volumes(DataLossCause.REMOVE_NODE, before.id)
+            self._permit_empty_members(before.id)
             return
         if NodeState.DOWN in (before.status.state, after.status.state):
             self._absent_at[after.id] = trio.current_time()

@@ -48,6 +48,7 @@ PLANNERS = (
     "image-backups",
     "recovery",
     "failover-delay",
+    "members",
 )
 
 

@@ -47,6 +47,7 @@ class RebootCluster(FakeCluster):
         self.ordered_at: dict[str, float] = {}
         self.without_ssh: set[str] = set()
         self.is_web_stuck = False
+        self.list_member_obstacles = list
         self.list_services = lambda: [make_service_view("web"), make_service_view("dump", mode="replicated-job")]
         monkeypatch.setattr(rolling, "SERVICES_STEADY_S", 0.0)
         destinations = {f"id-{name}": parse_destination(name) for name in self.machines}
@@ -157,7 +158,9 @@ class RebootCluster(FakeCluster):
             return Result(4)
         if command.startswith("node drain"):
             fate = {"name": "web.1", "to": "x" * (len(self.machines) > 1), "text": "", "left_behind": self.abandoned}
-            return Result(0, json.dumps({"tasks": [fate], "moves": []}))
+            return Result(
+                0, json.dumps({"tasks": [fate], "moves": [], "member_obstacles": self.list_member_obstacles()})
+            )
         reason = make_task_reason(ReasonCode.WAITING, "keeps running") if self.is_web_stuck else None
         tasks = [make_task_view("web", f"id-{self.web_node}", reason=reason)]
         tasks += [make_task_view("dump", "id-w1")] * (self.now < self.job_ends_at)
@@ -288,6 +291,36 @@ def test_job_is_waited_for_and_a_timeout_calls_the_reboot_off(cluster):
     cluster.assert_clean()
     cluster.reboot("w1")
     assert cluster.restart_times[0] > cluster.job_ends_at + BOOT_S
+
+
+def make_obstacle(is_lasting=False):
+    return {"service": "web", "text": "web.2 is not ready", "is_lasting": is_lasting}
+
+
+def test_reboot_waits_for_the_other_members(cluster):
+    cluster.list_member_obstacles = lambda: [make_obstacle()] * (cluster.now < 100)
+    assert cluster.reboot("w1", is_plan=True).nodes[0].effects.member_waits == ("web.2 is not ready",)
+    assert "web.2 is not ready" in (text := cluster.fail("w1")) and "--ignore-service web" in text
+    assert cluster.restarts == []
+    cluster.assert_clean()
+    cluster.reboot("w1")
+    assert cluster.restart_times[0] > 100 + BOOT_S
+
+
+def test_member_that_stops_just_before_the_mark_calls_the_reboot_off(cluster):
+    view = make_service_view("dump", mode="replicated-job")
+    view["service"]["spec"]["members"] = {}
+    cluster.list_services, cluster.job_ends_at = lambda: [make_service_view("web"), view], 1e9
+    cluster.list_member_obstacles = lambda: [make_obstacle()] * (REBOOT_LABEL in cluster.specs["w1"]["labels"])
+    assert "web.2 is not ready" in cluster.fail("w1", waits_for_jobs=False) and cluster.restarts == []
+    cluster.assert_clean()
+
+
+def test_node_with_two_members_is_refused_unless_the_service_is_ignored(cluster):
+    cluster.list_member_obstacles = lambda: [make_obstacle(is_lasting=True)]
+    assert "--ignore-service web" in cluster.fail("w1") and cluster.changes == []
+    cluster.reboot("w1", ignored_services=("web",))
+    assert cluster.restarts == ["w1"]
 
 
 def test_stop_jobs_does_not_wait(cluster):

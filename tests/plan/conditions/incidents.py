@@ -11,8 +11,9 @@ from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.changes import Advance, Create, Delete, Kind, Update
 from swarm.model.health import FailedProbe, ProbeStage
 from swarm.model.ids import Instant, NodeId, Slot
+from swarm.model.members import MemberStatus
 from swarm.model.objects import Task
-from swarm.model.specs import CronSchedule, DiskSpace, ReplicatedJob, RestartPolicy, UpdateConfig
+from swarm.model.specs import CronSchedule, DiskSpace, Members, ReplicatedJob, RestartPolicy, UpdateConfig
 from swarm.model.stacks import Release, ReleaseResult, Stack
 from swarm.model.states import NodeState, RestartCondition, TaskState
 from swarm.model.volumes.inventory import DataMount, DataMountKind
@@ -71,6 +72,15 @@ class IncidentWorld(HealthWorld):
                 Advance(task.id, status=evolve(mark_health(task.status, failure, self.now), applied_at=self.now))
             )
 
+    def report_members(self, ready: int) -> None:
+        """Report that many of three members as ready."""
+        if self.store.get_service_by_name("kv") is None:
+            self.create(evolve(spec("kv", replicas=3), members=Members()))
+            self.run()
+        for task in self.running("kv"):
+            member = MemberStatus(is_ready=task.slot <= ready, was_ready=True)
+            self.commit(Advance(task.id, status=evolve(task.status, member=member, applied_at=self.now)))
+
     def release(self, result: ReleaseResult, error: str = "") -> None:
         number = len(self.store.stacks.list_releases("shop")) + 1
         self.commit(Create(Release("shop", number, result=result, error=error)))
@@ -127,5 +137,8 @@ INCIDENTS: dict[str, Callable[[IncidentWorld], object]] = {
     "db recovers": lambda it: it.report_health(None),
     "db leaves its files": lambda it: it.leave_files(),
     "the files are deleted": lambda it: it.delete_files(),
+    "a member falls behind": lambda it: it.report_members(2),
+    "a second member falls behind": lambda it: it.report_members(1),
+    "the members catch up": lambda it: it.report_members(3),
     "the leader changes": lambda it: it.new_leader(),
 }

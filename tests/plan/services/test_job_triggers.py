@@ -64,7 +64,7 @@ def count_runs(world: World) -> int:
 
 
 def test_every_spec_field_is_classified() -> None:
-    work, not_for_jobs = {"task", "ports"}, {"name", "autoscale", "at_most_one", "routes", "may_complete"}
+    work, not_for_jobs = {"task", "ports"}, {"name", "autoscale", "members", "at_most_one", "routes", "may_complete"}
     assert {field.name for field in fields(ServiceSpec)} == {*NEUTRAL_CHANGES, *work, *not_for_jobs}
 
 

@@ -39,6 +39,7 @@ from tests.sim.plants import (
     leases,
     locks,
     log_loss,
+    members,
     mesh,
     placement,
     raft,
@@ -56,6 +57,7 @@ from tests.sim.plants import (
 )
 from tests.sim.plants import volumes as volume_plants
 from tests.sim.runner import VOLUMES, Setting
+from tests.sim.storm.member_storm import MemberStorm
 from tests.sim.storm.volume_storm import draw_theme
 from tests.sim.test_lease_terms import partition_while_terms_change
 
@@ -82,7 +84,7 @@ PLANTS: dict[str, Callable[[], list[Patch]]] = {
         *volume_plants.PLANTS, *copies.PLANTS, *backups.PLANTS, *sidecars.PLANTS, *drivers.PLANTS,
         *workloads.ORDER_PLANTS, *workloads.SCHEDULE_PLANTS, *exec_processes.PLANTS, *writers.PLANTS,
         *releases.PLANTS, *careless_backups.PLANTS, *interruptions.PLANTS, *holds.PLANTS, *harm.PLANTS,
-        *served_databases.PLANTS,
+        *served_databases.PLANTS, *members.PLANTS,
     )
 }  # fmt: skip
 
@@ -140,6 +142,7 @@ STORIES = {
         bug.__name__.replace("_", "-"): story
         for bug, story in (interruptions.PLANTS | holds.PLANTS | harm.PLANTS).items()
     },
+    **dict.fromkeys((it.__name__.replace("_", "-") for it in members.PLANTS), MemberStorm(3, 1, 4.0)),
     "any-controller-will-do": drivers.one_node_local_disk,
     **dict.fromkeys((it.__name__.replace("_", "-") for it in exec_processes.PLANTS), exec_processes.exec_in_each_slot),
     "job-runs-all-at-once": placement.fail_job_task,

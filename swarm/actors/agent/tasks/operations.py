@@ -39,6 +39,7 @@ from swarm.executors.base import (
 )
 from swarm.executors.capabilities import RecordsReadiness, ReportsDatabaseWrites
 from swarm.executors.database_guard import LeftDatabase
+from swarm.executors.exec import ExecProcess, ExecSpec, SupportsExec
 from swarm.executors.guarded import force_stop_task
 from swarm.executors.health import (
     AddressListener,
@@ -204,6 +205,12 @@ class TaskOperations:
         self._was_ready = True
         if isinstance(inner := _unwrap_controller(self._controller), RecordsReadiness):
             inner.record_readiness()
+
+    async def run_program(self, program: ExecSpec) -> ExecProcess:
+        """Start a program in the running task. Raises `ExecutorError`."""
+        if not isinstance(inner := _unwrap_controller(self._controller), SupportsExec):
+            raise ExecutorError("the task's executor cannot run commands in a task")
+        return await inner.run_program(program)
 
     async def has_written_database(self) -> bool | None:
         """Return whether the exited task may have changed a database in its mounts, or None if that is unknown."""

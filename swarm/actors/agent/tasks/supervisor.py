@@ -20,6 +20,7 @@ from attrs import define, evolve
 
 from swarm.actors.agent.reporter import StatusChanged
 from swarm.actors.agent.tasks.in_place_restart import HeldExit, InPlaceRestarter
+from swarm.actors.agent.tasks.member_probe import watch_member
 from swarm.actors.agent.tasks.one_off_session import OneOffSession
 from swarm.actors.agent.tasks.operations import (
     MAY_STILL_RUN_MESSAGE,
@@ -37,10 +38,12 @@ from swarm.executors.writer_waits import WaitsForWriter
 from swarm.model.health import FailedProbe
 from swarm.model.ids import TaskId
 from swarm.model.labels import parse_stop_delay_s
+from swarm.model.members import MemberStatus
 from swarm.model.objects import TaskAddress, TaskStatus
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult, PrefetchState
 from swarm.model.published_ports import list_mesh_ports
 from swarm.model.readiness import Readiness
+from swarm.model.specs.services import get_ready_command
 from swarm.model.states import TaskState
 from swarm.plan.nodes.task_step import (
     INTERRUPT_STEP,
@@ -197,7 +200,9 @@ class TaskActor(Actor):
         self._prefetch = prefetch
         self._prefetch_job: trio.CancelScope | None = None
         self._routed = None if session is not None else ports.mesh.make_routed_ports(workload, ports.clock)
+        self._has_ready_command = session is None and bool(get_ready_command(workload.spec))
         self._readiness_job: trio.CancelScope | None = None
+        self._member_job: trio.CancelScope | None = None
         self._run: _ActiveOperation | None = None
         self._retries = 0
         self._is_waiting_for_volume = False
@@ -342,6 +347,8 @@ class TaskActor(Actor):
                 self.status = excuse_failure(self.status)
             if self._routed is not None and isinstance(outcome, Running) and operation.step != RESTART_STEP:
                 self.status = evolve(self.status, readiness=Readiness(self.status.at, self._routed.ports))
+            if self._has_ready_command and isinstance(outcome, Running):
+                self.status = evolve(self.status, member=MemberStatus(self.status.at))
         await self._advance_task()
 
     def _apply_outcome(self, step: TaskStep, outcome: OperationOutcome) -> TaskStatus:
@@ -410,7 +417,7 @@ class TaskActor(Actor):
             self._start_operation(step)
 
     def _update_readiness_job(self) -> None:
-        """Probe the task's routed ports exactly while it is running and meant to."""
+        """Probe the task's routed ports and its `ready` command exactly while it is running and meant to."""
         is_up = (
             self.status.state is TaskState.RUNNING and self.desired < TaskState.SHUTDOWN and not self._is_being_removed
         )
@@ -418,9 +425,19 @@ class TaskActor(Actor):
         if is_up and self._routed is not None and self._readiness_job is None:
             report = partial(self.call_in_turn, self._record_readiness)
             self._readiness_job = self.job(self._routed.watch_readiness, self.status, report, name="readiness")
-        elif not is_up and self._readiness_job is not None:
-            self._readiness_job.cancel()
-            self._readiness_job = None
+        if is_up and self._has_ready_command and self._member_job is None:
+            watch = partial(watch_member, self.workload.spec, self._operations.run_program, self._ports.clock)
+            record = partial(self.call_in_turn, self._record_member_status)
+            self._member_job = self.job(watch, self.status.member or MemberStatus(), record, name="member")
+        if not is_up:
+            for job in filter(None, (self._readiness_job, self._member_job)):
+                job.cancel()
+            self._readiness_job = self._member_job = None
+
+    async def _record_member_status(self, member: MemberStatus) -> None:
+        if self._member_job is not None:
+            self.status = evolve(self.status, member=member, at=self._ports.clock.now())
+            await self._report_status_if_changed()
 
     async def _record_readiness(self, readiness: Readiness) -> None:
         if self._readiness_job is not None:

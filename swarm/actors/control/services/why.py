@@ -157,7 +157,7 @@ def _explain_slot(
         needs = (
             describe_restart_delay(task, now)
             or task.wait_text
-            or (f"the task {task.status.describe_unreadiness()}" if task.is_up and task.status.is_unhealthy else "")
+            or (f"the task {task.status.describe_unreadiness()}" if task.is_up and task.status.is_unready else "")
             or (describe_startup_step(task, service.spec) if service is not None else "")
         )
         problem = task.status.error or describe_second_server(view, task)

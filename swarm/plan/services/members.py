@@ -1,0 +1,56 @@
+"""Applies the rule of `plan/members/quorum.py` to the orchestrator's changes, so that members stop one at a time. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from swarm.model.changes import Advance, Change
+from swarm.model.ids import Instant
+from swarm.model.objects import Task
+from swarm.model.states import TaskState
+from swarm.plan.members.quorum import RECHECK_S, build_stop_guard, find_stop_obstacle, is_working_member
+from swarm.plan.services.context import ServiceContext
+from swarm.plan.services.keys import FULL_RESCAN_SLOT, make_slot_key
+from swarm.plan.services.slots import Slot
+
+
+def schedule_member_recheck(ctx: ServiceContext) -> None:
+    ctx.draft.wake_at(make_slot_key(ctx.service.id, FULL_RESCAN_SLOT), Instant(ctx.now + RECHECK_S))
+
+
+def pace_member_stops(ctx: ServiceContext, changes: list[Change]) -> list[Change]:
+    """Return one slot's changes, or none if they would stop a member too early."""
+    if ctx.spec.members is None:
+        return changes
+    stops = (it for it in changes if isinstance(it, Advance) and (it.desired or 0) >= TaskState.SHUTDOWN)
+    for task in filter(None, (ctx.view.task(stop.task_id) for stop in stops)):
+        guard = build_stop_guard(ctx.view, task)
+        is_blocked = find_stop_obstacle(ctx.view, task, ctx.now)
+        if guard or is_blocked:
+            schedule_member_recheck(ctx)  # the store may also refuse the guard
+            if is_blocked or ctx.has_stopped_member:
+                return []
+            ctx.has_stopped_member = True
+            return [*changes, *guard]
+    return changes
+
+
+def choose_members_to_update(ctx: ServiceContext, outdated: Sequence[Slot], *, is_busy: bool) -> list[Slot]:
+    """Return the outdated slots that an update replaces now, whatever its parallelism.
+
+    Members that have never been ready do not wait their turn, because none of them may become ready without the others.
+    Of the rest, a broken one goes first. A member whose node does not respond would stop only when the node returns, at
+    a time that nobody has checked.
+    """
+    if outdated:
+        schedule_member_recheck(ctx)
+    reachable = [slot for slot in outdated if not any(_is_out_of_reach(ctx, task) for task in slot.live)]
+    idle = [slot for slot in reachable if not any(task.is_up and task.status.was_ready for task in slot.live)]
+    if idle or is_busy:
+        return idle
+    return sorted(reachable, key=lambda slot: any(is_working_member(ctx.view, task) for task in slot.live))[:1]
+
+
+def _is_out_of_reach(ctx: ServiceContext, task: Task) -> bool:
+    node = ctx.view.node(task.node_id)
+    return task.is_up and node is not None and node.status.state.is_unreachable
