@@ -185,6 +185,7 @@ KNOWN_SEEDS = {
     "comes-back-without-asking-all": "10",
     "demoted-member-stays": "3",
     "drain-ignored": "2",
+    "drain-ignores-other-members": "2",
     "exit-lost": "4",
     "failed-counts-as-done": "4",
     "file-for-ended-task": "4",
