@@ -455,11 +455,14 @@ def holds_addresses(task: Task, node: Node | None) -> bool:
     return node is not None and task.is_on_node and (task.is_live or node.status.state is not NodeState.DOWN)
 
 
-def _is_lost_global_task(task: Task, spec: ServiceSpec, node: Node) -> bool:
-    """Return True for a global service's task on a DOWN node. It is never given up, so its clients would wait for the
-    node although the service's other tasks serve.
+def _is_lost_for_clients(view: StoreView, task: Task) -> bool:
+    """Return True for a global service's task or a member on a DOWN node. Such a task is never given up, so its clients
+    would wait for the node although the service's other tasks serve.
     """
-    return isinstance(spec.mode, Global) and task.one_off is None and node.status.state is NodeState.DOWN
+    service, node = view.service(task.service_id), view.node(task.node_id)
+    if service is None or node is None or node.status.state is not NodeState.DOWN:
+        return False
+    return isinstance(service.spec.mode, Global) or service.spec.members is not None
 
 
 def _build_task_entries(view: StoreView, task: Task, stranded: StrandedTasks) -> OwnedEntries:
@@ -486,7 +489,7 @@ def _build_task_entries(view: StoreView, task: Task, stranded: StrandedTasks) ->
         task_address = addresses.get(key)
         if task_address is not None and task_address.address:
             lines.append((key, _build_task_endpoint(view, task, spec, use, task_address)))
-        elif node is not None and holds_addresses(task, node) and not _is_lost_global_task(task, spec, node):
+        elif node is not None and holds_addresses(task, node):
             others = _build_starting_entry(view, task, node, spec, use), _build_unlisted_entry(view, task, spec, use)
             lines += [(key, entry) for entry in others if entry is not None]
     return tuple(lines)
@@ -502,7 +505,8 @@ def _build_unlisted_entry(
         return None
     if task.one_off is not None:
         return UnlistedEntry(NetworkEndpoint(task.id, "", address=address.address, address_ipv6=address.address_ipv6))
-    return UnlistedEntry(_build_task_endpoint(view, task, spec, attachment, address), is_stopping=not task.is_live)
+    endpoint = _build_task_endpoint(view, task, spec, attachment, address)
+    return UnlistedEntry(endpoint, is_stopping=not task.is_live, is_lost=_is_lost_for_clients(view, task))
 
 
 def _build_starting_entry(

@@ -157,6 +157,8 @@ class UnlistedEntry:
     endpoint: NetworkEndpoint
     """The entry that the container would have as an endpoint. Only tasks of the entry's service resolve its names."""
     is_stopping: bool = False
+    is_lost: bool = field(default=False, metadata=ungated("the task then keeps its connections"))
+    """Whether the task's node is DOWN and its clients should not wait for it. It then does not count as a holder."""
 
     @property
     def id(self) -> str:
@@ -324,7 +326,7 @@ class NetworkState:
         """Return the ID of the task or container that holds each address, or None if the leader has not sent them all."""
         if not self._has_all_holders:
             return None
-        entries = (*(entry.endpoint for entry in self._unlisted.values()), *self._entries.values())
+        entries = (*(entry.endpoint for entry in self._unlisted.values() if not entry.is_lost), *self._entries.values())
         return {address: entry.id for entry in entries for address in entry.addresses}
 
     def _compute_virtual_ips(self, vip_number: int) -> tuple[str, ...]:

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from swarm.model.changes import Advance
 from swarm.model.objects import NodeStatus, TaskAddress, TaskStatus
-from swarm.model.specs import Global
+from swarm.model.specs import Global, Members
 from swarm.model.states import NodeState
 from swarm.plan.networks.lost_peers import NEW_HOLDER_S, AddressHolders, is_remote_container
 from swarm.plan.networks.names import NameTable
@@ -112,3 +112,16 @@ def test_address_is_settled_once_it_has_kept_one_holder(history):
         assert bool(holders.update({OLD: id} if id else {}, now)) == (seen[-1] not in (None, id))
         assert holders.is_settled(OLD, now) == (id is not None and seen[-2:] == [id, id])
         seen.append(id)
+
+
+@pytest.mark.parametrize("settings", [{"members": Members()}, {"mode": Global()}])
+def test_lost_task_that_nothing_replaces_loses_its_connections_and_keeps_its_names(settings):
+    it = Cluster(**settings)
+    it.task("t1")
+    assert it.runs("t1", "10.64.1.2")
+    start(it, "t2", OLD)
+    report(it, S.RUNNING)
+    it.change_node(NODES[1], status=NodeStatus(NodeState.DOWN))
+    table = read_table(it)
+    assert OLD not in table.get("backend").map_address_holders()
+    assert resolve(table, "db", ["kv-2"]) == [(OLD,)], "the node may only have lost its daemon"
