@@ -31,6 +31,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.replicas import ReplicationRound, VolumeReplica
 from swarm.plan.backups.operations import LEADER_KINDS, RESTORE_KINDS
 from swarm.plan.backups.recovery_state import is_volume_recovering
+from swarm.plan.members.quorum import describe_unreliability, list_members
 from swarm.plan.volumes.member_sets import FIRST_SLOT, MemberSet, find_member_set
 from swarm.plan.volumes.readiness import find_volume_problem
 from swarm.plan.volumes.replication import find_common_replicas, merge_replication_rules
@@ -87,7 +88,7 @@ def check_readiness(view: StoreView, repository: BackupRepository, operation: Ba
         return Ready()
     if operation.kind is OperationKind.BACK_UP_VOLUMES:
         if members := find_member_set(view, *repository.volumes):
-            return _choose_member(view, members, repository, deadline)
+            return _choose_member(view, members, repository, operation.created_at, deadline)
         return _check_volume_backup(view, repository, operation, deadline)
     if operation.kind in RESTORE_KINDS and not view.backups.get(Kind.BACKUP, f"{repository.id}@{operation.snapshot}"):
         return Blocked(f"backup {operation.snapshot} no longer exists in {repository.target}: choose another backup")
@@ -134,9 +135,12 @@ def start_backup_round(operation: BackupOperation, step: NeedsRound, transfer_to
     return (*changes, Update(waiting))
 
 
-def _choose_member(view: StoreView, members: MemberSet, repository: BackupRepository, deadline: Instant) -> Readiness:
+def _choose_member(
+    view: StoreView, members: MemberSet, repository: BackupRepository, queued_at: Instant, deadline: Instant
+) -> Readiness:
     """Prefer the member of the latest backup, whose node reads only what has changed. A failure passes the turn on."""
-    service, slots = members.service.spec.name, members.list_ready_slots(view)
+    service, ready = members.service.spec.name, [it for it in list_members(view, members.service) if it.is_ready]
+    slots = [it.slot for it in [it for it in ready if not describe_unreliability(view, it, queued_at)] or ready]
     if not set(repository.volumes) <= set(members.list_names(FIRST_SLOT)):
         return Blocked(f"the members of service {service} are now backed up together: try again")
     latest, failure = view.backups.find_latest_backup(repository.id), repository.backup_failure

@@ -12,7 +12,7 @@ from attrs import evolve
 
 from swarm.classes import frozen
 from swarm.model.ids import Slot
-from swarm.model.objects import Service, Task, Volume
+from swarm.model.objects import Service, Volume
 from swarm.model.specs import ContainerSpec, Replicated
 from swarm.model.specs.members import MEMBERS_MIN
 from swarm.model.states import TaskState
@@ -22,8 +22,8 @@ from swarm.model.volumes.mounts import (
     find_local_volumes,
     is_slot_in_volume_name,
 )
+from swarm.plan.members.quorum import list_members
 from swarm.plan.volumes.colocation import find_candidate_services, find_consumer_services
-from swarm.plan.volumes.consumers import is_task_active
 
 FIRST_SLOT = Slot(1)
 
@@ -62,11 +62,6 @@ class MemberSet:
         missing = [slot for slot in map(Slot, range(1, count + 1)) if slot not in slots]
         return sorted([*slots, *missing[: max(0, count - len(slots))]])
 
-    def list_ready_slots(self, view: StoreView) -> list[Slot]:
-        """Return the sorted slots whose member is ready."""
-        slots = view.slots_of_service(self.service.id)
-        return sorted(slot for slot, tasks in slots.items() if any(_is_ready(view, task) for task in tasks))
-
     def list_volumes(self, view: StoreView) -> list[Volume]:
         """Return the set's stored volumes, sorted by name."""
         names = sorted(name for slot in self.slots for name in self.list_names(slot))
@@ -102,14 +97,12 @@ def _list_member_slots(view: StoreView, members: MemberSet) -> tuple[Slot, ...]:
     return tuple(sorted([*current, *unclaimed]))
 
 
-def _is_ready(view: StoreView, task: Task) -> bool:
-    return task.is_ready and is_task_active(view, task)
-
-
 def has_ready_peer(view: StoreView, name: str) -> bool:
     """Return whether the volume is a member's, and another member is ready."""
     members = find_member_set(view, name)
-    return members is not None and any(slot != members.find_slot(name) for slot in members.list_ready_slots(view))
+    return members is not None and any(
+        it.is_ready and it.slot != members.find_slot(name) for it in list_members(view, members.service)
+    )
 
 
 def translate_to_first_slot(view: StoreView, name: str) -> str:

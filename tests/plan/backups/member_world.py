@@ -13,6 +13,7 @@ from swarm.plan.backups.recovery_planner import RecoveryPlanner
 from swarm.plan.backups.restore_planner import RestoresPlanner
 from swarm.plan.requests.backup_policies import back_up_volume
 from swarm.plan.requests.volume_restores import start_restore
+from swarm.plan.volumes.member_replacement import MembersPlanner
 from swarm.wire.messages.volume_restores import RestoreVolume
 from tests.plan.backups.planner_world import PlannerWorld
 from tests.plan.backups.world import BackupWorld
@@ -33,7 +34,7 @@ def make_members(*stems, members=MEMBERS, per_node=1):
 
 class _WorldWithPlanners(World):
     def __init__(self, nodes, *more):
-        super().__init__(nodes, *more, RestoresPlanner(), RecoveryPlanner())
+        super().__init__(nodes, *more, RestoresPlanner(), RecoveryPlanner(), MembersPlanner())
 
 
 class MemberWorld(PlannerWorld, BackupWorld, _WorldWithPlanners):

@@ -10,7 +10,7 @@ from swarm.model.backups.operations import OperationKind, OperationPhase
 from swarm.model.backups.policy import Retention
 from swarm.model.backups.repositories import Backup
 from swarm.model.changes import Update
-from swarm.model.states import Availability
+from swarm.model.states import Availability, NodeState
 from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.backups.health import assess_all_backups
 from swarm.plan.backups.writers import build_origin_tags, record_origin
@@ -78,6 +78,15 @@ def test_unready_member_is_never_the_source():
     assert world.back_up().error.startswith("no member of service db is ready")
 
 
+def test_member_whose_node_has_just_returned_is_passed_over_because_its_status_may_be_stale():
+    world = MemberWorld()
+    world.pass_time(60)
+    world.silent.add("w1")
+    world.set_node("w1", state=NodeState.DISCONNECTED)
+    world.set_node("w1", state=NodeState.READY)
+    assert world.request_backup().node_id == "w2"
+
+
 def test_failed_backup_passes_the_turn_to_another_member():
     world = MemberWorld()
     world.fail(world.request_backup().id, "restic is not installed")
@@ -98,6 +107,16 @@ def test_member_that_starts_empty_beside_ready_ones_continues_the_history():
     start_empty(world, "data-1", "w1")
     world.back_up()
     assert list_notes(world) == ["from data-1"]
+
+
+def test_member_that_replaces_a_removed_one_continues_the_history():
+    world = MemberWorld(keep=Retention(last=1))
+    world.back_up()
+    world.lose("w1")
+    world.remove_node("w1")
+    world.add_node("w4")
+    world.back_up()
+    assert world.homes("data-1") == ["w4"] and list_notes(world) == ["from data-1"]
 
 
 def test_members_that_all_start_over_do_not_displace_the_earlier_backups():
