@@ -3,25 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
+from random import Random
 
 import pytest
 import trio
 
-from swarm.model.backups.operations import OperationPhase
+from swarm.model.backups.operations import BackupOperation, OperationPhase
 from swarm.model.backups.recovery import RecoveryState
 from swarm.model.specs import ContainerSpec, Members, Mount, Placement, Replicated, ServiceSpec, TaskSpec
 from swarm.model.states import Availability, Role
 from swarm.ports.entropy import SeededEntropy
+from swarm.runtime.errors import SwarmError
 from swarm.testing.checks.backups import BackupRules
 from swarm.testing.checks.volumes import DataLossCause
+from swarm.testing.faults import pick_manager
 from swarm.testing.sim.images import EngineHooks, make_sharing_executors
 from swarm.testing.sim.volume_directories import decode_writes
 from swarm.testing.sim.volume_disk import NO_WRITES, SimDirectory, Writes
 from swarm.testing.volumes import SimVolumes
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.backups import BACKUP_API_ACTOR_NAME, AddBackupTarget, BackUpVolume, SetBackupPolicy
-from swarm.wire.messages.control import CreateService
+from swarm.wire.messages.control import CreateService, FenceNode
 from swarm.wire.messages.recovery import GetRecoveryStatus
 from swarm.wire.messages.volume_restores import RESTORE_API_ACTOR_NAME, ConfirmRestore, RestoreVolume
 from tests.sim.command_line import CommandLine
@@ -103,13 +107,13 @@ class Scenario:
         await trio.sleep(60)
 
 
-def run_scenario(story: Callable[[Scenario], Awaitable[None]], managers: int = 1) -> None:
+def run_scenario(story: Callable[[Scenario], Awaitable[None]], managers: int = 1, seed: str = "") -> None:
     async def prepare_and_run(world: World) -> None:
         scenario = Scenario(world)
         await scenario.start(managers)
         await story(scenario)
 
-    assert run_world(story.__name__, prepare_and_run).violations == []
+    assert run_world(seed or story.__name__, prepare_and_run).violations == []
 
 
 def test_restore_verification_and_undo_accept_any_member() -> None:
@@ -205,3 +209,41 @@ def test_recovery_restores_the_first_member_from_the_backup_of_another() -> None
         await wait_until(lambda: len(set(it.map_hosts().values())) == 3)
 
     run_scenario(story)
+
+
+@pytest.mark.stories
+def test_restore_under_random_faults_replaces_all_members_or_none(seeds) -> None:
+    async def story(it: Scenario) -> None:
+        world, draw, saved = it.world, Random(it.world.seed), await it.back_up("data-1")
+        old, phases = it.map_trees(), set()
+
+        def expect_swap(event) -> None:
+            if isinstance(event.after, BackupOperation) and event.after.destinations:
+                if event.after.phase is OperationPhase.SWAPPING and event.after.phase not in phases:
+                    it.expect_restore(saved)
+                phases.add(event.after.phase)
+
+        async def disturb(host: str) -> None:
+            await trio.sleep(draw.uniform(0, 3))
+            is_power_loss = draw.random() < 0.5
+            await world.crash(host, power=is_power_loss)
+            await trio.sleep(draw.choice([0.1, 3, 40]))
+            if is_power_loss and host.startswith("w") and draw.random() < 0.5:
+                with suppress(SwarmError):
+                    await world.ask(pick_manager(world), FenceNode(host))
+                await trio.sleep(draw.uniform(0, 20))
+            world.start(host)
+
+        world.checkers.on_event.append(expect_swap)
+        request = RestoreVolume(draw.choice(NAMES), is_confirmed=True, node=draw.choice(["", "", "w1", "w2", "w3"]))
+        id = (await world.ask("m1", request, to=RESTORE_API_ACTOR_NAME)).operation.id
+        async with trio.open_nursery() as nursery:
+            for host in draw.sample([world.leader.name, "w1", "w2", "w3"], draw.randint(1, 3)):
+                nursery.start_soon(disturb, host)
+        error = (await wait_for_end(world, id)).error
+        await it.assert_started()
+        kept = [name for name, tree in it.map_trees().items() if tree is old[name]]
+        assert len(kept) == (3 if error else 0) and bool(error) != (OperationPhase.SWAPPING in phases), error
+
+    for seed in seeds(budget_s=5):
+        run_scenario(story, managers=3, seed=str(seed))

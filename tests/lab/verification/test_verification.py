@@ -227,3 +227,49 @@ def test_scheduled_verification_passes(shop: Shop) -> None:
     shop.back_up()
     wait_until(lambda: shop.inspect()["verifications"]["started"], "a verification has passed", 180)
     assert "Last verified" in shop.run("volume", "inspect", "shop_data")
+
+
+MEMBERS_STACK = """
+services:
+  db:
+    image: postgres:1
+    hostname: "db-{{.Task.Slot}}"
+    volumes: ["data:%(target)s", "/srv/canary:/canary:ro"]
+    healthcheck: {test: "pg_isready -h /tmp && test ! -e /canary/$$HOSTNAME", interval: 1s, retries: 3, start_period: 5m}
+    stop_signal: SIGINT
+    deploy: {replicas: 3}
+    x-members: {verify: %(verify)s}
+volumes:
+  data:
+    name: "shop_data-{{.Task.Slot}}"
+    x-backup: {to: offsite, schedule: none}
+"""
+
+
+def test_backup_of_one_member_is_verified_and_restored_into_slot_1_and_undone(shop: Shop) -> None:
+    """The servers do not replicate, so each one's table shows which data it was started on."""
+
+    def query(slot: int, sql: str) -> str:
+        return shop.run("exec", f"shop_db.{slot}", "--", *POSTGRES.client, "-c", sql).strip()
+
+    def list_tables() -> list[str]:
+        return [query(slot, "select tablename from pg_tables where schemaname = 'public'") for slot in (1, 2, 3)]
+
+    def start_backup_elsewhere() -> bool:
+        shop.run("volume", "backup", "shop_data-3")
+        return "from shop_data-2" in shop.run("volume", "backups", "shop_data-1")
+
+    (image,) = json.loads(shop.node.run("docker", "image", "inspect", "postgres:1"))
+    command = [*(image["Config"]["Entrypoint"] or ()), *image["Config"]["Cmd"]]
+    text = MEMBERS_STACK % {"target": DATA, "verify": json.dumps(command)}
+    shop.run("stack", "deploy", "shop", "-f", "-", "--resolve-image", "never", stdin=text)
+    for slot in (1, 2, 3):
+        query(slot, f"create table slot_{slot} ()")
+    shop.node.run("touch /srv/canary/db-1")
+    wait_until(start_backup_elsewhere, "the unhealthy member is passed over", 60)
+    shop.node.run("rm /srv/canary/db-1")
+    assert "is good" in shop.run("volume", "verify", "shop_data-3", "--", *POSTGRES.client, "-c", "table slot_2")
+    assert "ALL members stop" in shop.run("volume", "restore", "shop_data-3", "--yes")
+    assert list_tables() == ["slot_2", "", ""]
+    shop.run("volume", "restore", "shop_data-2", "--undo", "--yes")
+    assert list_tables() == ["slot_1", "slot_2", "slot_3"]

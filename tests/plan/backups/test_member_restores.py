@@ -36,7 +36,7 @@ from swarm.plan.volumes.restore import mark_restored_volumes_unverified
 from swarm.wire.messages.volumes import PromoteDirectory
 from tests.plan.backups.member_world import NAMES, MemberWorld, make_members
 from tests.plan.backups.world import TARGET, BackupWorld
-from tests.plan.volumes.marker_world import OPAQUE
+from tests.plan.volumes.marker_world import OPAQUE, UNMARKED
 from tests.plan.volumes.world import database
 
 IMPORT = VolumeArchiveSpec(ArchiveAction.IMPORT, is_confirmed=True)
@@ -144,6 +144,17 @@ def test_members_whose_nodes_were_removed_start_empty_on_new_nodes():
         world.disks[node] = world.disks["w2" if node == "w4" else "w3"]  # the former disks
         world.pass_time(60)
     assert_replaced(world, old, {1: "w1", 2: "w4", 3: "w5"})
+
+
+def test_emptied_member_does_not_adopt_data_that_its_new_node_happens_to_have():
+    world, _ = make_world()
+    world.lose("w2")
+    world.remove_node("w2")
+    world.restore_now()
+    world.add_node("w4")
+    world.put("w4", VolumeMarker(UNMARKED), "data-2")
+    world.pass_time(60)
+    assert world.where() == ["w1", "w3", "w4"] and world.marker("w4", "data-2.lost-2026-12-26", "data-2")
 
 
 def test_slot_that_scaling_has_removed_does_not_bring_old_data_back():
