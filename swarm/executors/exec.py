@@ -118,6 +118,15 @@ class ExecProcess(Protocol):
         ...
 
 
+@runtime_checkable
+class Disconnectable(Protocol):
+    """The interface of an `ExecProcess` that can outlive its caller."""
+
+    async def disconnect(self) -> None:
+        """Release all resources, and leave the process running."""
+        ...
+
+
 class StreamOnlyMixin:
     """A mixin with no-op terminal and signal methods, for an `ExecProcess` that has only input and output."""
 

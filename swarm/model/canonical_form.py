@@ -134,8 +134,10 @@ def can_keep_tasks(old_spec: ServiceSpec, new_spec: ServiceSpec) -> bool:
     """Return True if tasks of `old_spec` need not be replaced for `new_spec`.
 
     Unlike `has_equivalent_tasks`, this also returns True if the old tasks serve additional hidden ports (the routing
-    mesh ports of routes) that `new_spec` no longer needs.
+    mesh ports of routes) that `new_spec` no longer needs, or are members no longer.
     """
+    if new_spec.members is None and old_spec.members is not None:  # nothing would pace their replacement
+        old_spec = evolve(old_spec, members=None)
     if old_spec.routes == new_spec.routes:
         return has_equivalent_tasks(old_spec, new_spec)
     serves_all_routes = set(list_hidden_ports(new_spec)).issubset(list_hidden_ports(old_spec))

@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 
 from swarm.model.changes import Advance
 from swarm.model.members import MemberStatus
+from swarm.model.readiness import Readiness
 from swarm.model.specs import Members
 from swarm.model.states import NodeState, TaskState
 from swarm.plan.members.quorum import REPORT_GRACE_S, build_stop_guard, find_stop_obstacle
@@ -68,3 +69,11 @@ def test_status_from_before_a_nodes_return_does_not_count_at_first():
     world.set_node(second.node_id, state=NodeState.READY)
     assert "has just returned" in find_stop_obstacle(world.store, first, world.now)
     assert find_stop_obstacle(world.store, first, world.now + REPORT_GRACE_S) == ""
+
+
+def test_member_whose_routed_port_stays_closed_counts_as_broken():
+    world = make_world(("ready", "ready", "new"))
+    task = world.running()[0]
+    closed = Readiness(closed_ports=(80,), was_ready=True, is_overdue=True)
+    world.commit(Advance(task.id, status=evolve(task.status, readiness=closed)))
+    assert find_stop_obstacle(world.store, world.task(task.id), world.now) == ""

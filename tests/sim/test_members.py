@@ -7,8 +7,10 @@ import json
 import pytest
 
 from swarm.commands.common.context import ExitCode
+from swarm.model.members import ELECTION_S_MAX
 from swarm.plan.nodes.reboot_marks import REBOOT_LABEL
-from tests.sim.member_cluster import BROKEN, CATCH_UP_S, MemberCluster, run_on_members
+from swarm.testing.tasks import SimulatedTask
+from tests.sim.member_cluster import BROKEN, CATCH_UP_S, MemberCluster, run_on_members, write_stack
 
 TIMED_OUT = ExitCode.NOT_CONVERGED
 
@@ -80,12 +82,12 @@ def test_version_that_never_becomes_ready_stops_one_member_and_can_be_rolled_bac
     run_on_members(operate)
 
 
-def test_members_that_have_never_been_ready_are_replaced_together() -> None:
+def test_members_that_have_never_been_ready_are_all_replaced() -> None:
     def operate(cluster: MemberCluster) -> None:
         cluster.run("svc scale shop_db=0")
         cluster.deploy("--timeout 30s", TIMED_OUT, version=BROKEN)
         cluster.run("svc update shop_db --env-add VERSION=2 --detach")
-        cluster.sleep(CATCH_UP_S + 7)
+        cluster.sleep(ELECTION_S_MAX + CATCH_UP_S + 7)
         assert cluster.list_ready_slots() == [1, 2, 3]
 
     run_on_members(operate)
@@ -97,7 +99,7 @@ def test_site_restarts_and_is_released_while_a_server_is_lost() -> None:
         cluster.power_off(lost)
         cluster.sleep(20)
         assert cluster.store.node(cluster.list_tasks("shop_web")[1].node_id).description.hostname != lost
-        assert "members" in cluster.deploy("--timeout 2m", web="2")
+        assert "1 replica of shop_db" in cluster.deploy("--timeout 2m", web="2")
         assert "VERSION=2" in cluster.store.spec_of(cluster.list_tasks("shop_web")[1]).task.runtime.env
 
     run_on_members(operate)
@@ -308,3 +310,84 @@ def test_plan_changes_nothing_and_export_keeps_the_key() -> None:
         assert "caught-up" in cluster.run("stack export shop") and list_replaced(cluster, before) == []
 
     run_on_members(operate)
+
+
+def test_fix_reaches_members_that_need_each_other_to_recover(monkeypatch) -> None:
+    def operate(cluster: MemberCluster) -> None:
+        for slot in (1, 2, 3):
+            cluster.set_behind(slot)
+        cluster.sleep(90)
+
+        def has_quorum(run) -> bool:
+            return not run.is_behind and sum(task.revision > 1 for task in cluster.list_tasks().values()) >= 2
+
+        monkeypatch.setattr(SimulatedTask, "has_caught_up", property(has_quorum))
+        cluster.deploy("--timeout 5m", version="2")
+
+    run_on_members(operate)
+
+
+def test_stuck_update_does_not_reach_a_member_that_restarts() -> None:
+    def operate(cluster: MemberCluster) -> None:
+        cluster.deploy("--timeout 2m", TIMED_OUT, version=BROKEN)
+        host = cluster.find_host(2)
+        cluster.power_off(host)
+        cluster.power_on(host)
+        cluster.sleep(120)
+        assert cluster.list_ready_slots() == [2, 3]
+        cluster.deploy("--timeout 1m", TIMED_OUT, version=BROKEN, web="2")
+
+    run_on_members(operate)
+
+
+def test_removing_the_key_restarts_nothing() -> None:
+    def operate(cluster: MemberCluster) -> None:
+        before = list_ids(cluster)
+        cluster.run("svc update shop_db --no-members")
+        cluster.sleep(30)
+        assert list_replaced(cluster, before) == []
+
+    run_on_members(operate)
+
+
+def test_removing_several_nodes_warns_about_their_data() -> None:
+    def operate(cluster: MemberCluster) -> None:
+        assert cluster.run("node rm --force w1 w2 w3").count("abandons the data") == 3
+
+    run_on_members(operate, managers=1, workers=3, placement={"constraints": ["node.role==worker"]})
+
+
+def test_single_replica_does_not_wait_for_the_members_that_need_it(monkeypatch) -> None:
+    def operate(cluster: MemberCluster) -> None:
+        cluster.run("stack rm shop --yes")
+        alone = write_stack(replicas=1).replace("x-members", "x-unused").replace("shop_data", "shop_own")
+        cluster.run("stack deploy shop -f - --resolve-image=never", stdin=alone)
+
+        def is_first_updated(run) -> bool:
+            return any(task.slot == 1 and task.revision > 1 for task in cluster.list_tasks().values())
+
+        monkeypatch.setattr(SimulatedTask, "has_caught_up", property(is_first_updated))
+        together = write_stack().replace("shop_data", "shop_own")
+        cluster.run("stack deploy shop -f - --resolve-image=never --timeout 3m", stdin=together)
+
+    run_on_members(operate)
+
+
+def test_rollback_and_unchanged_deploy_succeed_while_a_server_is_lost() -> None:
+    def operate(cluster: MemberCluster) -> None:
+        cluster.deploy(web="2")
+        cluster.power_off(cluster.find_host(3))
+        cluster.run("stack rollback shop --timeout 1m")
+        cluster.deploy("--timeout 1m")
+
+    run_on_members(operate)
+
+
+def test_scaling_down_removes_two_lost_members() -> None:
+    def operate(cluster: MemberCluster) -> None:
+        for host in list(map(cluster.find_host, (4, 5))):
+            cluster.power_off(host)
+        cluster.run("svc scale shop_db=3 --timeout 1m")
+        assert sorted(cluster.list_tasks()) == [1, 2, 3]
+
+    run_on_members(operate, managers=5, replicas=5)

@@ -307,7 +307,11 @@ def remove(context: Context, names: Sequence[str], force: bool, now: float, *, i
     ids = _resolve_node_ids(context, names)
     effects: list[str] = []
     for id in ids:
-        node, volumes = context.ask(GetNode(id)).node, describe_node_volumes(context, id, now)
+        # The other members may be on the nodes that are removed next.
+        node, volumes = (
+            context.ask(GetNode(id)).node,
+            describe_node_volumes(context, id, now, trusts_members=len(ids) == 1),
+        )
         if force or (node.status.state is NodeState.DOWN and not volumes):  # otherwise the leader refuses the removal
             effects += [f"removing {_get_display_name(node)} abandons the data of {text}" for text in volumes]
             effects += fetch_effects(context, PreviewNodeRemoval(id))

@@ -88,12 +88,12 @@ def _format_replicas(view: VolumeView, now: float) -> str:
     return "; ".join(parts)
 
 
-def describe_node_volumes(context: Context, node: str, now: float) -> list[str]:
+def describe_node_volumes(context: Context, node: str, now: float, *, trusts_members: bool = True) -> list[str]:
     """Describe each volume whose data only `node` has, as in `volume pgdata (newest copy: w2, 3 minutes old)`."""
     return [
         f"volume {view.volume.name} ({f'newest copy: {_format_replicas(view, now)}' if view.volume.copies.kept else 'no copy'})"
         for view in context.ask(ListVolumes())
-        if [primary.node_id for primary in view.volume.homes] == [node] and not view.is_redundant
+        if [primary.node_id for primary in view.volume.homes] == [node] and not (trusts_members and view.is_redundant)
     ]
 
 

@@ -8,7 +8,7 @@ from swarm.model.specs import ContainerSpec, Replicated, ServiceSpec
 from swarm.model.specs.members import MEMBERS_MIN
 from swarm.model.states import RestartCondition, UpdateOrder
 from swarm.model.text.quote import quote_input
-from swarm.model.volumes.mounts import find_local_volumes, is_slot_in_volume_name
+from swarm.model.volumes.mounts import find_local_volumes, find_owned_volumes, is_slot_in_volume_name
 
 
 def find_member_problems(spec: ServiceSpec) -> Iterator[str]:
@@ -33,7 +33,8 @@ def find_member_problems(spec: ServiceSpec) -> Iterator[str]:
     if any(command and not command[0] for command in (spec.members.ready, spec.members.verify)):
         yield "a command of --members begins with an empty word: name a program"
     written = {mount.source for mount in runtime.mounts if not mount.read_only}
-    for source in sorted(find_local_volumes(spec) & written):
+    # A local volume is on one node, so even a read-only one would tie all members to that node.
+    for source in sorted((find_local_volumes(spec) & written) | find_owned_volumes(spec)):
         if not is_slot_in_volume_name(source):
             yield (
                 f"--members needs a volume for each member, but {quote_input(source)} does not depend on the slot alone: "

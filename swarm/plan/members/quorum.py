@@ -21,6 +21,7 @@ from swarm.model.ids import Instant, NodeId, Slot
 from swarm.model.members import MemberObstacle
 from swarm.model.objects import Service, Task
 from swarm.model.specs import Replicated
+from swarm.model.specs.members import MEMBERS_MIN
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
@@ -114,7 +115,8 @@ def is_working_member(view: StoreView, task: Task) -> bool:
     service, member = view.service(task.service_id), task.status.member
     if service is None or service.spec.members is None or task.one_off is not None or view.node(task.node_id) is None:
         return False
-    return task.is_healthy and task.status.was_ready and not (member is not None and member.is_overdue)
+    is_overdue = task.is_unreachable or (member is not None and member.is_overdue)
+    return task.is_healthy and task.status.was_ready and not is_overdue
 
 
 def _list_other_members(view: StoreView, task: Task) -> list[Member]:
@@ -126,7 +128,27 @@ def _list_other_members(view: StoreView, task: Task) -> list[Member]:
         return []
     if any(it is not task and is_member_ready(view, it) for it in view.slots_of_service(service.id).get(task.slot, ())):
         return []  # the slot has two tasks, as after the return of a lost node
-    return [member for member in list_members(view, service) if member.slot != task.slot]
+    members = list_members(view, service)
+    surplus = [it.slot for it in members[count_desired_members(service) :]]
+    if task.slot in surplus:  # two lost members that are both being removed must not wait for each other
+        members = [
+            it for it in members if it.slot not in surplus or (it.task and _is_node_ready(view, it.task.node_id))
+        ]
+    if _is_from_before_members(view, task):  # the new members may need this one's new version in order to start
+        slots = view.slots_of_service(service.id)
+        members = [it for it in members if any(other.status.was_ready for other in slots.get(it.slot, ()))]
+    return [member for member in members if member.slot != task.slot]
+
+
+def _is_from_before_members(view: StoreView, task: Task) -> bool:
+    """Return True if the task was started when its service had no `members`, and too few replicas for that."""
+    spec = view.spec_of(task)
+    return (
+        spec is not None
+        and spec.members is None
+        and isinstance(spec.mode, Replicated)
+        and spec.mode.replicas < MEMBERS_MIN
+    )
 
 
 def find_stop_obstacle(view: StoreView, task: Task, now: Instant) -> str:

@@ -193,7 +193,8 @@ def _build_majority_progress(view: StoreView, service: Service) -> ServiceProgre
     """Return the converged progress of a service that lacks some members but works, or None for any other service."""
     members = list_members(view, service) if service.spec.members is not None else []
     ready = sum(member.is_ready for member in members)
-    if not count_majority(service) <= ready < len(members):
+    is_paused = service.update_status is not None and service.update_status.state in PAUSED_UPDATE_STATES
+    if is_paused or _is_updating(service) or not count_majority(service) <= ready < len(members):
         return None
     text = f"{ready} of {len(members)} members ready"
     note = f"{service.spec.name} works with only {text}; see `swarm svc why {service.spec.name}`"

@@ -359,10 +359,10 @@ class ServiceContext:
         # A node decides whether a task needs a lease when it starts the task, so the flag only applies to a new task.
         if old_spec is None or old_spec.at_most_one != self.spec.at_most_one:
             return lambda task: False
-        if get_ready_command(old_spec) != get_ready_command(self.spec):
-            return lambda task: False
         if can_keep_tasks(old_spec, self.spec):
             return lambda task: True
+        if get_ready_command(old_spec) != get_ready_command(self.spec):
+            return lambda task: False
         # A task serves only the hidden ports of its own revision. If a route needs a new hidden port, the task must be
         # replaced, and the exceptions below do not apply.
         if not set(list_hidden_ports(self.spec)).issubset(list_hidden_ports(old_spec)):

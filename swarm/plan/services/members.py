@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from swarm.model.changes import Advance, Change
 from swarm.model.ids import Instant
+from swarm.model.members import ELECTION_S_MAX
 from swarm.model.objects import Task
 from swarm.model.states import TaskState
 from swarm.plan.members.quorum import RECHECK_S, build_stop_guard, find_stop_obstacle, is_working_member
@@ -36,19 +37,31 @@ def pace_member_stops(ctx: ServiceContext, changes: list[Change]) -> list[Change
 
 
 def choose_members_to_update(ctx: ServiceContext, outdated: Sequence[Slot], *, is_busy: bool) -> list[Slot]:
-    """Return the outdated slots that an update replaces now, whatever its parallelism.
-
-    Members that have never been ready do not wait their turn, because none of them may become ready without the others.
-    Of the rest, a broken one goes first. A member whose node does not respond would stop only when the node returns, at
-    a time that nobody has checked.
-    """
+    """Return the outdated slots that an update replaces now, whatever its parallelism."""
     if outdated:
         schedule_member_recheck(ctx)
+    # A member whose node does not respond would stop only when the node returns, at a time that nobody has checked.
     reachable = [slot for slot in outdated if not any(_is_out_of_reach(ctx, task) for task in slot.live)]
-    idle = [slot for slot in reachable if not any(task.is_up and task.status.was_ready for task in slot.live)]
-    if idle or is_busy:
-        return idle
-    return sorted(reachable, key=lambda slot: any(is_working_member(ctx.view, task) for task in slot.live))[:1]
+    # One member at a time, and first one that may stop.
+    if not is_busy:
+        return sorted(reachable, key=lambda slot: _rank_slot(ctx, slot))[:1]
+    # The new member is still starting.
+    steps = [task for task in ctx.view.tasks_of_service(ctx.service.id) if task.is_live and ctx.is_update_step(task)]
+    if any(abs(ctx.now - task.created_at) < ELECTION_S_MAX for task in steps):
+        return []
+    # The new member may need the others for a quorum. Those that the update has not broken itself lose nothing.
+    return [slot for slot in reachable if all(_was_broken_before_update(ctx, task) for task in slot.live)]
+
+
+def _rank_slot(ctx: ServiceContext, slot: Slot) -> tuple[bool, bool]:
+    is_blocked = any(find_stop_obstacle(ctx.view, task, ctx.now) for task in slot.live)
+    return is_blocked, any(is_working_member(ctx.view, task) for task in slot.live)
+
+
+def _was_broken_before_update(ctx: ServiceContext, task: Task) -> bool:
+    status, member = ctx.service.update_status, task.status.member
+    since = member.since if member is not None and member.was_ready else task.created_at
+    return status is not None and since < status.started_at and not is_working_member(ctx.view, task)
 
 
 def _is_out_of_reach(ctx: ServiceContext, task: Task) -> bool:

@@ -126,8 +126,8 @@ def choose_replacement_revision(ctx: ServiceContext, task: Task) -> RevisionNumb
     """Return the revision of the task that replaces `task` after a failure or a move.
 
     This is normally the current revision. If that revision is known not to start, because the update is waiting for a
-    dependency or could not pull its image, the task's own revision keeps the slot serving. So it does for a site whose
-    new version has not worked.
+    dependency or could not pull its image, the task's own revision keeps the slot serving. So it does for a site or a
+    member whose new version has not worked.
     """
     status, spec = ctx.service.update_status, ctx.spec_of(task)
     is_blocked = ctx.awaits_dependencies or (status is not None and status.is_image_missing)
@@ -143,11 +143,14 @@ def choose_replacement_revision(ctx: ServiceContext, task: Task) -> RevisionNumb
 
 
 def is_last_good_version(ctx: ServiceContext, task: Task) -> bool:
-    """Return True if the task is an outdated one behind a route, and the update is paused or has no ready task yet.
+    """Return True if the task is an outdated member or one behind a route, and the update is paused or has no ready
+    task yet.
 
     A task that was asked to stop is excluded, because the new version may have changed its data since.
     """
-    if not (task.is_live and (ctx.is_halted or ctx.is_updating) and list_routed_ports(ctx.spec_of(task))):
+    if not (task.is_live and (ctx.is_halted or ctx.is_updating)):
+        return False
+    if ctx.spec_of(task).members is None and not list_routed_ports(ctx.spec_of(task)):
         return False
     if ctx.is_job or ctx.is_clean(task):
         return False

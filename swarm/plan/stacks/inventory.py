@@ -93,8 +93,9 @@ def read_inventory(
                 stale[name] = stale.get(name, frozenset()) | {key}
     unfinished: set[str] = set()
     for service in members:
-        progress = yield from compute_service_progress(view, service.id, now)
-        if progress.running < progress.desired or is_updating(service):
+        progress = yield from compute_service_progress(view, service.id, now, accepts_majority=True)
+        has_majority = progress.converged and service.spec.members is not None
+        if (progress.running < progress.desired and not has_majority) or is_updating(service):
             unfinished.add(service.spec.name)
         yield
     undeclared = {service.spec.name for service in members} - declared

@@ -59,6 +59,9 @@ class MemberStopRules:
             return
         if node.spec.stops_members or _is_data_replaced(store, service, task):
             return  # an operator has asked for exactly this
+        own = store.spec_of(task)
+        if own is not None and own.members is None and own.mode in (Replicated(1), Replicated(2)):
+            return  # the task is older than the members
         deadline = trio.current_time() - DECISION_S_MAX
         tasks = self._ready.get(service.id, {}).values()
         slots = {it.slot for it in tasks if self._absent_since.get(it.node_id, deadline) >= deadline}

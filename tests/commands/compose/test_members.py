@@ -41,6 +41,7 @@ def test_service_without_replicas_is_accepted() -> None:
         (write("scale: 2, x-members: true"), "set the replicas to 3 instead of 2"),
         (write("scale: 3, x-members: true", "{name: data}"), "a name such as 'data-{{.Task.Slot}}'"),
         (write("scale: 3, x-members: true", "{name: 'data-{{.Node.ID}}'}"), "a name such as 'data-{{.Task.Slot}}'"),
+        (write("scale: 3, x-members: true", "{name: data}").replace("/data'", "/data:ro'"), "a volume for each member"),
         (write("deploy: {mode: global}, x-members: true"), "requires a replicated service"),
         (write("x-autoscale: {replicas: 3..5, metrics: [cpu=70%]}, x-members: true"), "remove x-autoscale"),
         (write("scale: 3, restart: on-failure, x-members: true"), "always restart"),

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from swarm.executors.base import ExecutorError
-from swarm.executors.exec import ExecProcess, ExecSpec
+from swarm.executors.exec import Disconnectable, ExecProcess, ExecSpec
 from swarm.model.health import FailedProbe, format_probe_output
 from swarm.model.members import PROBE_TIMEOUT_S, MemberStatus, advance_member_status, compute_member_probe_interval_s
 from swarm.model.specs import ContainerSpec, ServiceSpec
@@ -42,10 +42,10 @@ async def watch_member(
 async def _probe(start: ProgramStarter, command: tuple[str, ...], timeout_s: float) -> FailedProbe | None:
     """Run the command, and return None if it passes in time. A container that a backup has paused is tried again."""
     cause = ""
-    with trio.move_on_after(timeout_s):
+    with trio.move_on_after(timeout_s) as timeout:
         while True:
             try:
-                code, output = await _run_program(await start(ExecSpec(command)))
+                code, output = await _run_program(await start(ExecSpec(command)), timeout)
                 return FailedProbe(format_probe_output(f"exit code {code}: {output}".rstrip(": \n"))) if code else None
             except ExecutorError as error:
                 cause = f": {error}"
@@ -53,7 +53,7 @@ async def _probe(start: ProgramStarter, command: tuple[str, ...], timeout_s: flo
     return FailedProbe(format_probe_output(f"no result in {timeout_s:g} s{cause}"))
 
 
-async def _run_program(process: ExecProcess) -> tuple[int, str]:
+async def _run_program(process: ExecProcess, timeout: trio.CancelScope) -> tuple[int, str]:
     output = bytearray()
 
     async def collect(data: bytes, is_error: bool) -> None:
@@ -62,4 +62,8 @@ async def _run_program(process: ExecProcess) -> tuple[int, str]:
     try:
         return await process.run(collect), output.decode(errors="replace")
     finally:
-        await run_shielded(process.aclose)
+        # Kill only a command that hangs. A server that runs as process 1 may mistake a killed orphan for its own child.
+        if isinstance(process, Disconnectable) and not timeout.cancel_called:
+            await run_shielded(process.disconnect)
+        else:
+            await run_shielded(process.aclose)
