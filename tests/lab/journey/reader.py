@@ -12,11 +12,12 @@ import shlex
 import subprocess
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import TextIO
 
 import pytest
 
+from tests.lab.balancer import PUBLIC_ADDRESS, run_haproxy
 from tests.lab.host import ROOT
 from tests.lab.images import Image, build_busybox, build_postgres, build_python
 from tests.lab.internet import NEEDS, Internet, run_internet
@@ -61,6 +62,7 @@ class Reader:
         """The output of the last block of commands."""
         self._reset_next_block()
         self._transcript = transcript
+        self._balancer = ExitStack()
         self._token = ""
         """The token that was printed last, which the reader pastes in place of `SWARM-1-...`."""
         self._began_at = time.monotonic()
@@ -113,6 +115,17 @@ class Reader:
         """Point a DNS name at these servers."""
         self.records[host] = [get_public_address(self.machines[name]) for name in servers]
         self.internet.set_records(host, self.records[host])
+
+    def set_balancer(self, servers: Sequence[str] = SERVERS, *, proxy_protocol: bool = False) -> None:
+        """Give the load balancer these servers, and point the shop's DNS name at it."""
+        self.remove_balancer()
+        addresses, logs = [self.machines[name].address for name in servers], self.lab.hardware.logs
+        self._balancer.enter_context(run_haproxy(self.lab.network, addresses, logs, proxy_protocol=proxy_protocol))
+        self.records[HOST] = [PUBLIC_ADDRESS]
+        self.internet.set_records(HOST, self.records[HOST])
+
+    def remove_balancer(self) -> None:
+        self._balancer.close()
 
     def add_server(self, name: str, tree: Tree = Tree.PREPARED) -> Node:
         """Boot another server, to which the workstation can log in."""
@@ -205,7 +218,11 @@ def open_reader(title: str, tree: Tree = Tree.PREPARED) -> Iterator[Reader]:
         for server in SERVERS:
             lab.add(server, tree, files=internet.files)
         _copy_checkout(lab.add_workstation(WORKSTATION, files=internet.files, number=WORKSTATION_NUMBER))
-        yield Reader(lab, internet, transcript)
+        reader = Reader(lab, internet, transcript)
+        try:
+            yield reader
+        finally:
+            reader.remove_balancer()
 
 
 def read_shop_files() -> dict[str, File]:

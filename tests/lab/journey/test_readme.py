@@ -6,7 +6,8 @@ import pytest
 
 from tests.lab.host import ROOT
 from tests.lab.journey.page import Commands, Step, keep_sections, parse_steps
-from tests.lab.journey.reader import HOST, Reader, needs_reader, open_reader, read_shop_files
+from tests.lab.journey.reader import HOST, SERVERS, Reader, needs_reader, open_reader, read_shop_files
+from tests.lab.servers import get_public_address
 
 SECTIONS = ("Deploy an application with HTTPS", "Add a database with backups")
 
@@ -23,7 +24,7 @@ def enter_application(reader: Reader) -> None:
 
 
 def check_site(reader: Reader) -> None:
-    for address in reader.records[HOST]:
+    for address in (*reader.records[HOST], *(get_public_address(reader.machines[name]) for name in SERVERS)):
         reader.wait_for_output(f"curl -sS --resolve {HOST}:443:{address} https://{HOST}", "Welcome")
 
 
@@ -39,7 +40,7 @@ def test_readme_can_be_executed_and_begins_with_setup() -> None:
 def test_readme() -> None:
     (setup, *site), database = read_sections()
     with open_reader("readme") as reader:
-        reader.set_records()
+        reader.set_balancer()
         reader.follow([setup])
         enter_application(reader)
         reader.follow(site)

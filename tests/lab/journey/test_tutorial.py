@@ -31,8 +31,8 @@ class Story(Guide):
         self._backup_began_at = 0.0
         self._boot_ids: set[str] = set()
 
-    def add_dns_records(self) -> None:
-        self.reader.set_records(SERVERS)
+    def add_balancer(self) -> None:
+        self.reader.set_balancer()
 
     @occurs(3)
     def wait_for_output(self) -> None:
@@ -88,8 +88,8 @@ class Story(Guide):
         self.reader.lab.power_off("m3")
         self._powered_off_at = time.time()
 
-    def remove_dns_record(self) -> None:
-        self.reader.set_records(SERVERS[:2])
+    def check_home_page(self) -> None:
+        self.expect(f"curl -fsS --fail-early --max-time 3 'https://{HOST}/?[1-9]'", "Welcome")
 
     def wait_for_node_alert(self) -> str:
         return self.wait_for_message("FIRING node m3")
@@ -106,9 +106,6 @@ class Story(Guide):
     def check_outdated_data(self) -> None:
         m3 = self.reader.machines["m3"]
         wait_until(lambda: "shop_pgdata.lost-" in m3.attempt("docker volume ls").stdout, "m3 is back", PATIENCE_S)
-
-    def restore_dns_record(self) -> None:
-        self.reader.set_records(SERVERS)
         self._wait_for_orders()
 
     def note_backup_time(self) -> None:
@@ -125,8 +122,8 @@ class Story(Guide):
         return {self.reader.machines[name].run("cat /proc/sys/kernel/random/boot_id") for name in SERVERS}
 
     def _wait_for_orders(self) -> None:
-        """Wait until every server in DNS has confirmed a new order. The customer tries them in turn."""
-        count, began_at = len(self.reader.records[HOST]), time.time()
+        """Wait until as many new orders in a row are confirmed as there are servers, which get them in turn."""
+        count, began_at = len(SERVERS), time.time()
 
         def has_all_confirmed() -> bool:
             latest = self.ledger.orders[-count:]

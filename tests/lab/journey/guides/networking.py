@@ -5,11 +5,10 @@ from __future__ import annotations
 import shlex
 
 from tests.dataplane.https import PrivateCa
+from tests.lab.balancer import HEALTH_PATH
 from tests.lab.journey.guide import Guide, occurs
-from tests.lab.journey.reader import SERVERS
+from tests.lab.journey.reader import SERVERS, WORKSTATION
 from tests.lab.servers import get_public_address
-
-HEALTH_PATH = "/.well-known/swarm-health"
 
 
 class Story(Guide):
@@ -54,6 +53,20 @@ class Story(Guide):
 
     def check_health_over_https(self) -> None:
         self._expect_status(f"--insecure https://{self.addresses[0]}{HEALTH_PATH}", 200)
+
+    def check_proxy_protocol(self) -> None:
+        """A host that admits only the workstation is reachable through the load balancer."""
+        self.reader.set_balancer(proxy_protocol=True)
+        client = get_public_address(self.reader.machines[WORKSTATION])
+        route = f"client.example.com:8000,tls=off,allow={client}/32"
+        self.run(
+            f"swarm svc create --name client --route {route} --init --image python:3.13-slim -- python -m http.server"
+        )
+        self._expect_status("--header 'Host: client.example.com' http://shop.example.com", 200)
+        self._expect_status("https://shop.example.com", 200)
+        self.run("swarm svc rm client")
+        self.reader.remove_balancer()
+        self.reader.set_records()
 
     def check_ingress_nodes(self) -> None:
         self.expect(f'curl -s http://{self.addresses[2]}{HEALTH_PATH} || echo "exit code $?"', "exit code 7")
