@@ -13,9 +13,8 @@ from attrs import evolve
 from swarm.classes import frozen
 from swarm.model.ids import Slot
 from swarm.model.objects import Service, Volume
-from swarm.model.specs import ContainerSpec, Replicated
+from swarm.model.specs import ContainerSpec
 from swarm.model.specs.members import MEMBERS_MIN
-from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import (
     expand_slot_source,
@@ -52,15 +51,8 @@ class MemberSet:
         return name if own is None else self.list_names(slot)[self.list_names(own).index(name)]
 
     def list_slots(self, view: StoreView) -> list[Slot]:
-        """Return the sorted slots that have tasks, or that the service will have if it has none."""
-        mode = self.service.spec.mode
-        count = mode.replicas if isinstance(mode, Replicated) else 0
-        existing = view.slots_of_service(self.service.id)
-        slots = [
-            slot for slot, tasks in existing.items() if any(task.desired is not TaskState.REMOVE for task in tasks)
-        ]
-        missing = [slot for slot in map(Slot, range(1, count + 1)) if slot not in slots]
-        return sorted([*slots, *missing[: max(0, count - len(slots))]])
+        """Return the sorted slots of the current members."""
+        return [member.slot for member in list_members(view, self.service)]
 
     def list_volumes(self, view: StoreView) -> list[Volume]:
         """Return the set's stored volumes, sorted by name."""
