@@ -29,6 +29,7 @@ from swarm.wire.messages.control import CreateService, FenceNode
 from swarm.wire.messages.recovery import GetRecoveryStatus
 from swarm.wire.messages.volume_restores import RESTORE_API_ACTOR_NAME, ConfirmRestore, RestoreVolume
 from tests.sim.command_line import CommandLine
+from tests.sim.member_cluster import MemberCluster, run_on_members
 from tests.sim.scenario_helpers import change_node
 from tests.sim.test_backup_operations import wait_for_end
 from tests.sim.test_recovery import OLD, PASSWORD, recover
@@ -184,6 +185,68 @@ def test_swap_survives_a_new_leader_and_the_failure_of_a_member(victim: str, is_
         await it.assert_started()
 
     run_scenario(story, managers=3)
+
+
+def test_backup_that_a_restore_interrupts_does_not_save_the_emptied_member() -> None:
+    async def story(it: Scenario) -> None:
+        world, hosts = it.world, it.map_hosts()
+        await it.run(f"node drain {hosts['data-1']}")
+        await it.back_up("data-2")
+        await it.run(f"node activate {hosts['data-1']}")
+        await it.assert_started()
+        id = (await world.ask("m1", RestoreVolume("data-2"), to=RESTORE_API_ACTOR_NAME)).operation.id
+        await trio.sleep(30)
+        (backup,) = await world.ask("m1", BackUpVolume("data-2"), to=BACKUP_API_ACTOR_NAME)
+        while world.checkers.store.backups.get_operation(backup.id).phase is OperationPhase.QUEUED:
+            await trio.sleep(0.001)
+        await world.crash(hosts["data-2"], power=True)  # its daemon will run the job again
+        await world.ask("m1", ConfirmRestore("data-2", id), to=RESTORE_API_ACTOR_NAME)
+        await trio.sleep(1)
+        world.start(hosts["data-2"])
+        await it.assert_started()
+        error = (await wait_for_end(world, backup.id)).error
+        assert len(world.checkers.store.backups.list_backups(backup.repository)) == 1
+        assert "volume data-2 was emptied" in error
+
+    run_scenario(story)
+
+
+def test_restore_succeeds_with_a_warning_if_only_a_minority_cannot_start() -> None:
+    async def story(it: Scenario) -> None:
+        await it.back_up("data-1")
+        await it.run(f"node drain {it.map_hosts()['data-2']}")
+        code, text = await it.run("volume restore data-1 --yes")
+        assert code == 0 and "warning: a majority of the members of db is ready, but" in text, text
+        await it.run(f"node drain --force --yes {it.map_hosts()['data-3']}")
+        code, text = await it.run("volume restore data-1 --yes")
+        assert code != 0 and "service db has not started" in text, text
+
+    run_scenario(story)
+
+
+def test_undo_names_the_remedy_if_this_member_has_lost_its_old_data() -> None:
+    async def story(it: Scenario) -> None:
+        await it.back_up("data-1")
+        assert (await it.run("volume restore data-2 --yes"))[0] == 0
+        await it.switch_off(host := it.map_hosts()["data-2"])
+        await it.run(f"node rm --force {host}")
+        code, text = await it.run("volume restore data-2 --undo --yes")
+        assert code != 0 and "another member's volume" in text, text
+
+    run_scenario(story)
+
+
+def test_removal_of_the_stack_does_not_promise_backups_of_the_first_volume() -> None:
+    def operate(cluster: MemberCluster) -> None:
+        request = AddBackupTarget("offsite", OLD, PASSWORD)
+        cluster.shell.call(partial(cluster.world.ask, "m1", request, to=BACKUP_API_ACTOR_NAME))
+        cluster.run("volume update shop_data-1 --backup offsite")
+        cluster.run("volume backup shop_data-1")
+        note = cluster.run("stack rm shop").partition("note:")[2]
+        assert "shop_data-2" in note and "shop_data-1" not in note, note
+        assert "may be outdated" in cluster.run("volume backup shop_data-1", 1)
+
+    run_on_members(operate)
 
 
 def test_recovery_restores_the_first_member_from_the_backup_of_another() -> None:

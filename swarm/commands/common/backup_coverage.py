@@ -9,20 +9,22 @@ from collections.abc import Collection, Iterable, Sequence
 
 from swarm.commands.common import output
 from swarm.commands.common.context import DAEMON_REQUEST_TIMEOUT_S, Context
+from swarm.model.ids import Slot
 from swarm.model.objects import Service
 from swarm.model.reports.backups import describe_ended_backups
-from swarm.model.volumes.mounts import find_local_volumes
+from swarm.model.volumes.mounts import expand_volume_names, find_local_volumes
 from swarm.runtime.errors import SwarmError
 from swarm.wire.messages.volumes import ListVolumes, VolumeView
 
 
-def fetch_volumes_with_policy(context: Context, services: Iterable[Service]) -> list[str]:
-    """Return the names of the services' volumes that have a backup policy."""
+def fetch_volumes_with_policy(context: Context, services: Collection[Service]) -> list[str]:
+    """Return the names of the services' volumes that have a backup policy, which continues after their removal."""
     names = {service.spec.name for service in services if find_local_volumes(service.spec)}
     views = _fetch_volumes(context) if names else ()
-    return [
-        view.volume.name for view in views if view.volume.backup is not None and not names.isdisjoint(view.services)
-    ]
+    # The members' backups are filed under slot 1's volume, and pause.
+    paused = {name for it in services if it.spec.members for name in expand_volume_names(it.spec, it.id, Slot(1))}
+    own = [view.volume for view in views if not names.isdisjoint(view.services)]
+    return [volume.name for volume in own if volume.backup is not None and volume.name not in paused]
 
 
 def fetch_covered_volumes(context: Context, services: Iterable[Service]) -> set[str]:

@@ -18,6 +18,7 @@ from swarm.model.objects import Service, Task
 from swarm.model.reports.progress import ServiceProgress, compute_stable_period_s
 from swarm.model.specs import Replicated
 from swarm.model.states import TaskState
+from swarm.plan.members.quorum import count_majority
 from swarm.wire.messages.control import ListServices, ListTasks, TaskView, WatchService
 from swarm.wire.messages.volumes import ListVolumes
 
@@ -74,6 +75,11 @@ def _wait_for_service(
     if progress.converged or progress.removed:
         return
     reason, failed_task = progress.hopeless or progress.text, progress.failed_task
+    if service.spec.members is not None and progress.hopeless:
+        views = context.ask(ListTasks(service.id))
+        if sum(task.is_ready for task in _list_new_replicas(views, earlier)) >= count_majority(service):
+            output.warn([f"a majority of the members of {name} is ready, but {reason}"])
+            return
     if progress.failed:
         # The report of a failed update stays as it is, whatever the tasks do.
         source = poll(context, lambda ask: ask(ListTasks(service.id)))

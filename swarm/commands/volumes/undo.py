@@ -15,16 +15,20 @@ def undo_restore(context: Context, name: str, options: RestoreOptions, wait: Wai
     """Return a volume and its group to the data that the latest restore or import replaced."""
     if options != RestoreOptions(is_confirmed=options.is_confirmed):
         exit_with_usage_error("--undo cannot be used with --at, --backup, --as or --node")
-    old = find_data_before_restore(context.ask(InspectVolume(name)).volume)
+    volume = context.ask(InspectVolume(name)).volume
+    old = find_data_before_restore(volume)
     ids = [
         it.id
         for it in context.ask(ListVolumeDirectories(name))
         if old is not None and (it.node_id, it.id.partition(":")[2]) == (old.node_id, old.location)
     ]
     if not ids:
+        hint = f"`swarm volume inspect {name}` lists the directories that `swarm volume promote` can return to"
+        if any(it.is_restore and it.stopped_tasks for it in volume.replacements[:1]):
+            hint = "if a majority of the members still have their replaced data, name another member's volume"
         exit_with_error(
             f"volume {name} has no restore to undo: none is on record, or the replaced data is gone or in use again",
-            hint=f"`swarm volume inspect {name}` lists the directories that `swarm volume promote` can return to",
+            hint=hint,
         )
     names = promote(context, name, ids[0], wait, now, is_empty=False, is_confirmed=options.is_confirmed)
     if not wait.detach:

@@ -31,6 +31,7 @@ from swarm.plan.backups.schedule import (
     find_group_overdue_time,
     find_latest_valid_backup,
 )
+from swarm.plan.backups.series import find_abandoned_member
 from swarm.plan.backups.verification_health import find_verification_problem
 from swarm.plan.formatting import format_list
 
@@ -136,6 +137,8 @@ def _assess(
     if target is not None and repository.path == IMAGES_REPOSITORY and repository.backup_failure is not None:
         is_missing = not find_needed_images(view).keys() <= find_target_images(view, target).keys()
         repository = repository if is_missing else evolve(repository, backup_failure=None)
+    if repository.backup_failure is not None and find_abandoned_member(view, repository.volumes):
+        repository = evolve(repository, backup_failure=None)  # this is not retried either
     label = format_list(health.volumes) or health.name
     # The cluster retries nothing in a read-only target, so the earlier failures there would stay forever.
     problems = [] if target is not None and target.is_read_only else [*_find_failures(label, health, repository, now)]

@@ -30,6 +30,7 @@ from swarm.plan.backups.groups import (
 )
 from swarm.plan.backups.operations import list_unfinished_operations
 from swarm.plan.backups.repository_step import RepositoryStep, count_jobs_by_node, is_occupying_node
+from swarm.plan.backups.series import has_member_history
 from swarm.plan.base import Plan
 from swarm.plan.quarantine import working_on
 from swarm.plan.volumes.colocation import find_candidate_services
@@ -150,16 +151,18 @@ def _index_groups(
     view: StoreView, memory: BackupsMemory, names: Sequence[str] | None
 ) -> tuple[BackupsMemory, set[str]]:
     """Return the memory with the current groups of the named volumes, or of all volumes, and the IDs of the repositories
-    that have gained or lost their group.
+    that have gained or lost their group, or whose backups pause and resume with a service.
     """
     has_targets = bool(view.backups.list_targets())
     index = {} if names is None else dict(memory.repositories_by_volume)
     outdated = memory.repositories_by_volume.values() if names is None else [index.pop(it, frozenset()) for it in names]
     templated = set() if names is None else set(memory.templated_services)
-    current: set[str] = set()
+    current, pausable = set[str](), set[str]()
     for group in list_backup_groups(view, names) if has_targets else ():
         repository = group.repository_id
         current.add(repository)
+        if any(has_member_history(view, name) for name in group.names):
+            pausable.add(repository)
         for name in group.covered_names:
             index[name] = index.get(name, frozenset()) | {repository}
             services = find_candidate_services(view, name)
@@ -167,7 +170,7 @@ def _index_groups(
     memory = evolve(
         memory, has_targets=has_targets, repositories_by_volume=index, templated_services=frozenset(templated)
     )
-    return memory, set[str]().union(*outdated) ^ current
+    return memory, (set[str]().union(*outdated) ^ current) | pausable
 
 
 def _list_all_repositories(view: StoreView, memory: BackupsMemory) -> set[str]:

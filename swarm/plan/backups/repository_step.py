@@ -47,6 +47,7 @@ from swarm.plan.backups.sources import (
     Ready,
     Waiting,
     check_readiness,
+    describe_unfit_member,
     find_node_problem,
     start_backup_round,
 )
@@ -148,6 +149,8 @@ class RepositoryStep:
         is_named = operation.kind is OperationKind.FORGET and operation.requested_by  # no rule keeps what a user names
         if operation.kind in (OperationKind.FORGET, OperationKind.PRUNE) and not is_named:
             return due.find_prune_obstacle(self._view, target, repository, self._group)
+        if operation.kind is OperationKind.BACK_UP_VOLUMES:
+            return describe_unfit_member(self._view, repository, operation)
         return ""
 
     def _cancel_first(self, reason: str) -> Transaction:

@@ -31,7 +31,8 @@ from swarm.model.states import Availability, NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import strip_digits
-from swarm.plan.backups.series import map_restored_lineages
+from swarm.plan.backups.recovery_state import is_volume_recovering
+from swarm.plan.backups.series import has_member_history, map_restored_lineages
 from swarm.plan.volumes.colocation import find_colocated_names, find_consumer_services
 from swarm.plan.volumes.member_sets import list_other_members, translate_to_first_slot
 from swarm.plan.volumes.migration import is_node_lost
@@ -204,14 +205,17 @@ def _describe_former_members(view: StoreView, operation: BackupOperation) -> str
     Without the service, only their names tell that they belong together, which is not enough to empty them.
     """
     repository = view.backups.get_repository(operation.repository)
-    for name in repository.volumes if repository is not None and operation.member_volumes else ():
-        if name in operation.destinations and not find_consumer_services(view, name):
-            alike = (it for it in view.volumes.all() if it.name != name and strip_digits(it.name) == strip_digits(name))
-            if others := sorted(it.name for it in alike if is_used(it) and it.name not in operation.destinations):
-                return (
-                    f"volume {name} was a member's, and {', '.join(others)} would keep their data; deploy the service "
-                    "first, so that all members are restored, or restore into a new volume with --as"
-                )
+    for name in () if repository is None else repository.volumes:
+        is_lost = is_volume_recovering(view.volumes.get_by_name(name))  # there is no newer data to prefer
+        if name not in operation.destinations or is_lost or find_consumer_services(view, name):
+            continue
+        alike = [it for it in view.volumes.all() if strip_digits(it.name) == strip_digits(name)]
+        others = sorted(it.name for it in alike if is_used(it) and it.name not in operation.destinations)
+        if others and (operation.member_volumes or any(has_member_history(view, it.name) for it in alike)):
+            return (
+                f"volume {name} was a member's, and {', '.join(others)} would keep their data; deploy the service "
+                "first, so that all members are restored, or restore into a new volume with --as"
+            )
     return ""
 
 

@@ -17,7 +17,7 @@ from swarm.model.ids import NEVER, Instant
 from swarm.model.specs import CronSchedule
 from swarm.model.store.view import StoreView
 from swarm.plan.backups.groups import BackupGroup
-from swarm.plan.backups.series import is_current
+from swarm.plan.backups.series import find_abandoned_member, is_current
 from swarm.plan.backups.writers import list_writers
 from swarm.plan.cron.due import find_next_due
 from swarm.plan.volumes.usage import has_data
@@ -61,6 +61,8 @@ def find_group_due_time(
     The time is in the past if a backup is due. If `now` is given, misdated times are ignored, so that a clock that was
     once wrong does not suspend the backups.
     """
+    if find_abandoned_member(view, group.names):
+        return None
     repository = group.repository_id
     after = max(after, _find_latest_time(view, repository, now))
     return find_earliest(

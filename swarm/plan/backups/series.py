@@ -13,6 +13,8 @@ from swarm.model.backups.operations import BackupOperation
 from swarm.model.backups.repositories import Backup, BackupRepository
 from swarm.model.changes import Kind
 from swarm.model.store.view import StoreView
+from swarm.plan.volumes.colocation import find_consumer_services
+from swarm.plan.volumes.consumers import list_untracked_mounts
 from swarm.plan.volumes.lineage import get_lineage, has_left_lineage, resolve_lineage
 
 
@@ -58,6 +60,27 @@ def is_current(view: StoreView, backup: Backup) -> bool:
     """Return whether the backup is an undamaged backup of the current data."""
     repository = view.backups.get_repository(backup.repository)
     return not backup.is_damaged and (repository is None or not is_other_data(view, repository, backup))
+
+
+def has_member_history(view: StoreView, name: str) -> bool:
+    """Return whether the volume's newest backup is that of a service's members, and of the volume's current data."""
+    latest = filter(
+        None, (view.backups.find_latest_backup(it.id) for it in view.backups.list_volume_repositories(name))
+    )
+    backup = max(latest, key=lambda it: it.at, default=None)
+    return backup is not None and bool(backup.member_volumes) and not has_other_lineage(view, backup, name)
+
+
+def find_abandoned_member(view: StoreView, names: Iterable[str]) -> str:
+    """Return the volume among these that has the backups of members whose service was removed, or an empty string.
+
+    It must not be backed up. The member may have been behind or empty, and would displace the backups of the others.
+    """
+    for name in names:
+        is_candidate = has_member_history(view, name) and not find_consumer_services(view, name)
+        if is_candidate and not any(list_untracked_mounts(view, name)):
+            return name
+    return ""
 
 
 def describe_backup(view: StoreView, repository: BackupRepository, backup: Backup) -> str:

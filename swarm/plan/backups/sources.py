@@ -28,9 +28,11 @@ from swarm.model.objects import Volume
 from swarm.model.states import NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
+from swarm.model.volumes.markers import PromotionSource
 from swarm.model.volumes.replicas import ReplicationRound, VolumeReplica
 from swarm.plan.backups.operations import LEADER_KINDS, RESTORE_KINDS
 from swarm.plan.backups.recovery_state import is_volume_recovering
+from swarm.plan.backups.series import find_abandoned_member
 from swarm.plan.members.quorum import describe_unreliability, list_members
 from swarm.plan.volumes.member_sets import FIRST_SLOT, MemberSet, find_member_set
 from swarm.plan.volumes.readiness import find_volume_problem
@@ -93,6 +95,20 @@ def check_readiness(view: StoreView, repository: BackupRepository, operation: Ba
     if operation.kind in RESTORE_KINDS and not view.backups.get(Kind.BACKUP, f"{repository.id}@{operation.snapshot}"):
         return Blocked(f"backup {operation.snapshot} no longer exists in {repository.target}: choose another backup")
     return _check_node(view, operation.node_id, deadline)
+
+
+def describe_unfit_member(view: StoreView, repository: BackupRepository, backup: BackupOperation) -> str:
+    """Return why an unfinished backup must be canceled to keep a member's data out of the history, or an empty string."""
+    # A restarted daemon runs the job again, on whatever the volume holds by then.
+    for volume in filter(None, map(view.volumes.get_by_name, backup.member_volumes)):
+        if any(it.promotion is not None and it.promotion.source is PromotionSource.EMPTY for it in volume.homes):
+            return f"volume {volume.name} was emptied during the backup"
+    if not backup.member_volumes and (name := find_abandoned_member(view, repository.volumes)):
+        return (
+            f"volume {name} was a member's and may be outdated, so it would displace better backups; deploy the service "
+            "again, or use `swarm volume export`"
+        )
+    return ""
 
 
 def find_node_problem(view: StoreView, node_id: NodeId) -> str:

@@ -41,7 +41,7 @@ from swarm.plan.volumes.directories import (
     writes_markers,
 )
 from swarm.plan.volumes.first_use import holds_usable_data
-from swarm.plan.volumes.lineage import record_lineage
+from swarm.plan.volumes.lineage import record_lineage, renew_member_lineage
 from swarm.plan.volumes.member_sets import list_other_members
 from swarm.plan.volumes.member_swap import choose_member_directories, empty_members, list_member_tasks
 from swarm.plan.volumes.migration import cancel_move, find_volumes_moving_together, is_node_lost
@@ -142,6 +142,8 @@ def promote_directory(
             view, member, after, DataReplacement(id, promoted_with_group=implied)
         )
     changes: list[Change] = [*map(Update, promoted.values()), *_cancel_other_moves(view, promoted, [node.id])]
+    if request.is_empty:
+        changes += map(Update, renew_member_lineage(view, promoted[volume.name]))
     reason = TaskReason(ReasonCode.CONSTRAINT, f"volume {volume.name} was switched to a different data directory")
     for member, directory in choices:
         if directory is None or not directory.is_mounted_path:  # tasks on other nodes are stopped by the planner

@@ -5,6 +5,7 @@
     moves, or fails over                                           stays
     starts empty (`promote --empty`), or is imported               is new
     starts empty beside a ready member, which fills it again       stays
+    is slot 1's, and a member starts empty while none is ready     is new
     is restored from a backup                                      becomes that of the backup
     returns to a directory that was set aside (`promote`, undo)    becomes that of the directory
 
@@ -20,7 +21,7 @@ from swarm.model.features import Feature
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.local import Volume, VolumeLineage
 from swarm.model.volumes.markers import Generation, PromotionSource
-from swarm.plan.volumes.member_sets import has_ready_peer
+from swarm.plan.volumes.member_sets import has_ready_peer, translate_to_first_slot
 
 FORMER_LINEAGES_MAX = 8
 """The number of earlier lineages that a volume remembers."""
@@ -73,6 +74,18 @@ def record_lineage(view: StoreView, before: Volume, after: Volume, restored: str
     if lineage == get_lineage(after) and get_lineage(before) in ("", lineage):
         return after
     return _set_lineage(view, before, after, primary.generation, lineage)
+
+
+def renew_member_lineage(view: StoreView, emptied: Volume) -> list[Volume]:
+    """Return slot 1's volume with the lineage of another member's, if that starts empty and no member is ready to fill it.
+
+    The members' backups have the lineage of slot 1, which may have started empty just before and not have caught up.
+    """
+    first = view.volumes.get_by_name(translate_to_first_slot(view, emptied.name))
+    if first is None or first.name == emptied.name or has_ready_peer(view, emptied.name):
+        return []
+    generation = first.homes[0].generation if first.homes else None
+    return [] if generation is None else [_set_lineage(view, first, first, generation, get_lineage(emptied))]
 
 
 def remember_lineage(view: StoreView, before: Volume, removed: Volume) -> Volume:

@@ -30,6 +30,7 @@ from swarm.model.volumes.local import EMPTIED_VOLUME_ID, DataReplacement
 from swarm.model.volumes.markers import DirectoryRole, PromotionSource, VolumeDirectory, VolumePromotion
 from swarm.model.volumes.replicas import ReplicationState
 from swarm.plan.nodes.fencing import is_fenced
+from swarm.plan.volumes.colocation import find_consumer_services
 from swarm.plan.volumes.consumers import find_unfinished_consumers
 from swarm.plan.volumes.directories import build_volume_transaction
 from swarm.plan.volumes.lineage import record_lineage
@@ -139,10 +140,15 @@ def choose_member_directories(
     that was not a replacement of all members. Raises PRECONDITION if they cannot all return to that moment.
     """
     members = find_member_set(view, volume.name)
-    if members is None or chosen is None or chosen.marker.snapshot:
+    if chosen is None or chosen.marker.snapshot:
         return []
-    id = next((it.id for it in volume.replacements if it.token and it.token == chosen.token), None)
-    tokens = {it: record.token for it in members.list_volumes(view) for record in it.replacements if record.id == id}
+    own = next((it for it in volume.replacements if it.token and it.token == chosen.token), None)
+    if own is not None and own.stopped_tasks and not find_consumer_services(view, volume.name):
+        text = f"volume {volume.name} was replaced together with those of other members, and only this one would return"
+        raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "deploy the service first, so that all members return"})
+    if members is None or own is None:
+        return []
+    tokens = {it: old.token for it in members.list_volumes(view) for old in it.replacements if old.id == own.id}
     if len({members.find_slot(it.name) for it in tokens}) < 2:
         return []
     found = {it: find_replaced_directory(it, token) for it, token in tokens.items() if token} | {volume: chosen}

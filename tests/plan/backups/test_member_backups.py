@@ -13,6 +13,7 @@ from swarm.model.changes import Update
 from swarm.model.states import Availability, NodeState
 from swarm.plan.backups.groups import list_backup_groups
 from swarm.plan.backups.health import assess_all_backups
+from swarm.plan.backups.problems import BackupProblemKind
 from swarm.plan.backups.writers import build_origin_tags, record_origin
 from swarm.plan.conditions.backups import assess_slot_backups, assess_unprotected_volumes
 from swarm.plan.requests.backup_policies import set_backup_policy
@@ -22,7 +23,7 @@ from swarm.plan.requests.volume_directories import promote_directory
 from swarm.plan.requests.volumes import find_local_volume_view
 from swarm.wire.messages.backups import SetBackupPolicy
 from swarm.wire.messages.volumes import PromoteDirectory
-from tests.plan.backups.member_world import NAMES, MemberWorld, make_members
+from tests.plan.backups.member_world import MEMBERS, NAMES, MemberWorld, make_members
 from tests.plan.backups.planner_world import DAY_S
 from tests.plan.backups.world import TARGET
 
@@ -31,6 +32,11 @@ BACK_UP = OperationKind.BACK_UP_VOLUMES
 
 def list_notes(world, name="data-1"):
     return [it.note for it in list_volume_backups(world.store, name, None)]
+
+
+def list_missed_backups(world):
+    problems = [problem for it in assess_all_backups(world.store, world.now) for problem in it.problems]
+    return [it.text for it in problems if it.kind in (BackupProblemKind.FAILED, BackupProblemKind.OVERDUE)]
 
 
 def change_policy(world, name, target=None, keep=None):
@@ -130,6 +136,47 @@ def test_members_that_all_start_over_do_not_displace_the_earlier_backups():
     world.back_up()
     world.back_up()
     assert list_notes(world) == ["from data-1", "earlier data, from data-1"]
+
+
+def test_members_that_start_over_one_by_one_do_not_displace_the_earlier_backups():
+    world = MemberWorld(keep=Retention(last=1))
+    world.back_up()
+    for slot, name in enumerate(NAMES, 1):
+        start_empty(world, name, f"w{slot}")
+        world.set_unready(slot)
+    world.scale(0, "db")
+    world.pass_time(60)
+    world.scale(3, "db")
+    world.back_up()
+    world.back_up()
+    assert list_notes(world) == ["from data-1", "earlier data, from data-1"]
+
+
+@pytest.mark.parametrize("stems", [["data"], ["data", "wal"]])
+@pytest.mark.parametrize("successor", [MEMBERS, None])
+def test_first_volume_may_be_stale_and_is_not_backed_up_while_the_service_is_removed(stems, successor):
+    world = MemberWorld(make_members(*stems), schedule="0 3 * * *", keep=Retention(last=1))
+    world.set_unready(1)
+    saved = world.back_up().snapshot
+    world.remove("db")
+    world.work_for(2 * DAY_S)
+    assert "may be outdated" in world.back_up().error
+    assert [it.backup.snapshot for it in list_volume_backups(world.store, "data-1", None)] == [saved]
+    assert len(list_notes(world, "data-2")) == 1
+    assert list_missed_backups(world) == []
+    world.work_for(DAY_S)
+    world.create(make_members(*stems, members=successor))
+    world.work_for(3600)
+    assert list_volume_backups(world.store, "data-1", None)[0].backup.at > world.now - 3700
+
+
+def test_failure_of_the_members_backup_is_not_reported_after_the_service_was_removed():
+    world = MemberWorld()
+    world.back_up()
+    world.scale(0, "db")
+    assert "no member" in world.back_up().error
+    world.remove("db")
+    assert list_missed_backups(world) == []
 
 
 def test_backups_go_on_and_none_expires_while_the_first_volume_is_removed():

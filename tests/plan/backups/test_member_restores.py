@@ -243,6 +243,15 @@ def test_restore_is_refused_after_the_service_was_removed():
         world.request()
 
 
+def test_backup_of_a_single_volume_is_not_restored_in_place_after_the_service_was_removed():
+    world, _ = make_world()
+    world.remove("db")
+    world.back_up("data-2")
+    with pytest.raises(SwarmError, match="data-1, data-3 would keep their data"):
+        world.request("data-2")
+    assert world.restore_now("data-2", new_name="copy").phase is DONE
+
+
 def test_import_is_refused_once_other_members_have_data():
     with pytest.raises(SwarmError, match="would take its data from data-1, data-3 again"):
         choose_archive_node(MemberWorld().store, "data-2", IMPORT)
@@ -294,6 +303,19 @@ def test_undo_empties_a_member_without_its_old_data_but_needs_a_majority():
     assert world.where() == ["w1", "w2", "w3"]
 
 
+def test_undo_is_refused_after_the_service_was_removed():
+    world, old = make_world()
+    world.restore_now()
+    world.remove("db")
+    world.pass_time(60)
+    with pytest.raises(SwarmError, match="only this one would return"):
+        undo(world)
+    world.create(make_members())
+    world.pass_time(60)
+    undo(world)
+    assert list_returned_slots(world, old) == [1, 2, 3]
+
+
 # --- recovery ------------------------------------------------------------------------------------------------------
 def recover(world, **options):
     manager, connection = Node(NodeId("manager"), role=Role.MANAGER), world.store.backups.get_target(TARGET).connection
@@ -334,6 +356,35 @@ def test_recovery_restores_slot_1_and_starts_the_others_empty_as_nodes_join():
         world.add_node(node)
         world.pass_time(60)
     assert_replaced(world, old, {1: "n1", 2: "n2", 3: "n3"})
+
+
+def test_recovery_restores_the_backup_of_members_whose_service_was_removed():
+    world, _ = make_world()
+    world.remove("db")
+    world.back_up("data-2")
+    recover(world)
+    finish_syncs(world)
+    for _ in range(2):
+        world.download(list_unfinished_restores(world.store)[0].id)
+    assert list_states(world) == [RecoveryState.RESTORED, RecoveryState.RESTORED, RecoveryState.NO_BACKUP]
+
+
+@pytest.mark.parametrize("is_emptied", [False, True])
+def test_recovery_starts_no_member_that_had_no_node_before_slot_1_is_back(is_emptied):
+    world, _ = make_world()
+    if is_emptied:
+        world.lose("w3")
+        world.remove_node("w3")
+        world.restore_now()
+    else:
+        world.scale(4, "db")
+        world.pass_time(60)
+    recover(world)
+    finish_syncs(world)
+    assert world.where() == []
+    (restore,) = list_unfinished_restores(world.store)
+    world.download(restore.id)
+    assert [(task.slot, task.node_id) for task in world.running("db")] == [(1, "n1")]
 
 
 def test_recovery_without_a_backup_starts_no_member():
