@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 
 import pytest
 
+from swarm.actors.context import NodeContext
+from swarm.actors.node import lifecycle
 from swarm.commands.common.context import ExitCode
+from swarm.model.features import Feature
 from swarm.model.members import ELECTION_S_MAX
 from swarm.plan.nodes.reboot_marks import REBOOT_LABEL
 from swarm.testing.tasks import SimulatedTask
-from tests.sim.member_cluster import BROKEN, CATCH_UP_S, MemberCluster, run_on_members, write_stack
+from swarm.testing.world import run_world
+from tests.sim.member_cluster import BROKEN, CATCH_UP_S, MemberCluster, operate_members, run_on_members, write_stack
 
 TIMED_OUT = ExitCode.NOT_CONVERGED
 
@@ -288,7 +293,7 @@ def test_nothing_starts_empty_without_a_majority() -> None:
         for host in lost:
             assert "abandons the data" in cluster.run(f"node rm --force {host} --yes")
         cluster.sleep(600)
-        assert len(cluster.list_tasks()) == 1
+        assert len(cluster.list_tasks()) == 1 and "swarm volume restore" in cluster.run("svc why shop_db")
 
     run_on_members(operate, managers=1, workers=2)
 
@@ -391,3 +396,14 @@ def test_scaling_down_removes_two_lost_members() -> None:
         assert sorted(cluster.list_tasks()) == [1, 2, 3]
 
     run_on_members(operate, managers=5, replicas=5)
+
+
+def test_cluster_with_an_older_manager_refuses_members(monkeypatch) -> None:
+    def operate(cluster: MemberCluster) -> None:
+        assert "upgrade" in cluster.deploy(code=ExitCode.FAILED)
+        assert cluster.store.get_service_by_name("shop_db") is None
+        cluster.run("node drain w1 --force", None)
+        assert not any(node.spec.stops_members for node in cluster.store.nodes())
+
+    monkeypatch.setattr(lifecycle, "NodeContext", partial(NodeContext, version=Feature.MEMBERS - 1))
+    assert run_world("1", partial(operate_members, operate=operate, managers=1, workers=1)).violations == []

@@ -17,6 +17,7 @@ from swarm.plan.nodes.leases import needs_fencing
 from swarm.plan.volumes.consumers import find_unfinished_consumers
 from swarm.plan.volumes.directories import find_data_node
 from swarm.plan.volumes.failover import find_failover_replica, find_lost_primary, is_replica_too_old
+from swarm.plan.volumes.member_sets import find_member_set
 from swarm.plan.volumes.members import describe_other_copies, format_replacement_advice
 from swarm.plan.volumes.placement import find_blocking_problem, find_usable_primaries
 from swarm.plan.volumes.readiness import VolumeProblem, format_promotion_advice
@@ -89,6 +90,9 @@ def _describe_loss(view: StoreView, volume: Volume, now: Instant) -> VolumeLoss:
     text = f"volume {volume.name} is on {node_name}, which {node_status}"
     if copies := describe_other_copies(view, volume):
         return VolumeLoss(f"{text}; {copies}", format_replacement_advice(node_name, is_removed=node is None))
+    if not replicas and find_member_set(view, volume.name) is not None:
+        advice = f"bring a lost member's server back with its disk, or run `swarm volume restore {volume.name}`"
+        return VolumeLoss(f"{text}; too few other members are ready to replace it", advice)
     if not replicas:
         recovery_hint = f"bring node {node_name} back" if node is not None else "restore the data on a node"
         is_unfenced = any(map(needs_fencing, find_unfinished_consumers(view, volume.name)))
