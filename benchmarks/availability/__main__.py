@@ -1,4 +1,4 @@
-"""Applies the same events to examples/shop under four systems, and writes their cost into docs/benchmarks.md.
+"""Applies the same events to examples/shop under several systems, and writes their cost into docs/benchmarks.md.
 
     python -m benchmarks.availability      # as root, on an idle machine
 
@@ -25,8 +25,8 @@ from benchmarks.availability.results import COLUMNS, TABLES, Results, format_out
 from benchmarks.report import host, page
 from tests.lab.events import EVENTS, measure_event, prepare_next_event
 from tests.lab.machines import Lab
-from tests.lab.shop import build_images, open_shop
-from tests.lab.systems import Swarm
+from tests.lab.shop import open_shop
+from tests.lab.systems import Swarm, SwarmHighlyAvailable
 from tests.lab.trees import Tree, build_tree, run_in_tree
 
 PROGRAMS = ("debootstrap", "ip", "mkfs.ext4", "nft", "nsenter", "ssh-keygen", "unshare")
@@ -104,11 +104,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if plan := plan_events(
         options.systems, options.events, Results.load(options.results) if options.resume else Results()
     ):
-        has_peers = any(not issubclass(COLUMNS[name].driver, Swarm) for name in plan)
-        run = host.begin_run([*PROGRAMS, "traefik"] if has_peers else PROGRAMS, allow_busy=options.allow_busy)
+        drivers = {COLUMNS[name].driver for name in plan}
+        programs = list(PROGRAMS)
+        if any(not issubclass(driver, Swarm) for driver in drivers):
+            programs.append("traefik")
+        if SwarmHighlyAvailable in drivers:
+            programs += ["ssh", "weed"]
+        run = host.begin_run(programs, allow_busy=options.allow_busy)
         if run is None:
             return 2
-        build_images()
+        for driver in drivers:
+            driver.build_images()
         for title, package in SERVER_PACKAGES.items():
             version = run_in_tree(build_tree(Tree.NODE), f"dpkg-query --show {package}")
             run["versions"][title] = host.parse_version(version)

@@ -10,7 +10,7 @@ from attrs import Factory, asdict, frozen
 
 from benchmarks.report.tables import format_table, render_runs
 from tests.lab.events import EVENTS, POWER_ON, Event, Outcome
-from tests.lab.systems import Compose, DockerSwarm, Role, Swarm, SwarmAtMostOne, System
+from tests.lab.systems import Compose, DockerSwarm, Role, Swarm, SwarmAtMostOne, SwarmHighlyAvailable, System
 
 FILE_NAME = "availability.json"
 LEASE_EVENTS = (
@@ -23,6 +23,8 @@ LEASE_EVENTS = (
     "fill-disk",
 )
 """The events that are repeated with `x-at-most-one`."""
+COMMON_EVENTS = tuple(event for event in EVENTS if event != "rolling-reboot")
+"""The events that every system is given. A rolling reboot keeps only the highly available variant up."""
 
 
 @frozen
@@ -30,10 +32,12 @@ class Column:
     title: str
     driver: type[System]
     servers: int
-    events: tuple[str, ...] = tuple(EVENTS)
+    events: tuple[str, ...] = COMMON_EVENTS
 
     def can_run(self, event: Event) -> bool:
         """Return whether this system has the server that the event hits."""
+        if self.driver is SwarmHighlyAvailable:
+            return event.role is not Role.SPARE  # Every server has data.
         return self.servers > 1 or event.role is Role.DATABASE
 
 
@@ -42,11 +46,12 @@ COLUMNS = {
     "swarm-1": Column("swarm, 1 server", Swarm, 1),
     "docker-swarm": Column("Docker Swarm, 3 servers", DockerSwarm, 3),
     "swarm-3": Column("swarm, 3 servers", Swarm, 3),
+    "swarm-ha": Column("swarm, 3 servers, highly available", SwarmHighlyAvailable, 3, tuple(EVENTS)),
     "at-most-one-1": Column("swarm, 1 server", SwarmAtMostOne, 1, LEASE_EVENTS),
     "at-most-one-3": Column("swarm, 3 servers", SwarmAtMostOne, 3, LEASE_EVENTS),
 }
 TABLES = {
-    "availability": ("compose", "swarm-1", "docker-swarm", "swarm-3"),
+    "availability": ("compose", "swarm-1", "docker-swarm", "swarm-3", "swarm-ha"),
     "availability-at-most-one": ("at-most-one-1", "at-most-one-3"),
 }
 """The columns of each table, by the name of its block in the page."""
@@ -87,7 +92,7 @@ class Results:
         }
 
     def _format_table(self, systems: tuple[str, ...]) -> str:
-        events = COLUMNS[systems[0]].events
+        events = [event for event in EVENTS if any(event in COLUMNS[name].events for name in systems)]
         rows = [[EVENTS[event].title, *(self._format_cell(name, event) for name in systems)] for event in events]
         return format_table(["Event", *(COLUMNS[name].title for name in systems)], rows)
 

@@ -1,8 +1,9 @@
 FROM python:3.13-slim
 ENV PYTHONUNBUFFERED=1
 WORKDIR /app
-COPY requirements.txt .
-RUN pip install --no-cache-dir -r requirements.txt && install -d -o nobody uploads
+ARG REQUIREMENTS=requirements.txt
+COPY requirements*.txt ./
+RUN pip install --no-cache-dir -r $REQUIREMENTS && install -d -o nobody uploads
 COPY . .
 RUN python manage.py collectstatic --no-input
 USER nobody

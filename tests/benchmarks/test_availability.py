@@ -85,8 +85,15 @@ def test_continued_run_skips_stored_and_impossible_events(tmp_path: Path) -> Non
     copy.write_text(page.PAGE.read_text())
     selection = ["--continue", "--systems=swarm-3", "--events=reboot-web"]
     assert benchmark.main([*selection, f"--results={tmp_path}", f"--page={copy}"]) == 0
-    assert "| Reboot of the web server | no such server | no such server | not measured | 0 / 0 s |" in copy.read_text()
+    row = "| Reboot of the web server | no such server | no such server | not measured | 0 / 0 s | not measured |"
+    assert row in copy.read_text()
     assert copy.read_text().partition("## Method")[2] == page.PAGE.read_text().partition("## Method")[2]
+
+
+def test_highly_available_variant_has_no_spare_server_and_alone_is_rebooted_in_turn() -> None:
+    plan = benchmark.plan_events(["swarm-3", "swarm-ha"], ["*-spare", "rolling-reboot"], Results())
+    assert plan["swarm-ha"] == ["rolling-reboot"]
+    assert "reboot-spare" in plan["swarm-3"] and "rolling-reboot" not in plan["swarm-3"]
 
 
 def test_next_event_gets_new_servers_after_a_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -21,7 +21,7 @@ from tests.lab.ledger import Order
 from tests.lab.machines import START_S, Node
 from tests.lab.servers import get_public_address
 from tests.lab.shop import DISK, VISIT_INTERVAL_S, Shop
-from tests.lab.systems import HOMES, CommandFailed, Role
+from tests.lab.systems import CommandFailed, Role, SwarmHighlyAvailable
 
 ROLLBACK_AFTER_S = 20.0
 """How long the operator waits for the site after the command of a bad deploy has returned."""
@@ -36,12 +36,12 @@ class Migration(migrations.Migration):
 """
 # PostgreSQL answers the death of any child with a crash recovery. Pausing that stands in for a long log to replay.
 _CRASH_DATABASE = """
-import contextlib, os, pathlib, signal, sys, time
+import contextlib, os, pathlib, re, signal, sys, time
 
 def signal_child(title, number):
     for pid in filter(str.isdigit, os.listdir("/proc")):
         with contextlib.suppress(OSError):
-            if pathlib.Path("/proc", pid, "cmdline").read_bytes().startswith(b"postgres: " + title):
+            if re.match(b"postgres: ([a-z]+: )?" + title, pathlib.Path("/proc", pid, "cmdline").read_bytes()):
                 os.kill(int(pid), number)
                 return True
 
@@ -173,6 +173,12 @@ def reboot(_: Shop, node: Node) -> None:
     wait_until(has_booted, f"{node.name} has rebooted", 2 * START_S)
 
 
+def reboot_all(shop: Shop, _: Node) -> None:
+    """Reboot the servers one at a time. The command would refuse, without `--yes`, to take a service down."""
+    assert isinstance(shop.system, SwarmHighlyAvailable)
+    shop.system.run_on_workstation("node", "reboot", "--all")
+
+
 def power_off(shop: Shop, node: Node) -> None:
     """Cut the power. The server stays off, unless the system has no other way to bring the site back."""
     shop.lab.power_off(node.name)
@@ -214,6 +220,7 @@ EVENTS = {
         for action, apply in (("Reboot", reboot), ("Power-off", power_off))
         for role, server in _SERVERS.items()
     },
+    "rolling-reboot": Event("Rolling reboot", reboot_all),
 }
 
 
@@ -269,8 +276,7 @@ def find_longest_wait(visits: Sequence[Order]) -> float:
 
 def prepare_next_event(shop: Shop) -> bool:
     """Power on the servers that are off. Return False if the shop is not as it was deployed, and needs new servers."""
-    places = {container.service: container.node for container in shop.list_containers()}
-    if any(places.get(service) != shop.system.get_server(role) for service, role in HOMES.items()):
+    if not shop.is_as_deployed():
         return False
     if not (stopped := [node for node in shop.system.nodes if not node.is_running]):
         return True

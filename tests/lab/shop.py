@@ -16,7 +16,7 @@ import ssl
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from http.client import HTTPException
 from pathlib import Path
 
@@ -25,11 +25,11 @@ from attrs import frozen
 from tests.dataplane.https import PrivateCa
 from tests.lab.balancer import Balancer, run_balancer
 from tests.lab.host import ROOT, run
-from tests.lab.images import PGDATA, Image, build_postgres, build_python, build_redis
+from tests.lab.images import PGDATA, Image
 from tests.lab.ledger import Ledger, Order, find_lost, find_repeated
 from tests.lab.machines import Node
 from tests.lab.servers import SshLab, get_public_address, open_servers
-from tests.lab.systems import EXAMPLE, HOMES, HOST, System, read_instructions
+from tests.lab.systems import EXAMPLE, HOMES, HOST, SwarmHighlyAvailable, System, read_instructions
 from tests.lab.traffic import PATIENCE_S, Browser, run_traffic
 from tests.lab.trees import Tree, build_tree
 
@@ -155,8 +155,16 @@ class Shop:
 
     def _is_complete(self) -> bool:
         is_balanced = all(self.balancer.is_up[get_public_address(one)] for one in self.system.nodes if one.is_running)
+        return is_balanced and self._has_all_services()
+
+    def is_as_deployed(self) -> bool:
+        """Return whether each service with data runs on the server on which it started."""
+        places = {container.service: container.node for container in self.list_containers()}
+        return all(places.get(service) == self.system.get_server(role) for service, role in HOMES.items())
+
+    def _has_all_services(self) -> bool:
         containers = self.list_containers()
-        if not is_balanced or sorted(one.service for one in containers) != sorted([*HOMES, "worker"]):
+        if sorted(one.service for one in containers) != sorted([*HOMES, "worker"]):
             return False
         # If two servers have shared the volume, the first to stop has deleted the lock file. The other one then serves
         # for up to a minute before it notices and exits, which must not count against the next event.
@@ -165,7 +173,7 @@ class Shop:
         return not database.node.attempt(has_lock).returncode
 
     def list_containers(self) -> list[Container]:
-        """Return the running containers of the example's four permanent services."""
+        """Return the running containers of the example's permanent services."""
         # If a container exits while the disk is full, the engine cannot save that, and `docker ps` keeps listing it.
         command = "docker inspect --format='{{if .State.Running}}{{.Id}} {{.Name}}{{end}}' $(docker ps --quiet)"
         return [
@@ -173,7 +181,7 @@ class Shop:
             for node in self.system.nodes
             if node.is_running
             for container_id, service in re.findall(
-                r"^(\w+) \S*?shop[-_](web|worker|db|redis)\b",
+                r"^(\w+) \S*?shop[-_](web|worker|db|redis|pg)\b",
                 node.attempt(command).stdout,
                 re.MULTILINE,
             )
@@ -202,26 +210,48 @@ class Shop:
             time.sleep(1)
 
 
+class HighlyAvailableShop(Shop):
+    system: SwarmHighlyAvailable
+
+    def is_as_deployed(self) -> bool:
+        return True  # The servers are alike.
+
+    def _has_all_services(self) -> bool:
+        """Every running server must also have a member that is the primary or one of its synchronous standbys."""
+        count = sum(node.is_running for node in self.system.nodes)
+        if sorted(one.service for one in self.list_containers()) != sorted(["web", "db", "pg"] * count + ["worker"]):
+            return False
+        standbys = "select count(*) from pg_stat_replication where state = 'streaming' and sync_state = 'quorum'"
+        with suppress(RuntimeError):
+            return self.query(standbys) == [[str(count - 1)]]
+        return False
+
+    def query(self, statement: str) -> list[list[str]]:
+        return [line.split("|") for line in self.system.query(statement).splitlines()]
+
+
 def build_images() -> list[Image]:
-    return [build_python(*(EXAMPLE / "requirements.txt").read_text().split()), build_postgres(), build_redis()]
+    return System.build_images()
 
 
 @contextmanager
 def open_shop(name: str, driver: type[System], servers: int, source: Path = ROOT) -> Iterator[Shop]:
     """Boot the servers m1, m2, ... with the swarm in `source`, and yield the shop once it takes orders."""
-    images, ca = build_images(), PrivateCa()
+    images, ca = driver.build_images(), PrivateCa()
     build_tree(Tree.NODE)
-    with open_servers(name) as lab:
+    with open_servers(name) as lab, ExitStack() as stack:
         with ThreadPoolExecutor() as threads:
             numbers = range(1, servers + 1)
             list(threads.map(lambda number: _add_server(lab, number, source).load_images(*images), numbers))
         system = driver(lab)
+        stack.enter_context(system.outside)
         (lab.hardware.shared / "site.pem").write_text("".join(ca.issue(HOST)))
         shutil.copytree(EXAMPLE, system.project, ignore=shutil.ignore_patterns(".env"))
         system.run(read_instructions()["configure"])
         system.install()
         with run_balancer(lab.network, list(map(get_public_address, system.nodes)), system.health_path) as balancer:
-            shop = Shop(system, balancer, ssl.create_default_context(cadata=ca.root))
+            kind = HighlyAvailableShop if isinstance(system, SwarmHighlyAvailable) else Shop
+            shop = kind(system, balancer, ssl.create_default_context(cadata=ca.root))
             try:
                 with shop.run_traffic():
                     if not shop.wait_for_site(visits=2 * servers):

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import shutil
 import subprocess
 import time
 from abc import ABC, abstractmethod
+from contextlib import ExitStack
 from enum import StrEnum
 from pathlib import Path
 from typing import Any
@@ -18,11 +20,21 @@ from typing import Any
 import yaml
 
 from swarm.testing.daemons import wait_until
+from tests.lab.balancer import HEALTH_PATH
 from tests.lab.cluster import COMMAND_TIMEOUT_S
 from tests.lab.host import ROOT
-from tests.lab.images import build_busybox
+from tests.lab.images import (
+    POSTGRES_HA,
+    Image,
+    build_busybox,
+    build_postgres,
+    build_postgres_ha_base,
+    build_python,
+    build_redis,
+)
 from tests.lab.machines import Node
 from tests.lab.servers import SshLab
+from tests.ports.backups.s3 import S3_PORT, run_s3_server
 
 EXAMPLE = ROOT / "examples/shop"
 HOST = "shop.example.com"
@@ -48,7 +60,8 @@ class CommandFailed(Exception):
 def read_instructions() -> dict[str, str]:
     """Return the shell commands of the example's README, by their purpose."""
     blocks = re.findall(r"^```sh\n(.*?)^```", (EXAMPLE / "README.md").read_text(), re.MULTILINE | re.DOTALL)
-    return dict(zip(("configure", "deploy", "back up", "add nginx"), blocks, strict=True))
+    purposes = ("configure", "deploy", "back up", "add nginx", "configure variant", "deploy variant")
+    return dict(zip(purposes, blocks, strict=True))
 
 
 class System(ABC):
@@ -58,6 +71,12 @@ class System(ABC):
 
     def __init__(self, lab: SshLab) -> None:
         self.lab, self.nodes = lab, lab.hardware.nodes
+        self.outside = ExitStack()
+        """Stops the services that the system uses outside its servers."""
+
+    @staticmethod
+    def build_images() -> list[Image]:
+        return [build_python(*(EXAMPLE / "requirements.txt").read_text().split()), build_postgres(), build_redis()]
 
     @property
     def project(self) -> Path:
@@ -101,9 +120,17 @@ class System(ABC):
 
 class Swarm(System):
     unit = "swarm"
-    health_path = "/.well-known/swarm-health"
+    health_path = HEALTH_PATH
 
     def install(self) -> None:
+        self._form_cluster()
+        if len(self.nodes) > 1:
+            for service, role in HOMES.items():
+                self.run(f"swarm volume create {VOLUMES[service]} --home {self.get_server(role).name}")
+        self.deploy()
+        self.run(read_instructions()["back up"])
+
+    def _form_cluster(self) -> None:
         first, *others = self.nodes
         for node in self.nodes:
             node.run("swarm unit >/etc/systemd/system/swarm.service && systemctl enable swarm")
@@ -113,11 +140,6 @@ class Swarm(System):
             node.run(f"SWARM_TOKEN={token} swarm join {first.address}:4242 --detach")
         self.run(f"swarm cert set {HOST} --cert {CERTIFICATE} --key {CERTIFICATE}")
         self.run("mkdir /mnt/shared/backups; swarm backup-target add offsite /mnt/shared/backups")
-        if others:
-            for service, role in HOMES.items():
-                self.run(f"swarm volume create {VOLUMES[service]} --home {self.get_server(role).name}")
-        self.deploy()
-        self.run(read_instructions()["back up"])
 
     def deploy(self) -> None:
         self.run(read_instructions()["deploy"])
@@ -141,6 +163,70 @@ class SwarmAtMostOne(Swarm):
         (self.project / "compose.override.yaml").write_text(yaml.safe_dump({"services": services}))
         super().install()
         assert '"duration_s"' in self.run("swarm svc ps shop_db --format json"), "the database has no lease"
+
+
+class SwarmHighlyAvailable(Swarm):
+    """swarm with `compose.ha.yaml`. The database server is that of the current primary, and the web server another."""
+
+    bucket = "shop-uploads"
+
+    @staticmethod
+    def build_images() -> list[Image]:
+        lines = [line for file in sorted(EXAMPLE.glob("requirements*.txt")) for line in file.read_text().splitlines()]
+        return [build_python(*(line for line in lines if not line.startswith("-r"))), build_postgres_ha_base()]
+
+    def install(self) -> None:
+        shutil.copytree(POSTGRES_HA, self.project.with_name(POSTGRES_HA.name))
+        address = self.lab.hardware.network.gateway
+        s3 = self.outside.enter_context(run_s3_server(self.lab.folder / "s3", self.lab.network.inside, address))
+        self._form_cluster()
+        self.run_on_workstation("setup", *(f"root@{node.name}" for node in self.nodes))  # only logs in
+        self.run(
+            read_instructions()["configure variant"]
+            .replace("https://s3.example.com", f"http://{address}:{S3_PORT}")
+            .replace("YOUR-ACCESS-KEY", s3.access_key)
+            .replace("YOUR-SECRET-KEY", s3.secret_key)
+        )
+        self.deploy()
+        self.run_in_application("from django.core.files.storage import default_storage as s; s.bucket.create()")
+
+    def deploy(self) -> None:
+        self.run(read_instructions()["deploy variant"])
+
+    def list_recovery_commands(self, lost: Node) -> list[str]:
+        return []
+
+    def get_server(self, role: Role) -> Node:
+        wait_until(lambda: len(self._list_primaries()) == 1, "the database has one primary", COMMAND_TIMEOUT_S)
+        primary = self._list_primaries()[0]
+        return [primary, *(node for node in self.nodes if node != primary)][list(Role).index(role)]
+
+    def query(self, statement: str) -> str:
+        """Return the primary's answer. Raise `RuntimeError` unless there is exactly one primary."""
+        if len(primaries := self._list_primaries()) != 1:
+            raise RuntimeError(f"the database has {len(primaries)} primaries")
+        return primaries[0].run(self._build_query(statement))
+
+    def run_in_application(self, code: str) -> str:
+        """Run Python code with the application's settings, and return its output."""
+        return self.run(f"swarm exec shop_worker -- python manage.py shell --no-imports -c {shlex.quote(code)}")
+
+    def run_on_workstation(self, *arguments: str) -> None:
+        """Run a `swarm` command that needs SSH, and log it."""
+        done = self.lab.swarm(*arguments)
+        with (self.lab.hardware.logs / "commands.log").open("a") as log:
+            print(f"workstation$ swarm {' '.join(arguments)}", file=log)
+            print(f"{done.stderr}{done.stdout}{time.strftime('%T')} exit code {done.returncode}", file=log)
+        if done.returncode:
+            raise CommandFailed(f"swarm {' '.join(arguments)}: {done.stderr[-1000:]}")
+
+    def _list_primaries(self) -> list[Node]:
+        command = self._build_query("select pg_is_in_recovery()")
+        return [node for node in self.nodes if node.is_running and node.attempt(command).stdout == "f\n"]
+
+    @staticmethod
+    def _build_query(statement: str) -> str:
+        return f"docker exec $(docker ps --quiet --filter name=^shop_pg) psql -Atc {shlex.quote(statement)} shop"
 
 
 class Compose(System):

@@ -13,7 +13,8 @@ def index(request):
     form = OrderForm(request.POST or None, request.FILES or None)
     if form.is_valid():
         order = form.save()
-        django_rq.enqueue(handle_order, order.pk)
+        if settings.RQ_QUEUES:
+            django_rq.enqueue(handle_order, order.pk)
         request.session["order"] = order.pk
         return redirect("index")
     order = Order.objects.filter(pk=request.session.get("order")).first()
