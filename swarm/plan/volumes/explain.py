@@ -91,7 +91,11 @@ def _describe_loss(view: StoreView, volume: Volume, now: Instant) -> VolumeLoss:
     if copies := describe_other_copies(view, volume):
         return VolumeLoss(f"{text}; {copies}", format_replacement_advice(node_name, is_removed=node is None))
     if not replicas and find_member_set(view, volume.name) is not None:
-        advice = f"bring a lost member's server back with its disk, or run `swarm volume restore {volume.name}`"
+        advice = (
+            f"bring a lost member's server back with its disk; or, to continue from a surviving member, which may lack the "
+            f"last writes, run `swarm volume promote {volume.name} NODE --empty`, and the same for each lost member; "
+            f"or return to the last backup with `swarm volume restore {volume.name}`"
+        )
         return VolumeLoss(f"{text}; too few other members are ready to replace it", advice)
     if not replicas:
         recovery_hint = f"bring node {node_name} back" if node is not None else "restore the data on a node"
