@@ -77,7 +77,12 @@ def supervise(status, run_etcd):
         settings = yaml.safe_load((CONFIG / "cluster.yaml").read_text())
         etcd_member.control("localhost", "put", "/service/db/config", json.dumps(settings))
         with run_child(["patroni", write_patroni_config()], signal.SIGTERM) as patroni:
-            watch(status, etcd, patroni)
+            try:
+                watch(status, etcd, patroni)
+            finally:
+                # Clients wait for the checkpoint of a shutdown. Do most of its work while they can still write.
+                with suppress(psycopg2.Error):
+                    database.query("checkpoint", options="-c statement_timeout=60s")
 
 
 def watch(status, etcd, patroni):

@@ -5,6 +5,7 @@ import math
 import ssl
 import threading
 import time
+from contextlib import suppress
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -88,6 +89,10 @@ class Status:
 
         class Handler(BaseHTTPRequestHandler):
             timeout = 5
+
+            def handle(self):
+                with suppress(OSError):  # The client has given up, or has no certificate.
+                    super().handle()
 
             def do_GET(self):
                 text = status.answer_peer() if self.path == "/state" else status.explain_unready()
