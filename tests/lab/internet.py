@@ -57,6 +57,9 @@ frontend internet
     use_backend acme if {{ ssl_fc_sni {ACME_HOST} }}
     use_backend s3 if {{ ssl_fc_sni {S3_HOST} }}
     default_backend handler
+listen plain-s3
+    bind {ADDRESS}:{S3_PORT}
+    server weed 127.0.0.1:{S3_PORT}
 backend acme
     http-request set-path /dir if {{ path {urlsplit(LETS_ENCRYPT_URL).path} }}
     server pebble 127.0.0.1:{ACME_PORT} ssl verify none

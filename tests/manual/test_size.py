@@ -21,6 +21,7 @@ BUDGETS_WORDS = {
     "volumes": 1800,
     "backups": 1100,
     "recovery": 2500,
+    "high-availability": 1000,
     "cluster": 1800,
     "access": 1600,
     "monitoring": 1100,

@@ -26,7 +26,7 @@ SHOP_LABS = (
 
 Nothing can follow `cluster`, which upgrades the servers, or `recovery`, which replaces them.
 """
-GUIDES = ("install", *itertools.chain(*SHOP_LABS))
+GUIDES = ("install", "high-availability", *itertools.chain(*SHOP_LABS))
 CHORES_SECTION = "Database chores"
 """The section of `volumes` that replaces the shop's database. The later guides need that, so `test_chores.py` runs it."""
 

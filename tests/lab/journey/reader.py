@@ -205,14 +205,14 @@ class Reader:
 
 
 @contextmanager
-def open_reader(title: str, tree: Tree = Tree.PREPARED) -> Iterator[Reader]:
+def open_reader(title: str, tree: Tree = Tree.PREPARED, images: Sequence[Image] = ()) -> Iterator[Reader]:
     """Boot servers and a workstation, whose terminal is in a copy of this checkout. Remove them afterward.
 
-    The transcript stays with the lab's logs.
+    `images` replace the registry's usual ones. The transcript stays with the lab's logs.
     """
     with (
         open_servers(f"journey-{title}") as lab,
-        run_internet(lab, build_images()) as internet,
+        run_internet(lab, images or build_images()) as internet,
         (lab.hardware.logs / "transcript").open("w") as transcript,
     ):
         for server in SERVERS:

@@ -10,6 +10,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from tests.lab.journey.guide import GUIDES, SHOP_LABS, Guide
+from tests.lab.journey.guides import high_availability
 from tests.lab.journey.page import Anchor, Commands, Step, keep_sections, parse_blocks, read_page
 from tests.lab.journey.reader import Reader, needs_reader, open_reader
 
@@ -84,6 +85,15 @@ def test_shop_of_the_guides_is_deployed_by_the_tutorial() -> None:
 def test_install_guide() -> None:
     with open_reader("install") as reader:
         load_story("install")(reader).follow("install")
+
+
+@pytest.mark.lab
+@pytest.mark.soak
+@needs_reader
+def test_high_availability_guide() -> None:
+    with open_reader("high-availability", images=high_availability.build_images()) as reader:
+        deploy_shop(reader)
+        high_availability.Story(reader).follow("high-availability")
 
 
 @pytest.mark.lab
