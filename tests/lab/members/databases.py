@@ -1,4 +1,4 @@
-"""The database under the application: `examples/postgres-ha`."""
+"""The two databases under the application: `examples/postgres-ha`, and plain etcd, which shows that `x-members` is general."""
 
 from __future__ import annotations
 
@@ -75,3 +75,35 @@ class PostgresSite(Site):
         finally:
             self.run_in_member(primary, *edit, "/reject/d")
             self.query(primary, "select pg_reload_conf()")
+
+
+class EtcdSite(Site):
+    service, dockerfile = "shop_kv", "etcd/Dockerfile"
+
+    def install(self) -> None:
+        shutil.copytree(APPLICATION, self.project)
+        shutil.copy(self.project / "etcd/compose.yaml", self.project)
+        self.deploy()
+
+    def is_primary(self, node: Node) -> bool:
+        return "etcd_server_is_leader 1" in self.run_in_member(node, "curl", "-s", "localhost:2379/metrics").stdout
+
+    def is_ready(self, node: Node) -> bool:
+        return not self.run_in_member(node, "etcdctl", "--command-timeout=2s", "endpoint", "health").returncode
+
+    def list_stored(self, node: Node) -> list[str]:
+        return self.run_in_member(node, "etcdctl", "get", "", "--prefix", "--keys-only").stdout.split()
+
+    def lead_from(self, node: Node) -> None:
+        members = self.run_in_member(node, "etcdctl", "member", "list").stdout
+        member_id = re.findall(rf"(\w+), started, kv-{self.get_slot(node)},", members)
+        self.run_in_member(self.find_primary(), "etcdctl", "move-leader", *member_id).check_returncode()
+
+    @contextmanager
+    def hold_back(self, node: Node) -> Iterator[None]:
+        rules = "chain input { type filter hook prerouting priority 0; tcp dport 2380 drop; }"
+        node.space.run("nft", f"table bridge held {{ {rules}; }}")
+        try:
+            yield
+        finally:
+            node.space.run("nft", "delete table bridge held")

@@ -3,6 +3,7 @@
 `serve` stores the path of each request. `write` commits on long-lived connections, and logs every attempt.
 """
 
+import base64
 import itertools
 import json
 import os
@@ -12,6 +13,8 @@ import signal
 import sys
 import threading
 import time
+import urllib.request
+from http.client import HTTPException
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -20,7 +23,17 @@ import psycopg2
 CONNECTIONS = 3
 
 
-class Client:
+class EtcdClient:
+    def store(self, item):
+        body = json.dumps({"key": base64.b64encode(item.encode()).decode()}).encode()
+        try:
+            urllib.request.urlopen("http://kv:2379/v3/kv/put", body).read()
+        except (OSError, HTTPException) as error:
+            return repr(error)
+        return ""
+
+
+class PostgresClient:
     connection = None
 
     def store(self, item):
@@ -36,6 +49,9 @@ class Client:
             self.connection = None
             return repr(error)
         return ""
+
+
+Client = EtcdClient if os.environ.get("DATABASE") == "etcd" else PostgresClient
 
 
 def serve():
