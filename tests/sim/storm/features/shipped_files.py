@@ -18,6 +18,7 @@ from swarm.model.stacks import StackDeclaration
 from swarm.ports.storage.local_sources import LocalSource, SourceKind
 from swarm.testing.sim.machine import SimMachine
 from swarm.testing.tasks import SimulatedTask
+from swarm.wire.messages.stacks import DeployStack
 from tests.sim.storm.features.base import Feature
 from tests.sim.storm.features.containers import Containers
 from tests.sim.storm.features.releases import DATABASE, Releases
@@ -44,11 +45,14 @@ class ShippedFiles(Feature):
         """The ID and version of each service that another feature created by hand, with files of its own choice."""
         self._choices: set[tuple[str, str, tuple[FileReference, ...]]] = set()
         """The name, version and shipped files of those services. A rollback may restore them under another ID."""
+        self._unshipped: set[str] = set()
+        """The versions of the partial deploys that left the directory alone, because other services share it."""
         if self.story.feature(Containers) and (releases := self.story.feature(Releases)):
             complete = releases.complete
             releases.complete = lambda declaration: self._add_directory(complete(declaration))
             self.story.engine.on_start.append(self._check_files)
             self.world.checkers.on_event.append(self._record_recreation)
+            self.world.checkers.on_message.append(self._record_partial_deploy)
 
     def _add_directory(self, declaration: StackDeclaration) -> StackDeclaration:
         self._version += 1
@@ -66,6 +70,11 @@ class ShippedFiles(Feature):
         services = tuple([spec if spec.name == DATABASE else mount(spec) for spec in declaration.services])
         return evolve(declaration, services=services, files=(*declaration.files, *shipment.files))
 
+    def _record_partial_deploy(self, message: object) -> None:
+        declaration = message.declaration if isinstance(message, DeployStack) else None
+        if declaration is not None and declaration.is_partial and all(it.name != NAME for it in declaration.files):
+            self._unshipped.update(map(_get_version, declaration.services))
+
     def _record_recreation(self, event: Event) -> None:
         new = event.after
         if not isinstance(new, Revision):
@@ -79,7 +88,7 @@ class ShippedFiles(Feature):
 
     def _check_files(self, machine: SimMachine, task: SimulatedTask) -> None:
         version = _get_version(task.workload.spec)
-        if not version or (task.workload.service_id, version) in self._recreated:
+        if not version or version in self._unshipped or (task.workload.service_id, version) in self._recreated:
             return
         expected = _build_contents(int(version))
         found = {name: data for path, data in task.files.items() if (name := path.rpartition("/")[2]) in expected}
