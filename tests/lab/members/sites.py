@@ -230,7 +230,7 @@ class Site(ABC):
         assert len(clients) > 1, "the writers are not running"
         yield
         ended_at = time.time()
-        lost = {name for name, times in self.lost_at.items() if times[-1] >= since}
+        lost = self.retired | {name for name, times in self.lost_at.items() if times[-1] >= since}
         while True:
             commits, now = self.read_commits(), time.time()
             new = [name for name, done in commits.items() if not done or done[0].answered_at > since]
