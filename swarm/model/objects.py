@@ -48,11 +48,10 @@ from swarm.model.ids import (
     Version,
 )
 from swarm.model.in_place_restarts import InPlaceRestarts
-from swarm.model.members import MemberStatus
 from swarm.model.one_off import OneOff
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult
-from swarm.model.readiness import Readiness
+from swarm.model.readiness import MemberStatus, Readiness
 from swarm.model.specs import GenericResource, Labels, NodeDescription, NodeSpec, ServiceSpec
 from swarm.model.specs.networks import EVEN_SPLIT_PREFIX_MIN
 from swarm.model.stacks import Release, Stack, StackPart, StackPaths

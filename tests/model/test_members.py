@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.model.health import FailedProbe
-from swarm.model.members import (
+from swarm.model.readiness import (
     ELECTION_S_MAX,
     OUTPUT_REPORT_INTERVAL_S,
     MemberStatus,

@@ -5,8 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.model.changes import Advance
-from swarm.model.members import MemberStatus
-from swarm.model.readiness import Readiness
+from swarm.model.readiness import MemberStatus, Readiness
 from swarm.model.specs import Members
 from swarm.model.states import NodeState, TaskState
 from swarm.plan.members.quorum import REPORT_GRACE_S, build_stop_guard, find_stop_obstacle

@@ -11,7 +11,7 @@ from swarm.actors.context import NodeContext
 from swarm.actors.node import lifecycle
 from swarm.commands.common.context import ExitCode
 from swarm.model.features import Feature
-from swarm.model.members import ELECTION_S_MAX
+from swarm.model.readiness import ELECTION_S_MAX
 from swarm.plan.nodes.reboot_marks import REBOOT_LABEL
 from swarm.testing.tasks import SimulatedTask
 from swarm.testing.world import run_world

@@ -17,9 +17,8 @@ from swarm.commands.common.streams import escape_controls
 from swarm.commands.compose.backups import BACKUP_KEY, export_backup_policy
 from swarm.commands.compose.deploy import UNLIMITED_SWAP_BYTES
 from swarm.commands.compose.gpus import export_gpu_request
-from swarm.commands.compose.members import export_members
 from swarm.commands.compose.routes import ROUTES_KEY, export_route
-from swarm.commands.compose.scaling import export_scaling_keys
+from swarm.commands.compose.scaling import export_members, export_scaling_keys
 from swarm.commands.compose.stack import MTU_OPTION
 from swarm.model.backups.policy import BackupPolicy
 from swarm.model.canonical_form import parse_host_entries, parse_ulimits

@@ -14,7 +14,7 @@ from swarm.commands.common.gpus import replace_gpu_request
 from swarm.commands.compose import attachments, cron, deploy, network_mode, order, routes, scaling
 from swarm.commands.compose.blame import find_error_cause
 from swarm.commands.compose.gpus import parse_device_requests
-from swarm.commands.compose.members import MEMBERS_KEY, parse_members
+from swarm.commands.compose.scaling import MEMBERS_KEY, parse_members
 from swarm.commands.compose.scope import ComposeScope, qualify_name, read_file_content
 from swarm.commands.compose.source.env_files import parse_env_file, parse_raw_env_file
 from swarm.commands.compose.source.text import SourceText, Value

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from swarm.commands.services.flag_values import Flags
 from swarm.model.specs import Members
-from swarm.model.specs.members import SHELL
+from swarm.model.specs.services import SHELL
 
 
 def apply_member_flags(flags: Flags, current: Members | None) -> Members | None:

@@ -1,4 +1,4 @@
-"""Validates a service's autoscaling and at-most-one settings."""
+"""Validates a service's autoscaling, at-most-one and member settings."""
 
 from __future__ import annotations
 
@@ -7,10 +7,12 @@ from math import isfinite
 from urllib.parse import urlsplit
 
 from swarm.model.rules.limits import TASKS_PER_SERVICE_MAX
-from swarm.model.specs import GenericSpec, MetricKind, Replicated, ScaleMetric, ServiceSpec
+from swarm.model.specs import ContainerSpec, GenericSpec, MetricKind, Replicated, ScaleMetric, ServiceSpec
 from swarm.model.specs.autoscale import UTILIZATION_METRICS
-from swarm.model.states import UpdateOrder
+from swarm.model.specs.services import MEMBERS_MIN
+from swarm.model.states import RestartCondition, UpdateOrder
 from swarm.model.text.quote import quote_input
+from swarm.model.volumes.mounts import find_local_volumes, find_owned_volumes, is_slot_in_volume_name
 
 UTILIZATION_TARGET_PERCENT_MAX = 10_000.0
 
@@ -73,4 +75,35 @@ def find_at_most_one_problems(spec: ServiceSpec) -> Iterator[str]:
             yield (
                 f"{config_name} order start-first runs the old and new tasks concurrently, which conflicts with the at-most-one "
                 "option; use stop-first"
+            )
+
+
+def find_member_problems(spec: ServiceSpec) -> Iterator[str]:
+    """Yield a message for each setting that conflicts with `members`."""
+    if spec.members is None:
+        return
+    runtime = spec.task.runtime
+    if not isinstance(spec.mode, Replicated) or not isinstance(runtime, ContainerSpec):
+        yield "--members requires a replicated service with an image, and no job, schedule or global service"
+        return
+    if 0 < spec.mode.replicas < MEMBERS_MIN:  # zero stops the service
+        yield (
+            f"--members requires at least {MEMBERS_MIN} replicas, so that a majority survives the loss of one: "
+            f"set the replicas to {MEMBERS_MIN} instead of {spec.mode.replicas}"
+        )
+    if spec.autoscale is not None:
+        yield "--members needs a fixed number of replicas: use `--autoscale off`"
+    if spec.task.restart.condition is not RestartCondition.ANY or spec.task.restart.max_attempts:
+        yield "--members needs tasks that always restart: remove the restart condition and the limit on attempts"
+    if any(config is not None and config.order is UpdateOrder.START_FIRST for config in (spec.update, spec.rollback)):
+        yield "--members cannot run a member twice, as the order start-first does: use stop-first"
+    if any(command and not command[0] for command in (spec.members.ready, spec.members.verify)):
+        yield "a command of --members begins with an empty word: name a program"
+    written = {mount.source for mount in runtime.mounts if not mount.read_only}
+    # A local volume is on one node, so even a read-only one would tie all members to that node.
+    for source in sorted((find_local_volumes(spec) & written) | find_owned_volumes(spec)):
+        if not is_slot_in_volume_name(source):
+            yield (
+                f"--members needs a volume for each member, but {quote_input(source)} does not depend on the slot alone: "
+                f"give the volume a name such as {quote_input(source.partition('{{')[0].rstrip('-_') + '-{{.Task.Slot}}')}"
             )

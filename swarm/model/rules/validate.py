@@ -24,10 +24,9 @@ from swarm.model.rules.containers import find_container_setting_problems, find_l
 from swarm.model.rules.ingress_settings import find_ingress_settings_problems
 from swarm.model.rules.limits import TASKS_PER_SERVICE_MAX as TASKS_PER_SERVICE_MAX
 from swarm.model.rules.limits import find_length_problems
-from swarm.model.rules.members import find_member_problems
 from swarm.model.rules.network_rules import find_network_attachment_problems, find_resolver_problems, is_ip_address
 from swarm.model.rules.route_rules import find_routes_problems
-from swarm.model.rules.scaling import find_at_most_one_problems, find_autoscale_problems
+from swarm.model.rules.scaling import find_at_most_one_problems, find_autoscale_problems, find_member_problems
 from swarm.model.rules.secret_rules import find_file_reference_problems
 from swarm.model.specs import (
     ClusterSettings,

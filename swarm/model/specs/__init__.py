@@ -10,7 +10,6 @@ from swarm.model.specs.autoscale import Autoscale, MetricKind, ScaleMetric
 from swarm.model.specs.confinement import Confinement
 from swarm.model.specs.cron import CronSchedule, OverlapPolicy
 from swarm.model.specs.csi_volumes import CsiPluginDescription, CsiVolumeSpec, Topology
-from swarm.model.specs.members import Members
 from swarm.model.specs.nodes import (
     FIRST_PROTOCOL_VERSION,
     NEW_CLUSTER_HEARTBEAT_S,
@@ -57,6 +56,7 @@ from swarm.model.specs.services import (
     GlobalJob,
     ImagePlatforms,
     LogDriver,
+    Members,
     NetworkAttachment,
     Placement,
     Platform,

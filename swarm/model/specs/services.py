@@ -12,7 +12,6 @@ from swarm.model.ids import FileNumber
 from swarm.model.specs.autoscale import Autoscale
 from swarm.model.specs.confinement import Confinement
 from swarm.model.specs.cron import CronSchedule
-from swarm.model.specs.members import Members
 from swarm.model.specs.routes import Route
 from swarm.model.specs.runtimes import ContainerSpec, GenericSpec, Labels, ProcessSpec, RuntimeSpec
 from swarm.model.specs.start_order import Dependency
@@ -280,6 +279,22 @@ class GlobalJob:
 
 
 ServiceMode: TypeAlias = Replicated | Global | ReplicatedJob | GlobalJob
+
+
+MEMBERS_MIN = 3
+"""The fewest members of which a majority survives the loss of one."""
+SHELL = ("/bin/sh", "-c")
+"""The prefix of a command that the user has given as one string."""
+
+
+@frozen(weakref_slot=False)
+class Members:
+    """The commands through which the cluster asks a member about its data. Both run in the member's container."""
+
+    ready: Shown[tuple[str, ...]] = ()
+    """A command that exits with 0 while the member has caught up. Without one, a healthy member is ready."""
+    verify: Shown[tuple[str, ...]] = ()
+    """A command that serves one member's data without the others. A verification runs it instead of the service's own."""
 
 
 @frozen

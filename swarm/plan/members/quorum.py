@@ -18,10 +18,10 @@ from itertools import count
 from swarm.classes import frozen
 from swarm.model.changes import Update
 from swarm.model.ids import Instant, NodeId, Slot
-from swarm.model.members import MemberObstacle
 from swarm.model.objects import Service, Task
+from swarm.model.readiness import MemberObstacle
 from swarm.model.specs import Replicated
-from swarm.model.specs.members import MEMBERS_MIN
+from swarm.model.specs.services import MEMBERS_MIN
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView

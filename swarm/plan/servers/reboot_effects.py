@@ -12,8 +12,8 @@ from typing import Any
 from attrs import field
 
 from swarm.classes import frozen
-from swarm.model.members import MemberObstacle
 from swarm.model.objects import UNLIMITED_LEASE_S
+from swarm.model.readiness import MemberObstacle
 from swarm.model.specs import (
     ContainerSpec,
     Global,

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from swarm.model.changes import Advance, Change
 from swarm.model.ids import Instant
-from swarm.model.members import ELECTION_S_MAX
 from swarm.model.objects import Task
+from swarm.model.readiness import ELECTION_S_MAX
 from swarm.model.states import TaskState
 from swarm.plan.members.quorum import RECHECK_S, build_stop_guard, find_stop_obstacle, is_working_member
 from swarm.plan.services.context import ServiceContext

@@ -14,7 +14,7 @@ from swarm.classes import frozen
 from swarm.model.ids import Slot
 from swarm.model.objects import Service, Volume
 from swarm.model.specs import ContainerSpec
-from swarm.model.specs.members import MEMBERS_MIN
+from swarm.model.specs.services import MEMBERS_MIN
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import (
     expand_slot_source,

@@ -6,7 +6,7 @@ They are separate from `predict.py` because every node needs the message types, 
 from __future__ import annotations
 
 from swarm.classes import frozen
-from swarm.model.members import MemberObstacle
+from swarm.model.readiness import MemberObstacle
 from swarm.model.text.quantities import format_span
 from swarm.model.visibility import Redacted, Shown
 

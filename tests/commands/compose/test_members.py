@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.commands.compose.members import export_members
+from swarm.commands.compose.scaling import export_members
 from swarm.commands.compose.source.text import ComposeError
 from swarm.commands.services.members import apply_member_flags
 from swarm.model.specs import Members

@@ -11,8 +11,8 @@ from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.changes import Advance, Create, Delete, Kind, Update
 from swarm.model.health import FailedProbe, ProbeStage
 from swarm.model.ids import Instant, NodeId, Slot
-from swarm.model.members import MemberStatus
 from swarm.model.objects import Task
+from swarm.model.readiness import MemberStatus
 from swarm.model.specs import CronSchedule, DiskSpace, Members, ReplicatedJob, RestartPolicy, UpdateConfig
 from swarm.model.stacks import Release, ReleaseResult, Stack
 from swarm.model.states import NodeState, RestartCondition, TaskState

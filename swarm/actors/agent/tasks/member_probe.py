@@ -1,4 +1,4 @@
-"""Runs a member's `ready` command for as long as the task runs. `model/members.py` interprets the results."""
+"""Runs a member's `ready` command for as long as the task runs. `model/readiness.py` interprets the results."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import trio
 from swarm.executors.base import ExecutorError
 from swarm.executors.exec import Disconnectable, ExecProcess, ExecSpec
 from swarm.model.health import FailedProbe, format_probe_output
-from swarm.model.members import PROBE_TIMEOUT_S, MemberStatus, advance_member_status, compute_member_probe_interval_s
+from swarm.model.readiness import PROBE_TIMEOUT_S, MemberStatus, advance_member_status, compute_member_probe_interval_s
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.specs.services import get_ready_command
 from swarm.ports.clock import Clock

@@ -38,11 +38,10 @@ from swarm.executors.writer_waits import WaitsForWriter
 from swarm.model.health import FailedProbe
 from swarm.model.ids import TaskId
 from swarm.model.labels import parse_stop_delay_s
-from swarm.model.members import MemberStatus
 from swarm.model.objects import TaskAddress, TaskStatus
 from swarm.model.prefetch import PrefetchRequest, PrefetchResult, PrefetchState
 from swarm.model.published_ports import list_mesh_ports
-from swarm.model.readiness import Readiness
+from swarm.model.readiness import MemberStatus, Readiness
 from swarm.model.specs.services import get_ready_command
 from swarm.model.states import TaskState
 from swarm.plan.nodes.task_step import (

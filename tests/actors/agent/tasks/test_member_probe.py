@@ -5,7 +5,7 @@ from attrs import evolve
 
 from swarm.actors.agent.tasks.member_probe import watch_member
 from swarm.executors.base import ExecutorError
-from swarm.model.members import PROBE_TIMEOUT_S, MemberStatus
+from swarm.model.readiness import PROBE_TIMEOUT_S, MemberStatus
 from swarm.model.specs import ContainerSpec, Members, ServiceSpec, TaskSpec
 
 SPEC = evolve(ServiceSpec("db", TaskSpec(ContainerSpec("db"))), members=Members(("check",)))
