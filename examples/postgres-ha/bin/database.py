@@ -10,6 +10,7 @@ from pathlib import Path
 import psycopg2
 from credentials import derive_key, read_secret
 from processes import run_child, wait_until
+from psycopg2.extensions import encrypt_password
 from psycopg2.sql import SQL, Identifier
 
 DIRECTORY = Path(os.environ["PGDATA"])
@@ -68,8 +69,10 @@ def prepare_primary():
     }
     with run_alone():
         for role, (option, password) in roles.items():
+            with closing(psycopg2.connect(user="postgres")) as session:  # The statement below may be logged.
+                verifier = encrypt_password(password, role, session, "scram-sha-256")
             verb = "alter" if query("select true from pg_roles where rolname = %s", role) else "create"
-            query(SQL(f"{verb} role {{}} login {option} password %s").format(Identifier(role)), password)
+            query(SQL(f"{verb} role {{}} login {option} password %s").format(Identifier(role)), verifier)
         if not query("select true from pg_database where datname = %s", name):
             query(SQL("create database {} owner {}").format(Identifier(name), Identifier(user)))
 
