@@ -29,6 +29,8 @@ def main():
         sys.exit(f"{NAME} is not one of {', '.join(MEMBERS)}: keep the service's host name and its three replicas")
     if os.environ["POSTGRES_USER"] in ("postgres", "replicator"):
         sys.exit("the application cannot be the superuser or the replicator: set POSTGRES_USER to another name")
+    if os.environ["POSTGRES_DB"] in ("postgres", "template0", "template1"):
+        sys.exit("the application cannot own one of PostgreSQL's own databases: set POSTGRES_DB to another name")
     signal.signal(signal.SIGTERM, stop)
     write_certificate(MEMBERS)
     status = Status()
