@@ -289,7 +289,7 @@ SHELL = ("/bin/sh", "-c")
 
 @frozen(weakref_slot=False)
 class Members:
-    """The commands through which the cluster asks a member about its data. Both run in the member's container."""
+    """The commands that check a member's readiness and verify its backup. Both run in a container of the service."""
 
     ready: Shown[tuple[str, ...]] = ()
     """A command that exits with 0 while the member has caught up. Without one, a healthy member is ready."""

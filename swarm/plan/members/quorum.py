@@ -1,13 +1,14 @@
 """Decides which members of a service are ready, and whether one may be stopped. Pure.
 
-The invariant: **a working member is stopped voluntarily only while all other members are ready.** Everything that stops
-a task without need asks `find_stop_obstacle`, and commits the stop together with `build_stop_guard`. Of two planners that
-both pass, the store then refuses the second.
+The invariant: **a working member is stopped voluntarily only while all other members are ready.** Every voluntary stop
+is checked with `find_stop_obstacle`, and committed together with `build_stop_guard`. If two planners pass the check at
+the same time, the store then refuses the second stop.
 
 A member that does not work may always be stopped, so that it can be repaired. However, stopping the leader makes all
 members unready during the election. A member therefore counts as working until it has been unready for a minute.
 
-Whoever waits asks again after `RECHECK_S`. That is cheap for a handful of members, and no event can be missed.
+A planner that has to wait repeats the check after `RECHECK_S`. That is cheap for a handful of members, and no event
+can be missed.
 """
 
 from __future__ import annotations
@@ -98,7 +99,7 @@ def _describe_problem(view: StoreView, task: Task) -> str:
 
 
 def describe_unreliability(view: StoreView, member: Member, now: Instant) -> str:
-    """Return why no decision may count on a member, or an empty string. That includes some members that are ready."""
+    """Return why a member is not ready, is about to stop, or may have a stale status. Otherwise return an empty string."""
     task = member.task
     if task is None or member.problem or (node := view.node(task.node_id)) is None:
         return f"{member.name} {member.problem}"
@@ -111,7 +112,7 @@ def describe_unreliability(view: StoreView, member: Member, now: Instant) -> str
 
 
 def is_working_member(view: StoreView, task: Task) -> bool:
-    """Return True if the task is a member that the others may need. That includes one whose node does not respond."""
+    """Return True if the task is a healthy member that is ready or was a moment ago, even if its node does not respond."""
     service, member = view.service(task.service_id), task.status.member
     if service is None or service.spec.members is None or task.one_off is not None or view.node(task.node_id) is None:
         return False
@@ -141,7 +142,7 @@ def _list_other_members(view: StoreView, task: Task) -> list[Member]:
 
 
 def _is_from_before_members(view: StoreView, task: Task) -> bool:
-    """Return True if the task was started when its service had no `members`, and too few replicas for that."""
+    """Return True if the task's revision has no `members` and fewer than `MEMBERS_MIN` replicas."""
     spec = view.spec_of(task)
     return (
         spec is not None
@@ -152,7 +153,7 @@ def _is_from_before_members(view: StoreView, task: Task) -> bool:
 
 
 def find_stop_obstacle(view: StoreView, task: Task, now: Instant) -> str:
-    """Return why a task must not be stopped voluntarily now, or an empty string. Any task may be passed."""
+    """Return why a task must not be stopped voluntarily now, or an empty string. Only members have obstacles."""
     reasons = (describe_unreliability(view, member, now) for member in _list_other_members(view, task))
     return "; ".join(filter(None, reasons))
 
@@ -163,7 +164,7 @@ def build_stop_guard(view: StoreView, task: Task) -> tuple[Update, ...]:
 
 
 def describe_stop_wait(obstacle: str) -> str:
-    """Return the text for something that waits because of an obstacle."""
+    """Return the status text of an update, a move or a drain that waits because of this obstacle."""
     return f"members stop one at a time, and {obstacle}"
 
 

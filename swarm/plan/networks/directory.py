@@ -456,7 +456,7 @@ def holds_addresses(task: Task, node: Node | None) -> bool:
 
 
 def _is_lost_for_clients(view: StoreView, task: Task) -> bool:
-    """Return True for a global service's task or a member on a DOWN node. Such a task is never given up, so its clients
+    """Return True for a global service's task or a member on a DOWN node. Such a task is never shut down, so its clients
     would wait for the node although the service's other tasks serve.
     """
     service, node = view.service(task.service_id), view.node(task.node_id)

@@ -152,7 +152,7 @@ def _list_tracked_volumes(view: StoreView, task: Task) -> list[Volume]:
 
 
 def _is_replacement_awaited(view: StoreView, node: Node | None, slot: ServiceSlot) -> bool:
-    """Return False if the slot has no replacement, or need not start because it is a member or `--stop-pinned` says so."""
+    """Return whether the drain waits for the slot's new task. A member's, or any with `--stop-pinned`, may stay pending."""
     task = _find_replacement(view, slot)
     if task is None or node is None or (node.spec.stops_stuck and _is_replacement_stuck(view, slot)):
         return False

@@ -78,7 +78,7 @@ def set_backup_policy(view: StoreView, request: SetBackupPolicyParameters, now: 
 
 
 def _keep_cutoff(peer: Volume, policy: BackupPolicy | None, request: SetBackupPolicyParameters) -> BackupPolicy | None:
-    """Return another member's new policy for `peer`. A cutoff that only the peer has keeps protecting older backups."""
+    """Return the new policy for another member's volume, `peer`, keeping a retention cutoff that only `peer` has."""
     if policy is None or peer.backup is None or _applies_to_all_backups(request):
         return policy
     return evolve(policy, keeps_before=max(policy.keeps_before, peer.backup.keeps_before))

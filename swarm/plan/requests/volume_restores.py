@@ -126,7 +126,7 @@ def start_restore(
 
 
 def _find_name_in_backup(view: StoreView, name: str, chosen: VolumeBackupView) -> str:
-    """Return the name that one of a volume's listed backups has for it, which may be another member's."""
+    """Return the name under which a backup holds this volume's data. It may be that of another member's volume."""
     return next(it for it in list_counterparts(view, name) if it in chosen.volumes)
 
 

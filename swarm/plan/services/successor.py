@@ -126,7 +126,7 @@ def choose_replacement_revision(ctx: ServiceContext, task: Task) -> RevisionNumb
     """Return the revision of the task that replaces `task` after a failure or a move.
 
     This is normally the current revision. If that revision is known not to start, because the update is waiting for a
-    dependency or could not pull its image, the task's own revision keeps the slot serving. So it does for a site or a
+    dependency or could not pull its image, the task's own revision keeps the slot serving. The same holds for a site or a
     member whose new version has not worked.
     """
     status, spec = ctx.service.update_status, ctx.spec_of(task)

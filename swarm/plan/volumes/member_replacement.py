@@ -40,7 +40,7 @@ def _has_departed(view: StoreView, volumes: Collection[Volume]) -> bool:
 
 
 def _choose_node(view: StoreView, service: Service, slot: Slot, now: Instant) -> NodeId | None:
-    """Return the node on which a departed member may start empty now, or None."""
+    """Return the node for the empty volumes of a member whose node was removed, or None while it has to wait."""
     ready = 0
     for member in (it for it in list_members(view, service) if it.slot != slot):
         volumes = list_member_volumes(view, service, member.slot)

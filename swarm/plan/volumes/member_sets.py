@@ -75,7 +75,7 @@ def find_member_set(view: StoreView, *names: str) -> MemberSet | None:
 
 
 def _list_member_slots(view: StoreView, members: MemberSet) -> tuple[Slot, ...]:
-    """Return `MemberSet.slots`. A name alone proves nothing: `data-17` may be another database beside `data-SLOT`."""
+    """Return the slots that are or were members. Names are not enough: `data-17` may belong to another database."""
     service, current = members.service, {FIRST_SLOT, *members.list_slots(view)}
     records = view.data_mounts.list_for_service(service.spec.name)
     former = {it.slot for it in records if it.source in members.list_names(it.slot)} | {

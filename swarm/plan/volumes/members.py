@@ -27,7 +27,7 @@ def list_member_nodes(view: StoreView, service: Service) -> set[NodeId]:
 
 
 def describe_other_copies(view: StoreView, volume: Volume) -> str:
-    """Say that a majority of members on other nodes has the volume's data. Return an empty string if none does."""
+    """Return a note that a majority of members on other nodes has the volume's data, or an empty string."""
     for service in find_consumer_services(view, volume.name):
         members = list_members(view, service) if service.spec.members is not None else []
         if any(volume in list_member_volumes(view, service, member.slot) for member in members):

@@ -94,7 +94,7 @@ class WhatIfResult:
     proxies_left: Shown[int] = 0
     """The number of nodes that still serve routes, or 0 if the cluster has no routes."""
     member_obstacles: Shown[tuple[MemberObstacle, ...]] = ()
-    """The reasons not to stop the members on the drained nodes all at once, as a reboot does."""
+    """The services that cannot do without their members on the drained nodes, with the reasons. A reboot waits for them."""
 
     @property
     def has_quorum(self) -> bool:
