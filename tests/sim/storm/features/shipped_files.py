@@ -15,6 +15,7 @@ from swarm.model.objects import Revision
 from swarm.model.shipped_files import Entry, EntryKind
 from swarm.model.specs import ContainerSpec, FileReference, ServiceSpec
 from swarm.model.stacks import StackDeclaration
+from swarm.model.states import FileKind
 from swarm.ports.storage.local_sources import LocalSource, SourceKind
 from swarm.testing.sim.machine import SimMachine
 from swarm.testing.tasks import SimulatedTask
@@ -47,11 +48,16 @@ class ShippedFiles(Feature):
         """The name, version and shipped files of those services. A rollback may restore them under another ID."""
         self._unshipped: set[str] = set()
         """The versions of the partial deploys that left the directory alone, because other services share it."""
+        self._unpacked: dict[bytes, dict[str, bytes]] = {}
+        """The file in each archive that was shipped."""
+        self._kept: dict[tuple[str, str], dict[str, bytes]] = {}
+        """The files that the stack had when a service got one of those versions, by the service's ID and the version."""
         if self.story.feature(Containers) and (releases := self.story.feature(Releases)):
             complete = releases.complete
             releases.complete = lambda declaration: self._add_directory(complete(declaration))
             self.story.engine.on_start.append(self._check_files)
             self.world.checkers.on_event.append(self._record_recreation)
+            self.world.checkers.on_event.append(self._record_kept_files)
             self.world.checkers.on_message.append(self._record_partial_deploy)
 
     def _add_directory(self, declaration: StackDeclaration) -> StackDeclaration:
@@ -60,6 +66,8 @@ class ShippedFiles(Feature):
         public = (Entry(b"", EntryKind.DIRECTORY, 0o755), Entry(b"public", EntryKind.FILE, 0o644, contents["public"]))
         private = (Entry(b"private", EntryKind.FILE, 0o600, contents["private"]),)
         shipment = ship_source(LocalSource(SourceKind.DIRECTORY, "", public, private), STACK, NAME)
+        for file, name in zip(shipment.files, ("public", "private"), strict=True):
+            self._unpacked[file.data] = {name: contents[name]}
 
         def mount(spec: ServiceSpec) -> ServiceSpec:
             assert isinstance(spec.task.runtime, ContainerSpec)
@@ -75,6 +83,12 @@ class ShippedFiles(Feature):
         if declaration is not None and declaration.is_partial and all(it.name != NAME for it in declaration.files):
             self._unshipped.update(map(_get_version, declaration.services))
 
+    def _record_kept_files(self, event: Event) -> None:
+        if isinstance(new := event.after, Revision) and (version := _get_version(new.spec)) in self._unshipped:
+            archives = filter(None, (self.store.files.get_latest(kind, NAME) for kind in FileKind))
+            files = {name: data for archive in archives for name, data in self._unpacked[archive.data].items()}
+            self._kept.setdefault((new.service_id, version), files)
+
     def _record_recreation(self, event: Event) -> None:
         new = event.after
         if not isinstance(new, Revision):
@@ -88,12 +102,15 @@ class ShippedFiles(Feature):
 
     def _check_files(self, machine: SimMachine, task: SimulatedTask) -> None:
         version = _get_version(task.workload.spec)
-        if not version or version in self._unshipped or (task.workload.service_id, version) in self._recreated:
+        key = (task.workload.service_id, version)
+        if not version or key in self._recreated:
             return
-        expected = _build_contents(int(version))
+        expected = self._kept[key] if version in self._unshipped else _build_contents(int(version))
         found = {name: data for path, data in task.files.items() if (name := path.rpartition("/")[2]) in expected}
         self.world.checkers.probe(
             f"task with {'current' if int(version) == self._version else 'earlier'} shipped files"
         )
+        if version in self._unshipped:
+            self.world.checkers.probe("task with the shipped files from before its partial deploy")
         if found != expected:
             self.world.checkers.fail(f"{task.workload.name} of version {version} has the files {found}, not {expected}")
