@@ -102,8 +102,8 @@ class EtcdSite(Site):
     @contextmanager
     def hold_back(self, node: Node) -> Iterator[None]:
         rules = "chain input { type filter hook prerouting priority 0; tcp dport 2380 drop; }"
-        node.space.run("nft", f"table bridge held {{ {rules}; }}")
+        node.run("nft -f -", stdin=f"table bridge held {{ {rules}; }}\n".encode())
         try:
             yield
         finally:
-            node.space.run("nft", "delete table bridge held")
+            node.run("nft delete table bridge held")

@@ -38,3 +38,15 @@ def test_new_image_replaces_one_member_at_a_time(site: EtcdSite) -> None:
 
 def test_servers_reboot_one_at_a_time(site: EtcdSite) -> None:
     scenarios.reboot_servers(site)
+
+
+def test_no_command_stops_a_second_member(site: EtcdSite) -> None:
+    scenarios.operate_while_degraded(site)
+
+
+def test_two_commands_replace_a_server(site: EtcdSite) -> None:
+    scenarios.replace_server(site)
+
+
+def test_nothing_starts_empty_after_two_disks_are_lost(site: EtcdSite) -> None:
+    scenarios.lose_two_disks(site)
