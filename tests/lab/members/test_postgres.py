@@ -166,14 +166,14 @@ def test_no_command_stops_a_second_member(site: PostgresSite) -> None:
     scenarios.operate_while_degraded(site, awaits_alert=True)
 
 
-def back_up_table(site: PostgresSite) -> float:
+def back_up_table(site: PostgresSite, swarm: str = "swarm") -> float:
     """Take a backup that has the table `precious`, and drop that. Return the time before the backup."""
     primary = site.find_primary()
     site.query(primary, "drop table if exists precious; create table precious as select generate_series(1, 1000)")
     time.sleep(2)  # The backup may be taken from the slower standby.
     began_at = time.time()
     with site.expect_gaps(HANDOVER_S):
-        site.run("swarm volume backup shop_pg-1")
+        site.run(f"{swarm} volume backup shop_pg-1")
     assert site.query(primary, "drop table precious") == ["DROP TABLE"]
     return began_at - 2
 
@@ -195,6 +195,30 @@ def test_restore_brings_a_dropped_table_back_to_all_members(site: PostgresSite) 
     site.wait_until_whole()
     assert count_precious(site) == [[]] * 3
     site.discarded[-1] = (site.discarded[-1][1], site.read_start())
+    site.check_commits(site.nodes)
+
+
+@soak
+def test_deployer_updates_and_restores_the_members(site: PostgresSite) -> None:
+    site.run("swarm user add pipeline --stack shop")
+    token = site.run("swarm user token pipeline --expires 1d").split()[0]
+    swarm = f"SWARM_TOKEN={token} SWARM_ADDRESS={site.nodes[0].address}:4242 swarm"
+    assert site.attempt(f"{swarm} node drain {site.nodes[1].name} --yes").returncode
+
+    scenarios.edit_image(site)
+    with site.expect_gaps(HANDOVER_S), scenarios.expect_one_unready(site):
+        site.run(f"{swarm} stack deploy shop --build --plan")
+        site.run(f"{swarm} stack deploy shop --build")
+        site.wait_until_whole()
+    with site.expect_gaps(HANDOVER_S), scenarios.expect_one_unready(site):
+        site.run(f"{swarm} stack rollback shop")
+        site.wait_until_whole()
+
+    backed_up_at = back_up_table(site, swarm)
+    site.run(f"{swarm} volume restore shop_pg-2 --yes")
+    site.wait_until_whole()
+    assert count_precious(site) == [["1000"]] * 3
+    site.discarded.append((backed_up_at, site.read_start()))
     site.check_commits(site.nodes)
 
 
