@@ -226,7 +226,10 @@ class SwarmHighlyAvailable(Swarm):
 
     @staticmethod
     def _build_query(statement: str) -> str:
-        return f"docker exec $(docker ps --quiet --filter name=^shop_pg) psql -Atc {shlex.quote(statement)} shop"
+        # The engine keeps listing a container as running if the disk was full when it exited.
+        return (
+            f"docker exec $(docker ps --quiet --latest --filter name=^shop_pg) psql -Atc {shlex.quote(statement)} shop"
+        )
 
 
 class Compose(System):
