@@ -22,6 +22,9 @@ STOP_REWIND = """
 until pid=$(pgrep -f '^pg_rewind -D') && [ "$(awk '/^wchar/ {print $2}' /proc/$pid/io)" -gt 20000000 ]; do sleep 0.01; done
 kill -STOP $pid && echo $pid
 """
+DAMAGE_ETCD = """
+pid=$(pgrep -x etcd) && kill -STOP $pid && truncate --size=100 /proc/$pid/root/data/etcd/member/wal/*.wal && kill -KILL $pid
+"""
 
 
 @pytest.fixture(scope="module")
@@ -219,6 +222,19 @@ def test_deployer_updates_and_restores_the_members(site: PostgresSite) -> None:
     site.wait_until_whole()
     assert count_precious(site) == [["1000"]] * 3
     site.discarded.append((backed_up_at, site.read_start()))
+    site.check_commits(site.nodes)
+
+
+@soak
+def test_damaged_member_is_rebuilt_on_its_server(site: PostgresSite) -> None:
+    node = site.list_standbys()[0]
+    volume = f"shop_pg-{site.get_slot(node)}"
+    with site.expect_gaps(HANDOVER_S):
+        node.run(DAMAGE_ETCD)
+        time.sleep(30)
+        assert site.count_ready() == 2
+        site.run(f"swarm volume promote {volume} {node.name} --empty --yes")
+        site.wait_until_whole()
     site.check_commits(site.nodes)
 
 
