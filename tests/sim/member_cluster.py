@@ -42,7 +42,8 @@ class MemberCluster:
     def __init__(self, world: World) -> None:
         self.world, self.shell, hooks = world, CommandLine(world), EngineHooks()
         world.executors = make_sharing_executors(world, hooks)
-        world.on_machine = SimVolumes(world, hooks, SeededEntropy(f"volumes {world.seed}")).attach_disk
+        self.volumes = SimVolumes(world, hooks, SeededEntropy(f"volumes {world.seed}"))
+        world.on_machine = self.volumes.attach_disk
         world.script = lambda workload: TaskScript(
             stop_s=1.0, ready_s=None if f"VERSION={BROKEN}" in workload.spec.task.runtime.env else CATCH_UP_S
         )

@@ -303,6 +303,16 @@ def test_undo_empties_a_member_without_its_old_data_but_needs_a_majority():
     assert world.where() == ["w1", "w2", "w3"]
 
 
+def test_one_member_can_be_promoted_alone_once_the_key_is_removed():
+    world, old = make_world()
+    world.restore_now()
+    del world.disks["w2"]["data-2", "data-2.lost-2026-12-26"], world.disks["w3"]["data-3", "data-3.lost-2026-12-26"]
+    world.declare(make_members(members=None))
+    world.run()
+    undo(world)
+    assert list_returned_slots(world, old) == [1]
+
+
 def test_undo_is_refused_after_the_service_was_removed():
     world, old = make_world()
     world.restore_now()

@@ -1,0 +1,164 @@
+"""Tests risky changes to a service with `x-members`, and the advice that the commands give, followed to the letter."""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+from math import inf
+
+from swarm.commands.common.context import ExitCode
+from swarm.model.users import UserRole
+from swarm.testing.checks.volumes import DataLossCause, DataLossPermit
+from swarm.testing.holds import finalize_node, hold_machine
+from swarm.testing.world import World, run_world
+from swarm.wire.messages.backups import BACKUP_API_ACTOR_NAME, AddBackupTarget
+from tests.actors.engine_api.users.laptops import log_in
+from tests.sim.command_line import _Socket
+from tests.sim.member_cluster import MemberCluster, run_on_members, write_stack
+from tests.sim.test_members import list_ids, list_replaced
+from tests.sim.test_recovery import OLD, PASSWORD
+
+DEPLOY = "stack deploy shop -f - --resolve-image=never"
+
+
+def write_plain_stack(**options) -> str:
+    return write_stack(**options).replace("x-members", "x-unused")
+
+
+def permit_restores(cluster: MemberCluster) -> None:
+    """Let the members lose writes. `test_member_backups.py` checks which data they start on."""
+    for slot in (1, 2, 3):
+        permits = cluster.volumes.rules.get_history(f"shop_data-{slot}").permits
+        permits += [DataLossPermit(DataLossCause.PROMOTE, lambda writes: True, inf) for _ in range(2)]
+
+
+def back_up(cluster: MemberCluster, *, permits_loss: bool = True) -> None:
+    request = AddBackupTarget("offsite", OLD, PASSWORD)
+    cluster.shell.call(partial(cluster.world.ask, "m1", request, to=BACKUP_API_ACTOR_NAME))
+    if permits_loss:
+        permit_restores(cluster)
+    cluster.run("volume update shop_data-1 --backup offsite")
+    cluster.run("volume backup shop_data-1")
+
+
+def find_command(text: str, start: str) -> str:
+    """Return the first command in a message that begins with these words, without `swarm`."""
+    match = re.search(f"`swarm ({start}[^`]*)`", " ".join(text.split()))
+    assert match, text
+    return match[1]
+
+
+# --- removing the key ----------------------------------------------------------------------------------------------
+
+
+# --- renaming ------------------------------------------------------------------------------------------------------
+def test_renamed_service_keeps_the_data_and_the_backups() -> None:
+    def operate(cluster: MemberCluster) -> None:
+        back_up(cluster, permits_loss=False)
+        renamed = write_stack().replace('"db"', '"pg"')
+        assert "second server beside shop_db" in cluster.run(DEPLOY, ExitCode.FAILED, renamed)
+        cluster.run(f"{DEPLOY} --prune", stdin=renamed)
+        cluster.run("volume backup shop_data-2")
+        listed = cluster.run("volume backups shop_data-3")
+        assert listed.count("from shop_data-1") == 2 and "earlier data" not in listed
+
+    run_on_members(operate)
+
+
+# --- advice --------------------------------------------------------------------------------------------------------
+
+
+def test_advice_for_the_volumes_of_a_removed_service_works() -> None:
+    def operate(cluster: MemberCluster) -> None:
+        back_up(cluster)
+        cluster.run("stack rm shop")
+        assert "deploy the service first" in cluster.run("volume restore shop_data-1 --yes", ExitCode.FAILED)
+        cluster.run("volume restore shop_data-1 --as copy")
+        cluster.deploy()
+        cluster.run("volume restore shop_data-1 --yes")
+        cluster.run("stack rm shop")
+        assert "deploy the service first" in cluster.run("volume restore shop_data-1 --undo --yes", ExitCode.FAILED)
+        cluster.deploy()
+        cluster.run("volume restore shop_data-1 --undo --yes")
+
+    run_on_members(operate)
+
+
+def test_advice_for_members_on_one_node_works() -> None:
+    def operate(cluster: MemberCluster) -> None:
+        command = find_command(cluster.run("doctor", None), "volume move")
+        for slot in (2, 3):
+            cluster.add_server(f"new{slot}")
+            cluster.sleep(15)
+            cluster.run(f"{command} shop_data-{slot} new{slot}")
+        assert "would not survive the loss" not in cluster.run("doctor", None)
+
+    run_on_members(operate, managers=1)
+
+
+def test_undo_works_through_another_member_if_one_has_lost_its_old_data() -> None:
+    def operate(cluster: MemberCluster) -> None:
+        back_up(cluster)
+        cluster.run("volume restore shop_data-1 --yes")
+        cluster.power_off(lost := cluster.find_host(2))
+        cluster.run(f"node rm --force {lost}")
+        assert "another member's volume" in cluster.run("volume restore shop_data-2 --undo --yes", ExitCode.FAILED)
+        cluster.run("volume restore shop_data-3 --undo --yes")
+        assert {1, 3} <= set(cluster.list_ready_slots())
+
+    run_on_members(operate)
+
+
+# --- logins and upgrades -------------------------------------------------------------------------------------------
+def test_deployer_deploys_backs_up_and_restores_members() -> None:
+    async def story(world: World) -> None:
+        cluster = MemberCluster(world)
+        await world.boot(3, 0)
+        await world.ask("m1", AddBackupTarget("offsite", OLD, PASSWORD), to=BACKUP_API_ACTOR_NAME)
+        laptop = await log_in(world, "anna", UserRole.DEPLOYER, "shop")
+        async with world.nodes["m1"].ports.open_net() as net:
+            net.set_credentials(laptop.credentials)
+
+            async def connect(path: str) -> _Socket:
+                return _Socket(cluster.shell, await net.dial(world.nodes["m2"].machine.address, timeout_s=10))
+
+            cluster.shell._connect = connect
+            await cluster.shell.host(partial(operate, cluster))
+
+    def operate(cluster: MemberCluster) -> None:
+        cluster.sleep(15)
+        cluster.run("node drain m1", ExitCode.FAILED)
+        stack = write_stack().replace('{{.Task.Slot}}"', '{{.Task.Slot}}", "x-backup": {"to": "offsite"}')
+        cluster.run(DEPLOY, stdin=stack)
+        cluster.run("volume backup shop_data-2")
+        permit_restores(cluster)
+        assert "from shop_data-1" in cluster.run("volume backups shop_data-3")
+        for flags in ("", "--undo"):
+            before = list_ids(cluster)
+            cluster.run(f"volume restore shop_data-2 --yes {flags}")
+            assert list_replaced(cluster, before) == cluster.list_ready_slots() == [1, 2, 3]
+
+    assert run_world("1", story).violations == []
+
+
+def test_held_cluster_refuses_members_until_the_upgrade_is_final() -> None:
+    async def story(world: World) -> None:
+        cluster, attach_disk = MemberCluster(world), world.on_machine
+        world.on_machine = lambda machine: (attach_disk(machine), hold_machine(machine))
+        await world.boot(1, 2)
+        await cluster.shell.host(partial(operate, cluster))
+
+    def operate(cluster: MemberCluster) -> None:
+        placement = {"max_replicas_per_node": 1}
+        cluster.sleep(15)
+        assert "--finalize" in cluster.deploy(code=ExitCode.FAILED) and not cluster.store.services()
+        cluster.shell.call(finalize_node, cluster.world, "m1")
+        cluster.sleep(30)
+        assert "w1, w2: is held" in cluster.deploy("--timeout 10s", ExitCode.FAILED, placement=placement)
+        for name in ("w1", "w2"):
+            cluster.shell.call(finalize_node, cluster.world, name)
+        cluster.sleep(30)
+        cluster.deploy(placement=placement)
+        assert cluster.list_ready_slots() == [1, 2, 3]
+
+    assert run_world("1", story).violations == []
