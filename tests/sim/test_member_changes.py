@@ -6,6 +6,8 @@ import re
 from functools import partial
 from math import inf
 
+import pytest
+
 from swarm.commands.common.context import ExitCode
 from swarm.model.users import UserRole
 from swarm.testing.checks.volumes import DataLossCause, DataLossPermit
@@ -49,6 +51,50 @@ def find_command(text: str, start: str) -> str:
 
 
 # --- removing the key ----------------------------------------------------------------------------------------------
+@pytest.mark.parametrize("parallelism", [0, 1])
+@pytest.mark.parametrize("command", [DEPLOY, "stack rollback shop", "svc rollback shop_db"])
+def test_change_that_removes_the_key_still_stops_one_member_at_a_time(command, parallelism) -> None:
+    config = {"update_config": {"parallelism": parallelism}, "rollback_config": {"parallelism": parallelism}}
+
+    def operate(cluster: MemberCluster) -> None:
+        cluster.run(DEPLOY, stdin=write_plain_stack(**config))
+        cluster.deploy(version="2", **config)
+        before = list_ids(cluster)
+        cluster.set_behind(2)
+        cluster.set_behind(3)
+        cluster.run(f"{command} --detach", stdin=write_plain_stack(**config))
+        cluster.sleep(30)
+        assert list_replaced(cluster, before) == []
+        cluster.set_behind(2, False)
+        cluster.sleep(60)
+        assert list_replaced(cluster, before) == cluster.list_ready_slots() == [1, 2, 3]
+
+    run_on_members(operate)
+
+
+def test_removing_the_key_does_not_release_an_update_that_waits_for_a_lost_server() -> None:
+    def operate(cluster: MemberCluster) -> None:
+        before = list_ids(cluster)
+        cluster.power_off(lost := cluster.find_host(3))
+        cluster.run("svc update shop_db --env-add A=1 --detach")
+        assert f"shop_db.3 is on {lost}" in cluster.run("svc update shop_db --no-members --timeout 2m", None)
+        assert list_replaced(cluster, before) in ([], [3])
+        cluster.power_on(lost)
+        cluster.sleep(90)
+        assert list_replaced(cluster, before) == cluster.list_ready_slots() == [1, 2, 3]
+
+    run_on_members(operate)
+
+
+@pytest.mark.parametrize("version", ["2", "never-ready"])
+def test_rollback_returns_from_members_to_the_single_replica(version) -> None:
+    def operate(cluster: MemberCluster) -> None:
+        cluster.run(DEPLOY, stdin=write_plain_stack(replicas=1))
+        cluster.deploy("--timeout 3m", None, version=version)
+        cluster.run("stack rollback shop --yes --timeout 3m")
+        assert list(cluster.list_tasks()) == cluster.list_ready_slots() == [1]
+
+    run_on_members(operate)
 
 
 # --- renaming ------------------------------------------------------------------------------------------------------

@@ -17,6 +17,7 @@ from collections.abc import Collection, Iterable, Iterator
 from itertools import count
 
 from swarm.classes import frozen
+from swarm.model.canonical_form import can_keep_tasks
 from swarm.model.changes import Update
 from swarm.model.ids import Instant, NodeId, Slot
 from swarm.model.objects import Service, Task
@@ -111,13 +112,24 @@ def describe_unreliability(view: StoreView, member: Member, now: Instant) -> str
     return ""
 
 
+def is_member_task(view: StoreView, service: Service, task: Task) -> bool:
+    """Return True if the service has members, or had them during the life of this task, which an update must replace.
+
+    A change that removes `members`, such as a rollback, therefore also replaces the members one at a time.
+    """
+    if service.spec.members is not None:
+        return True
+    was_member = any(it.spec.members is not None and it.number >= task.revision for it in view.revisions_of(service.id))
+    return was_member and not can_keep_tasks(view.spec_of(task) or service.spec, service.spec)
+
+
 def is_working_member(view: StoreView, task: Task) -> bool:
     """Return True if the task is a healthy member that is ready or was a moment ago, even if its node does not respond."""
     service, member = view.service(task.service_id), task.status.member
-    if service is None or service.spec.members is None or task.one_off is not None or view.node(task.node_id) is None:
+    if service is None or task.one_off is not None or view.node(task.node_id) is None:
         return False
     is_overdue = task.is_unreachable or (member is not None and member.is_overdue)
-    return task.is_healthy and task.status.was_ready and not is_overdue
+    return task.is_healthy and task.status.was_ready and not is_overdue and is_member_task(view, service, task)
 
 
 def _list_other_members(view: StoreView, task: Task) -> list[Member]:

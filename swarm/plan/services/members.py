@@ -9,10 +9,22 @@ from swarm.model.ids import Instant
 from swarm.model.objects import Task
 from swarm.model.readiness import ELECTION_S_MAX
 from swarm.model.states import TaskState
-from swarm.plan.members.quorum import RECHECK_S, build_stop_guard, find_stop_obstacle, is_working_member
+from swarm.plan.members.quorum import RECHECK_S, build_stop_guard, find_stop_obstacle, is_member_task, is_working_member
 from swarm.plan.services.context import ServiceContext
 from swarm.plan.services.keys import FULL_RESCAN_SLOT, make_slot_key
 from swarm.plan.services.slots import Slot
+
+
+def has_members(ctx: ServiceContext) -> bool:
+    """Return True if the service has members, including former ones that an update has yet to replace."""
+    return ctx.spec.members is not None or ctx.scan_once(_has_former_members)
+
+
+def _has_former_members(ctx: ServiceContext) -> bool:
+    if all(revision.spec.members is None for revision in ctx.view.revisions_of(ctx.service.id)):
+        return False  # an ordinary service may have too many tasks to scan
+    tasks = ctx.view.tasks_of_service(ctx.service.id)
+    return any(task.is_live and is_member_task(ctx.view, ctx.service, task) for task in tasks)
 
 
 def schedule_member_recheck(ctx: ServiceContext) -> None:
@@ -21,7 +33,7 @@ def schedule_member_recheck(ctx: ServiceContext) -> None:
 
 def pace_member_stops(ctx: ServiceContext, changes: list[Change]) -> list[Change]:
     """Return one slot's changes, or none if they would stop a member too early."""
-    if ctx.spec.members is None:
+    if not has_members(ctx):
         return changes
     stops = (it for it in changes if isinstance(it, Advance) and (it.desired or 0) >= TaskState.SHUTDOWN)
     for task in filter(None, (ctx.view.task(stop.task_id) for stop in stops)):

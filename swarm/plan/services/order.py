@@ -28,6 +28,7 @@ from swarm.model.volumes.writers import WriterConflictKind
 from swarm.plan.scheduler.by_tie import fits_only_instead_of
 from swarm.plan.services.context import NodeCondition, ServiceContext
 from swarm.plan.services.keys import get_slot_id, make_slot_key
+from swarm.plan.services.members import has_members
 from swarm.plan.services.slots import must_wait_for_stop
 from swarm.plan.volumes.exclusive import (
     DatabaseRole,
@@ -45,7 +46,7 @@ def describe_overlap_ban(ctx: ServiceContext, task: Task, successor: Task | None
     """Return why a task must end before the next task of its slot starts, whatever the spec's order, or an empty string."""
     if ctx.spec_of(task).at_most_one or ctx.spec.at_most_one:
         return "the service has --at-most-one"
-    if ctx.spec.members is not None:
+    if has_members(ctx):
         return "a member runs only once"
     if successor is not None and is_held_back_by(successor, task):
         return "its data allows only one writer"

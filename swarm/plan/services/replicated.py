@@ -24,7 +24,7 @@ from swarm.model.specs import Replicated
 from swarm.model.states import TaskState
 from swarm.plan.services.context import ServiceContext, make_task_reason
 from swarm.plan.services.keys import FULL_RESCAN_SLOT, SlotId, list_slot_tasks
-from swarm.plan.services.members import pace_member_stops
+from swarm.plan.services.members import has_members, pace_member_stops
 from swarm.plan.services.orchestrator import Orchestrator
 from swarm.plan.services.repair import is_slot_settled
 from swarm.plan.services.rollout import advance_rollout, follow_rollout, repair_single_slot
@@ -69,7 +69,7 @@ class ReplicatedPlanner(Orchestrator):
             surplus = scan.serving_count - _get_desired_replicas(work.ctx)
             # Choose the slots to remove first, so that no repair or update step is spent on them.
             removed = (yield from choose_slots_to_remove(scan.candidates.values(), surplus)) if surplus > 0 else []
-            if work.ctx.spec.members is not None:  # members know each other by their numbers
+            if has_members(work.ctx):  # members know each other by their numbers
                 removed = sorted(scan.candidates, key=int, reverse=True)[: len(removed)]
             removed_ids = frozenset(removed)
             waiting = deque(scan.iter_slots_needing(SlotNeed.UPDATE_LATER, excluded=removed_ids))

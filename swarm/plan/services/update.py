@@ -46,7 +46,7 @@ from swarm.plan.services.completion import is_successful_step
 from swarm.plan.services.context import ServiceContext, make_task_reason, shorten_id
 from swarm.plan.services.data_checks import find_last_ready_task, find_serving_revision
 from swarm.plan.services.keys import SlotId
-from swarm.plan.services.members import choose_members_to_update
+from swarm.plan.services.members import choose_members_to_update, has_members
 from swarm.plan.services.order import (
     format_order_note,
     may_update_start_first,
@@ -263,7 +263,7 @@ def plan_update(
     step = UpdateStep(
         pending[:allowance], pending[allowance:], min(len(rollout.waiting), max(0, allowance - len(pending)))
     )
-    if ctx.spec.members is not None and not ctx.awaits_dependencies:
+    if has_members(ctx) and not ctx.awaits_dependencies:
         start = choose_members_to_update(ctx, pending, is_busy=bool(busy))
         step = UpdateStep(start, [slot for slot in pending if slot not in start])
     # Every slot has been updated. The update completes after the monitoring period, once a full scan has confirmed this.
@@ -508,7 +508,7 @@ def classify_slot(ctx: ServiceContext, tasks: Collection[Task]) -> SlotNeed:
         return SlotNeed.EXAMINE  # an earlier update has left this slot down, so it goes before those that still run
     if task.status.is_unhealthy:
         return SlotNeed.EXAMINE  # update it first, or the update could stop the only healthy task
-    if ctx.spec.members is not None:
+    if has_members(ctx):
         return SlotNeed.EXAMINE  # the order depends on which members are ready
     is_other = ctx.is_halted or is_update_attempted(ctx, tasks) or is_unplaced_slot((task,))
     return SlotNeed.EXAMINE if is_other or find_failed_prefetch(ctx, (task,)) else SlotNeed.UPDATE_LATER
