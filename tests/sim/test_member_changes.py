@@ -12,12 +12,13 @@ from swarm.commands.common.context import ExitCode
 from swarm.model.users import UserRole
 from swarm.testing.checks.volumes import DataLossCause, DataLossPermit
 from swarm.testing.holds import finalize_node, hold_machine
+from swarm.testing.tasks import TaskScript
 from swarm.testing.world import World, run_world
 from swarm.wire.messages.backups import BACKUP_API_ACTOR_NAME, AddBackupTarget
 from tests.actors.engine_api.users.laptops import log_in
 from tests.sim.command_line import _Socket
 from tests.sim.member_cluster import MemberCluster, run_on_members, write_stack
-from tests.sim.test_members import list_ids, list_replaced
+from tests.sim.test_members import TIMED_OUT, list_ids, list_replaced
 from tests.sim.test_recovery import OLD, PASSWORD
 
 DEPLOY = "stack deploy shop -f - --resolve-image=never"
@@ -151,6 +152,17 @@ def test_undo_works_through_another_member_if_one_has_lost_its_old_data() -> Non
         assert "another member's volume" in cluster.run("volume restore shop_data-2 --undo --yes", ExitCode.FAILED)
         cluster.run("volume restore shop_data-3 --undo --yes")
         assert {1, 3} <= set(cluster.list_ready_slots())
+
+    run_on_members(operate)
+
+
+@pytest.mark.parametrize("flags", ["", "--timeout 2m"])
+def test_restore_fails_if_only_the_empty_members_start(flags) -> None:
+    def operate(cluster: MemberCluster) -> None:
+        back_up(cluster)
+        script = cluster.world.script
+        cluster.world.script = lambda it: TaskScript(start_error="corrupt") if it.slot == 1 else script(it)
+        assert "--undo" in cluster.run(f"volume restore shop_data-1 --yes {flags}", TIMED_OUT if flags else 1)
 
     run_on_members(operate)
 

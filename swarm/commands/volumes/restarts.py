@@ -13,12 +13,12 @@ from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error
 from swarm.commands.common.progress import Done, Goal, Pending, Status, WaitOptions, poll, stream, try_wait_for
 from swarm.commands.services.waiting import format_service_progress, print_log_tail
-from swarm.model.ids import TaskId
+from swarm.model.ids import Slot, TaskId
 from swarm.model.objects import Service, Task
 from swarm.model.reports.progress import ServiceProgress, compute_stable_period_s
 from swarm.model.specs import Replicated
 from swarm.model.states import TaskState
-from swarm.plan.members.quorum import count_majority
+from swarm.plan.members.quorum import count_desired_members, count_majority
 from swarm.wire.messages.control import ListServices, ListTasks, TaskView, WatchService
 from swarm.wire.messages.volumes import ListVolumes
 
@@ -28,13 +28,16 @@ def restore_and_wait(context: Context, name: str, options: RestoreOptions, wait:
     wait = wait.start_timer() if options.is_confirmed else wait  # the time at a prompt does not count
     if replaced := restore(context, name, options, wait, now):
         remedy = f"to return to the replaced data, run `swarm volume restore {name} --undo`"
-        wait_for_consumers(context, replaced, wait.start_timer(), remedy)
+        wait_for_consumers(context, replaced, wait.start_timer(), remedy, required_slots={Slot(1)})
 
 
-def wait_for_consumers(context: Context, volumes: Collection[str], wait: WaitOptions, remedy: str) -> None:
+def wait_for_consumers(
+    context: Context, volumes: Collection[str], wait: WaitOptions, remedy: str, required_slots: Collection[Slot] = ()
+) -> None:
     """Return once the services that mount these volumes are ready. Otherwise exit with an error that ends in `remedy`.
 
-    Jobs, stopped services and services that wait for another volume are not expected to start.
+    Jobs, stopped services and services that wait for another volume are not expected to start. If some members of a
+    service do not start, a majority suffices. It must include `required_slots`, which have the only copies of the data.
     """
     views = context.ask(ListVolumes())
     names = {service for view in views if view.volume.name in volumes for service in view.services}
@@ -48,11 +51,16 @@ def wait_for_consumers(context: Context, volumes: Collection[str], wait: WaitOpt
         if (other := blocked.get(service.spec.name)) is not None:
             output.warn([f"service {service.spec.name} cannot start yet: {other.problem}"])
         else:
-            _wait_for_service(context, service, earlier, wait, remedy)
+            _wait_for_service(context, service, earlier, wait, remedy, required_slots)
 
 
 def _wait_for_service(
-    context: Context, service: Service, earlier: Collection[TaskId], wait: WaitOptions, remedy: str
+    context: Context,
+    service: Service,
+    earlier: Collection[TaskId],
+    wait: WaitOptions,
+    remedy: str,
+    required_slots: Collection[Slot],
 ) -> None:
     name = service.spec.name
     hint = f"the cluster keeps trying; see `swarm svc why {name}`; {remedy}"
@@ -71,15 +79,19 @@ def _wait_for_service(
     patience_s = wait.patience_s if wait.timeout_s is None else 0.0
     request = WatchService(service.id, compute_stable_period_s(service.spec, wait.timeout_s), patience_s)
     timeout_text = f"the data is in place, but service {name} is not ready"
-    progress = try_wait_for(stream(context, request), describe, wait, goal).get_or_exit(timeout_text, hint)
+    result = try_wait_for(stream(context, request), describe, wait, goal)
+    last = result.state if result.error is None else None
+    if service.spec.members is not None and last is not None and last.hopeless:
+        views = context.ask(ListTasks(service.id))
+        ready = {task.slot for task in _list_new_replicas(views, earlier) if task.is_ready}
+        if count_majority(service) <= len(ready) < count_desired_members(service) and ready.issuperset(required_slots):
+            problem = last.hopeless
+            output.warn([f"a majority of the members of {name} is ready, but {problem}"])
+            return
+    progress = result.get_or_exit(timeout_text, hint)
     if progress.converged or progress.removed:
         return
     reason, failed_task = progress.hopeless or progress.text, progress.failed_task
-    if service.spec.members is not None and progress.hopeless:
-        views = context.ask(ListTasks(service.id))
-        if sum(task.is_ready for task in _list_new_replicas(views, earlier)) >= count_majority(service):
-            output.warn([f"a majority of the members of {name} is ready, but {reason}"])
-            return
     if progress.failed:
         # The report of a failed update stays as it is, whatever the tasks do.
         source = poll(context, lambda ask: ask(ListTasks(service.id)))
