@@ -157,6 +157,17 @@ def test_undo_works_through_another_member_if_one_has_lost_its_old_data() -> Non
 
 
 @pytest.mark.parametrize("flags", ["", "--timeout 2m"])
+def test_restore_and_undo_succeed_while_a_member_is_drained(flags) -> None:
+    def operate(cluster: MemberCluster) -> None:
+        back_up(cluster)
+        cluster.run(f"node drain {cluster.find_host(2)}")
+        for command in ("volume restore shop_data-1", "volume restore shop_data-1 --undo"):
+            assert "a majority of the members of shop_db is ready" in cluster.run(f"{command} --yes {flags}")
+
+    run_on_members(operate)
+
+
+@pytest.mark.parametrize("flags", ["", "--timeout 2m"])
 def test_restore_fails_if_only_the_empty_members_start(flags) -> None:
     def operate(cluster: MemberCluster) -> None:
         back_up(cluster)

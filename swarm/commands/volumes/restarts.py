@@ -80,12 +80,13 @@ def _wait_for_service(
     request = WatchService(service.id, compute_stable_period_s(service.spec, wait.timeout_s), patience_s)
     timeout_text = f"the data is in place, but service {name} is not ready"
     result = try_wait_for(stream(context, request), describe, wait, goal)
+    # With a timeout, the wait does not end at a stall.
     last = result.state if result.error is None else None
-    if service.spec.members is not None and last is not None and last.hopeless:
+    if service.spec.members is not None and last is not None and (last.hopeless or not result.is_done):
         views = context.ask(ListTasks(service.id))
         ready = {task.slot for task in _list_new_replicas(views, earlier) if task.is_ready}
         if count_majority(service) <= len(ready) < count_desired_members(service) and ready.issuperset(required_slots):
-            problem = last.hopeless
+            problem = last.hopeless or f"not all are after {wait.timeout_s:g} s; see `swarm svc why {name}`"
             output.warn([f"a majority of the members of {name} is ready, but {problem}"])
             return
     progress = result.get_or_exit(timeout_text, hint)
