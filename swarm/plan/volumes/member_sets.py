@@ -15,6 +15,7 @@ from swarm.model.ids import Slot
 from swarm.model.objects import Service, Volume
 from swarm.model.specs import ContainerSpec
 from swarm.model.specs.services import MEMBERS_MIN
+from swarm.model.states import TaskState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import (
     expand_slot_source,
@@ -51,8 +52,9 @@ class MemberSet:
         return name if own is None else self.list_names(slot)[self.list_names(own).index(name)]
 
     def list_slots(self, view: StoreView) -> list[Slot]:
-        """Return the sorted slots of the current members."""
-        return [member.slot for member in list_members(view, self.service)]
+        """Return the sorted slots of the current members, without those that scaling is removing."""
+        members = list_members(view, self.service)
+        return [it.slot for it in members if it.task is None or it.task.desired is not TaskState.REMOVE]
 
     def list_volumes(self, view: StoreView) -> list[Volume]:
         """Return the set's stored volumes, sorted by name."""

@@ -313,6 +313,17 @@ def test_one_member_can_be_promoted_alone_once_the_key_is_removed():
     assert list_returned_slots(world, old) == [1]
 
 
+def test_undo_needs_a_majority_of_all_members_while_the_last_one_stops():
+    world, _ = make_world()
+    world.restore_now()
+    del world.disks["w2"]["data-2", "data-2.lost-2026-12-26"], world.disks["w3"]["data-3", "data-3.lost-2026-12-26"]
+    world.silent.add("w1")
+    world.scale(0, "db")
+    world.run()
+    with pytest.raises(SwarmError, match="only 1 of the 3 members"):
+        undo(world)
+
+
 def test_undo_is_refused_after_the_service_was_removed():
     world, old = make_world()
     world.restore_now()
