@@ -113,6 +113,35 @@ def test_renamed_service_keeps_the_data_and_the_backups() -> None:
 
 
 # --- advice --------------------------------------------------------------------------------------------------------
+@pytest.mark.parametrize("is_removed", [False, True])
+@pytest.mark.parametrize("choice", ["promote", "restore"])
+def test_advice_after_the_loss_of_two_disks_works(choice, is_removed) -> None:
+    def operate(cluster: MemberCluster) -> None:
+        back_up(cluster)
+        survivor, lost = cluster.list_tasks()[3].id, {slot: cluster.find_host(slot) for slot in (1, 2)}
+        cluster.set_behind(3)  # it has no quorum
+        for slot, host in lost.items():
+            cluster.power_off(host)
+            cluster.add_server(f"new{slot}")
+            cluster.run(f"node rm --force {host} --yes" if is_removed else f"node fence {host} --yes")
+        cluster.sleep(60)
+        why = cluster.run("svc why shop_db")
+        if choice == "promote":
+            assert "swarm volume export" in why, "the empty members could overwrite the survivor"
+            for slot in lost:
+                cluster.run(find_command(why, f"volume promote shop_data-{slot}").replace("NODE", f"new{slot} --yes"))
+            cluster.set_behind(3, False)
+            cluster.sleep(30)
+            assert cluster.list_ready_slots() == [1, 2, 3] and cluster.list_tasks()[3].id == survivor
+        # The backup is also the way out if the program has not continued from the survivor.
+        cluster.run(find_command(why, "volume restore") + " --yes")
+        if choice == "restore" and not is_removed:
+            cluster.run(find_command(cluster.run("svc why shop_db"), "node rm") + " --yes")
+            cluster.sleep(30)
+        assert cluster.list_ready_slots() == [1, 2, 3]
+
+    placement = {"constraints": ["node.role==worker"], "max_replicas_per_node": 1}
+    run_on_members(operate, managers=1, workers=3, placement=placement)
 
 
 def test_advice_for_the_volumes_of_a_removed_service_works() -> None:

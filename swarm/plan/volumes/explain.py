@@ -93,7 +93,9 @@ def _describe_loss(view: StoreView, volume: Volume, now: Instant) -> VolumeLoss:
     if not replicas and find_member_set(view, volume.name) is not None:
         advice = (
             f"bring a lost member's server back with its disk; or, to continue from a surviving member, which may lack the "
-            f"last writes, run `swarm volume promote {volume.name} NODE --empty`, and the same for each lost member; "
+            "last writes, save its volume with `swarm volume export`, because some programs let empty members overwrite "
+            f"it, and run `swarm volume promote {volume.name} NODE --empty` with a NODE that has no member, and the same "
+            "for each lost member; "
             f"or return to the last backup with `swarm volume restore {volume.name}`"
         )
         return VolumeLoss(f"{text}; too few other members are ready to replace it", advice)
