@@ -112,6 +112,16 @@ def test_renamed_service_keeps_the_data_and_the_backups() -> None:
     run_on_members(operate)
 
 
+@pytest.mark.parametrize("service", ["db", "pg"])
+def test_renamed_volumes_get_a_warning_that_names_the_old_template(service) -> None:
+    def operate(cluster: MemberCluster) -> None:
+        renamed = write_stack().replace('"db"', f'"{service}"').replace("shop_data", "shop_store")
+        text = cluster.run(f"{DEPLOY} --prune --plan", stdin=renamed)
+        assert text.count("would start without the data") == text.count("`name: shop_data-{{.Task.Slot}}`") == 3
+
+    run_on_members(operate)
+
+
 # --- advice --------------------------------------------------------------------------------------------------------
 @pytest.mark.parametrize("is_removed", [False, True])
 @pytest.mark.parametrize("choice", ["promote", "restore"])

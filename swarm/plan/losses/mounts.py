@@ -72,6 +72,8 @@ class _MountedData:
     target: str
     location: Location
     content: DirectoryContent
+    template: str = ""
+    """The mount's source, if it is known and names another volume for each replica."""
 
     def __str__(self) -> str:
         return f"{self.content.description if self.content.is_database else 'data'} in {self.location}"
@@ -147,6 +149,12 @@ def _list_service_data(view: StoreView, service: Service) -> list[_MountedData]:
         for task in (view.tasks_of_service(service.id) if get_mounts(spec) else ())
         if has_task_ever_run(task) and get_mounts(view.spec_of(task) or spec) == get_mounts(spec)
     }
+    # A template with the service's name would not lead back to the data after a rename.
+    templates = {
+        normpath(it.target): it.source
+        for it in get_mounts(spec)
+        if ".Task." in it.source and ".Service." not in it.source
+    }
     found: dict[tuple[str, Location], _MountedData] = {}
     for slot in sorted(recorded_slots | started_slots) or [Slot(1)]:
         for target, location in map_locations(view, spec, slot).items():
@@ -159,7 +167,8 @@ def _list_service_data(view: StoreView, service: Service) -> list[_MountedData]:
             if content is None and is_volume and slot in started_slots:
                 content = DirectoryContent.UNKNOWN
             if location.is_written and content is not None and content is not DirectoryContent.EMPTY:
-                found.setdefault((target, location), _MountedData(spec.name, slot, target, location, content))
+                data = _MountedData(spec.name, slot, target, location, content, templates.get(target, ""))
+                found.setdefault((target, location), data)
     return list(found.values())
 
 
@@ -439,7 +448,8 @@ def _describe_empty_start(view: StoreView, data: _MountedData, name: str, new: L
         copy = f"swarm volume export {record.short_source} | swarm volume import {volume} -" if record else ""
         remedy = f"{undo}, or stop the service and copy the data first with `{copy}`" if copy else undo
     elif not moved_to and new is not None and old.name and new.name not in ("", old.name):
-        remedy = f"mount {old.name} there (in a Compose file, set `name: {old.name}` on the volume)"
+        source = data.template or old.name
+        remedy = f"mount {source} there (in a Compose file, set `name: {source}` on the volume)"
     else:
         remedy = f"mount {old} at {data.target}"
     owner = f"service {data.service_name}" if is_renamed else "it"
