@@ -11,6 +11,7 @@ from attrs import evolve
 
 from swarm.commands.compose.shipping import ship_source
 from swarm.model.events import Event
+from swarm.model.ids import RevisionNumber
 from swarm.model.objects import Revision
 from swarm.model.shipped_files import Entry, EntryKind
 from swarm.model.specs import ContainerSpec, FileReference, ServiceSpec
@@ -50,8 +51,8 @@ class ShippedFiles(Feature):
         """The versions of the partial deploys that left the directory alone, because other services share it."""
         self._unpacked: dict[bytes, dict[str, bytes]] = {}
         """The file in each archive that was shipped."""
-        self._kept: dict[tuple[str, str], dict[str, bytes]] = {}
-        """The files that the stack had when a service got one of those versions, by the service's ID and the version."""
+        self._kept: dict[str, dict[str, bytes]] = {}
+        """The files that each version in `_unshipped` must keep."""
         if self.story.feature(Containers) and (releases := self.story.feature(Releases)):
             complete = releases.complete
             releases.complete = lambda declaration: self._add_directory(complete(declaration))
@@ -84,10 +85,18 @@ class ShippedFiles(Feature):
             self._unshipped.update(map(_get_version, declaration.services))
 
     def _record_kept_files(self, event: Event) -> None:
-        if isinstance(new := event.after, Revision) and (version := _get_version(new.spec)) in self._unshipped:
-            archives = filter(None, (self.store.files.get_latest(kind, NAME) for kind in FileKind))
-            files = {name: data for archive in archives for name, data in self._unpacked[archive.data].items()}
-            self._kept.setdefault((new.service_id, version), files)
+        """Record the files of the service's previous revision. A service that had none gets the stack's latest."""
+        new = event.after
+        if not isinstance(new, Revision) or (version := _get_version(new.spec)) not in self._unshipped:
+            return
+        previous = self.store.revision(new.service_id, RevisionNumber(new.number - 1))
+        uses = [use for use in previous.spec.task.files if use.name == NAME] if previous else []
+        archives = [
+            *(self.store.files.get_latest(kind, NAME) for kind in FileKind),
+            *map(self.store.files.resolve_reference, uses),
+        ]
+        files = {name: data for it in filter(None, archives) for name, data in self._unpacked[it.data].items()}
+        self._kept.setdefault(version, files)
 
     def _record_recreation(self, event: Event) -> None:
         new = event.after
@@ -102,10 +111,9 @@ class ShippedFiles(Feature):
 
     def _check_files(self, machine: SimMachine, task: SimulatedTask) -> None:
         version = _get_version(task.workload.spec)
-        key = (task.workload.service_id, version)
-        if not version or key in self._recreated:
+        if not version or (task.workload.service_id, version) in self._recreated:
             return
-        expected = self._kept[key] if version in self._unshipped else _build_contents(int(version))
+        expected = self._kept[version] if version in self._unshipped else _build_contents(int(version))
         found = {name: data for path, data in task.files.items() if (name := path.rpartition("/")[2]) in expected}
         self.world.checkers.probe(
             f"task with {'current' if int(version) == self._version else 'earlier'} shipped files"
