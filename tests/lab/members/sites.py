@@ -231,8 +231,10 @@ class Site(ABC):
         yield
         ended_at = time.time()
         lost = self.retired | {name for name, times in self.lost_at.items() if times[-1] >= since}
+        found_at: dict[str, float] = {}
         while True:
             commits, now = self.read_commits(), time.time()
+            found_at = dict.fromkeys(commits, now) | found_at  # A writer may have started only just now.
             new = [name for name, done in commits.items() if not done or done[0].answered_at > since]
             times = {
                 name: [order.answered_at for order in commits[name]]
@@ -241,7 +243,7 @@ class Site(ABC):
             }
             gaps = {
                 name: find_longest_gap(
-                    seen, since if name in clients else min(seen, default=since), min(now, self._find_end(name))
+                    seen, since if name in clients else min([found_at[name], *seen]), min(now, self._find_end(name))
                 )
                 for name, seen in times.items()
             }
