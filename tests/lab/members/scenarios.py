@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import secrets
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from threading import Event
 
 from swarm.testing.daemons import wait_until
@@ -107,8 +108,11 @@ def _try_to_stop(site: Site, spare: Node, awaits_alert: bool) -> None:
     held, standby = (node for node in site.list_standbys() if node != spare)
     volume = f"{site.service}-{site.get_slot(standby)}"
     before = [site.find_container(node) for node in (primary, standby)]
-    with site.hold_back(held), site.expect_gaps(HANDOVER_S):
-        wait_until(lambda: site.count_ready() == 2, "the cluster sees an unready member")
+    with ExitStack() as degraded:
+        with site.expect_gaps(FAILOVER_S):  # This is a failure. The member's clients wait until its health check fails.
+            degraded.enter_context(site.hold_back(held))
+            wait_until(lambda: site.count_ready() == 2, "the cluster sees an unready member")
+        degraded.enter_context(site.expect_gaps(HANDOVER_S))
         for node, is_down in ((primary, True), (held, False)):
             prediction = site.attempt(f"swarm what-if lose {node.name}")
             assert (f"{site.service} is down" in prediction.stdout + prediction.stderr) == is_down
@@ -149,10 +153,15 @@ def replace_server(site: Site) -> None:
     site.check_commits(site.nodes)
 
 
+def _count_managers(site: Site, node: Node) -> int:
+    return len(re.findall(r"Leader|[Rr]eachable", site.attempt("swarm node ls", node).stdout))
+
+
 def lose_two_disks(site: Site) -> None:
     """Remove two members' servers, and offer two new ones. This leaves the cluster without a working database."""
     survivor, lost = site.find_primary(), site.list_standbys()
     site.run(f"swarm node demote {' '.join(node.name for node in lost)}", survivor)  # The managers keep their quorum.
+    wait_until(lambda: _count_managers(site, survivor) == 1, "the demoted nodes have left the managers")
     for node in lost:
         site.retire(node)
     time.sleep(15)
