@@ -34,8 +34,9 @@ def test_mistakes_lose_no_write_in_a_bind_mount(seed):
     assert run_world(seed, CarelessStory(storages=[Storage.BIND])).violations == []
 
 
-def test_new_path_with_more_replicas_forks_no_database():
-    assert run_world("549278481", CarelessStory()).violations == []
+@pytest.mark.parametrize("seed", ["549278481", "509860191"], ids=["update", "after a removal"])
+def test_new_path_with_more_replicas_forks_no_database(seed):
+    assert run_world(seed, CarelessStory()).violations == []
 
 
 def test_drain_leaves_a_server_that_is_creating_its_database():

@@ -16,7 +16,7 @@ from swarm.model.features import Feature
 from swarm.model.ids import ServiceId, Slot
 from swarm.model.one_off import OneOffSpec, apply_overrides
 from swarm.model.published_ports import list_host_ports
-from swarm.model.specs import ANYWHERE_VOLUME_OPTION, Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
+from swarm.model.specs import ANYWHERE_VOLUME_OPTION, Global, GlobalJob, Mount, Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.states import MountType, UpdateOrder, Writers
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
@@ -27,6 +27,7 @@ from swarm.model.volumes.data_paths import (
     count_concurrent_tasks_max,
     list_written_paths,
 )
+from swarm.model.volumes.inventory import DataMountKind
 from swarm.model.volumes.mounts import find_owned_volumes
 from swarm.model.volumes.programs import is_same_server
 from swarm.plan.holds import check_node_holds
@@ -116,6 +117,8 @@ def _check_replicas(
         replaced = _find_replaced_database(view, spec, old_spec, data.path)
         data = evolve(data, replaced=replaced)
         keeps_layout = replaced is not None and not _brings_replicas_together(view, old_spec, replaced, data)
+    elif old_spec is None and not data.is_exclusive:
+        data = evolve(data, replaced=_find_former_database(view, spec, data.path))
     if not data.is_exclusive:
         return
     counts = _count_tasks(view, spec)
@@ -145,6 +148,20 @@ def _find_replaced_database(
             is_replaced = normalize_path(old.path.mount.target) == normalize_path(path.mount.target)
             if is_replaced and old.content.is_database and is_own_database(view, old_spec, old):
                 return old
+    return None
+
+
+def _find_former_database(view: StoreView, spec: ServiceSpec, path: DataPath) -> ReportedPath | None:
+    """Return the directory in which a removed service of this name had a database at the mount point of `path`, or None.
+
+    The removed service's spec is gone, so the new program must be a well-known server for that kind of database.
+    """
+    server, target = parse_service_program(spec).server, normalize_path(path.mount.target)
+    for record in view.data_mounts.list_for_service(spec.name):
+        if record.target == target and record.is_database and record.content is server:
+            source = "" if record.is_anonymous else record.source
+            mount = Mount(target, source, MountType.BIND if record.kind is DataMountKind.BIND else MountType.VOLUME)
+            return ReportedPath(DataPath(source, record.subpath if source else target, path.writers, mount), (record,))
     return None
 
 

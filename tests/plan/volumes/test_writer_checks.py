@@ -509,3 +509,22 @@ def test_setting_does_not_drive_a_task_off_its_older_node(mount: Mount, writers:
     world.report(world.running("db")[0].id, TaskState.FAILED)
     with pytest.raises(SwarmError, match="older version"):
         request(world, declared)
+
+
+@STORAGE
+@pytest.mark.parametrize("other", [Mount("/d", "other"), Mount("/d/", "/srv/other", MountType.BIND)])
+def test_removed_database_returns_on_other_storage_with_one_replica(mount: Mount | None, other: Mount) -> None:
+    world = run(server(mount, image="postgres:1"))
+    world.remove("db")
+    world.run()
+    with pytest.raises(SwarmError, match=r"other replaces .* would hold a PostgreSQL database"):
+        request(world, server(other, 2, image="postgres:1"))
+    for spec in (
+        server(other, image="postgres:1"),
+        server(other, 2, image="postgres:1", placement=APART),
+        server(other, 2, image="web:1"),
+        server(Mount("/d", "data-{{.Task.Slot}}"), 2, image="postgres:1"),
+    ):
+        request(world, spec)
+    if mount in (NAMED, BIND):  # otherwise the image's volume at /d still has the database
+        request(world, server(evolve(other, target="/logs"), 2, image="postgres:1"))
