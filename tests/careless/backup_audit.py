@@ -82,6 +82,11 @@ class BackupAuditor:
         ids = [view["backup"]["snapshot"] for view in views if ("damaged" in view["note"]) == is_damaged]
         return {id: self.times[id] for id in ids}
 
+    def list_foreign_backups(self, cluster: Cluster) -> list[str]:
+        """Return the backups that `swarm volume backups` lists as another cluster's."""
+        views = self._query(cluster, "volume", "backups", VOLUME)
+        return [view["backup"]["snapshot"] for view in views if "other cluster" in view["note"]]
+
     def audit(self, cluster: Cluster, report: Report) -> None:
         """Restore what the cluster lists as healthy."""
         self.check_bucket()

@@ -116,7 +116,9 @@ class BackupOperator:
     def _step_restore(self) -> None:
         # A server at the wrong path would not show what the restore has put into the volume.
         if not self._is_misplaced and (backups := self._auditor.list_backups(self._production)):
-            self._restore(self._draw.choice(list(backups)))
+            self._restore(id := self._draw.choice(list(backups)))
+            if id in self._auditor.list_foreign_backups(self._production):
+                self._back_up(self._production)  # Another cluster's backup does not count as this cluster's.
 
     def _step_wait(self) -> None:
         self._write_row(self._production)

@@ -90,6 +90,7 @@ def test_releases_of_every_kind_in_a_row_lose_no_request():
 BACKUP_STEPS = {
     "twin": ("1", "twin"),
     "reinstall": ("3", "reinstall"),
+    "restore from before a reinstallation": ("509860034",),
     "backup after a lost pack": ("1", "damage"),
     "lost snapshot soon after a backup has expired": ("549278445", "shorten", "damage"),
     "recovery with a job's unused volume": ("1", "add-job", "recover"),
