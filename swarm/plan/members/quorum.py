@@ -113,7 +113,7 @@ def describe_unreliability(view: StoreView, member: Member, now: Instant) -> str
 
 
 def is_member_task(view: StoreView, service: Service, task: Task) -> bool:
-    """Return True if the service has members, or had them during the life of this task, which an update must replace.
+    """Return True if the task's service has `members`, or the task is outdated and ran while the service had them.
 
     A change that removes `members`, such as a rollback, therefore also replaces the members one at a time.
     """

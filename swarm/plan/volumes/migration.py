@@ -184,7 +184,7 @@ def _record_group_error(group: Sequence[Volume], error: str) -> Transaction:
 
 
 def _stop_members(view: StoreView, group: Sequence[Volume], writers: Sequence[Task]) -> Iterator[Change]:
-    """Yield the stops of the writers that are members. They belong in this step, the last that checks the others."""
+    """Yield the changes that stop the member tasks among `writers`. Later steps do not check the other members."""
     for task in writers:
         if task.is_live and (service := view.service(task.service_id)) and service.spec.members is not None:
             yield Advance(task.id, TaskState.SHUTDOWN, reason=_make_stop_reason(view, group))
