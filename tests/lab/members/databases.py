@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.lab.images import POSTGRES_HA
 from tests.lab.machines import Node
-from tests.lab.members.sites import HANDOVER_S, Site
+from tests.lab.members.sites import FAILOVER_S, HANDOVER_S, Site
 
 APPLICATION = Path(__file__).with_name("app")
 ETCDCTL = (
@@ -79,6 +79,7 @@ class PostgresSite(Site):
 
 class EtcdSite(Site):
     service, dockerfile = "shop_kv", "etcd/Dockerfile"
+    hold_back_gap_s = FAILOVER_S  # The member is partitioned, and its clients wait until its health check fails.
 
     def install(self) -> None:
         shutil.copytree(APPLICATION, self.project)

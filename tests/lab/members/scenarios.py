@@ -109,7 +109,7 @@ def _try_to_stop(site: Site, spare: Node, awaits_alert: bool) -> None:
     volume = f"{site.service}-{site.get_slot(standby)}"
     before = [site.find_container(node) for node in (primary, standby)]
     with ExitStack() as degraded:
-        with site.expect_gaps(FAILOVER_S):  # This is a failure. The member's clients wait until its health check fails.
+        with site.expect_gaps(site.hold_back_gap_s):
             degraded.enter_context(site.hold_back(held))
             wait_until(lambda: site.count_ready() == 2, "the cluster sees an unready member")
         degraded.enter_context(site.expect_gaps(HANDOVER_S))

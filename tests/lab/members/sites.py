@@ -44,6 +44,8 @@ class Site(ABC):
     """The service that has the members. Its volumes have the same name, followed by the slot."""
     dockerfile: str
     """The path of the members' Dockerfile in the project."""
+    hold_back_gap_s: float = HANDOVER_S
+    """The longest gap in service that `hold_back` may cause."""
 
     def __init__(self, lab: SshLab) -> None:
         self.lab, self.ledger = lab, Ledger()
