@@ -9,11 +9,12 @@ from functools import partial
 
 import trio
 
+from swarm.executors.base import Exit
 from swarm.model.objects import Task
 from swarm.model.states import Role
 from swarm.ports.entropy import SeededEntropy
 from swarm.testing.sim.images import EngineHooks, make_sharing_executors
-from swarm.testing.tasks import TaskScript
+from swarm.testing.tasks import SimulatedTask, TaskScript
 from swarm.testing.volumes import SimVolumes
 from swarm.testing.world import World, run_world
 from tests.sim.command_line import CommandLine
@@ -75,9 +76,16 @@ class MemberCluster:
     def find_host(self, slot: int) -> str:
         return self.store.node(self.list_tasks()[slot].node_id).description.hostname
 
+    def _find_process(self, slot: int) -> SimulatedTask:
+        return self.world.nodes[self.find_host(slot)].machine.tasks.tasks[self.list_tasks()[slot].id]
+
+    def crash_member(self, slot: int) -> None:
+        process = self._find_process(slot)
+        self.shell.evaluate(lambda: process.schedule_exit(trio.current_time(), Exit(1)))
+
     def set_behind(self, slot: int, is_behind: bool = True) -> None:
         """Make a member's `ready` command fail or pass, and wait until the managers know."""
-        self.world.nodes[self.find_host(slot)].machine.tasks.tasks[self.list_tasks()[slot].id].is_behind = is_behind
+        self._find_process(slot).is_behind = is_behind
         self.sleep(7)
 
     def power_off(self, name: str) -> None:

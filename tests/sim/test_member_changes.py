@@ -9,6 +9,7 @@ from math import inf
 import pytest
 
 from swarm.commands.common.context import ExitCode
+from swarm.model.states import UpdateState
 from swarm.model.users import UserRole
 from swarm.testing.checks.volumes import DataLossCause, DataLossPermit
 from swarm.testing.holds import finalize_node, hold_machine
@@ -66,6 +67,29 @@ def test_change_that_removes_the_key_still_stops_one_member_at_a_time(command, p
         cluster.run(f"{command} --detach", stdin=write_plain_stack(**config))
         cluster.sleep(30)
         assert list_replaced(cluster, before) == []
+        cluster.set_behind(2, False)
+        cluster.sleep(60)
+        assert list_replaced(cluster, before) == cluster.list_ready_slots() == [1, 2, 3]
+
+    run_on_members(operate)
+
+
+@pytest.mark.parametrize("parallelism", [0, 1])
+def test_automatic_rollback_past_the_key_still_stops_one_member_at_a_time(parallelism) -> None:
+    config = {"update_config": {"failure_action": "rollback", "monitor": "2m"}}
+    config["rollback_config"] = {"parallelism": parallelism}
+
+    def operate(cluster: MemberCluster) -> None:
+        cluster.run(DEPLOY, stdin=write_plain_stack(**config))
+        cluster.deploy("--detach", version="2", **config)
+        cluster.sleep(60)
+        before = list_ids(cluster)
+        cluster.set_behind(2)
+        cluster.set_behind(3)
+        cluster.crash_member(1)
+        cluster.sleep(30)
+        assert cluster.store.get_service_by_name("shop_db").update_status.state is UpdateState.ROLLBACK_STARTED
+        assert list_replaced(cluster, before) == [1]
         cluster.set_behind(2, False)
         cluster.sleep(60)
         assert list_replaced(cluster, before) == cluster.list_ready_slots() == [1, 2, 3]
