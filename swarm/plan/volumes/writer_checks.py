@@ -5,7 +5,7 @@ Only what a change adds is refused, so a service that already runs this way can 
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterator, Sequence
 from enum import Enum, auto
 
 from attrs import evolve
@@ -27,7 +27,7 @@ from swarm.model.volumes.data_paths import (
     count_concurrent_tasks_max,
     list_written_paths,
 )
-from swarm.model.volumes.inventory import DataMountKind
+from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.model.volumes.mounts import find_owned_volumes
 from swarm.model.volumes.programs import is_same_server
 from swarm.plan.holds import check_node_holds
@@ -48,6 +48,7 @@ from swarm.plan.volumes.exclusive import (
 from swarm.plan.volumes.placement import has_task_ever_run
 from swarm.plan.volumes.scaling import check_protected_volumes, count_allowed_nodes
 from swarm.plan.volumes.spreading import describe_spread_request, is_split
+from swarm.plan.volumes.ties import rank_recency
 
 STOP_SPREAD_MAX_S = 600.0
 """The time within which slots count as having stopped together. It allows for slow shutdowns and for clock skew."""
@@ -117,16 +118,20 @@ def _check_replicas(
         replaced = _find_replaced_database(view, spec, old_spec, data.path)
         data = evolve(data, replaced=replaced)
         keeps_layout = replaced is not None and not _brings_replicas_together(view, old_spec, replaced, data)
-    elif old_spec is None and not data.is_exclusive:
-        data = evolve(data, replaced=_find_former_database(view, spec, data.path))
+    former_count = 1
+    if not data.is_exclusive and (former := _find_former_database(view, spec, old_spec, data.path)):
+        data = evolve(data, replaced=former)
+        former_count = 1 if _moves_to_network(former, data) else len({it.slot for it in former.records})
     if not data.is_exclusive:
         return
     counts = _count_tasks(view, spec)
     allowed = _count_tasks(view, old_spec) if old_spec and keeps_layout else (1, 1)
-    count = max((new for new, old in zip(counts, allowed, strict=True) if new > max(1, old)), default=0)
+    count = max((new for new, old in zip(counts, allowed, strict=True) if new > max(former_count, old)), default=0)
     if count and _allows_one_replica(view, spec, data):
         text = f"service {spec.name} cannot run {count} tasks at once: {data.describe_exclusivity()}"
         hint = f"run one task; for separate data per replica, mount a volume with {{{{.Task.Slot}}}} in its name; {_SHARING_HINT}"
+        if data.replaced is not None:
+            hint = f"to keep the database that {spec.name} had, mount its former storage again; {hint}"
         raise SwarmError(ErrorCode.PRECONDITION, f"{text}, which a second server would corrupt or fork", {"hint": hint})
     yield from _warn_about_fork(view, spec, data)
 
@@ -136,7 +141,11 @@ def _brings_replicas_together(view: StoreView, old_spec: ServiceSpec, old: Repor
 
     That is so if the old spec asked for a directory per replica, or if local disks are replaced by a network share.
     """
-    return _find_layout(view, old_spec, old) is _Layout.SEPARATE or (new.is_on_network and not old.is_on_network)
+    return _find_layout(view, old_spec, old) is _Layout.SEPARATE or _moves_to_network(old, new)
+
+
+def _moves_to_network(old: ReportedPath, new: ReportedPath) -> bool:
+    return new.is_on_network and not old.is_on_network
 
 
 def _find_replaced_database(
@@ -151,18 +160,35 @@ def _find_replaced_database(
     return None
 
 
-def _find_former_database(view: StoreView, spec: ServiceSpec, path: DataPath) -> ReportedPath | None:
-    """Return the directory in which a removed service of this name had a database at the mount point of `path`, or None.
+def _find_former_database(
+    view: StoreView, spec: ServiceSpec, old_spec: ServiceSpec | None, path: DataPath
+) -> ReportedPath | None:
+    """Return the other directory that the service last used at the mount point of `path`, if it served a database there.
 
-    The removed service's spec is gone, so the new program must be a well-known server for that kind of database.
+    The spec of that time may be gone, as after a removal, so the program must be a well-known server for the database.
+    The result has the records of the replicas that last ran on that volume or host path.
     """
-    server, target = parse_service_program(spec).server, normalize_path(path.mount.target)
-    for record in view.data_mounts.list_for_service(spec.name):
-        if record.target == target and record.is_database and record.content is server:
-            source = "" if record.is_anonymous else record.source
-            mount = Mount(target, source, MountType.BIND if record.kind is DataMountKind.BIND else MountType.VOLUME)
-            return ReportedPath(DataPath(source, record.subpath if source else target, path.writers, mount), (record,))
-    return None
+    target = normalize_path(path.mount.target)
+    if old_spec and all(normalize_path(it.mount.target) != target for it in list_written_paths(old_spec)):
+        return None  # the service has since run without a directory there
+    records = [it for it in view.data_mounts.list_for_service(spec.name) if it.target == target and not it.is_read_only]
+    last = max(records, key=lambda it: rank_recency(view, it), default=None)
+    if last is None or last.content is not parse_service_program(spec).server:
+        return None
+    source = "" if last.is_anonymous else last.source
+    mount = Mount(target, source, MountType.BIND if last.kind is DataMountKind.BIND else MountType.VOLUME)
+    former = DataPath(source, last.subpath if source else target, path.writers, mount)
+    is_given_up = last.databases and not last.is_served
+    if is_given_up or former == path or "{{" in path.source:  # a template may expand to the same directory
+        return None
+    peers = [it for it in records if (it.service_id, it.content) == (last.service_id, last.content)]
+    return ReportedPath(former, tuple(_list_last_used([it for it in peers if not source or it.source == source])))
+
+
+def _list_last_used(records: Sequence[DataMount]) -> list[DataMount]:
+    """Return the records of the slots that are running, or that ran until their service stopped."""
+    stopped_at = max(it.last_used_at for it in records)
+    return [it for it in records if it.is_in_use or stopped_at - it.last_used_at <= STOP_SPREAD_MAX_S]
 
 
 def describe_forked_data(view: StoreView, spec: ServiceSpec) -> str:
@@ -245,9 +271,7 @@ def _is_forked(view: StoreView, spec: ServiceSpec, data: ReportedPath) -> bool:
     if service and isinstance(service.spec.mode, Replicated) and count_concurrent_tasks_max(service.spec) == 1:
         return False
     if own and (service is None or not count_concurrent_tasks_max(service.spec)):
-        # The service is stopped or removed, so only the slots that ran until then count.
-        stopped_at = max(it.last_used_at for it in own)
-        own = [it for it in own if it.is_in_use or stopped_at - it.last_used_at <= STOP_SPREAD_MAX_S]
+        own = _list_last_used(own)  # the service is stopped or removed
     return len({it.slot for it in own}) > 1 and len({(it.node_id, it.source) for it in own}) > 1
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+from functools import partial
 from typing import Any
 
 import pytest
@@ -511,20 +513,124 @@ def test_setting_does_not_drive_a_task_off_its_older_node(mount: Mount, writers:
         request(world, declared)
 
 
-@STORAGE
-@pytest.mark.parametrize("other", [Mount("/d", "other"), Mount("/d/", "/srv/other", MountType.BIND)])
-def test_removed_database_returns_on_other_storage_with_one_replica(mount: Mount | None, other: Mount) -> None:
-    world = run(server(mount, image="postgres:1"))
+OTHER = Mount("/d/", "/srv/other", MountType.BIND)
+postgres = partial(server, image="postgres:1")
+
+
+def stop_using(world: World, at: float, **changes: Any) -> None:
+    """Store the records that the nodes would report after the tasks of `db` have stopped."""
+    for record in world.store.data_mounts.list_for_service("db"):
+        if record.is_in_use:
+            world.commit(Update(evolve(record, is_in_use=False, last_used_at=Instant(at), **changes)))
+
+
+def remove(world: World, at: float = 1000, **changes: Any) -> World:
     world.remove("db")
     world.run()
+    stop_using(world, at, **changes)
+    return world
+
+
+@STORAGE
+@pytest.mark.parametrize("other", [Mount("/d", "other"), OTHER])
+def test_removed_database_returns_on_other_storage_with_one_replica(mount: Mount | None, other: Mount) -> None:
+    world = remove(run(postgres(mount)))
     with pytest.raises(SwarmError, match=r"other replaces .* would hold a PostgreSQL database"):
-        request(world, server(other, 2, image="postgres:1"))
+        request(world, postgres(other, 2))
     for spec in (
-        server(other, image="postgres:1"),
-        server(other, 2, image="postgres:1", placement=APART),
+        postgres(other),
+        postgres(other, 2, placement=APART),
         server(other, 2, image="web:1"),
-        server(Mount("/d", "data-{{.Task.Slot}}"), 2, image="postgres:1"),
+        server(other, 2, image="mysql:8"),
+        postgres(Mount("/d", "data-{{.Task.Slot}}"), 2),
     ):
         request(world, spec)
     if mount in (NAMED, BIND):  # otherwise the image's volume at /d still has the database
-        request(world, server(evolve(other, target="/logs"), 2, image="postgres:1"))
+        request(world, postgres(evolve(other, target="/logs"), 2))
+
+
+@pytest.mark.parametrize("content", [DirectoryContent.POSTGRESQL, DirectoryContent.EMPTY])
+@pytest.mark.parametrize(("first", "last"), [(NAMED, BIND), (BIND, NAMED)])
+def test_only_the_last_directory_of_a_removed_service_counts(first: Mount, last: Mount, content) -> None:
+    world = remove(run(postgres(first)))
+    world.create(postgres(last))
+    world.run()
+    report_content(world, content)
+    remove(world, at=2000)
+    if not content.is_database:
+        assert "database" not in request(world, postgres(OTHER, 2))
+        return
+    with pytest.raises(SwarmError, match=f"other replaces [a-z ]+ {last.source} and") as caught:
+        request(world, postgres(OTHER, 2))
+    assert "former storage" in caught.value.details["hint"]
+
+
+GIVEN_UP = ServedDatabase(DirectoryContent.POSTGRESQL, "", is_given_up=True)
+
+
+@pytest.mark.parametrize("changes", [{"is_read_only": True, "databases": ()}, {"databases": (GIVEN_UP,)}])
+def test_database_that_a_removed_service_did_not_serve_limits_nothing(changes) -> None:
+    assert "PostgreSQL" not in request(remove(run(postgres(BIND)), **changes), postgres(OTHER, 2))
+
+
+@pytest.mark.parametrize("is_scaled_down", [False, True])
+def test_removed_replicas_return_on_other_storage_unless_one_was_left(is_scaled_down: bool) -> None:
+    world = run(postgres(BIND, 2))
+    if is_scaled_down:
+        (second,) = world.store.data_mounts.list_for_slot("db", 2)
+        world.commit(Update(evolve(second, is_in_use=False, last_used_at=Instant(1))))
+    remove(world)
+    with pytest.raises(SwarmError, match="would hold") if is_scaled_down else nullcontext():
+        request(world, postgres(OTHER, 2))
+
+
+SHARE = Mount("/d", "share", driver_options={"type": "nfs"})
+
+
+@pytest.mark.parametrize("spec", [postgres(OTHER, 3), postgres(SHARE, 2)], ids=["more", "on a share"])
+def test_removed_replicas_neither_grow_nor_share_a_directory_on_other_storage(spec: ServiceSpec) -> None:
+    with pytest.raises(SwarmError, match="would hold"):
+        request(remove(run(postgres(BIND, 2, placement=APART))), spec)
+
+
+def test_directory_does_not_replace_itself() -> None:
+    per_node = Mount("/d", "/srv/{{.Node.Hostname}}", MountType.BIND)
+    world = run(postgres(per_node), None)
+    (task,) = world.running("db")
+    record = DataMount(task.node_id, DataMountKind.BIND, "/srv/a", "db", task.slot, "/d", DirectoryContent.POSTGRESQL)
+    world.commit(Create(evolve(record, service_id=task.service_id, is_in_use=True)))
+    assert "replaces" not in request(world, postgres(per_node, 4))
+
+    world = run(postgres(BIND))
+    (record,) = world.store.data_mounts.all()
+    departed = evolve(record, node_id=NodeId("departed"), departed_host="a")
+    world.commit(Delete(Kind.DATA_MOUNT, record.id), Create(departed))
+    assert "replaces" not in request(world, postgres(BIND, 2))
+
+
+def test_cache_is_not_held_to_a_database_whose_mount_it_dropped_earlier() -> None:
+    world = run(server(NAMED, image="redis:7"), DirectoryContent.REDIS)
+    world.declare(server(Mount("/d", type=MountType.TMPFS), 3, image="redis:7"))
+    stop_using(world, 1000)
+    world.run()
+    assert "Redis" not in request(world, server(Mount("/d", "cache"), 3, image="redis:7"))
+
+
+def test_removed_replicas_with_separate_volumes_are_not_brought_together() -> None:
+    world = remove(run(postgres(Mount("/d", "data-{{.Task.Slot}}"), 3)))
+    with pytest.raises(SwarmError, match="would hold"):
+        request(world, postgres(OTHER, 3))
+
+
+@pytest.mark.parametrize("replicas", [0, 1])
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_second_replica_is_refused_until_a_node_reports_the_new_storage(replicas: int, is_removed: bool) -> None:
+    world = run(postgres(BIND))
+    if is_removed:
+        remove(world).create(postgres(OTHER, replicas))
+    else:
+        world.declare(postgres(OTHER, replicas))
+        stop_using(world, 1000)
+    world.run()
+    with pytest.raises(SwarmError, match="would hold"):
+        request(world, postgres(OTHER, 2))
