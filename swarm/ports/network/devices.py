@@ -20,7 +20,7 @@ from swarm.ports.network.netlink import NetlinkMessage, parse_attributes
 
 BRIDGE, TUNNEL = "bridge", "vxlan"
 """The link kinds of bridges and VXLAN devices."""
-_GET_LINKS, _SET_LINK, _GET_ADDRESSES = 18, 19, 22
+_NEW_LINK, _GET_LINKS, _SET_LINK, _GET_ADDRESSES = 16, 18, 19, 22
 _LINK_HEAD, _ADDRESS_HEAD = struct.Struct("=iII"), struct.Struct("=I")
 """The fields after the common message header: the device index, and for link messages also the flags and change mask."""
 _RTM_GETNEIGH = 30
@@ -30,7 +30,7 @@ _IFF_UP = 1
 _MAC, _NAME, _MTU, _LINK, _MASTER, _INFO, _ALIAS = 1, 3, 4, 5, 10, 18, 20
 _KIND, _DATA, _PORT_DATA = 1, 2, 5
 _FILTERS_4, _FILTERS_6, _HAIRPIN = 36, 37, 4
-_SOURCE_4, _PORT, _SOURCE_6 = 4, 15, 17
+_SOURCE_4, _TOS, _PORT, _SOURCE_6 = 4, 6, 15, 17
 _ADDRESS, _LOCAL = 1, 2
 
 
@@ -63,6 +63,8 @@ class NetworkDevice:
     index: int = 0
     peer_index: int = 0
     """For a veth device, the index of its other end, in the network namespace of that end."""
+    tos: int = 0
+    """The type of service that a VXLAN device is configured with."""
 
 
 def read_devices(netlink_socket: socket.socket) -> dict[str, NetworkDevice]:
@@ -88,9 +90,21 @@ def read_devices(netlink_socket: socket.socket) -> dict[str, NetworkDevice]:
 
 def write_mtu(netlink_socket: socket.socket, index: int, mtu: int) -> None:
     """Set the MTU of the device with this index, unless the device has been removed. May raise `OSError`."""
-    body = _LINK_HEAD.pack(index, 0, 0) + netlink.pack_attribute(_MTU, mtu.to_bytes(4, sys.byteorder))
+    _change_device(netlink_socket, _SET_LINK, index, netlink.pack_attribute(_MTU, mtu.to_bytes(4, sys.byteorder)))
+
+
+def write_tunnel_tos(netlink_socket: socket.socket, index: int, tos: int) -> None:
+    """Set the type of service of the VXLAN device with this index, unless it has been removed. May raise `OSError`."""
+    data = netlink.pack_nested(_DATA, netlink.pack_attribute(_TOS, bytes([tos])))
+    _change_device(
+        netlink_socket, _NEW_LINK, index, netlink.pack_nested(_INFO, netlink.pack_string(_KIND, TUNNEL), data)
+    )
+
+
+def _change_device(netlink_socket: socket.socket, request_kind: int, index: int, attribute: bytes) -> None:
+    request = NetlinkMessage(request_kind, _LINK_HEAD.pack(index, 0, 0) + attribute)
     try:
-        list(netlink.send_request(netlink_socket, 0, NetlinkMessage(_SET_LINK, body), netlink.ACK))
+        list(netlink.send_request(netlink_socket, 0, request, netlink.ACK))
     except OSError as error:
         if error.errno != errno.ENODEV:
             raise
@@ -151,6 +165,7 @@ def _parse_device(
         alias=_parse_text(fields.get(_ALIAS, b"")),
         index=index,
         peer_index=_parse_number(fields.get(_LINK)),
+        tos=_parse_number(tunnel.get(_TOS)),
     )
 
 

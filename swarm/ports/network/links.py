@@ -23,7 +23,7 @@ from swarm.model.addresses.subnets import VXLAN_PORT
 from swarm.model.node_offers import NOT_ROOT_REASON
 from swarm.ports import threads
 from swarm.ports.network import netlink
-from swarm.ports.network.devices import NetworkDevice, read_devices, read_neighbors, write_mtu
+from swarm.ports.network.devices import NetworkDevice, read_devices, read_neighbors, write_mtu, write_tunnel_tos
 from swarm.ports.network.kernel_cache import Topic, read_cached
 from swarm.ports.network.rule_tables import RuleTable, TableSize, read_set_addresses, read_table_size
 from swarm.ports.network.sockets import OpenSocket, get_listener_pid, open_datagram_socket
@@ -47,6 +47,13 @@ _OWN_DEVICE_PREFIX = "swarm"
 ANY_MAC = "00:00:00:00:00:00"
 """The MAC address that a VXLAN device's forwarding database uses for unknown destinations. A frame with an unknown
 destination is flooded to every host that has an entry with this address.
+"""
+_UNCACHED_TOS = 0x02
+"""The type of service with which a VXLAN device looks up the route of each packet.
+
+With the default of 0, the kernel caches a route for each learned MAC address, and keeps it when that address moves to
+another host. Frames for a node that has switched to or from WireGuard then leave through the wrong device, and are lost.
+This value has only ECN bits, which the kernel replaces with those of the inner packet, so the packets do not change.
 """
 _BRIDGE_NF_SYSCTLS = tuple(
     f"/proc/sys/net/bridge/bridge-nf-call-{tables}" for tables in ("iptables", "ip6tables", "arptables")
@@ -224,8 +231,14 @@ class NetworkDevices:
         """
         towards = ("remote", host) if host else ()
         local_args = ("local", source) if source else ()
-        more = ("id", str(vni), "dstport", str(port), *towards, *local_args)
+        more = ("id", str(vni), "dstport", str(port), "tos", hex(_UNCACHED_TOS), *towards, *local_args)
         await self._run_network_tool("ip", "link", "add", name, "mtu", str(mtu), "type", "vxlan", *more)
+
+    async def disable_route_cache(self, tunnel: NetworkDevice) -> None:
+        """Give a tunnel of an earlier release the type of service that `add_tunnel` sets. No packet is lost."""
+        if not tunnel.tos:
+            change = partial(write_tunnel_tos, index=tunnel.index, tos=_UNCACHED_TOS)
+            await self._query_kernel(change, action=f"change {tunnel.name}")
 
     async def set_source(self, tunnel: NetworkDevice, vni: int, source: str, *, is_ipv6: bool) -> bool:
         """Change a tunnel's source address without losing packets. An empty `source` selects the route's source address.

@@ -447,8 +447,10 @@ class DockerNetworks:
         if tunnel is None:
             await self._remove_tunnels(network.number, devices)
             await self._links.add_tunnel(name, network.number, network.port, mtu, min(hosts, default=""), source)
-        elif tunnel.mtu != mtu:
-            await self._links.set_mtu(tunnel, mtu)
+        else:
+            await self._links.disable_route_cache(tunnel)
+            if tunnel.mtu != mtu:
+                await self._links.set_mtu(tunnel, mtu)
         # A new tunnel is down, so it receives no packet before the rules are installed. Since it could be created, no
         # other program on this host uses its VNI.
         await self._apply_isolation_rules(network, hosts)

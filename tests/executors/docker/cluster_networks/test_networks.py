@@ -15,6 +15,7 @@ from swarm.executors.base import NETWORK_PLUGIN, ExecutorError, Running, Tempora
 from swarm.executors.capabilities import DnsClient
 from swarm.executors.docker import DockerExecutor
 from swarm.executors.docker.cluster_networks import networks
+from swarm.executors.docker.cluster_networks.config import get_tunnel_names
 from swarm.model.addresses.subnets import NodeNetwork, compute_node_network
 from swarm.model.ids import NodeId, NodeNumber, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.objects import Network, TaskAddress
@@ -122,6 +123,18 @@ async def test_containers_on_two_hosts_reach_each_other(two: list[Machine]) -> N
         assert await executor.connected() == frozenset()
     for machine in two:
         assert "swarm" not in machine.run("ip", "-brief", "link") + machine.run("nft", "list", "tables")
+
+
+async def test_tunnel_of_an_earlier_release_stops_caching_routes(two: list[Machine]) -> None:
+    here, there = two
+    one, mine, name = here.executor("n1"), place(BACKEND, 1), get_tunnel_names(1)[0]
+    await one.connect(mine, frozenset({there.address}))
+    wanted = here.run("ip", "-details", "link", "show", name)
+    here.run("ip", "link", "set", name, "type", "vxlan", "id", "1", "tos", "0")
+    assert " tos " in wanted and " tos " not in here.run("ip", "-details", "link", "show", name)
+    await one.connect(mine, frozenset({there.address}))
+    assert here.run("ip", "-details", "link", "show", name).partition("bridge_slave")[0] in wanted
+    await one.disconnect(1)
 
 
 async def test_new_peer_is_reachable_while_the_engine_stalls(

@@ -6,6 +6,7 @@ attached.
 
 from __future__ import annotations
 
+import os
 import subprocess
 from collections.abc import Iterator
 
@@ -14,7 +15,7 @@ import pytest
 from swarm.executors.base import ExecutorError
 from swarm.executors.docker.cluster_networks.config import build_guard_rules, check_routes, get_tunnel_names
 from swarm.model.addresses.subnets import VXLAN_PORT, NodeNetwork, format_bridge_name
-from swarm.ports.network.links import NetworkDevices
+from swarm.ports.network.links import ANY_MAC, NetworkDevices
 from tests.lab.network import Space, new_space
 
 pytestmark = pytest.mark.needs("netns", "bridge", "busybox")
@@ -94,6 +95,30 @@ async def test_tunnel_source_changes_without_recreating_device(pair: tuple[Box, 
         assert await here.links.set_source(tunnel, NUMBER, source, is_ipv6=False)
         assert (await here.links.list_devices())[name].source == source
     assert here.ip("-o", "link", "show", name).partition(":")[0] == number
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True], ids=["new device", "device of an earlier release"])
+async def test_replies_follow_a_peer_that_switches_to_another_path(pair: tuple[Box, Box], is_upgraded: bool) -> None:
+    """A node switches between its own address and its WireGuard address, at another moment than its peers."""
+    (here, there), name = pair, get_tunnel_names(NUMBER)[0]
+    there.ip("addr", "add", "198.18.0.2/24", "dev", "net")
+    here.space.configure(
+        f"link add wg up type veth peer name wg netns {there.space.name}", "addr add 198.19.0.5/24 dev wg"
+    )
+    there.space.configure("link set wg up", "addr add 198.19.0.2/24 dev wg")
+    misrouted = "iif net ip daddr 198.19.0.2 drop; iif wg ip daddr 198.18.0.2 drop"
+    there.nft(f"table ip t {{ chain p {{ type filter hook prerouting priority 0; {misrouted}; }}; }}")
+    await here.join({"198.18.0.2", "198.19.0.2"})
+    await there.join({"198.18.0.5", "198.19.0.5"})
+    there.ip("link", "set", name, "type", "vxlan", "id", str(NUMBER), "nolearning")  # Only the test chooses its path.
+    if is_upgraded:
+        here.ip("link", "set", name, "type", "vxlan", "id", str(NUMBER), "tos", "0")
+        await here.links.disable_route_cache((await here.links.list_devices())[name])
+    cpu = ("taskset", "--cpu-list", str(min(os.sched_getaffinity(0))))  # The kernel caches a route for each CPU.
+    for own, peer in [("198.18.0.2", "198.18.0.5"), ("198.19.0.2", "198.19.0.5")] * 2:
+        await there.links.set_hosts(name, {peer})
+        there.inner.run(*cpu, "busybox", "ping", "-c", "1", "-w", "5", "10.64.1.2")
+        assert own in {entry.host for entry in await here.links.list_fdb_entries(name) if entry.mac != ANY_MAC}
 
 
 @pytest.mark.parametrize("how", ["masquerade", "masquerade random", "masquerade fully-random"])
