@@ -488,7 +488,7 @@ class Volumes(Feature):
             await trio.sleep(OPERATOR_S)
             # A move that has stopped a service must restart it unaided, however long a standalone container keeps running.
             self.volumes.stop_standalone_containers(keep=self._is_stopped_by_move)
-            for name in [volume.name for volume in self.store.volumes.all() if volume.homes or volume.removed_id]:
+            for name in [it.name for it in self.store.volumes.all() if it.homes or it.removed_id or not it.is_unlisted]:
                 with suppress(SwarmError, NothingToPickError):
                     await self._resolve_wait(name)
 
