@@ -443,6 +443,11 @@ class SimulatedExecutor:
         executors = tuple(sorted({*base.executors, self.kind}))
         return evolve(base, resources=resources, platform=platform, executors=executors)
 
+    def is_task_running(self, pid: int, handle: str) -> bool:
+        """Return True if the task runs, and the runtime has not been stopped. See `SeesTaskProcesses`."""
+        tasks = self._machine.tasks.values()
+        return not self._machine.is_silent and any(task.pid == pid and task.is_running for task in tasks)
+
     def controller(self, workload: Workload) -> SimulatedController:
         """Return the controller for a task. Raise `ExecutorError` if the task has another runtime or an invalid
         placeholder.

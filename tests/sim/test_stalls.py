@@ -30,6 +30,19 @@ def test_single_node_keeps_its_tasks_while_its_runtime_stalls(restarts_daemon: b
     assert_no_violations("stall", story)
 
 
+def test_single_node_keeps_its_tasks_if_a_request_fails_during_a_stall() -> None:
+    async def story(world: World) -> None:
+        await boot_with_web_service(world, 1, 0, 2)
+        running, host = world.get_running_task_ids(), world.nodes["m1"].machine.tasks
+        for _ in range(60):  # A request that waits for the end of one stall fails in the next.
+            host.stalled_until = trio.current_time() + 2
+            await trio.sleep(1)
+        await world.converge(60)
+        assert world.get_running_task_ids() == running
+
+    assert_no_violations("stall", story)
+
+
 def test_single_node_keeps_its_tasks_while_its_daemon_is_frozen() -> None:
     async def story(world: World) -> None:
         await boot_with_web_service(world, 1, 0, 2)

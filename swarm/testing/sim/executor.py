@@ -9,7 +9,14 @@ from collections.abc import AsyncIterator, Collection, Mapping
 
 from swarm.executors.attach import SupportsAttach
 from swarm.executors.base import Controller, Executor, LogLine, LogOptions, Workload
-from swarm.executors.capabilities import LoadBalancing, Networking, PrefetchesImages, SeesConnections, SupportsSurvey
+from swarm.executors.capabilities import (
+    LoadBalancing,
+    Networking,
+    PrefetchesImages,
+    SeesConnections,
+    SeesTaskProcesses,
+    SupportsSurvey,
+)
 from swarm.executors.exec import SupportsExec
 from swarm.executors.health import MonitorsHealth, ReportsAddresses
 from swarm.executors.host_checks import ChecksHost, CreatesDirectories
@@ -71,6 +78,8 @@ class SimExecutor:
         self._life = life
         if isinstance(inner, Measuring):
             self.consumption, self.answer = inner.consumption, inner.answer
+        if isinstance(inner, SeesTaskProcesses):
+            self.is_task_running = inner.is_task_running
         if isinstance(inner, ChecksHost):
             self.check_paths, self.check_tasks = inner.check_paths, inner.check_tasks
         if isinstance(inner, CreatesDirectories):
