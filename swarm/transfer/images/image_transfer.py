@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any
+from weakref import WeakValueDictionary
 
 import trio
 from attrs import evolve
@@ -84,6 +85,7 @@ class ImageTransfer:
         engine's push has ended.
         """
         self._push_lock = trio.Lock()
+        self._pull_locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
         self._image_directories: tuple[str, ...] = ()
 
     @property
@@ -128,12 +130,17 @@ class ImageTransfer:
 
     async def import_image(self, digest: str, tag: str) -> str:
         """Pull an image whose manifest is cached, and give it `tag` as its only new name. Return the image's ID."""
-        try:
-            image_id = await self._pull_image(digest, {}, ignore_progress)
-            await self._tag(image_id, *tag.rsplit(":", 1))
-        finally:
-            await run_shielded(partial(self._engine.untag, f"{self._repository}@{digest}"))
+        async with self._get_pull_lock(digest):
+            try:
+                image_id = await self._pull_image(digest, {}, ignore_progress)
+                await self._tag(image_id, *tag.rsplit(":", 1))
+            finally:
+                await run_shielded(partial(self._engine.untag, f"{self._repository}@{digest}"))
         return image_id
+
+    def _get_pull_lock(self, digest: str) -> trio.Lock:
+        """Return the lock to hold from the pull of an image until its temporary name, which all its pulls share, is removed."""
+        return self._pull_locks.setdefault(digest, trio.Lock())
 
     async def _tag(self, image_id: str, repository: str, tag: str) -> None:
         description = await self._engine.inspect_image(image_id)
@@ -268,6 +275,10 @@ class ImageTransfer:
     # --- receiving -------------------------------------------------------------------------------------------------
     async def fetch(self, request: FetchImage, on_progress: OnProgress) -> CatalogEntry:
         """Fetch an image from other nodes into the local engine. Raises `BlobError`, which is retryable, or `EngineError`."""
+        async with self._get_pull_lock(request.image.partition("@")[2]):
+            return await self._fetch_if_missing(request, on_progress)
+
+    async def _fetch_if_missing(self, request: FetchImage, on_progress: OnProgress) -> CatalogEntry:
         name, _, digest = request.image.partition("@")
         entry = self._catalog.find(digest)
         if entry is not None and await self._engine.inspect_image(entry.immutable_name) is not None:
@@ -304,10 +315,11 @@ class ImageTransfer:
 
         The engine does not get NAME as a tag, because only the leader knows whether that is allowed. Raises `EngineError`.
         """
-        id = await self._pull_image(cached_digest, layers, ignore_progress)
         local_digest = "" if image.endswith(cached_digest) else cached_digest
         request = FetchImage(image, (), "", assigns_name=False, names=names)
-        await self._record_pulled_image(request, id, local_digest, manifests, layers)
+        async with self._get_pull_lock(image.partition("@")[2]):
+            id = await self._pull_image(cached_digest, layers, ignore_progress)
+            await self._record_pulled_image(request, id, local_digest, manifests, layers)
 
     async def _record_pulled_image(
         self, request: FetchImage, id: str, local_digest: str, manifests: Mapping[str, str], layers: Mapping[str, int]

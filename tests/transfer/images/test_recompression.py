@@ -246,3 +246,29 @@ async def test_push_gives_an_imported_image_its_name(tmp_path: Path, autojump_cl
         pushed = await node.transfer.share("app", lambda text: None)
         assert "app:latest" in [it.name for it in pushed.names]
         nursery.cancel_scope.cancel()
+
+
+async def test_two_requests_for_one_image_both_succeed(tmp_path: Path, autojump_clock: MockClock) -> None:
+    """Two services with the same image fetch it at once. The first removes the temporary name that both pulls have."""
+
+    class SlowEngine(Engine):
+        pulls = 0
+
+        async def pull(self, *arguments: Any) -> AsyncGenerator[dict[str, Any], None]:
+            self.pulls += 1
+            delay_s = self.pulls
+            async for message in super().pull(*arguments):
+                yield message
+            await trio.sleep(delay_s)
+
+    network: dict[str, Node] = {}
+    async with trio.open_nursery() as nursery:
+        builder = Node(tmp_path, network, "builder", nursery, Engine(6, OCI))
+        node = Node(tmp_path, network, "node", nursery, engine := SlowEngine(6, OCI))
+        builder.engine.build("app:latest", b"content")
+        image = f"app:latest@{(await builder.transfer.share('app', lambda text: None)).digest}"
+        async with trio.open_nursery() as requests:
+            for _ in range(2):
+                requests.start_soon(node.bring, image, "builder")
+        assert engine.images == builder.engine.images and engine.pulls == 1
+        nursery.cancel_scope.cancel()
