@@ -173,8 +173,11 @@ class BuggyAllOver(SimulatedExecutor):
         raise OSError("a bug")
 
 
-async def test_executor_bug_does_not_take_down_the_node(autojump_clock: Any) -> None:
+@pytest.mark.parametrize("sees_tasks", [False, True])
+async def test_executor_bug_does_not_take_down_the_node(autojump_clock: Any, monkeypatch, sees_tasks: bool) -> None:
     """Regression test: the agent crashed with its executor, and the fourth crash took down the daemon."""
+    if not sees_tasks:
+        monkeypatch.setattr(BuggyAllOver, "is_task_running", lambda *_: False)
     bench = Bench(executor_class=BuggyAllOver)
     bench.dispatcher.first = (bench.assignments(task("a"), full=True),)
     async with bench.agent() as agent:
@@ -183,7 +186,8 @@ async def test_executor_bug_does_not_take_down_the_node(autojump_clock: Any) -> 
         assert (status.registered, status.running) == (True, 1)
         assert len(bench.dispatcher.opened_at) == 1
         assert "the executor process has a bug; see" in status.notes[0]
-        assert bench.dispatcher.descriptions[-1].executors == ()
+        description = bench.dispatcher.descriptions[-1]
+        assert description.executors == description.stalled == (("process",) if sees_tasks else ())
 
 
 async def test_executor_bug_fails_only_the_affected_task(autojump_clock: Any) -> None:
