@@ -488,9 +488,13 @@ class Volumes(Feature):
             await trio.sleep(OPERATOR_S)
             # A move that has stopped a service must restart it unaided, however long a standalone container keeps running.
             self.volumes.stop_standalone_containers(keep=self._is_stopped_by_move)
-            for name in [it.name for it in self.store.volumes.all() if it.homes or it.removed_id or not it.is_unlisted]:
+            for name in [volume.name for volume in self.store.volumes.all() if self._may_have_data(volume)]:
                 with suppress(SwarmError, NothingToPickError):
                     await self._resolve_wait(name)
+
+    def _may_have_data(self, volume: Volume) -> bool:
+        is_backed_up = not volume.is_unlisted and self.store.backups.list_volume_repositories(volume.name)
+        return bool(volume.homes or volume.removed_id or is_backed_up)
 
     def _is_stopped_by_move(self, name: str) -> bool:
         volume = self.store.volumes.get_by_name(name)
