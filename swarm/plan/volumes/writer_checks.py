@@ -182,7 +182,8 @@ def _find_former_database(
     if is_given_up or former == path or "{{" in path.source:  # a template may expand to the same directory
         return None
     peers = [it for it in records if (it.service_id, it.content) == (last.service_id, last.content)]
-    return ReportedPath(former, tuple(_list_last_used([it for it in peers if not source or it.source == source])))
+    peers = [it for it in peers if not source or it.source == source]
+    return ReportedPath(former, tuple([it for it in peers if it.is_in_use] or _list_last_used(peers)))
 
 
 def _list_last_used(records: Sequence[DataMount]) -> list[DataMount]:

@@ -584,6 +584,16 @@ def test_removed_replicas_return_on_other_storage_unless_one_was_left(is_scaled_
         request(world, postgres(OTHER, 2))
 
 
+def test_replica_that_stopped_after_the_remaining_one_started_does_not_count() -> None:
+    world = run(postgres(BIND, 2))
+    (second,) = world.store.data_mounts.list_for_slot("db", 2)
+    world.commit(Update(evolve(second, is_in_use=False, last_used_at=Instant(86_400))))
+    world.remove("db")
+    world.run()
+    with pytest.raises(SwarmError, match="would hold"):
+        request(world, postgres(OTHER, 2))
+
+
 SHARE = Mount("/d", "share", driver_options={"type": "nfs"})
 
 
