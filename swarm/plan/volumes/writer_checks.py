@@ -163,7 +163,7 @@ def _find_replaced_database(
 def _find_former_database(
     view: StoreView, spec: ServiceSpec, old_spec: ServiceSpec | None, path: DataPath
 ) -> ReportedPath | None:
-    """Return the other directory that the service last used at the mount point of `path`, if it served a database there.
+    """Return the storage that `path` replaces at its mount point, if the service last ran a database on it, or None.
 
     The spec of that time may be gone, as after a removal, so the program must be a well-known server for the database.
     The result has the records of the replicas that last ran on that volume or host path.

@@ -64,7 +64,7 @@ class NetworkDevice:
     peer_index: int = 0
     """For a veth device, the index of its other end, in the network namespace of that end."""
     tos: int = 0
-    """The type of service that a VXLAN device is configured with."""
+    """A VXLAN device's setting for the TOS field of the outer IP header."""
 
 
 def read_devices(netlink_socket: socket.socket) -> dict[str, NetworkDevice]:
@@ -94,7 +94,7 @@ def write_mtu(netlink_socket: socket.socket, index: int, mtu: int) -> None:
 
 
 def write_tunnel_tos(netlink_socket: socket.socket, index: int, tos: int) -> None:
-    """Set the type of service of the VXLAN device with this index, unless it has been removed. May raise `OSError`."""
+    """Set the IP TOS of the VXLAN device with this index, unless it has been removed. May raise `OSError`."""
     data = netlink.pack_nested(_DATA, netlink.pack_attribute(_TOS, bytes([tos])))
     _change_device(
         netlink_socket, _NEW_LINK, index, netlink.pack_nested(_INFO, netlink.pack_string(_KIND, TUNNEL), data)

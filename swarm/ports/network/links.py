@@ -49,7 +49,7 @@ ANY_MAC = "00:00:00:00:00:00"
 destination is flooded to every host that has an entry with this address.
 """
 _UNCACHED_TOS = 0x02
-"""The type of service with which a VXLAN device looks up the route of each packet.
+"""An IP TOS value that turns off a VXLAN device's route cache.
 
 With the default of 0, the kernel caches a route for each learned MAC address, and keeps it when that address moves to
 another host. Frames for a node that has switched to or from WireGuard then leave through the wrong device, and are lost.
@@ -235,7 +235,7 @@ class NetworkDevices:
         await self._run_network_tool("ip", "link", "add", name, "mtu", str(mtu), "type", "vxlan", *more)
 
     async def disable_route_cache(self, tunnel: NetworkDevice) -> None:
-        """Give a tunnel of an earlier release the type of service that `add_tunnel` sets. No packet is lost."""
+        """Turn off the route cache of a VXLAN device that an earlier release created. See `_UNCACHED_TOS`."""
         if not tunnel.tos:
             change = partial(write_tunnel_tos, index=tunnel.index, tos=_UNCACHED_TOS)
             await self._query_kernel(change, action=f"change {tunnel.name}")

@@ -139,7 +139,7 @@ class ImageTransfer:
         return image_id
 
     def _get_pull_lock(self, digest: str) -> trio.Lock:
-        """Return the lock to hold from the pull of an image until its temporary name, which all its pulls share, is removed."""
+        """Return the lock that serializes pulls of this image. They share a temporary name, which each removes at its end."""
         return self._pull_locks.setdefault(digest, trio.Lock())
 
     async def _tag(self, image_id: str, repository: str, tag: str) -> None:
