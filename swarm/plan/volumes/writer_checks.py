@@ -183,7 +183,12 @@ def _find_former_database(
         return None
     peers = [it for it in records if (it.service_id, it.content) == (last.service_id, last.content)]
     peers = [it for it in peers if not source or it.source == source]
-    return ReportedPath(former, tuple([it for it in peers if it.is_in_use] or _list_last_used(peers)))
+    is_running, stopped_at = rank_recency(view, last)
+    if is_running:
+        replicas = [it for it in peers if it.is_in_use]
+    else:
+        replicas = [it for it in peers if stopped_at - rank_recency(view, it)[1] <= STOP_SPREAD_MAX_S]
+    return ReportedPath(former, tuple(replicas))
 
 
 def _list_last_used(records: Sequence[DataMount]) -> list[DataMount]:

@@ -28,7 +28,7 @@ from swarm.model.specs import (
 )
 from swarm.model.specs.autoscale import Autoscale, MetricKind, ScaleMetric
 from swarm.model.stacks import VolumeCopies
-from swarm.model.states import MountType, TaskState, UpdateOrder, Writers
+from swarm.model.states import MountType, NodeState, TaskState, UpdateOrder, Writers
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.model.volumes.data_paths import list_written_paths
 from swarm.model.volumes.inventory import DataMount, DataMountKind, ServedDatabase
@@ -591,6 +591,19 @@ def test_replica_that_stopped_after_the_remaining_one_started_does_not_count() -
     world.remove("db")
     world.run()
     with pytest.raises(SwarmError, match="would hold"):
+        request(world, postgres(OTHER, 2))
+
+
+@pytest.mark.parametrize(("down_at", "is_refused"), [(1_000, True), (86_000, False), (172_800, True)])
+def test_replica_on_a_down_node_counts_as_running_until_the_node_went_down(down_at: int, is_refused: bool) -> None:
+    world = run(postgres(BIND, 2))
+    world.remove("db")
+    world.run()
+    (first,), (second,) = (world.store.data_mounts.list_for_slot("db", slot) for slot in (1, 2))
+    node = world.store.node(first.node_id)
+    world.commit(Update(evolve(node, status=evolve(node.status, state=NodeState.DOWN, since=Instant(down_at)))))
+    world.commit(Update(evolve(second, is_in_use=False, last_used_at=Instant(86_400))))
+    with pytest.raises(SwarmError, match="would hold") if is_refused else nullcontext():
         request(world, postgres(OTHER, 2))
 
 
