@@ -218,6 +218,14 @@ class Feature(IntEnum):
     """Services whose replicas keep each other's data. An older leader would stop several, and an older node would not
     check whether one is ready.
     """
+    KEPT_LOGS = 14
+    """Nodes keep the output of removed tasks, and read logs up to a given time. An older node knows neither."""
+    USAGE_HISTORY = 14
+    """Nodes keep a day of their resource usage. An older node does not know the request."""
+    EARLY_WARNINGS = 14
+    """The alerts for repeated failures, low memory and expiring tokens, which an older leader would never resolve."""
+    ALERT_CAUSES = 14
+    """The cause of an alert. An older leader posts every alert as a message of its own."""
 
 
 VERSION = int(max(Feature))
