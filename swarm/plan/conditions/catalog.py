@@ -17,6 +17,7 @@ from swarm.plan.conditions import (  # noqa: F401
     access,
     backups,
     certificates,
+    failures,
     jobs,
     leases,
     members,

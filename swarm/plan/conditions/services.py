@@ -20,7 +20,7 @@ from swarm.plan.conditions.phrases import truncate_node_text
 from swarm.plan.conditions.rules import RECOVERY_HOLD_S, Evaluation, Healthy, Problem, append_reason, condition
 from swarm.plan.conditions.subjects import SERVICE
 from swarm.plan.conditions.task_volumes import is_waiting_for_volume
-from swarm.plan.progress.counts import count_service_tasks, is_failing_repeatedly
+from swarm.plan.progress.counts import count_service_tasks
 
 TASKS_UNHEALTHY = "tasks-unhealthy"
 SERVICE_GRACE_S = 60.0
@@ -118,13 +118,6 @@ def assess_task_count(view: StoreView, service: Service, now: Instant) -> Iterat
         level = Level.PENDING
     text = f"service {service.spec.name} has {counts.running} of {pluralize(counts.desired, 'task')} running"
     yield Problem(level, f"{missing} missing", text)
-
-
-@condition("tasks-failing", SERVICE, Check.SERVICE)
-def assess_failures(view: StoreView, service: Service, now: Instant) -> Iterator[Problem]:
-    """Report a service whose tasks fail repeatedly, even if they are running right now."""
-    if is_failing_repeatedly(view, service, now) and count_service_tasks(view, service).desired:
-        yield Problem(Level.ERROR, "keeps failing", f"service {service.spec.name} keeps failing")
 
 
 @condition(TASKS_UNHEALTHY, SERVICE, Check.SERVICE, alert=Feature.UNHEALTHY_TASKS)
