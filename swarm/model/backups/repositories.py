@@ -14,6 +14,14 @@ from swarm.model.ids import NEVER, Instant, Version
 from swarm.model.union_tags import union_tag
 from swarm.model.visibility import Redacted, Shown
 
+CLOCK_SKEW_MAX_S = 3600.0
+"""Seconds by which a stored time may be in the future before it is considered wrong."""
+
+
+def is_misdated(time: Instant, now: Instant | None) -> bool:
+    """Return whether a stored time is so far in the future that a clock must be wrong, or have been wrong."""
+    return now is not None and time > now + CLOCK_SKEW_MAX_S
+
 
 @frozen(weakref_slot=False)
 class OperationFailure:

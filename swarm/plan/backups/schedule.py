@@ -10,7 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm.model.backups.operations import OperationKind, OperationPhase
+from swarm.model.backups.repositories import CLOCK_SKEW_MAX_S as CLOCK_SKEW_MAX_S
 from swarm.model.backups.repositories import Backup
+from swarm.model.backups.repositories import is_misdated as is_misdated
 from swarm.model.backups.targets import CLUSTER_REPOSITORY, BackupTarget, build_repository_id
 from swarm.model.cron.crontab import split_time_zone
 from swarm.model.ids import NEVER, Instant
@@ -28,13 +30,6 @@ UPLOAD_OVERDUE_AFTER_S = 24 * 3600.0
 """Seconds after its scheduled time at which a backup is overdue if its first attempt is still running. Uploading a
 large volume takes hours.
 """
-CLOCK_SKEW_MAX_S = 3600.0
-"""Seconds by which a stored time may be in the future before it is considered wrong."""
-
-
-def is_misdated(time: Instant, now: Instant | None) -> bool:
-    """Return whether a stored time is so far in the future that a clock must be wrong, or have been wrong."""
-    return now is not None and time > now + CLOCK_SKEW_MAX_S
 
 
 def find_newest_backup(backups: Iterable[Backup], now: Instant | None) -> Backup | None:

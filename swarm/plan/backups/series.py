@@ -15,19 +15,15 @@ from swarm.model.changes import Kind
 from swarm.model.store.view import StoreView
 from swarm.plan.volumes.colocation import find_consumer_services
 from swarm.plan.volumes.consumers import list_untracked_mounts
-from swarm.plan.volumes.lineage import get_lineage, has_left_lineage, resolve_lineage
+from swarm.plan.volumes.lineage import get_lineage
+from swarm.plan.volumes.lineage import get_recorded_lineage as get_recorded_lineage
+from swarm.plan.volumes.lineage import has_other_lineage as has_other_lineage
 
 
 def list_lineages(view: StoreView, names: Iterable[str]) -> tuple[str, ...]:
     """Return the `Backup.lineages` of a backup of these volumes that is made now."""
     lineages = ["" if volume is None else get_lineage(volume) for volume in map(view.volumes.get_by_name, names)]
     return tuple(lineages) if all(lineages) else ()
-
-
-def get_recorded_lineage(view: StoreView, backup: Backup, name: str) -> str:
-    """Return the lineage that a backup records for one of its volumes, or an empty string."""
-    repository = view.backups.get_repository(backup.repository)
-    return "" if repository is None else dict(zip(repository.volumes, backup.lineages, strict=False)).get(name, "")
 
 
 def map_restored_lineages(view: StoreView, restore: BackupOperation) -> dict[str, str]:
@@ -38,17 +34,6 @@ def map_restored_lineages(view: StoreView, restore: BackupOperation) -> dict[str
         return {}
     names = [name for name, to in zip(repository.volumes, restore.destinations, strict=False) if name == to]
     return {name: get_recorded_lineage(view, backup, name) for name in names}
-
-
-def has_other_lineage(view: StoreView, backup: Backup, name: str) -> bool:
-    """Return whether the volume has data, and the backup holds other data under its name."""
-    volume, recorded = view.volumes.get_by_name(name), get_recorded_lineage(view, backup, name)
-    if volume is None or not volume.homes:
-        return False
-    # The recovered state may be older than the volume's last lineage, so only the lineages that it has left count.
-    if volume.recovery is not None and volume.recovery.is_pending:
-        return has_left_lineage(volume, recorded)
-    return resolve_lineage(volume, recorded) != get_lineage(volume)
 
 
 def is_other_data(view: StoreView, repository: BackupRepository, backup: Backup) -> bool:

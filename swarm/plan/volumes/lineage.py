@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
+from swarm.model.backups.repositories import Backup
 from swarm.model.features import Feature
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.local import Volume, VolumeLineage
@@ -50,6 +51,23 @@ def has_left_lineage(volume: Volume, lineage: str) -> bool:
     """Return whether the volume is known to have had this lineage before its current one."""
     record = volume.lineage
     return record is not None and lineage != get_lineage(volume) and lineage in (record.id, *record.former)
+
+
+def get_recorded_lineage(view: StoreView, backup: Backup, name: str) -> str:
+    """Return the lineage that a backup records for one of its volumes, or an empty string."""
+    repository = view.backups.get_repository(backup.repository)
+    return "" if repository is None else dict(zip(repository.volumes, backup.lineages, strict=False)).get(name, "")
+
+
+def has_other_lineage(view: StoreView, backup: Backup, name: str) -> bool:
+    """Return whether the volume has data, and the backup holds other data under its name."""
+    volume, recorded = view.volumes.get_by_name(name), get_recorded_lineage(view, backup, name)
+    if volume is None or not volume.homes:
+        return False
+    # The recovered state may be older than the volume's last lineage, so only the lineages that it has left count.
+    if volume.recovery is not None and volume.recovery.is_pending:
+        return has_left_lineage(volume, recorded)
+    return resolve_lineage(volume, recorded) != get_lineage(volume)
 
 
 def record_lineage(view: StoreView, before: Volume, after: Volume, restored: str | None = None) -> Volume:

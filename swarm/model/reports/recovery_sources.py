@@ -1,0 +1,60 @@
+"""Describes what can replace a volume's data if its node is lost. `plan/volumes/recovery_sources.py` decides that."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from swarm.classes import frozen
+from swarm.model.ids import NEVER, Instant
+from swarm.model.text.quantities import format_span
+from swarm.model.visibility import Redacted, Shown
+
+
+class RecoveryKind(StrEnum):
+    """The ways to continue without a volume's node."""
+
+    MEMBERS = "members"
+    """A majority of the service's members has the data. The lost member is replaced once its node is removed."""
+    COPY = "copy"
+    """A fence starts the failover to a copy."""
+    BACKUP = "backup"
+    """`swarm node fence --restore` restores a backup."""
+    OTHER_DATA = "other-data"
+    """Other nodes have data that a restore would replace: further primaries, or members that are no majority."""
+    NONE = "none"
+
+
+@frozen
+class RecoverySource:
+    """The data that can replace one volume."""
+
+    volume: Shown[str]
+    kind: Shown[RecoveryKind]
+    at: Shown[Instant] = NEVER
+    """The time at which the copy or the backup was taken."""
+    location: Shown[str] = ""
+    """The copy's node, the backup's target, or the nodes that have the other members or data."""
+    backup: Shown[str] = ""
+    """For BACKUP, the `Backup.id`."""
+    obstacle: Redacted[str] = ""
+    """The reason why a fence does not use the copy or the backup, followed by the operator's choices. Usually empty."""
+
+    @property
+    def is_restorable(self) -> bool:
+        """Whether `swarm node fence --restore` restores the volume."""
+        return self.kind is RecoveryKind.BACKUP and not self.obstacle
+
+
+def describe_recovery_source(source: RecoverySource, now: float) -> str:
+    """Return a phrase such as `copy on w2, 40 seconds old` or `backup in offsite, 7 minutes old`."""
+    match source.kind:
+        case RecoveryKind.MEMBERS:
+            return f"the members on {source.location} have the data"
+        case RecoveryKind.COPY:
+            return f"copy on {source.location}, {format_span(now - source.at)} old"
+        case RecoveryKind.BACKUP:
+            return f"backup in {source.location}, {format_span(now - source.at)} old"
+        case RecoveryKind.OTHER_DATA:
+            return f"the data on {source.location} may differ"
+        case RecoveryKind.NONE:
+            return "no copy and no backup"
