@@ -33,6 +33,7 @@ from swarm.wire.messages.host_checks import CheckPaths, CheckTasks, CreateDirect
 from swarm.wire.messages.image_uploads import OpenUploadOnNode
 from swarm.wire.messages.node import ReadLogs
 from swarm.wire.messages.traffic import ReadNodeCounters, ReadNodeLog
+from swarm.wire.messages.usage import ReadNodeHistory, ReadNodeSample
 from swarm.wire.messages.volume_moves import MeasureDirectories
 from swarm.wire.registry import find_declaration_by_tag, get_wire_tag
 
@@ -90,6 +91,8 @@ RELAY_RULES: Mapping[type, RelayRule] = {
     FindProjectOnNode: RelayRule(is_idempotent=True),
     ReadPathOnNode: RelayRule(is_idempotent=True),
     RunStepOnNode: RelayRule(is_idempotent=True),
+    ReadNodeSample: RelayRule(is_idempotent=True),
+    ReadNodeHistory: RelayRule(is_idempotent=True),
     # Older managers relay the remaining requests only in these forms.
     RunExecOnNode: RelayRule(is_idempotent=False, wrap=_keep_request),
     OpenUploadOnNode: RelayRule(is_idempotent=False, wrap=_keep_request),

@@ -1,10 +1,18 @@
-"""Defines the resource usage of tasks, as nodes measure it. It is never persisted, only held in the leader's memory."""
+"""Defines the resource usage of tasks, services and nodes, as nodes measure it. None of it is stored in Raft."""
 
 from __future__ import annotations
 
+from enum import StrEnum
+
 from swarm.classes import frozen
-from swarm.model.ids import TaskId
+from swarm.model.ids import Instant, NodeId, TaskId
+from swarm.model.specs import DiskSpace
 from swarm.model.visibility import Shown
+
+HISTORY_DURATION_S = 24 * 3600
+"""Seconds for which a node keeps its usage."""
+HISTORY_STEP_S = 60
+"""The resolution of the history, in seconds."""
 
 
 @frozen(weakref_slot=False)
@@ -30,3 +38,121 @@ class MetricFailure:
     metric_index: int
     """The position of the metric in the service's autoscaling rules."""
     error: str
+
+
+@frozen(weakref_slot=False)
+class ServiceUsage:
+    """The latest usage of a service, summed over its running tasks."""
+
+    name: Shown[str]
+    tasks: Shown[int] = 0
+    """The number of tasks that were measured."""
+    cpus: Shown[float] = 0.0
+    """The average number of cores used between the last two samples."""
+    memory_bytes: Shown[int] = 0
+    cpu_limit: Shown[float] = 0.0
+    """The sum of the tasks' limits in cores, or 0 if a task has no limit."""
+    memory_limit_bytes: Shown[int] = 0
+    """The sum of the tasks' limits, or 0 if a task has no limit."""
+
+
+@frozen(weakref_slot=False)
+class MachineUsage:
+    """The latest usage and the capacity of a whole machine, including whatever runs outside the cluster."""
+
+    cpus: Shown[float] = 0.0
+    cpu_capacity: Shown[float] = 0.0
+    memory_bytes: Shown[int] = 0
+    """The memory that is not available to new programs without swapping."""
+    memory_capacity_bytes: Shown[int] = 0
+    disks: Shown[tuple[DiskSpace, ...]] = ()
+    """The file systems of the state directory and the engine, fullest first."""
+
+
+@frozen(weakref_slot=False)
+class NodeUsage:
+    """The latest usage of a node."""
+
+    node_id: Shown[NodeId]
+    name: Shown[str]
+    machine: Shown[MachineUsage]
+
+
+class MissingReason(StrEnum):
+    """The reason why a reply lacks a node's usage."""
+
+    DOWN = "down"
+    OLDER = "older"
+    """The node runs an older version, or is held at one."""
+    NO_REPLY = "no-reply"
+    PARTIAL = "partial"
+    """The node replied, but left out some of its services."""
+
+
+@frozen(weakref_slot=False)
+class MissingNode:
+    """A node whose usage is missing from a reply, also from the sums of its services."""
+
+    node_id: Shown[NodeId]
+    name: Shown[str]
+    reason: Shown[MissingReason]
+
+
+@frozen
+class ClusterUsage:
+    """The latest usage of the services that have running tasks, and of the nodes. Both are sorted by memory, highest first."""
+
+    services: Shown[tuple[ServiceUsage, ...]] = ()
+    nodes: Shown[tuple[NodeUsage, ...]] = ()
+    missing_nodes: Shown[tuple[MissingNode, ...]] = ()
+
+
+@frozen
+class UsageSeries:
+    """The usage of a service or a node in consecutive steps. A value is None if nothing was measured in its step."""
+
+    name: Shown[str]
+    """The name of the service, which may have been removed since, or of the node."""
+    cpus: Shown[tuple[float | None, ...]] = ()
+    """The average number of cores used in each step."""
+    memory_bytes: Shown[tuple[int | None, ...]] = ()
+    """The highest sample in each step."""
+
+
+@frozen
+class UsageHistory:
+    """Past usage. All series have the same length, and value `i` covers the step that begins at `start + i * step_s`."""
+
+    start: Shown[Instant] = Instant(0.0)
+    step_s: Shown[int] = HISTORY_STEP_S
+    services: Shown[tuple[UsageSeries, ...]] = ()
+    """A series for each service that was measured in the range, summed over the nodes."""
+    nodes: Shown[tuple[UsageSeries, ...]] = ()
+    missing_nodes: Shown[tuple[MissingNode, ...]] = ()
+
+
+@frozen
+class NodeSample:
+    """One node's latest usage, as it reports it to the leader."""
+
+    machine: MachineUsage
+    services: tuple[ServiceUsage, ...] = ()
+    is_partial: bool = False
+
+
+@frozen
+class NodeHistory:
+    """One node's past usage, as it reports it to the leader."""
+
+    machine: UsageSeries | None = None
+    services: tuple[UsageSeries, ...] = ()
+    is_partial: bool = False
+
+
+@frozen
+class StepRange:
+    """`count` consecutive steps. `start` is in seconds since the Unix epoch. It and `step_s` are whole minutes."""
+
+    start: int
+    step_s: int
+    count: int

@@ -198,6 +198,7 @@ def list_reads(world: World) -> Iterator[Any]:
     yield backups.ListBackupTargets()
     yield alerts.ListAlerts(includes_resolved=True)
     yield from (certificates.ListCertificates(), traffic.GetTraffic(), traffic.GetAccessLog(10))
+    yield from (usage.GetClusterUsage(), usage.GetUsageHistory(Instant(0.0)))
     yield routes.CountRequestOutcomes("bank")
     yield from (routes.ListRoutes(), routes.WatchRoutes(tuple([service.id for service in store.services()])))
     yield routes.SetMaintenance(tuple(sorted(store.routes.list_hosts())), is_on=False)

@@ -36,6 +36,7 @@ from swarm.actors.manager.planner_loop import ControlLoop
 from swarm.actors.manager.rebalancer import Rebalancer
 from swarm.actors.manager.roles import RoleManager
 from swarm.actors.manager.scaler import Scaler
+from swarm.actors.manager.usage import UsageReader
 from swarm.actors.store.messages import ProposeChanges, ReadBarrier
 from swarm.actors.volumes.csi_controller import CsiController
 from swarm.actors.volumes.moves import VolumeMoveCoordinator
@@ -55,6 +56,7 @@ from swarm.runtime.actor import Actor
 from swarm.runtime.scope import Scope
 from swarm.wire.messages.backup_jobs import BACKUP_JOBS_ACTOR_NAME
 from swarm.wire.messages.backups import BACKUP_API_ACTOR_NAME
+from swarm.wire.messages.usage import USAGE_ACTOR_NAME
 from swarm.wire.messages.volume_restores import RESTORE_API_ACTOR_NAME
 
 STORE_REQUEST_TIMEOUT_S = 20.0
@@ -120,6 +122,7 @@ LEADER_ACTORS: tuple[LeaderActorDefinition, ...] = (
     LeaderActorDefinition("path-copies", PathCopier),
     LeaderActorDefinition("roles", RoleManager),
     LeaderActorDefinition("scaling", Scaler, on_wire=True),
+    LeaderActorDefinition(USAGE_ACTOR_NAME, lambda manager, term: UsageReader(manager), on_wire=True),
     LeaderActorDefinition("rebalancer", Rebalancer, on_wire=True),
     LeaderActorDefinition(AlertsPlanner.name, partial(_make_planner_loop, AlertsPlanner())),
     LeaderActorDefinition("alerts", AlertNotifier, on_wire=True),

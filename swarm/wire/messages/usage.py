@@ -1,5 +1,7 @@
-"""Messages about the resource usage of tasks. Nodes sample and report usage only while a service is autoscaled or a
-client is watching its usage.
+"""Messages about resource usage.
+
+Nodes report the usage of single tasks only while a service is autoscaled or a client is watching it. They always record
+the usage of each service and of the machine, which the leader reads on demand.
 """
 
 from __future__ import annotations
@@ -10,15 +12,27 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.features import ungated
-from swarm.model.ids import ServiceId
+from swarm.model.ids import Instant, NodeId, ServiceId
 from swarm.model.objects import TaskLease
 from swarm.model.specs import ScaleMetric
-from swarm.model.usage import MetricFailure, TaskUsage
+from swarm.model.usage import (
+    HISTORY_STEP_S,
+    ClusterUsage,
+    MetricFailure,
+    NodeHistory,
+    NodeSample,
+    StepRange,
+    TaskUsage,
+    UsageHistory,
+)
 from swarm.model.users import UserRole
 from swarm.runtime.message import Request
 from swarm.wire.audit_rules import AuditScope, audited
 from swarm.wire.permissions import allow
-from swarm.wire.registry import NODES, OPERATORS, At, Lane, wire_message
+from swarm.wire.registry import MANAGERS, NODES, OPERATORS, At, Lane, wire_message
+
+USAGE_ACTOR_NAME = "usage"
+NODE_USAGE_ACTOR_NAME = "node-usage"
 
 
 @frozen
@@ -70,3 +84,55 @@ class GetUsage(Request[tuple[TaskUsage, ...]]):
     services: tuple[ServiceId, ...]
     waits: bool = True
     """Whether to wait briefly for the first samples."""
+
+
+@wire_message("usage.latest", to=USAGE_ACTOR_NAME, at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
+@frozen
+class GetClusterUsage(Request[ClusterUsage]):
+    """Get the latest usage of all services and nodes, which the nodes sample every 10 seconds.
+
+    The request is cheap enough to poll. A node that does not respond delays the reply by at most 3 seconds. A leader
+    before `Feature.USAGE_HISTORY` fails with INVALID.
+    """
+
+    node_id: NodeId = NodeId("")
+    """The only node to include, or empty for all."""
+
+
+@wire_message("usage.history", to=USAGE_ACTOR_NAME, at=At.LEADER, roles=OPERATORS, lane=Lane.BULK)
+@allow(UserRole.VIEWER)
+@audited(AuditScope.DENIALS)
+@frozen
+class GetUsageHistory(Request[UsageHistory]):
+    """Get the usage in a time range, which is cut to the last day.
+
+    A node that does not respond delays the reply by at most 6 seconds. A leader before `Feature.USAGE_HISTORY` fails with
+    INVALID.
+    """
+
+    since: Instant
+    until: Instant | None = None
+    """The end of the range, or None for now."""
+    services: tuple[str, ...] = ()
+    """The names of the services. If there are none, the reply has all services, and also the nodes."""
+    node_id: NodeId = NodeId("")
+    """The only node to include, or empty for all."""
+    step_s: int = HISTORY_STEP_S
+    """The shortest step that is wanted. The leader chooses a longer one if the reply would be too large."""
+
+
+@wire_message("usage.node.latest", to=NODE_USAGE_ACTOR_NAME, at=At.NODE, roles=MANAGERS, lane=Lane.BULK)
+@frozen
+class ReadNodeSample(Request[NodeSample]):
+    """Get a node's latest sample."""
+
+
+@wire_message("usage.node.history", to=NODE_USAGE_ACTOR_NAME, at=At.NODE, roles=MANAGERS, lane=Lane.BULK)
+@frozen
+class ReadNodeHistory(Request[NodeHistory]):
+    """Get a node's series of the named services. Without names, get those of all services and of the machine."""
+
+    steps: StepRange
+    services: tuple[str, ...] = ()
