@@ -26,7 +26,7 @@ from swarm.model.features import VERSION, Reader
 from swarm.model.gates import compute_version
 from swarm.model.holds import Hold
 from swarm.model.ids import ClusterId, NodeId, NodeNumber, RaftId
-from swarm.model.specs import NEW_CLUSTER_SETTINGS, ClusterSettings, DiskSpace
+from swarm.model.specs import NEW_CLUSTER_SETTINGS, ClusterSettings, DiskSpace, MemorySpace
 from swarm.model.states import Availability
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
@@ -297,6 +297,10 @@ class NodePorts(Protocol):
 
     async def measure_disks(self, state: StateDir, directories: Sequence[str]) -> Sequence[DiskSpace]:
         """Measure the file systems that hold the state directory and `directories`. A hung disk blocks this call."""
+        ...
+
+    async def measure_memory(self) -> MemorySpace | None:
+        """Measure the memory that the node may use. Return None if the host does not report it."""
         ...
 
     async def post_webhook(self, url: str, request: WebhookRequest) -> WebhookResponse:

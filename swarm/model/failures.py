@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from attrs import field
+
 from swarm.classes import frozen
-from swarm.model.features import Feature, class_since
+from swarm.model.features import Feature, class_since, ungated
 from swarm.model.ids import NEVER, Instant, RevisionNumber, ServiceId, TaskId, Version
 from swarm.model.union_tags import union_tag
 
@@ -35,3 +37,4 @@ class TaskFailure:
     It is stored because the previous record may be evicted.
     """
     version: Version = Version(0)
+    is_out_of_memory: bool = field(default=False, metadata=ungated("`error` gives the same reason"))

@@ -168,6 +168,8 @@ class TaskStatus:
     """
     member: Shown[MemberStatus | None] = field(default=None, metadata=since(Feature.MEMBERS))
     """The result of a member's `ready` command, or None if the task has none."""
+    is_out_of_memory: Shown[bool] = field(default=False, metadata=ungated("`error` gives the same reason"))
+    """Whether the task has failed because the kernel killed it for lack of memory."""
 
     @property
     def is_unhealthy(self) -> bool:

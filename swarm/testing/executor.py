@@ -372,7 +372,8 @@ class SimulatedController:
         task.lines += [LogLine(Stream.STDERR, line.encode(), now) for line in task.script.err]
         self._machine.record_event("started", self._workload.task_id)
         if task.script.runs_s is not None:
-            task.schedule_exit(task.started_at + task.script.runs_s, Exit(task.script.exit_code))
+            exit = Exit(task.script.exit_code, is_out_of_memory=task.script.is_out_of_memory)
+            task.schedule_exit(task.started_at + task.script.runs_s, exit)
         task.notify_changed()
         self._machine.on_start(self._machine, task)
 

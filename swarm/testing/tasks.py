@@ -22,6 +22,8 @@ class TaskScript:
     runs_s: float | None = None
     """Seconds that the task runs before exiting, or None to run until it is stopped."""
     exit_code: int = 0
+    is_out_of_memory: bool = field(default=False, kw_only=True)
+    """Whether the exit after `runs_s` is a kill for lack of memory."""
     stop_s: float | None = 0.0
     """Seconds that the task takes to exit after the stop signal, or None to ignore the signal."""
     out: tuple[str, ...] = ()

@@ -17,7 +17,17 @@ from swarm.model.reports.conditions import Check
 from swarm.plan.alerts import no_leader
 from swarm.plan.backups.events import BackupAction
 from swarm.plan.cluster_events import RELEASE_ACTIONS, RUN_ACTIONS, TASK_ACTIONS, EventAction, EventSubject
-from swarm.plan.conditions import backups, catalog, certificates, members, nodes, services, task_volumes, volumes
+from swarm.plan.conditions import (
+    backups,
+    catalog,
+    certificates,
+    members,
+    memory,
+    nodes,
+    services,
+    task_volumes,
+    volumes,
+)
 from swarm.plan.conditions.rules import RULES, Rule
 from swarm.plan.ingress.certificate_events import CertificateAction
 from swarm.plan.volumes.events import VolumeAction
@@ -43,6 +53,7 @@ ALERT_DELAYS_S = {
     "ingress-down": nodes.INGRESS_GRACE_S,
     "majority-lost": members.MAJORITY_GRACE_S,
     "members-unready": members.UNREADY_GRACE_S,
+    "memory-low": memory.MEMORY_GRACE_S,
     "node-down": nodes.NODE_GRACE_S,
     "reboot-unfinished": nodes.REBOOT_GRACE_S,
     "release-failed": 0,
@@ -50,7 +61,9 @@ ALERT_DELAYS_S = {
     "run-failed": 0,
     "run-missed": 0,
     "service-down": services.SERVICE_GRACE_S,
+    "tasks-failing": 0,
     "tasks-unhealthy": 0,
+    "token-expiring": 0,
     "update-paused": services.PAUSE_GRACE_S,
     "volume-blocked": volumes.BLOCKED_GRACE_S,
 }

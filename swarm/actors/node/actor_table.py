@@ -22,6 +22,7 @@ from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.agent.messages import RefreshDescription
 from swarm.actors.agent.tasks.csi_mounts import CsiMounter
 from swarm.actors.alerts.disk_monitor import DiskMonitor, LowDiskReport
+from swarm.actors.alerts.memory_monitor import LowMemoryReport, MemoryMonitor
 from swarm.actors.context import NodeContext
 from swarm.actors.doctor.examiner import EXAMINER_ACTOR_NAME as EXAMINER
 from swarm.actors.doctor.examiner import Examiner
@@ -96,6 +97,7 @@ class NodeActorDependencies:
     executors: ExecutorRegistry
     underlay: Underlay = field(factory=lambda: Underlay(is_complete=False))
     low_disks: LowDiskReport = field(factory=LowDiskReport, kw_only=True)
+    low_memory: LowMemoryReport = field(factory=LowMemoryReport, kw_only=True)
     host_network: HostNetworkReport = field(factory=HostNetworkReport, kw_only=True)
     proxy: ProxyReport = field(factory=ProxyReport, kw_only=True)
     hidden_ports: HiddenPortStatus = field(factory=HiddenPortStatus, kw_only=True)
@@ -200,6 +202,11 @@ def _make_disk_monitor(dependencies: NodeActorDependencies) -> DiskMonitor:
         return await dependencies.node.ports.measure_disks(dependencies.node.state, directories)
 
     return DiskMonitor(measure_disks, dependencies.low_disks, dependencies.refresh_description)
+
+
+def _make_memory_monitor(dependencies: NodeActorDependencies) -> MemoryMonitor:
+    measure = dependencies.node.ports.measure_memory
+    return MemoryMonitor(measure, dependencies.low_memory, dependencies.refresh_description)
 
 
 def _make_proxy_actor(dependencies: NodeActorDependencies) -> ProxyActor:
@@ -323,6 +330,7 @@ NODE_ACTORS = (
     NodeActorEntry("host_network", _prepare_host_network_monitor),
     NodeActorEntry("agent", _prepare_agent_actor, on_wire=True),
     NodeActorEntry("disks", make_simple_opener(_make_disk_monitor)),
+    NodeActorEntry("memory", make_simple_opener(_make_memory_monitor)),
     NodeActorEntry(
         "exec", make_simple_opener(lambda parts: ExecRelay(parts.node, parts.front.get_manager_context)), on_wire=True
     ),
@@ -367,6 +375,7 @@ def _build_base_description(dependencies: NodeActorDependencies, data_plane: Dat
         network_mtu=dependencies.host_network.facts.mtu,
         routes=dependencies.host_network.facts.routes,
         low_disks=dependencies.low_disks.disks,
+        low_memory=dependencies.low_memory.memory,
         restore_room=None if dependencies.directories is None else dependencies.directories.space.restore_room,
         proxy_error=proxy.error,
         refused_certificates=proxy.refused_certificates,

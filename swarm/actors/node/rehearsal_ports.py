@@ -23,7 +23,7 @@ LOCAL_PORTS = frozenset({
     "clock", "entropy", "open_state", "open_local", "open_docker_socket", "open_containers_socket", "open_http",
     "dial_engine", "open_log_store", "open_task_store", "open_task_files", "check_executor", "make_volume_access",
     "make_prune_guard", "has_proxy", "hostname", "get_full_hostname", "detect_advertise_host", "get_interface_address",
-    "freeze_processes", "measure_usage", "measure_disks", "check_machine", "pid",
+    "freeze_processes", "measure_usage", "measure_disks", "measure_memory", "check_machine", "pid",
     "make_host_network", "has_address", "is_machine_stopping",
     "extend_stop_timeout",
     # These reach only the cluster's nodes, and a rehearsal has one. The image mover also reads from registries.

@@ -21,7 +21,7 @@ from swarm.executors.capabilities import SharesImages
 from swarm.executors.registry import AUTO_EXECUTOR_NAME, ExecutorRegistry, open_executors
 from swarm.model.addresses.host_port import is_loopback
 from swarm.model.ids import ClusterId, NodeId, NodeNumber
-from swarm.model.specs import DiskSpace
+from swarm.model.specs import DiskSpace, MemorySpace
 from swarm.model.volumes.prune_guard import PRUNE_GUARD_FILE
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
@@ -55,6 +55,7 @@ from swarm.ports.storage.paths import CONTAINERS_SOCKET, RESTIC_CACHE
 from swarm.ports.storage.state_dir import StateDir, open_state_dir
 from swarm.ports.storage.task_files import DiskTaskFiles, TaskFiles, list_task_file_roots
 from swarm.ports.storage.task_store import SqliteTaskStore, TaskStore
+from swarm.ports.system.available_memory import measure_memory
 from swarm.ports.system.checkup import collect_machine_facts
 from swarm.ports.system.disk_space import measure_disk_space
 from swarm.ports.system.dns_handover import connect_to_interim_resolver
@@ -341,6 +342,10 @@ class SystemPorts:
     async def measure_disks(self, state: StateDir, directories: Sequence[str]) -> Sequence[DiskSpace]:
         """Measure the file systems in a thread, since a disk may hang."""
         return await threads.run_sync(measure_disk_space, [str(state.root), *directories], abandon_on_cancel=True)
+
+    async def measure_memory(self) -> MemorySpace | None:
+        """Read the kernel's figures in a thread, since they are slow to collect on a host that is short of memory."""
+        return await threads.run_sync(measure_memory, abandon_on_cancel=True)
 
     def make_internet(self) -> Internet:
         """Return the host's resolver and an HTTP client."""

@@ -102,7 +102,7 @@ class TaskDiskState:
         if exit.code == 0 and leftover_count:
             return evolve(exit, detail=_describe_killed_leftovers(leftover_count))
         if exit.code != 0 and cgroups.was_oom_killed(cgroups.find_task_cgroups(self.homes, self.layout.task_id)):
-            return evolve(exit, detail=OUT_OF_MEMORY)
+            return evolve(exit, detail=OUT_OF_MEMORY, is_out_of_memory=True)
         return exit
 
     async def stop(self, number: int, grace_s: float) -> bool:

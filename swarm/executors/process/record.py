@@ -75,7 +75,7 @@ class TaskRecord:
         if self.was_halted or (self.was_signaled and self.boot != boot):
             return HALTED_EXIT
         if self.has_exceeded:
-            return Exit(self.exit_code, OUT_OF_MEMORY)
+            return Exit(self.exit_code, OUT_OF_MEMORY, is_out_of_memory=True)
         if self.exit_code is not None:
             return Exit(self.exit_code, self.failure or describe_exit(self.exit_code))
         if not self.was_started:

@@ -60,6 +60,8 @@ class Check(StrEnum):
     """A disk is short of inodes."""
     DISK_SPEED = "disk-speed"
     """A manager's disk takes over 100 ms for a write."""
+    MEMORY = "memory"
+    """A node is short of memory."""
     KERNEL_TABLE = "kernel-table"
     """A kernel table, such as connection tracking, is 80% full."""
     KERNEL_SETTING = "kernel-setting"

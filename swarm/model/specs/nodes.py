@@ -124,6 +124,14 @@ class DiskSpace:
 
 
 @frozen(weakref_slot=False)
+class MemorySpace:
+    """The size of a node's memory, and the part of it that is free or holds caches that the kernel can drop."""
+
+    size_bytes: Shown[int]
+    available_bytes: Shown[int]
+
+
+@frozen(weakref_slot=False)
 class Gpu:
     """A GPU that a node has detected."""
 
@@ -225,6 +233,8 @@ class NodeDescription:
     """The `version` that a held node will report once the upgrade is finalized, or 0 if the node is not held."""
     is_shutting_down: Shown[bool] = field(default=False, metadata=ungated("without it, `node-down` fires sooner"))
     """Whether the node's machine has begun an orderly shutdown. The node's next registration clears it."""
+    low_memory: Shown[MemorySpace | None] = field(default=None, metadata=ungated("without it, no shortage is reported"))
+    """The memory as measured when it became scarce (see `plan/conditions/memory.py`), or None if there is enough."""
 
     @property
     def program_version(self) -> int:

@@ -1,31 +1,44 @@
-"""Finds services whose running revision uses settings that its deployer is no longer allowed to use. Pure.
-
-Such a revision was stored by an earlier release with weaker checks, or by a deployer who has since lost host
-privileges. It keeps running until an admin acts.
-"""
+"""Declares the conditions of users' access: settings that a deployer may no longer use, and tokens that expire. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
 from swarm.model.access.privileges import Requirement
+from swarm.model.cluster import Cluster
+from swarm.model.features import Feature
 from swarm.model.ids import Instant, is_id
 from swarm.model.objects import Revision, Service
 from swarm.model.reports.conditions import Check, Level
 from swarm.model.specs import ServiceSpec
 from swarm.model.store.view import StoreView
-from swarm.model.users import USER_PREFIX, User, UserRole, owns_name
+from swarm.model.users import USER_PREFIX, AccessToken, User, UserRole, owns_name
 from swarm.plan.access.requirements import find_requirements
 from swarm.plan.access.revisions import find_refused_requirements
 from swarm.plan.conditions.phrases import quote_for_shell
-from swarm.plan.conditions.rules import Problem, condition
-from swarm.plan.conditions.subjects import SERVICE
+from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, condition
+from swarm.plan.conditions.subjects import CLUSTER, CLUSTER_ID, SERVICE
 from swarm.plan.formatting import format_list
+from swarm.plan.volumes.failover import format_utc_date
+
+TOKEN_EXPIRING = "token-expiring"
+DAY_S = 86_400.0
+TOKEN_WARNING_S = 14 * DAY_S
+TOKEN_WARNING_RATIO_MAX = 1 / 3
+"""The largest part of a token's lifetime during which it is reported."""
+TOKEN_LIFETIME_MIN_S = 7 * DAY_S
+"""The lifetime up to which a token counts as temporary, and is meant to expire."""
+EXPIRED_TOKEN_REPORT_S = 7 * DAY_S
+"""Seconds for which an expired token is still reported. Resolving the alert at the expiry would look like a repair."""
 
 
 @condition("excess-privileges", SERVICE, Check.ACCESS)
 def assess_privileges(view: StoreView, service: Service, now: Instant) -> Iterator[Problem]:
-    """Report a service with a setting that its deployer may no longer use."""
+    """Report a service with a setting that its deployer may no longer use.
+
+    Its revision was stored by an earlier release with weaker checks, or by a deployer who has since lost host
+    privileges. It keeps running until an admin acts.
+    """
     problem: Problem | None = None
     former: ServiceSpec | None = None
     for revision in view.revisions_of(service.id):
@@ -91,3 +104,49 @@ def _describe_requirement(requirement: Requirement) -> str:
     if requirement.privilege is None:
         return f"{requirement.option} names another stack's object"
     return f"{requirement.text} needs host privileges ({requirement.privilege.value})"
+
+
+@condition(TOKEN_EXPIRING, CLUSTER, Check.ACCESS, alert=Feature.EARLY_WARNINGS)
+def assess_tokens(view: StoreView, cluster: Cluster, now: Instant) -> Evaluation:
+    """Report an access token in use that expires within 14 days and within a third of its lifetime.
+
+    Every user sees conditions and alerts, but only admins see other users' tokens, so the text names no user or token.
+    """
+    tokens = [it for user in cluster.people for it in user.access_tokens if _is_relied_on(it, user, now)]
+    due = [token for token in tokens if _get_warning_time(token) <= now]
+    if not due:
+        next_at = min(map(_get_warning_time, tokens), default=None)
+        return Healthy("no access token in use is about to expire", expires_at=next_at)
+    first_at = min(token.expires_at for token in due)
+    expiry = f"{'expired' if first_at <= now else 'expires'} on {format_utc_date(first_at)}"
+    text = (
+        f"an access token {expiry}" if len(due) == 1 else f"{len(due)} access tokens need replacing; the first {expiry}"
+    )
+    text += "; find it with `swarm user ls`, create a new one with `swarm user token NAME`, and revoke the old one"
+    # Each further token raises the alert again. Revoking one of several does not.
+    alert = view.alerts.get_firing(TOKEN_EXPIRING, CLUSTER_ID)
+    occurrence = max(int(max(map(_get_warning_time, due))), 0 if alert is None else alert.occurrence)
+    label = "token expired" if first_at <= now else "token expiring"
+    return Problem(Level.WARNING, label, text, "swarm user ls", occurrence=occurrence)
+
+
+def _get_warning_time(token: AccessToken) -> Instant:
+    lifetime_s = token.expires_at - token.created_at
+    return Instant(token.expires_at - min(TOKEN_WARNING_S, TOKEN_WARNING_RATIO_MAX * lifetime_s))
+
+
+def _is_relied_on(token: AccessToken, user: User, now: Instant) -> bool:
+    """Return True if something may break when the token expires, or has recently broken.
+
+    A token is replaced once a later one for the same purpose is in use, and it has not been used since that was created.
+    """
+    is_temporary = round(token.expires_at - token.created_at) <= TOKEN_LIFETIME_MIN_S
+    if is_temporary or not token.last_used_at or now >= token.expires_at + EXPIRED_TOKEN_REPORT_S:
+        return False
+    return not any(
+        other.description == token.description
+        and other.expires_at > token.expires_at
+        and other.last_used_at
+        and other.created_at > token.last_used_at
+        for other in user.access_tokens
+    )

@@ -21,6 +21,7 @@ from swarm.plan.conditions import (  # noqa: F401
     jobs,
     leases,
     members,
+    memory,
     nodes,
     one_shot,
     rehearsals,

@@ -14,6 +14,7 @@ from swarm.model.backups.targets import BackupTarget
 from swarm.model.certificates import HostCertificate, to_wildcard
 from swarm.model.cluster import Cluster
 from swarm.model.events import Event
+from swarm.model.failures import TaskFailure
 from swarm.model.ids import NodeId, ServiceId
 from swarm.model.objects import Node, Service, Task
 from swarm.model.reports.conditions import SubjectType
@@ -44,7 +45,7 @@ _SERVICE_SCOPE = SCOPE_PREFIX + "service:"
 def list_affected_objects(event: Event) -> Iterator[ObjectKey]:
     """Yield the objects and the scopes whose conditions the event may change."""
     match event.object:
-        case Task(service_id=service_id):
+        case Task(service_id=service_id) | TaskFailure(service_id=service_id):
             yield SubjectType.SERVICE, service_id
         case Node() as node:
             yield from _list_affected_by_node(event, node)

@@ -44,6 +44,7 @@ def describe_failure(view: StoreView, task: Task) -> TaskFailure:
         task.created_at,
         error[:ERROR_CHARACTERS_MAX],
         status.exit_code,
+        is_out_of_memory=status.is_out_of_memory,
     )
 
 

@@ -27,6 +27,8 @@ from swarm.plan.services.restart import (
 
 FAILURE_TIMES_MAX = 1000
 """The maximum number of failure times in a status, which then takes 9 KB. Older failures do not count toward a window."""
+FAILURE_TIMES_MIN = 5
+"""The number of failure times that a status keeps under any policy, for the condition `tasks-failing`."""
 _USABLE_ROLES = (DirectoryRole.PRIMARY, DirectoryRole.UNMARKED, DirectoryRole.OPAQUE)
 
 
@@ -57,11 +59,13 @@ def plan_in_place_restart(ended_task: Task, spec: ServiceSpec, earlier_tasks: It
     if status.state in NODE_LOSS_STATES:  # a stop from outside uses no attempt
         return InPlaceRestarts(before.count + 1, before.attempts, 0.0, before.failed_at, was_stable=is_stable)
     kept = min(policy.max_attempts, FAILURE_TIMES_MAX) if policy.window_s > 0 else 0
+    if status.state is TaskState.FAILED:
+        kept = max(kept, FAILURE_TIMES_MIN)
     return InPlaceRestarts(
         before.count + 1,
         compute_restart_count(ended_task, ended_task.revision, policy),
         compute_restart_delay_s(ended_task, policy),
-        (*before.failed_at, status.at)[-kept:] if kept else (),
+        (*before.failed_at, status.at)[-kept:] if kept else before.failed_at,
         was_stable=is_stable,
     )
 

@@ -18,7 +18,7 @@ from attrs import define, field
 from swarm.classes import frozen
 from swarm.executors.base import Executor
 from swarm.model.ids import Instant, NodeId, NodeNumber, TaskId
-from swarm.model.specs import DiskSpace
+from swarm.model.specs import DiskSpace, MemorySpace
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.doctor.facts import MachineFacts
@@ -136,6 +136,8 @@ class SimMachine:
     """
     disks: tuple[DiskSpace, ...] = field(default=(), kw_only=True)
     """The free space that the host measures on its disks."""
+    memory_space: MemorySpace | None = field(default=None, kw_only=True)
+    """The memory that the host measures."""
     post_webhook: Callable[[str, WebhookRequest], Awaitable[WebhookResponse]] | None = field(default=None, kw_only=True)
     """The receiver of the host's requests to webhooks."""
     proxy: MemoryProxy = field(factory=MemoryProxy, kw_only=True)

@@ -18,7 +18,7 @@ from swarm.executors.capabilities import LoadBalancing, Networking, SharesImages
 from swarm.executors.registry import ExecutorRegistry
 from swarm.model.addresses.subnets import NodeNetwork
 from swarm.model.ids import NodeNumber
-from swarm.model.specs import DiskSpace
+from swarm.model.specs import DiskSpace, MemorySpace
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.doctor.facts import MachineFacts
@@ -265,6 +265,11 @@ class SimPorts:
         """Return the disks that the scenario has configured for the host."""
         await trio.lowlevel.checkpoint()
         return self.machine.disks
+
+    async def measure_memory(self) -> MemorySpace | None:
+        """Return the memory that the scenario has configured for the host."""
+        await trio.lowlevel.checkpoint()
+        return self.machine.memory_space
 
     async def post_webhook(self, url: str, request: WebhookRequest) -> WebhookResponse:
         """Pass the request to the scenario's receiver. Without one, the connection is refused."""

@@ -9,13 +9,15 @@ from attrs import evolve
 
 from swarm.model.addresses.published_ports import MESH_PLUGIN
 from swarm.model.changes import Advance, Create, Delete, Kind, Update
+from swarm.model.failures import TaskFailure
 from swarm.model.health import FailedProbe, ProbeStage
-from swarm.model.ids import Instant, NodeId, Slot
+from swarm.model.ids import Instant, NodeId, Slot, TaskId
 from swarm.model.objects import Task
 from swarm.model.readiness import MemberStatus
-from swarm.model.specs import CronSchedule, DiskSpace, Members, ReplicatedJob, RestartPolicy, UpdateConfig
+from swarm.model.specs import CronSchedule, DiskSpace, Members, MemorySpace, ReplicatedJob, RestartPolicy, UpdateConfig
 from swarm.model.stacks import Release, ReleaseResult, Stack
 from swarm.model.states import NodeState, RestartCondition, TaskState
+from swarm.model.users import AccessToken, User
 from swarm.model.volumes.inventory import DataMount, DataMountKind
 from swarm.model.volumes.replicas import ReplicationPolicy, VolumeReplica
 from swarm.plan.nodes.task_step import mark_health
@@ -102,6 +104,18 @@ class IncidentWorld(HealthWorld):
         copies = self.store.volumes.get_by_name("data").copies
         self.change_volume(copies=evolve(copies, rule=ReplicationPolicy(1, 60), kept=(copy,)))
 
+    def kill_for_memory(self) -> None:
+        """Record that a task of web was killed every two minutes."""
+        web = self.service()
+        for age_s in (240, 120, 0):
+            id, at = TaskId(f"killed{len(self.store.failures.all())}"), Instant(self.now - age_s)
+            self.commit(Create(TaskFailure(id, web.id, web.revision, at, exit_code=137, is_out_of_memory=True)))
+
+    def set_token(self, days_left: int) -> None:
+        token = AccessToken("t", "", Instant(self.now + days_left * 86400), last_used_at=self.now)
+        token = evolve(token, created_at=Instant(token.expires_at - 90 * 86400))
+        self.commit(Update(evolve(self.store.cluster, people=(User("ci", access_tokens=(token,)),))))
+
 
 def _make_job(version: str) -> Any:
     job = spec("dump", version=version, mode=ReplicatedJob(), restart=RestartPolicy(RestartCondition.NONE))
@@ -141,4 +155,10 @@ INCIDENTS: dict[str, Callable[[IncidentWorld], object]] = {
     "a second member falls behind": lambda it: it.report_members(1),
     "the members catch up": lambda it: it.report_members(3),
     "the leader changes": lambda it: it.new_leader(),
+    "web leaks memory": lambda it: (it.scale(2), it.kill_for_memory()),
+    "the leak is fixed": lambda it: it.deploy("3"),
+    "memory runs low": lambda it: it.describe_nodes("w2", low_memory=MemorySpace(4 * GIB, GIB // 8)),
+    "memory is freed": lambda it: it.describe_nodes("w2", low_memory=None),
+    "a token nears its expiry": lambda it: it.set_token(10),
+    "the token is replaced": lambda it: it.set_token(90),
 }

@@ -52,7 +52,7 @@ def test_crash_loop_is_reported() -> None:
     world.broken.add("1")
     world.create(spec())
     world.pass_time(30)
-    assert [it.partition(":")[0] for it in list_texts(world)] == [
+    assert sorted(it.partition(":")[0] for it in list_texts(world)) == [
         "service web has no running task",
         "service web keeps failing",
     ]

@@ -396,7 +396,7 @@ def compute_next_status(old_status: TaskStatus, step: TaskStep, outcome: Operati
         case HealthCheckFailed(exit=exit, probe=probe):
             return evolve(mark_failed(old_status, str(outcome), now, exit.code), failed_probe=probe)
         case TaskExited(exit=exit):
-            return mark_failed(old_status, str(outcome), now, exit.code)
+            return evolve(mark_failed(old_status, str(outcome), now, exit.code), is_out_of_memory=exit.is_out_of_memory)
         case ExecutorError():
             return mark_failed(old_status, str(outcome), now)
         case Running() as running:
@@ -413,7 +413,7 @@ def compute_next_status(old_status: TaskStatus, step: TaskStep, outcome: Operati
                 image_volumes=running.image_volumes,
             )
         case Exit(code=code, detail=detail) if step.operation in (TaskOperation.WAIT, TaskOperation.INTERRUPT):
-            return mark_exited(old_status, code, detail, now)
+            return evolve(mark_exited(old_status, code, detail, now), is_out_of_memory=outcome.is_out_of_memory)
         case Exit(code=code):
             return mark_stopped(old_status, code, now)
         case None:

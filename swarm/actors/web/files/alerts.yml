@@ -80,6 +80,13 @@ groups:
           summary: "Tasks of service {{ $labels.service }} keep failing"
           description: "The reason: swarm svc why {{ $labels.service }}; their output: swarm svc logs {{ $labels.service }}"
 
+      - alert: SwarmTasksFailing
+        expr: swarm_alert_firing{kind="tasks-failing"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "Tasks of service {{ $labels.name }} crash or are killed again and again"
+          description: "The reason: swarm svc why {{ $labels.name }}"
+
       - alert: SwarmUpdatePaused
         expr: swarm_service_update_paused == 1
         labels: {severity: warning}
@@ -195,6 +202,20 @@ groups:
         annotations:
           summary: "A disk of node {{ $labels.name }} is nearly full"
           description: "It holds the node's state or the engine's images and volumes. Which one: swarm alert status"
+
+      - alert: SwarmMemoryLow
+        expr: swarm_alert_firing{kind="memory-low"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.name }} is short of memory"
+          description: "The kernel may kill tasks. What uses the memory: swarm stats"
+
+      - alert: SwarmTokenExpiring
+        expr: swarm_alert_firing{kind="token-expiring"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "An access token is about to expire, or has expired"
+          description: "Which one: swarm user ls"
 
       - alert: SwarmIngressDown
         expr: swarm_alert_firing{kind="ingress-down"} == 1
