@@ -77,10 +77,7 @@ def _describe_startup_delay(ctx: ServiceContext, task: Task) -> str:
 
 
 def describe_startup_step(task: Task, spec: ServiceSpec) -> str:
-    """Describe the startup step that a task is in, or return an empty string if there is nothing to report.
-
-    Until a probe has failed, only the engine knows whether a container's image defines a health check.
-    """
+    """Describe the startup step that a task is in, or return an empty string if there is nothing to report."""
     if task.status.state is TaskState.STARTING and task.status.failed_probe is not None:
         return task.status.failed_probe.describe_wait()
     if not isinstance(spec.task.runtime, ContainerSpec):
@@ -93,10 +90,24 @@ def describe_startup_step(task: Task, spec: ServiceSpec) -> str:
             joined = "joining the network and " if spec.task.networks else ""
             return f"{joined}pulling the image if it is not on the node"
         case TaskState.STARTING if task.status.writer_conflict is None:
-            has_database = task.data_check is not None and bool(task.data_check.records)
-            first = "the task to open its database, and for " if has_database else ""
-            return f"waiting for {first}the health check to run, if there is one"
+            return _describe_container_start(task, spec.task.runtime)
     return ""
+
+
+def _describe_container_start(task: Task, container: ContainerSpec) -> str:
+    has_database = task.data_check is not None and bool(task.data_check.records)
+    first = "the task to open its database" if has_database else "the container to start"
+    test = () if container.health is None else container.health.test
+    if not test:
+        # Until a probe has failed, only the engine knows whether the image defines a health check.
+        return f"waiting for {first}, and for its image's health check if it has one"
+    if test[0] == "NONE":
+        return f"waiting for {first}"
+    return (
+        f"waiting for {first}, and for the health check to pass"
+        if has_database
+        else "waiting for the health check to pass"
+    )
 
 
 def _describe_long_grace_period(ctx: ServiceContext, task: Task) -> str:

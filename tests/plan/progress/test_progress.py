@@ -415,7 +415,7 @@ def test_slow_starting_container_reports_what_it_waits_for() -> None:
     assert get_progress(world).blocked == (), "that it was assigned says nothing"
     for state, words in (
         (TaskState.PREPARING, "preparing on a: pulling the image"),
-        (TaskState.STARTING, "starting on a: waiting for the health check"),
+        (TaskState.STARTING, "starting on a: waiting for the container to start"),
     ):
         world.report(task.id, state)
         assert get_progress(world).blocked == ()
