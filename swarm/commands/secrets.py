@@ -53,7 +53,7 @@ def create(
         parsed_labels = parse_pairs(labels, "--label")
     if (file is None) is not bool(driver):
         exit_with_usage_error(f"secret {name} needs either FILE or --driver: FILE is a path, or - for standard input")
-    data = b"" if file is None else _read_content(kind, name, file)
+    data = b"" if file is None else _read_content(context, kind, name, file)
     view = context.ask(CreateFile(kind, name, data, parsed_labels, template, driver))
     context.show(view, [view.name])
 
@@ -75,7 +75,7 @@ def update(
         )
     with report_usage_errors():
         labels = parse_pairs(label_add, "--label-add")
-    data = None if file is None else _read_content(kind, name, file)
+    data = None if file is None else _read_content(context, kind, name, file)
     written = context.ask(UpdateFile(kind, name, data, labels, tuple(label_rm)))
     view = written.file
     context.show(view, [view.name])
@@ -106,13 +106,16 @@ def remove(context: Context, kind: FileKind, names: Sequence[str]) -> None:
     context.show(views, removed_names)
 
 
-def _read_content(kind: FileKind, name: str, file: str) -> bytes:
+def _read_content(context: Context, kind: FileKind, name: str, file: str) -> bytes:
     """Read the content of a secret or config, without modifying it. If the content exceeds the size limit, stop reading
     and exit with a usage error.
     """
     bytes_max = FILE_BYTES_MAX[kind]
-    if file == "-":
-        data = _prompt_for_content(kind, name) if sys.stdin.isatty() else sys.stdin.buffer.read(bytes_max + 1)
+    if file == "-" and sys.stdin.isatty():
+        context.require_daemon()
+        data = _prompt_for_content(kind, name)
+    elif file == "-":
+        data = sys.stdin.buffer.read(bytes_max + 1)
     else:
         try:
             with Path(file).open("rb") as opened:

@@ -111,7 +111,7 @@ def test_secret_typed_at_a_terminal_is_not_echoed(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(secrets, "getpass", lambda prompt: f"typed at {prompt}")
     daemon = Daemon("")
     secrets.create(daemon, SECRET, "key", "-", [])
-    assert daemon.asked[0].data == b"typed at key: "
+    assert daemon.asked[-1].data == b"typed at key: "
 
 
 def test_secret_driver_is_an_alternative_to_a_file(capsys: pytest.CaptureFixture[str]) -> None:

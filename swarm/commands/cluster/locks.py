@@ -85,6 +85,7 @@ def unlock(context: Context, source: str | None) -> None:
             "or pass - or @FILE"
         )
     if source is None and sys.stdin.isatty():
+        context.require_daemon()
         key = getpass("Unlock key: ")
     else:
         key = read_secret(source or "-", "", "swarm unlock") or ""

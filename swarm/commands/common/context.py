@@ -109,6 +109,12 @@ class Context:
                 refresh_managers_once(client)
             return reply
 
+    def require_daemon(self) -> None:
+        """Exit unless a daemon answers. A command calls this before it prompts the user or works for a long time."""
+        from swarm.wire.messages.node import GetNodeStatus
+
+        self.ask(GetNodeStatus())
+
     def update_with_retry(self, build_request: Callable[[], Request[R]]) -> R:
         """Send the update request that `build_request` builds from freshly read state. If another client modifies the
         object concurrently, rebuild the request and retry.
@@ -169,9 +175,7 @@ def log_in_to_ssh_server(socket: str) -> None:
     A command calls this if it makes its first connection on another thread, or after it has taken over the signals.
     """
     if is_ssh_login(socket):
-        from swarm.wire.messages.node import GetNodeStatus
-
-        Context(socket).ask(GetNodeStatus())
+        Context(socket).require_daemon()
 
 
 def is_ssh_login(socket: str) -> bool:

@@ -109,6 +109,7 @@ def receive(context: Context, nodes: Sequence[str], wait: WaitOptions) -> None:
         exit_with_usage_error(
             "expected images on standard input, as in `docker save app | ssh root@m1 swarm image receive`"
         )
+    context.require_daemon()
     try:
         loaded = Engine(apply_docker_context(os.environ) if uses_login(context) else os.environ).ask(
             _load_from_stdin, failing_is_final=True

@@ -48,6 +48,8 @@ def login(context: Context, registry: str, username: str | None, *, password_std
         )
     if not username and not sys.stdin.isatty():
         exit_with_usage_error("--username is missing")
+    if sys.stdin.isatty():
+        context.require_daemon()
     user = username or input("Username: ")
     if command:
         _store_renewable_login(context, host, RegistryLogin(user, "", command))

@@ -58,6 +58,8 @@ def format_start_advice(socket: str) -> str:
     """
     root = Path(socket).parent
     if not os.path.exists(root / NODE_FILE):
+        if root == default_state_dir():
+            return _format_workstation_advice()
         return (
             "create a node with `swarm up --detach` or `swarm join`, or specify a running daemon's socket with --socket"
         )
@@ -70,3 +72,20 @@ def format_start_advice(socket: str) -> str:
         return f"systemd is starting or stopping it; try again shortly, or see `{systemctl} status swarm`"
     command = f"swarm up{format_state_dir_flag(root)} --detach" if unit is None else f"{systemctl} start swarm"
     return f"start it with `{command}`, or specify another daemon's socket with --socket"
+
+
+def _format_workstation_advice() -> str:
+    """Return advice for a machine that is not a node, and on which no login is selected."""
+    from swarm.ports.storage import user_logins
+
+    try:
+        names = user_logins.list_contexts()
+    except OSError:  # as with another user's home directory, under sudo or su
+        names = []
+    if names:
+        name = shlex.quote(names[0]) if len(names) == 1 else "NAME"
+        return f"no login is selected: run `swarm context use {name}`; `swarm context ls` lists the saved ones"
+    return (
+        "you are not logged in to a cluster: create one with `swarm setup root@SERVER`, log in to one with `swarm login`, "
+        "or start one on this machine with `swarm up --detach`"
+    )
