@@ -44,6 +44,22 @@ class RestoreApi(OperatorApiActor):
 
         self._write_then_read(turn, decide, build_reply)
 
+    @handles(api.RestoreFencedVolume)
+    def restore_fenced_volume(self, request: api.RestoreFencedVolume, turn: Turn[api.RestoreView | None]) -> None:
+        author, new_id = self._get_author(turn), self._manager.entropy.new()
+
+        def decide(view: StoreView) -> tuple[Transaction, ReplyBuilder[api.RestoreView | None]]:
+            name, now = format_author_name(view, author), self._clock.now()
+            id, transaction = volume_restores.start_fenced_restore(view, request.who, request.name, name, new_id, now)
+
+            def build_reply(after: StoreView) -> api.RestoreView | None:
+                operation = after.backups.get_operation(id)
+                return None if operation is None else volume_restores.build_restore_view(after, operation)
+
+            return transaction, build_reply
+
+        self._serve_write(turn, decide)
+
     @handles(api.InspectRestore)
     def inspect_restore(self, request: api.InspectRestore, turn: Turn[api.RestoreView]) -> None:
         author = self._get_author(turn)

@@ -8,6 +8,7 @@ from swarm.actors.control.requests import OperatorApiActor
 from swarm.actors.control.slices import run_in_slices
 from swarm.model.changes import Transaction
 from swarm.model.ids import Instant
+from swarm.model.reports.recovery_sources import AffectedVolume
 from swarm.model.store.view import StoreView
 from swarm.plan.losses.backups import preview_backup_losses
 from swarm.plan.losses.mounts import list_mount_losses
@@ -18,11 +19,13 @@ from swarm.plan.requests.backup_targets import update_target
 from swarm.plan.requests.lookup import find_node, find_service
 from swarm.plan.requests.volume_directories import preview_promotion
 from swarm.plan.requests.volumes import find_volume
+from swarm.plan.volumes.explain import list_affected_volumes
 from swarm.plan.volumes.left_behind import list_node_update_losses
 from swarm.runtime.actor import handles
 from swarm.runtime.turn import Turn
 from swarm.wire.messages import losses as api
 from swarm.wire.messages.backups import SetBackupPolicy, UpdateBackupTarget
+from swarm.wire.messages.what_if import PreviewNodeLoss
 
 _Losses = tuple[api.DataLoss, ...]
 
@@ -51,6 +54,12 @@ class LossesApi(OperatorApiActor):
     @handles(api.PreviewNodeRemoval)
     def preview_node_removal(self, request: api.PreviewNodeRemoval, turn: Turn[_Losses]) -> None:
         self._serve_read(turn, False, lambda view: list_node_losses(view, find_node(view, request.who).id))
+
+    @handles(PreviewNodeLoss)
+    def preview_node_loss(self, request: PreviewNodeLoss, turn: Turn[tuple[AffectedVolume, ...]]) -> None:
+        self._serve_read(
+            turn, False, lambda view: list_affected_volumes(view, find_node(view, request.who), self._clock.now())
+        )
 
     @handles(api.PreviewNodeUpdate)
     def preview_node_update(self, request: api.PreviewNodeUpdate, turn: Turn[_Losses]) -> None:

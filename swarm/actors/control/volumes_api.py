@@ -20,6 +20,7 @@ from swarm.plan.requests import volume_directories
 from swarm.plan.requests import volumes as volume_requests
 from swarm.plan.requests.backup_status import add_backup_statuses
 from swarm.plan.requests.lookup import find_node
+from swarm.plan.volumes.explain import add_recovery_source
 from swarm.plan.volumes.reconcile import replace_directories
 from swarm.runtime.actor import handles
 from swarm.runtime.turn import Turn
@@ -46,9 +47,8 @@ class VolumesApi(OperatorApiActor):
     @handles(api.InspectVolume)
     def inspect_volume(self, request: api.InspectVolume, turn: Turn[api.VolumeView]) -> None:
         def build_reply(view: StoreView) -> api.VolumeView:
-            return add_backup_statuses(
-                view, (volume_requests.find_volume_view(view, request.name),), self._clock.now()
-            )[0]
+            entry, now = volume_requests.find_volume_view(view, request.name), self._clock.now()
+            return add_backup_statuses(view, (add_recovery_source(view, entry, now),), now)[0]
 
         self._serve_read(turn, False, build_reply)
 

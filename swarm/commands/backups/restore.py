@@ -54,7 +54,7 @@ def restore(context: Context, name: str, options: RestoreOptions, wait: WaitOpti
     """Restore a volume and the other volumes in its backup. Return the volumes whose data has been replaced."""
     view = context.ask(_build_request(name, options, wait, now))
     if not context.quiet:
-        output.note(_describe_download(view, now))
+        output.note(describe_download(view, now))
     output.warn(filter(None, [view.notice]))
     if view.operation.is_confirmed:
         if not options.new_name:
@@ -171,7 +171,7 @@ def _follow_restore(
         exit_with_error(f"the restore of {name} failed: {operation.error}")
 
 
-def _describe_download(view: RestoreView, now: float) -> str:
+def describe_download(view: RestoreView, now: float) -> str:
     operation = view.operation
     return (
         f"Downloading {_format_volumes(view)} to {view.preview.node}: backup {operation.snapshot} in {view.target}, "

@@ -18,7 +18,7 @@ from swarm.commands.common.context import (
 )
 from swarm.commands.common.daemon_version import note_pending_restart
 from swarm.commands.common.listing import Listing
-from swarm.commands.common.losses import fetch_effects
+from swarm.commands.common.losses import fetch_effects, fetch_preview
 from swarm.commands.services.tasks import print_tasks
 from swarm.commands.tables import (
     NODES_HEADER,
@@ -47,6 +47,7 @@ from swarm.wire.messages.control import (
 )
 from swarm.wire.messages.losses import PreviewNodeRemoval, PreviewNodeUpdate
 from swarm.wire.messages.node import GetNodeStatus
+from swarm.wire.messages.what_if import PreviewNodeLoss
 
 if TYPE_CHECKING:
     from swarm.commands.common.progress import WaitOptions
@@ -329,16 +330,27 @@ def rotate_keys(context: Context, names: Sequence[str]) -> None:
     _show_updated_nodes(context, nodes, nodes)
 
 
-def fence(context: Context, name: str, is_confirmed: bool, now: float) -> None:
-    """Ask the user to confirm that the node is powered off, then fence it."""
-    from swarm.commands.volumes.local import describe_node_volumes
+def fence(context: Context, name: str, is_confirmed: bool, now: float, restore_wait: WaitOptions | None = None) -> None:
+    """Ask the user to confirm that the node is powered off, then fence it. With `restore_wait`, also restore its volumes."""
+    from swarm.commands.cluster import lost_volumes
 
     node = context.ask(GetNode(name)).node
-    host = _get_display_name(node)
-    if not is_confirmed and node.status.state is NodeState.DOWN:
-        effects = [f"volume data on this node: {text}" for text in describe_node_volumes(context, node.id, now)]
-        effects += _fetch_left_files(context, node.id, _drain)
-        effects.append(f"Unless {host} is powered off, its tasks will run concurrently with their replacements.")
-        confirm(effects, "Is the machine off?", in_script=ScriptPolicy.REFUSE)
+    host, restores = _get_display_name(node), restore_wait is not None
+    volumes = fetch_preview(context, PreviewNodeLoss(node.id))
+    if node.status.state is NodeState.DOWN and not (is_confirmed and context.quiet):
+        effects = lost_volumes.describe_volumes(context, node, volumes, now, restores=restores)
+        if not is_confirmed:
+            effects += _fetch_left_files(context, node.id, _drain)
+            effects.append(f"Unless {host} is powered off, its tasks will run concurrently with their replacements.")
+        confirm(effects, "Is the machine off?", is_confirmed=is_confirmed, in_script=ScriptPolicy.REFUSE)
     node = context.ask(FenceNode(node.id))
-    context.show(node, [node.id], lambda: output.print_lines([f"{host} is off: its tasks may start elsewhere"]))
+    document = output.to_json(node) | {"volumes": output.to_json(volumes or ())}
+    context.show(document, [node.id], lambda: output.print_lines([f"{host} is off: its tasks may start elsewhere"]))
+    output.flush_stdout()
+    if restore_wait is None:
+        lost_volumes.print_next_steps(name, volumes or ())
+    elif volumes is None:
+        hint = "run `swarm volume restore NAME` for each volume that has no copy"
+        exit_with_error("nothing was restored: --restore needs a newer version of swarm on the managers", hint=hint)
+    else:
+        lost_volumes.recover_volumes(context, node, name, volumes, restore_wait.start_timer(), now)

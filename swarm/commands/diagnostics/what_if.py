@@ -6,15 +6,24 @@ from collections.abc import Iterator
 
 from swarm.commands.common import output
 from swarm.commands.common.context import Context
+from swarm.model.reports.recovery_sources import RecoveryKind, describe_recovery_source
 from swarm.model.text.quantities import pluralize
 from swarm.plan.formatting import format_list
 from swarm.plan.what_if.results import PredictedTask, WhatIfResult
+from swarm.ports.clock import wall_seconds
 from swarm.wire.messages.what_if import RunWhatIf
 
 PREDICTION_TIMEOUT_S = 120.0
 """Seconds to wait for a what-if prediction. The timeout is long enough for the largest clusters: a prediction for
 10,000 tasks takes less than a second.
 """
+_LOSS_TEXTS = {
+    RecoveryKind.MEMBERS: "loses nothing:",
+    RecoveryKind.COPY: "loses the writes since its",
+    RecoveryKind.BACKUP: "loses the writes since its",
+    RecoveryKind.OTHER_DATA: "loses what only that node has:",
+    RecoveryKind.NONE: "loses ALL its data: it has",
+}
 
 
 def show_prediction(context: Context, request: RunWhatIf) -> None:
@@ -26,12 +35,41 @@ def show_prediction(context: Context, request: RunWhatIf) -> None:
     if context.quiet:
         output.print_names([task.name for task in prediction.tasks])
         return
-    print_prediction(prediction, request)
+    if not request.lost:
+        print_prediction(prediction, request)
+        return
+    names = list(dict.fromkeys(request.lost))
+    effects = [*_format_summary(prediction, request), *_format_lost_volumes(prediction, wall_seconds())]
+    output.print_lines([f"If {format_list(names)} {'is' if len(names) == 1 else 'are'} lost:"])
+    output.print_lines(f"  {line}" for line in effects)
+    output.print_lines(_format_recovery_steps(prediction))
+    _print_tasks(prediction)
 
 
 def print_prediction(prediction: WhatIfResult, request: RunWhatIf) -> None:
     """Print a prediction in human-readable form."""
     output.print_lines(_format_summary(prediction, request))
+    _print_tasks(prediction)
+
+
+def _format_lost_volumes(prediction: WhatIfResult, now: float) -> Iterator[str]:
+    has_several_origins = len({it.origin for it in prediction.lost_volumes}) > 1
+    for loss in prediction.lost_volumes:
+        source, origin = loss.source, f" on {loss.origin}" if has_several_origins else ""
+        line = f"volume {source.volume}{origin} {_LOSS_TEXTS[source.kind]} {describe_recovery_source(source, now)}"
+        yield f"{line}; but {source.obstacle}." if source.obstacle else f"{line}."
+
+
+def _format_recovery_steps(prediction: WhatIfResult) -> Iterator[str]:
+    # With --restore, the command also waits for a failover.
+    origins = dict.fromkeys(it.origin for it in prediction.lost_volumes if it.source.is_recoverable)
+    if origins:
+        quorum = "" if prediction.has_quorum else "restore the quorum, "
+        yield f"To recover, you would {quorum}power off what is lost, and run:"
+        yield from (f"  swarm node fence {origin} --restore" for origin in origins)
+
+
+def _print_tasks(prediction: WhatIfResult) -> None:
     if prediction.tasks:
         output.print_lines([""])
         rows = [
@@ -85,7 +123,7 @@ def _format_summary(prediction: WhatIfResult, request: RunWhatIf) -> Iterator[st
     ]
     if any(parts):
         yield "; ".join(filter(None, parts)) + "."
-    elif not (prediction.moves or prediction.failovers or prediction.lost_proxies):
+    elif not (prediction.moves or prediction.failovers or prediction.lost_volumes or prediction.lost_proxies):
         yield "Nothing would change."
 
 

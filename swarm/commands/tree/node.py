@@ -272,13 +272,26 @@ def node_rm(
 @pass_context
 def node_fence(
     context: Context,
+    wait: WaitOptions,
     name: Name,
+    restore: Annotated[
+        bool,
+        typer.Option("--restore", help="Also restore the volumes that have no copy, and wait for their services"),
+    ] = False,
     yes: Yes = False,
 ) -> None:
-    """Declare that a lost node is powered off, so that tasks needing exclusive access can start elsewhere."""
-    from swarm.commands.cluster import nodes
+    """Declare that a lost node is powered off, so that its tasks and volumes can continue elsewhere.
 
-    nodes.fence(context, name, yes, now())
+    The command first lists the node's volumes, each with its newest copy or backup. A volume that has a copy fails over
+    to it. With --restore, the others are restored from their newest backups, unless newer data may exist. The writes
+    since the copy or backup stay on the lost disk. If the command fails or is interrupted, run it again.
+    """
+    from swarm.commands.cluster import nodes
+    from swarm.commands.common.context import exit_with_usage_error
+
+    if not restore and (wait.detach or wait.timeout_s is not None):
+        exit_with_usage_error("--detach and --timeout need --restore")
+    nodes.fence(context, name, yes, now(), wait if restore else None)
 
 
 @app.command("rotate-key")

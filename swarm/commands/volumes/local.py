@@ -17,12 +17,13 @@ from swarm.commands.common.context import (
     parse_duration_flag,
 )
 from swarm.commands.common.listing import Listing
-from swarm.commands.common.losses import fetch_effects
+from swarm.commands.common.losses import fetch_effects, fetch_preview
 from swarm.commands.common.progress import Ask, Done, Goal, Pending, Status, WaitOptions, poll, try_wait_for, wait_for
 from swarm.commands.volumes import csi
 from swarm.commands.volumes.directories import fetch_directories, format_directories
 from swarm.model.backups.verification import VerificationHistory, VerificationOutcome
 from swarm.model.ids import NodeId
+from swarm.model.reports.recovery_sources import describe_recovery_source
 from swarm.model.reports.views import BackupStatus
 from swarm.model.rules.backup_policies import format_retention
 from swarm.model.specs import Replicated
@@ -41,6 +42,7 @@ from swarm.wire.messages.volumes import (
     UpdateVolume,
     VolumeView,
 )
+from swarm.wire.messages.what_if import PreviewNodeLoss
 
 RESTART_TIMEOUT_S = 15.0
 """Seconds that `volume move` waits for services to run again after their data has arrived."""
@@ -89,9 +91,18 @@ def _format_replicas(view: VolumeView, now: float) -> str:
 
 
 def describe_node_volumes(context: Context, node: str, now: float, *, trusts_members: bool = True) -> list[str]:
-    """Describe each volume whose data only `node` has, as in `volume pgdata (newest copy: w2, 3 minutes old)`."""
+    """Describe each volume whose data only `node` has, as in `volume pgdata (copy on w2, 3 minutes old)`."""
+    sources = {it.source.volume: it.source for it in fetch_preview(context, PreviewNodeLoss(node)) or ()}
+
+    def describe(view: VolumeView) -> str:
+        source = sources.get(view.volume.name)
+        if source is None or view.is_redundant:  # the leader is older, or the other members are not trusted
+            return f"({f'newest copy: {_format_replicas(view, now)}' if view.volume.copies.kept else 'no copy'})"
+        restore = f"; `swarm volume restore {source.volume}` restores it" if source.is_restorable else ""
+        return f"({describe_recovery_source(source, now)}{restore})"
+
     return [
-        f"volume {view.volume.name} ({f'newest copy: {_format_replicas(view, now)}' if view.volume.copies.kept else 'no copy'})"
+        f"volume {view.volume.name} {describe(view)}"
         for view in context.ask(ListVolumes())
         if [primary.node_id for primary in view.volume.homes] == [node] and not (trusts_members and view.is_redundant)
     ]
@@ -129,6 +140,7 @@ def _build_fields(view: VolumeView, now: float) -> Iterable[tuple[str, str]]:
     for primary in view.homes:
         yield "On", primary
     yield "Problem", view.problem
+    yield "Fallback", view.fallback
     yield "Remedy", view.remedy
     yield "Moving", view.move
     if failure := view.volume.move_failure:

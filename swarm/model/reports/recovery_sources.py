@@ -38,11 +38,29 @@ class RecoverySource:
     """For BACKUP, the `Backup.id`."""
     obstacle: Redacted[str] = ""
     """The reason why a fence does not use the copy or the backup, followed by the operator's choices. Usually empty."""
+    newer_backup_at: Shown[Instant] = NEVER
+    """For COPY, the time of the newest backup if the copy is older. A fence fails over to the copy all the same."""
 
     @property
     def is_restorable(self) -> bool:
         """Whether `swarm node fence --restore` restores the volume."""
         return self.kind is RecoveryKind.BACKUP and not self.obstacle
+
+    @property
+    def is_recoverable(self) -> bool:
+        """Whether `swarm node fence --restore` brings the volume back, from its copy or its backup."""
+        return self.kind in (RecoveryKind.COPY, RecoveryKind.BACKUP) and not self.obstacle
+
+
+@frozen
+class AffectedVolume:
+    """A volume that has data on a node which an operator is about to fence or remove."""
+
+    source: Shown[RecoverySource]
+    advice: Redacted[str] = ""
+    """What the operator can do if `swarm node fence --restore` does not bring the volume back. Otherwise empty."""
+    is_needed: Shown[bool] = False
+    """Whether a service has to wait until the volume is replaced."""
 
 
 def describe_recovery_source(source: RecoverySource, now: float) -> str:
@@ -50,6 +68,9 @@ def describe_recovery_source(source: RecoverySource, now: float) -> str:
     match source.kind:
         case RecoveryKind.MEMBERS:
             return f"the members on {source.location} have the data"
+        case RecoveryKind.COPY if source.newer_backup_at:
+            ages = format_span(now - source.at), format_span(now - source.newer_backup_at)
+            return f"copy on {source.location}, {ages[0]} old, but the backup is only {ages[1]} old"
         case RecoveryKind.COPY:
             return f"copy on {source.location}, {format_span(now - source.at)} old"
         case RecoveryKind.BACKUP:

@@ -62,11 +62,16 @@ class VolumeView:
     problem: Redacted[str] = ""
     """The reason no task may start with the volume. Empty if tasks may start."""
     remedy: Redacted[str] = ""
-    """The action that an operator can take to fix `problem`. Empty if waiting is enough."""
+    """The action that an operator can take to fix `problem`, or the loss of the node. Empty if waiting is enough."""
     backups: Shown[tuple[BackupStatus, ...]] = ()
     """The state of the backups in each target. Only the replies to `ListVolumes` and `InspectVolume` have it."""
     is_redundant: Shown[bool] = False
     """Whether the volume is a member's, and a majority of ready members on other nodes has its data."""
+    fallback: Shown[str] = ""
+    """What can replace the data if its only node is lost, such as `copy on w2, 3 minutes old`.
+
+    Only the reply to `InspectVolume` has it.
+    """
 
 
 @frozen

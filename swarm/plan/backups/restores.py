@@ -22,9 +22,10 @@ from attrs import evolve
 from swarm.model.backups.operations import BackupOperation, OperationKind, OperationPhase
 from swarm.model.backups.repositories import Backup
 from swarm.model.changes import Create, Transaction, Update
+from swarm.model.disk_usage import NO_USAGE, DiskUsage
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
-from swarm.model.ids import IdGenerator, Instant, NodeId
+from swarm.model.ids import NO_NODE, IdGenerator, Instant, NodeId
 from swarm.model.objects import Node, Volume
 from swarm.model.path_records import build_copy_step
 from swarm.model.states import Availability, NodeState
@@ -33,9 +34,11 @@ from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import strip_digits
 from swarm.plan.backups.recovery_state import is_volume_recovering
 from swarm.plan.backups.series import has_member_history, map_restored_lineages
+from swarm.plan.nodes.fencing import is_fenced
 from swarm.plan.volumes.colocation import find_colocated_names, find_consumer_services
 from swarm.plan.volumes.member_sets import list_other_members, translate_to_first_slot
 from swarm.plan.volumes.migration import is_node_lost
+from swarm.plan.volumes.recovery_sources import describe_recovery_source, find_recovery_source
 from swarm.plan.volumes.swap import (
     build_swap_transaction,
     check_swap,
@@ -94,6 +97,7 @@ def choose_restore_node(
     *,
     beside: Sequence[str] = (),
     allows_unsuitable: bool = False,
+    size: DiskUsage = NO_USAGE,
 ) -> Node:
     """Return the node that should download a backup for these volumes. See `choose_staging_node` for the rules.
 
@@ -104,7 +108,9 @@ def choose_restore_node(
     if alternatives := list_takeover_nodes(view, names):
         own = (view.node(id) for _, id in _find_live_primaries(view, names))
         return next((it for it in own if it and it.spec.availability is Availability.ACTIVE), alternatives[0])
-    return choose_staging_node(view, names, beside=beside, arriving=arriving, allows_unsuitable=allows_unsuitable)
+    return choose_staging_node(
+        view, names, beside=beside, arriving=arriving, allows_unsuitable=allows_unsuitable, size=size
+    )
 
 
 def queue_restore(
@@ -117,6 +123,7 @@ def queue_restore(
     *,
     is_confirmed: bool = False,
     requested_by: str = "",
+    fenced_node: NodeId = NO_NODE,
 ) -> Transaction:
     """Return the transaction that creates a restore of `backup` on a node. Raises PRECONDITION if it could not succeed.
 
@@ -145,6 +152,7 @@ def queue_restore(
         requested_by=requested_by,
         created_at=now,
         member_volumes=backup.member_volumes,
+        fenced_node=fenced_node,
     )
     if taken := _find_taken_name(view, operation):
         raise SwarmError(ErrorCode.PRECONDITION, f"volume {taken} already exists", {"hint": "choose another name"})
@@ -172,7 +180,7 @@ def advance_restore(view: StoreView, operation: BackupOperation, now: Instant, i
     node = view.node(operation.node_id)
     if node is not None and not is_node_lost(node) and node.status.state is not NodeState.READY:
         return ()  # the node is reconnecting or about to be declared down, and the service must not stop for it yet
-    if reason := _find_obstacle(view, operation):
+    if reason := _find_obstacle(view, operation) or _describe_newer_source(view, operation, now):
         return _finish(operation, now, f"{reason}; no data was replaced")
     if operation.is_confirmed:
         return _start_swap(view, operation, now, ids)
@@ -197,6 +205,19 @@ def _find_obstacle(view: StoreView, operation: BackupOperation) -> str:
     if added := sorted(find_colocated_names(view, [*names, *emptied]) - set(operation.affected_volumes)):
         return f"volume {added[0]} is now used together with {', '.join(names)}, and was not when the restore began"
     return _describe_former_members(view, operation) or find_swap_obstacle(view, names, operation.node_id, emptied)
+
+
+def _describe_newer_source(view: StoreView, operation: BackupOperation, now: Instant) -> str:
+    """Return why a restore that a fence has started is no longer the best that is left, or an empty string."""
+    if not operation.fenced_node:
+        return ""
+    if (node := view.node(operation.fenced_node)) is not None and not is_fenced(node):
+        return f"node {format_node_name(view, node.id)} has returned"
+    for volume in filter(None, map(view.volumes.get_by_name, list_replaced_volumes(view, operation))):
+        source = find_recovery_source(view, volume, operation.fenced_node, now)
+        if is_used(volume) and not source.is_restorable:
+            return source.obstacle or f"volume {volume.name} has changed: {describe_recovery_source(source, now)}"
+    return ""
 
 
 def _describe_former_members(view: StoreView, operation: BackupOperation) -> str:

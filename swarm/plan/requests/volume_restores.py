@@ -1,4 +1,4 @@
-"""Computes the changes for `swarm volume restore`: start, confirm and cancel a restore. Pure.
+"""Computes the changes for `swarm volume restore` and `node fence --restore`: start, confirm and cancel a restore. Pure.
 
 A deployer may act on a restore only if every volume that it reads or writes, and every volume and service that is used
 together with a destination, belongs to their stacks. Only these functions know which backup a request selects, so they
@@ -22,6 +22,7 @@ from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.ids import NEVER, Instant
 from swarm.model.objects import Node
 from swarm.model.reports.backups import VolumeBackupView
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quote import quote_input
 from swarm.model.users import User, UserRole, owns_name
@@ -44,15 +45,18 @@ from swarm.plan.backups.restores import (
     list_unfinished_restores,
     queue_restore,
 )
+from swarm.plan.nodes.fencing import is_fenced
 from swarm.plan.requests.backup_views import list_volume_backups
 from swarm.plan.requests.lookup import find_node
 from swarm.plan.requests.volume_archives import check_destination_name
+from swarm.plan.volumes.colocation import find_colocated_names
 from swarm.plan.volumes.member_sets import (
     find_member_set,
     list_counterparts,
     list_other_members,
     translate_to_first_slot,
 )
+from swarm.plan.volumes.recovery_sources import describe_recovery_source, list_recovery_sources
 from swarm.plan.volumes.swap import SwapPreview, preview_swap
 
 
@@ -108,21 +112,68 @@ def start_restore(
         raise SwarmError(
             ErrorCode.PRECONDITION, text, {"hint": "choose another name, or omit --as to restore in place"}
         )
-    node = find_named_node(view, user, request.node) or choose_restore_node(view, destinations, beside=chosen.volumes)
+    node = find_named_node(view, user, request.node) or choose_restore_node(
+        view, destinations, beside=chosen.volumes, size=chosen.backup.restore_size
+    )
     is_confirmed = request.is_confirmed or bool(request.new_name)
     queued = queue_restore(
         view, chosen.backup, destinations, node.id, id, now, is_confirmed=is_confirmed, requested_by=author
     )
+    return (*_make_way_for_restore(view, chosen.backup, destinations, author, now), *queued)
+
+
+def start_fenced_restore(
+    view: StoreView, who: str, name: str, author: str, id: str, now: Instant
+) -> tuple[str, Transaction]:
+    """Return the ID of the restore that replaces a volume of a fenced node, and the transaction that creates it.
+
+    The request may be repeated: it joins a confirmed restore of the volume. The ID is empty if the volume has left the
+    node, or fails over to a copy. Raises PRECONDITION if the backup may not be the newest data.
+    """
+    node = find_node(view, who)
+    if not is_fenced(node):
+        text = f"node {format_node_name(view, node.id)} has returned, or was not fenced"
+        raise SwarmError(ErrorCode.PRECONDITION, text)
+    restores = [it for it in list_unfinished_restores(view) if it.is_confirmed and it.verification is None]
+    restores = [it for it in restores if not it.error]  # a swap that is stuck on this node must be replaced
+    sources = {it.volume: it for it in list_recovery_sources(view, node.id, now)}
+    source = sources.get(name)
+    if source is None or (source.is_recoverable and not source.is_restorable):
+        return "", ()
+    if running := next((it for it in restores if name in list_replaced_volumes(view, it)), None):
+        return running.id, ()
+    if not source.is_restorable:
+        raise SwarmError(ErrorCode.PRECONDITION, source.obstacle or describe_recovery_source(source, now))
+    chosen = next(it for it in list_volume_backups(view, name, None) if it.backup.id == source.backup)
+    if find_member_set(view, name):
+        destinations = _choose_replaced_volumes(view, _find_name_in_backup(view, name, chosen), chosen.volumes)
+    else:
+        # The backup may hold volumes that have moved away since, or that have a newer source of their own.
+        lost = {it.volume for it in sources.values() if it.is_restorable and it.backup == source.backup}
+        destinations = tuple([it if it in lost else "" for it in chosen.volumes])
+    # Volumes that are used together must arrive on one node, even if they come from different backups.
+    colocated = find_colocated_names(view, [name])
+    node_id = next((it.node_id for it in restores if not colocated.isdisjoint(it.destinations)), None)
+    node_id = node_id or choose_restore_node(view, destinations, size=chosen.backup.restore_size).id
+    queued = queue_restore(
+        view, chosen.backup, destinations, node_id, id, now, is_confirmed=True, requested_by=author, fenced_node=node.id
+    )
+    return id, (*_make_way_for_restore(view, chosen.backup, destinations, author, now), *queued)
+
+
+def _make_way_for_restore(
+    view: StoreView, backup: Backup, destinations: Sequence[str], author: str, now: Instant
+) -> Transaction:
     # The store detects conflicts by object. These updates change nothing, but make concurrent requests conflict.
-    guarded = [view.backups.get_repository(chosen.backup.repository), *map(view.volumes.get_by_name, destinations)]
+    guarded = [view.backups.get_repository(backup.repository), *map(view.volumes.get_by_name, destinations)]
     # A verification would keep the repository busy, and its copy may take the space that the restore needs.
     canceled = [
         change
         for other in list_unfinished_restores(view)
-        if other.verification is not None and other.repository == chosen.backup.repository
+        if other.verification is not None and other.repository == backup.repository
         for change in cancel_restore(view, other, f"canceled to make way for a restore by {author}", now)
     ]
-    return (*(Update(stored) for stored in guarded if stored is not None), *canceled, *queued)
+    return (*(Update(stored) for stored in guarded if stored is not None), *canceled)
 
 
 def _find_name_in_backup(view: StoreView, name: str, chosen: VolumeBackupView) -> str:

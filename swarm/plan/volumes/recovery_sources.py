@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from swarm.model.backups.repositories import Backup, is_misdated
-from swarm.model.ids import Instant, NodeId
+from swarm.model.ids import NEVER, Instant, NodeId
 from swarm.model.objects import Node, Volume
 from swarm.model.reports.recovery_sources import RecoveryKind as RecoveryKind
 from swarm.model.reports.recovery_sources import RecoverySource as RecoverySource
@@ -36,6 +36,9 @@ from swarm.plan.volumes.replication import find_common_replicas
 from swarm.plan.volumes.uncovered import find_relocation_obstacle
 from swarm.plan.volumes.usage import find_used_group, has_data
 
+SAME_TIME_S = 1.0
+"""Seconds by which a copy and a backup may differ and still be of one snapshot, as when the copy was uploaded."""
+
 
 def list_recovery_sources(view: StoreView, node_id: NodeId, now: Instant) -> tuple[RecoverySource, ...]:
     """Return the source for each volume that has data on a node, sorted by name. The node may be up, down or removed."""
@@ -43,7 +46,7 @@ def list_recovery_sources(view: StoreView, node_id: NodeId, now: Instant) -> tup
     return tuple([find_recovery_source(view, it, node_id, now) for it in sorted(volumes, key=lambda it: it.name)])
 
 
-def find_recovery_source(view: StoreView, volume: Volume, node_id: NodeId, now: Instant) -> RecoverySource:
+def find_recovery_source(view: StoreView, volume: Volume, node_id: NodeId, now: Instant | None) -> RecoverySource:
     """Return what can replace the data that a volume has on this node."""
     group = find_used_group(view, volume)
     peers = [it for it in map(view.volumes.get_by_name, list_other_members(view, [volume.name])) if it is not None]
@@ -51,15 +54,18 @@ def find_recovery_source(view: StoreView, volume: Volume, node_id: NodeId, now: 
     survivors = _format_nodes(view, [it for it in holders if it.status.state is not NodeState.DOWN])
     if survivors and describe_other_copies(view, volume):
         return RecoverySource(volume.name, RecoveryKind.MEMBERS, location=survivors)
-    problem = find_volume_problem(view, volume)
+    problem = next(filter(None, (find_volume_problem(view, it) for it in group)), None)
     obstacle = "; ".join(filter(None, (problem.text, problem.remedy))) if problem else ""
     obstacle = obstacle or find_relocation_obstacle(view, group)
+    backup = _find_backup(view, volume.name, now)
     if copy := _find_copy(view, group, node_id):
         location = format_node_name(view, copy.node_id)
-        return RecoverySource(volume.name, RecoveryKind.COPY, copy.at, location, obstacle=obstacle)
+        newer_at = backup.at if backup is not None and backup.at > copy.at + SAME_TIME_S else NEVER
+        return RecoverySource(
+            volume.name, RecoveryKind.COPY, copy.at, location, obstacle=obstacle, newer_backup_at=newer_at
+        )
     if survivors:
         return RecoverySource(volume.name, RecoveryKind.OTHER_DATA, location=survivors)
-    backup = _find_backup(view, volume.name, now)
     if backup is None:
         # No failover uses the remaining copies, but they are all that is left.
         if copy := max(_list_kept_copies(view, [volume]), key=lambda it: it.at, default=None):
@@ -99,7 +105,7 @@ def _list_kept_copies(view: StoreView, volumes: Iterable[Volume]) -> list[Volume
     return [copy for copy, node in nodes if node is not None and not is_fenced(node)]
 
 
-def _find_backup(view: StoreView, name: str, now: Instant) -> Backup | None:
+def _find_backup(view: StoreView, name: str, now: Instant | None) -> Backup | None:
     name = translate_to_first_slot(view, name)
     backups = [
         backup
@@ -123,7 +129,7 @@ def _describe_newer_data(
         if others and repository is not None and volume.name in repository.volumes:
             yield f"the backup also holds volume {volume.name}, which has newer data on {_format_nodes(view, others)}"
         for copy in _list_kept_copies(view, [volume]):
-            if copy.at > backup.at and not others:
+            if copy.at > backup.at + SAME_TIME_S and not others:
                 yield _describe_unused_copy(view, volume, copy)
 
 

@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from swarm.classes import frozen
 from swarm.model.changes import Advance, Change, Transaction, Update
+from swarm.model.disk_usage import NO_USAGE, DiskUsage
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, NodeId
@@ -76,6 +77,7 @@ def choose_staging_node(
     beside: Sequence[str] = (),
     arriving: Mapping[str, NodeId] | None = None,
     allows_unsuitable: bool = False,
+    size: DiskUsage = NO_USAGE,
 ) -> Node:
     """Return the node that should receive new data for the volumes. Raises `SwarmError` if there is none.
 
@@ -83,8 +85,8 @@ def choose_staging_node(
 
     1. The primary node of one of the volumes, or of a volume that is used together with them, if it is up.
     2. The primary node of one of the volumes in `beside`, if it is usable and active.
-    3. The least busy node that can run the volumes' services. If there is no such node, `allows_unsuitable` accepts any
-       active node.
+    3. The least busy node that can run the volumes' services, preferably with room for `size`. If there is no such
+       node, `allows_unsuitable` accepts any active node.
 
     `arriving` maps the volumes of other unfinished restores to their nodes, whose capacity they will need.
     """
@@ -103,11 +105,12 @@ def choose_staging_node(
         targets.reserve([_get_volume(view, name)], node_id)
     load = Counter((arriving or {}).values())
     reasons = {candidate.id: targets.check(volumes, candidate.id) for candidate in candidates}
-    best = min(
-        candidates,
-        key=lambda other: (bool(reasons[other.id]), view.get_node_usage(other.id).active_tasks + load[other.id]),
-        default=None,
-    )
+
+    def rank(node: Node) -> tuple[bool, bool, int]:
+        lacks_room = (room := node.description.restore_room) is not None and not size.fits_in(room)
+        return bool(reasons[node.id]), lacks_room, view.get_node_usage(node.id).active_tasks + load[node.id]
+
+    best = min(candidates, key=rank, default=None)
     if best is not None and (allows_unsuitable or not reasons[best.id]):
         return best
     text = f"no node can take volume {', '.join(names)}"

@@ -44,12 +44,14 @@ from swarm.plan.start_order.planner import StartOrderPlanner
 from swarm.plan.store_copy import build_store_copy
 from swarm.plan.volumes.file_holds import can_hold
 from swarm.plan.volumes.local_state import list_untracked_state
+from swarm.plan.volumes.recovery_sources import list_recovery_sources
 from swarm.plan.volumes.ties import find_required_tie, list_task_ties
 from swarm.plan.what_if.dry_run import DryRun
 from swarm.plan.what_if.results import (
     PredictedFailover,
     PredictedOutage,
     PredictedTask,
+    PredictedVolumeLoss,
     PredictedVolumeMove,
     WhatIfResult,
 )
@@ -101,7 +103,8 @@ def predict_scenario(
             )
             for task in before
         ]
-        return evolve(result, tasks=_sort_outcomes(lost), outages=tuple(_find_outages(store, running, scenario, now)))
+        result = evolve(result, tasks=_sort_outcomes(lost), outages=tuple(_find_outages(store, running, scenario, now)))
+        return _add_lost_volumes(result, store, scenario, now)
     order = StartOrderPlanner(is_new_leader=scenario.loses_leader)
     planners = [order if planner is StartOrderPlanner else planner() for planner in PLANNERS]
     rehearsal = DryRun(store, planners, now, ids, quarantines=True)
@@ -114,7 +117,7 @@ def predict_scenario(
     tasks, ending, staying = yield from _collect_task_outcomes(store, before, left_behind, now)
     tasks += [_build_task_outcome(store, task, now) for task in waiting if (store.task(task.id) or task).node_id]
     tasks += _find_tasks_on_new_nodes(store, scenario.added, {task.id for task in waiting}, now)
-    return evolve(
+    result = evolve(
         result,
         tasks=_sort_outcomes(tasks),
         ending=ending,
@@ -124,6 +127,7 @@ def predict_scenario(
         moves=tuple(_find_volume_moves(store, volumes, scenario)),
         outages=tuple(_find_outages(store, running, scenario, now)),
     )
+    return _add_lost_volumes(result, store, scenario, now)
 
 
 def make_simulated_nodes(template: Node, count: int, highest_node_number: int, ids: IdGenerator) -> tuple[Node, ...]:
@@ -275,6 +279,19 @@ def _add_lost_proxies(result: WhatIfResult, store: Store, scenario: WhatIfScenar
     serving = [node.id for node in nodes if not node.status.state.is_unreachable and not node.description.proxy_error]
     lost = sorted(format_node_name(store, id) for id in serving if id in scenario.lost)
     return evolve(result, lost_proxies=tuple(lost), proxies_left=len(serving) - len(lost))
+
+
+def _add_lost_volumes(result: WhatIfResult, store: Store, scenario: WhatIfScenario, now: Instant) -> WhatIfResult:
+    """Fence all lost nodes in `store`, and return the result with what can then replace their remaining volumes."""
+    nodes = [node for id in sorted(scenario.lost) if (node := store.node(id)) is not None]
+    fenced = [evolve(it, status=evolve(it.status, state=NodeState.DOWN, since=now), fenced_at=now) for it in nodes]
+    store.apply([(Update(node),) for node in fenced], Version(store.version + 1))
+    losses = [
+        PredictedVolumeLoss(format_node_name(store, node.id), source)
+        for node in nodes
+        for source in list_recovery_sources(store, node.id, now)
+    ]
+    return evolve(result, lost_volumes=tuple(sorted(losses, key=lambda it: it.origin)))
 
 
 def _iter_active_tasks(store: Store, id: NodeId) -> Iterator[Task]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from swarm.classes import frozen
 from swarm.model.readiness import MemberObstacle
+from swarm.model.reports.recovery_sources import RecoverySource
 from swarm.model.text.quantities import format_span
 from swarm.model.visibility import Redacted, Shown
 
@@ -42,6 +43,15 @@ class PredictedFailover:
     """The name of the node with the replica."""
     age_s: Shown[float]
     """The age in seconds of the replica's snapshot at the time of the request."""
+
+
+@frozen
+class PredictedVolumeLoss:
+    """A volume on a lost node that does not fail over by itself."""
+
+    origin: Shown[str]
+    """The name of the lost node."""
+    source: Shown[RecoverySource]
 
 
 @frozen
@@ -95,6 +105,8 @@ class WhatIfResult:
     """The number of nodes that still serve routes, or 0 if the cluster has no routes."""
     member_obstacles: Shown[tuple[MemberObstacle, ...]] = ()
     """The services that cannot do without their members on the drained nodes, with the reasons. A reboot waits for them."""
+    lost_volumes: Shown[tuple[PredictedVolumeLoss, ...]] = ()
+    """The volumes on lost nodes that are not in `failovers`, sorted by node and name."""
 
     @property
     def has_quorum(self) -> bool:

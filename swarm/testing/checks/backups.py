@@ -28,7 +28,7 @@ from swarm.testing.checks.volumes import DataLossCause, VolumeRules, WriteBranch
 from swarm.testing.doubles.restic import BackupStorage, ResticCall, StoredSnapshot
 from swarm.testing.sim.volume_directories import decode_writes
 from swarm.testing.sim.volume_disk import SimDirectory, VolumeDisk, Writes
-from swarm.wire.messages.volume_restores import ConfirmRestore, RestoreVolume
+from swarm.wire.messages.volume_restores import ConfirmRestore, RestoreFencedVolume, RestoreVolume
 
 
 @frozen
@@ -197,7 +197,7 @@ class BackupRules:
     def _handle_message(self, message: object) -> None:
         if isinstance(message, ConfirmRestore):
             self._confirmed.add(message.operation_id)
-        elif isinstance(message, RestoreVolume) and message.is_confirmed:
+        elif isinstance(message, RestoreFencedVolume) or (isinstance(message, RestoreVolume) and message.is_confirmed):
             self._confirmed.add(message.name)
         if "backup" in type(message).__module__:
             self._check_text(repr(message), f"the message {type(message).__name__}")

@@ -51,6 +51,19 @@ class RestoreVolume(Request[RestoreView]):
     """Whether to replace the data as soon as the download is complete, without waiting for `ConfirmRestore`."""
 
 
+@wire_message("restores.start_fenced", to=RESTORE_API_ACTOR_NAME, at=At.LEADER, roles=OPERATORS)
+@audited(lambda m: describe_change("volume.restore", m.name, detail=f"confirmed, in place of fenced node {m.who}"))
+@frozen
+class RestoreFencedVolume(Request[RestoreView | None]):
+    """Restore a volume of a fenced node from its newest backup, unless newer data exists. The request may be repeated.
+
+    The reply is None if the volume no longer needs a restore.
+    """
+
+    who: str
+    name: str
+
+
 @wire_message("restores.get", to=RESTORE_API_ACTOR_NAME, at=At.LEADER, roles=OPERATORS)
 @allow(UserRole.DEPLOYER)  # `plan/requests/volume_restores.py` checks `operation_id`
 @audited(AuditScope.DENIALS)

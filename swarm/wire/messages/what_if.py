@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarm.classes import frozen
+from swarm.model.reports.recovery_sources import AffectedVolume
 from swarm.model.users import UserRole
 from swarm.plan.what_if.results import WhatIfResult
 from swarm.runtime.message import Request
@@ -28,3 +29,12 @@ class RunWhatIf(Request[WhatIfResult]):
     """The node to use as a template for added nodes. Empty means the node with the most memory, preferring ready nodes
     and then workers.
     """
+
+
+@wire_message("what_if.node_volumes", to="control", at=At.LEADER, roles=OPERATORS)
+@audited(AuditScope.DENIALS)
+@frozen
+class PreviewNodeLoss(Request[tuple[AffectedVolume, ...]]):
+    """List the volumes that have data on a node, each with what can replace it."""
+
+    who: str

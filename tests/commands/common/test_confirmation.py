@@ -27,7 +27,7 @@ from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.local import Volume
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire import client
-from swarm.wire.messages import backups, control, losses, node, stacks, volumes
+from swarm.wire.messages import backups, control, losses, node, stacks, volumes, what_if
 from tests.released.sample_daemon import SampleDaemon
 
 LOSS = "the data is lost"
@@ -95,7 +95,7 @@ class Daemon(SampleDaemon):
         self.change, self.preview_error, self.is_changed = change, preview_error, False
 
     def ask(self, request, **options):
-        if self.preview_error and type(request).__module__ == losses.__name__:
+        if self.preview_error and type(request).__module__ in (losses.__name__, what_if.__name__):
             raise SwarmError(self.preview_error, "no preview")
         if type(request) is self.change and not any(getattr(request, it, False) for it in ("plan_only", "is_dry_run")):
             self.is_changed, self.request = True, request

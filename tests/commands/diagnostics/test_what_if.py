@@ -72,5 +72,9 @@ def test_summary_lists_consequences_in_order_of_importance(
 ) -> None:
     what_if.show_prediction(Daemon("socket", answer=answer), request_)
     said = capsys.readouterr().out
-    assert said.partition("\n\n")[0].splitlines() == says
+    lines = said.partition("\n\n")[0].splitlines()
+    if request_.lost:
+        assert lines.pop(0).startswith(f"If {', '.join(request_.lost)} ")
+        says = [f"  {line}" for line in says]
+    assert lines == says
     assert all(task.name in said for task in answer.tasks)

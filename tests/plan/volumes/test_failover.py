@@ -69,8 +69,9 @@ def test_lost_volume_fails_over_only_after_its_node_is_fenced() -> None:
     world.go_on(240)
     assert world.error() == f"volume data is on {home}, which is down"
     assert explain_loss(world) == VolumeLoss(
-        f"volume data is on {home}, which has been lost for 4 minutes; newest copy: {other}, 5 minutes old",
-        f"bring node {home} back; or, if the node is powered off, run `swarm node fence {home}` to fail over to the copy",
+        f"volume data is on {home}, which has been lost for 4 minutes; copy on {other}, 5 minutes old",
+        f"bring node {home} back, which loses nothing; or, if it is powered off, run `swarm node fence {home}` to fail "
+        "over to the copy, which loses the writes since that copy",
     )
     world.fence(home)
     world.go_on()
@@ -189,7 +190,7 @@ def test_each_kind_of_volume_loss_has_its_own_advice() -> None:
     world.lose(other)
     world.lose(home)
     found = explain_loss(world)
-    assert found is not None and found.advice == f"bring node {home} or {other} back"
+    assert found is not None and f"bring node {home} back" in found.advice and f"{other}, which is down" in found.advice
     world.fence(home)
     world.go_on()
     assert world.homes() == [home]
@@ -200,7 +201,8 @@ def test_each_kind_of_volume_loss_has_its_own_advice() -> None:
     assert world.where() == [other]
     world.lose(other)
     found = explain_loss(world)
-    assert found is not None and found.text.endswith("there is no copy") and "--home NODE" in found.advice
+    assert found is not None and found.text.endswith("no copy and no backup")
+    assert "--home" not in found.advice and "--empty" in found.advice
 
 
 @pytest.mark.parametrize("by_force", [True, False])
@@ -214,12 +216,12 @@ def test_only_forced_node_removal_abandons_its_data(by_force: bool) -> None:
         world.commit_all(abandon_node_volumes(world.store, node))
     world.remove_node(home)
     problem = find_departed_node_problem(world.store, world.volume())
-    assert problem is not None and ("swarm volume promote data" in problem.remedy) is not by_force
+    assert problem is not None and (f"swarm volume move data {other}" in problem.remedy) is not by_force
     world.go_on()
     assert world.where() == ([other] if by_force else [])
     if not by_force:
         found = explain_loss(world)
-        assert found is not None and found.advice.startswith(f"run `swarm volume move data {other}`")
+        assert found is not None and f"run `swarm volume move data {other}`" in found.advice
         world.commit_all(fail_over_to_node(world.store, world.volume(), target, world.now, world.ids))
         world.go_on()
         assert world.where() == [other]
@@ -349,4 +351,4 @@ def test_replica_missing_from_its_node_is_forgotten(count: int) -> None:
         assert world.where() == [older[0].hostname] and not world.problems
     else:
         found = explain_loss(world)
-        assert world.homes() == [home] and found is not None and found.text.endswith("there is no copy")
+        assert world.homes() == [home] and found is not None and found.text.endswith("no copy and no backup")

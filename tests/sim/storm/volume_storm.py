@@ -61,7 +61,7 @@ time.
 BACKUP_THEME = (
     "back_up_volume", "restore_volume", "restore_as_copy", "cancel_restore", "set_backup_policy", "maintain_target",
     "update_target", "use_spare_target", "change_password", "replicate", "drain", "back_up",
-    "volume-crash-point", "volume-node-cut-off", "volume-disk-full",
+    "volume-crash-point", "volume-node-cut-off", "volume-node-fenced", "volume-disk-full",
     "backup-target-down", "backup-target-slow", "backup-credentials-refused", "backup-password-refused",
     "backup-restic-missing", "backup-restic-killed", "backup-files-unreadable", "backup-daemon-killed",
 )  # fmt: skip

@@ -15,7 +15,7 @@ from math import inf
 import trio
 from attrs import evolve
 
-from swarm.model.ids import NodeId
+from swarm.model.ids import NEVER, NodeId
 from swarm.model.objects import Node, Service, Task, Volume
 from swarm.model.specs import (
     EXTERNAL_VOLUME_OPTION,
@@ -31,6 +31,7 @@ from swarm.model.specs import (
 from swarm.model.states import Availability, MountType, NodeState, TaskState, UpdateState, VolumeMovePhase
 from swarm.model.volumes.replicas import REPLICATION_INTERVAL_MIN_S, FailoverPolicy, VolumeReplica
 from swarm.plan.volumes.consumers import find_desired_consumers
+from swarm.plan.volumes.recovery_sources import list_recovery_sources
 from swarm.ports.entropy import SeededEntropy
 from swarm.runtime.errors import SwarmError
 from swarm.testing.checks.capacity import fits_on_node, meets_constraints
@@ -45,6 +46,7 @@ from swarm.testing.volumes import SimVolumes
 from swarm.testing.world import World
 from swarm.wire.messages.control import CreateService, FenceNode, RemoveNode, RemoveService, UpdateNode
 from swarm.wire.messages.losses import PreviewPromotion
+from swarm.wire.messages.volume_restores import RestoreFencedVolume
 from swarm.wire.messages.volumes import (
     DirectoryView,
     InspectVolume,
@@ -395,8 +397,17 @@ class Volumes(Feature):
                 await trio.sleep(0.5)
             if not node.is_up and not node.machine.tasks.list_running():  # another fault may have started it
                 await self.story.ask(FenceNode(id))
+                await self._restore_fenced_volumes(id)
         await trio.sleep(self.draw.uniform(0.1, 15.0))
         self._restart(node)
+
+    async def _restore_fenced_volumes(self, id: NodeId) -> None:
+        """Do what `--restore` adds to a fence, most of the time. The node may return during the download."""
+        names = [it.volume for it in list_recovery_sources(self.store, id, NEVER) if it.is_restorable]
+        if names and not self.draw.one_in(4):
+            for name in names:
+                await self.story.ask(RestoreFencedVolume(id, name))
+            self.world.checkers.probe("fenced volume restore requested")
 
     async def _reinstall(self, world: World) -> None:
         """Reinstall a worker that has volume data, and rejoin it under the same name and address before its old node is
