@@ -73,6 +73,13 @@ class Alert:
     version: Shown[Version] = Version(0)
     subject: Shown[str] = field(default="", metadata=since(Feature.CONDITIONS))
     """The object's `SubjectType`. Empty if the alert fired while a manager was older."""
+    cause: Shown[str] = field(default="", metadata=since(Feature.ALERT_CAUSES))
+    """The key of the condition that explained the problem when the alert fired, or empty. See `Condition.cause`."""
+
+    @property
+    def key(self) -> str:
+        """The key of the alert's condition."""
+        return f"{self.kind}/{self.object_id}"
 
     @property
     def is_firing(self) -> bool:
@@ -106,6 +113,8 @@ class Webhook:
     """The delay that the receiver requested in its response to the last attempt, or 0."""
     restored_on: str = ""
     """The host on which the cluster was restored from a backup, until the receiver has been notified of the restore."""
+    holds_effects: bool = field(default=False, metadata=since(Feature.ALERT_CAUSES))
+    """Whether the later alerts of an incident that the receiver knows of wait for the next message."""
 
     @property
     def id(self) -> str:

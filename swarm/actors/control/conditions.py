@@ -26,8 +26,10 @@ from swarm.plan.conditions.catalog import (
     list_objects,
     sort_conditions,
 )
+from swarm.plan.conditions.causes import ConditionKey
 from swarm.plan.conditions.changes import SCOPE_PREFIX, expand_scope, list_affected_objects, list_affected_routes
 from swarm.plan.conditions.phrases import LOG_COMMAND
+from swarm.plan.conditions.rules import RULES
 from swarm.plan.conditions.subjects import format_object_name
 
 PROBLEM_RECHECK_INTERVAL_S = 10.0
@@ -145,3 +147,10 @@ def assess_or_fall_back(
         return ObjectHealth(*key, name, (bug,)), None
 
     return render_or_fall_back(key[1], lambda: assess_object(view, key, now, kind), describe_bug)
+
+
+def find_condition(view: StoreView, key: str, now: Instant) -> Condition | None:
+    """Return the condition with this `Condition.key`, or None if it has ended or is of an unknown kind."""
+    kind, id = ConditionKey.parse(key)
+    health = assess_or_fall_back(view, (RULES[kind].subject.type, id), now, kind)[0] if kind in RULES else None
+    return next((it for it in (health.conditions if health else ()) if it.key == key), None)

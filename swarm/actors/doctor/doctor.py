@@ -41,6 +41,7 @@ from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, LOG_COMMAND
 from swarm.plan.doctor.address_findings import explain_missing_addresses
+from swarm.plan.doctor.causes import link_findings
 from swarm.plan.doctor.cluster import MemberState, check_cluster
 from swarm.plan.doctor.condition_findings import convert_conditions
 from swarm.plan.doctor.connectivity import check_connectivity, check_manager_ports
@@ -135,6 +136,7 @@ class Doctor(OperatorApiActor):
                 findings += check_prunable_volumes(view, it.node.id, it.answer.facts.prunable_volumes)
         findings += check_restic(view, examined)
         findings = [*explain_missing_addresses(findings, examined), *check_network_mtus(view, examined)]
+        findings = link_findings(view, findings, examined, self._clock.now())
         write_s = 0.0
         if target_node is None:
             write_s, problems = await self._measure_commit_latency()
@@ -149,14 +151,21 @@ class Doctor(OperatorApiActor):
 
     async def _measure_commit_latency(self) -> tuple[float, list[Finding]]:
         """Commit an empty transaction, and return how long it took together with any findings."""
-        started_at = trio.current_time()
+        started_at, leader = trio.current_time(), self._format_own_name()
         try:
             await self._manager.store.ask(ProposeChanges(((),)), timeout_s=WRITE_TIMEOUT_S)
         except SwarmError as error:
-            return 0.0, [Finding(Check.LOG, f"the cluster cannot commit changes: {error.text}", DISK_LOAD_COMMAND)]
+            return 0.0, [
+                Finding(Check.LOG, f"the cluster cannot commit changes: {error.text}", DISK_LOAD_COMMAND, on=leader)
+            ]
         took_s = trio.current_time() - started_at
         slow = f"committing a change takes {took_s:.1f} s: a manager's disk or the network between the managers is slow"
-        return took_s, [Finding(Check.LOG, slow, DISK_LOAD_COMMAND)] if took_s > SLOW_COMMIT_THRESHOLD_S else []
+        return took_s, [
+            Finding(Check.LOG, slow, DISK_LOAD_COMMAND, on=leader)
+        ] if took_s > SLOW_COMMIT_THRESHOLD_S else []
+
+    def _format_own_name(self) -> str:
+        return format_node_name(self._local_view(), self._manager.node.node_id)
 
     async def _examine_nodes(
         self, view: StoreView, nodes: Sequence[Node], sink: Sink[ExaminationProgress]
@@ -243,7 +252,7 @@ class Doctor(OperatorApiActor):
         findings = await run_in_slices(list_condition_findings(view, now, examined_nodes))
         for service in filter(None, (view.service(ServiceId(id)) for id in sorted(quarantine.ids))):
             text = f"service {service.spec.name}: {quarantine.describe_reason(service.id)}"
-            findings.append(Finding(Check.SERVICE, text, LOG_COMMAND))
+            findings.append(Finding(Check.SERVICE, text, LOG_COMMAND, on=self._format_own_name()))
         if view.routes.has_routes:
             assessor = RouteAssessor(view, now, self._manager.ingress.list_pending_nodes)
             routes = await run_in_slices(assessor.assess_services(list_routed_services(view)))

@@ -24,10 +24,7 @@ RECONNECT_WAIT_S = 5.0
 RETRY_DELAY_S = 1.0
 """Seconds between attempts to examine a node."""
 UPGRADE_COMMAND = f"swarm --version; {RESTART_COMMAND}"
-NODE_DOWN_MESSAGE = (
-    "the node's host, daemon or network is down. If the node will not come back, run "
-    "`swarm node rm --force NAME` on a manager"
-)
+NODE_DOWN_MESSAGE = "the node's host, daemon or network is down"
 _NOT_CONNECTED_CODES = frozenset({ErrorCode.NOT_FOUND, ErrorCode.UNAVAILABLE})
 
 

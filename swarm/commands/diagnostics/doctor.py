@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from attrs import evolve
 
@@ -12,15 +12,20 @@ from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, fail, is_unreachable
 from swarm.commands.common.daemon_version import find_pending_restart
 from swarm.commands.common.progress import ProgressDisplay
+from swarm.commands.common.steps import find_servers
 from swarm.model.features import Feature
 from swarm.model.ids import Instant
 from swarm.model.node_versions import describe_version, iter_outdated_nodes
 from swarm.model.objects import Node
+from swarm.model.reports.conditions import Step
+from swarm.model.reports.incidents import Incident, format_details, group_by_cause
+from swarm.model.ssh import Destination
 from swarm.model.states import Role
 from swarm.model.store.node_names import build_node_names
 from swarm.model.text.quantities import pluralize
 from swarm.plan.conditions.catalog import describe_alert
 from swarm.plan.conditions.phrases import RESTART_COMMAND
+from swarm.plan.conditions.steps import convert_remedy
 from swarm.plan.doctor.facts import Check, Finding, TimedNodeFacts
 from swarm.plan.doctor.leaderless import UnreachableManager, diagnose_without_leader
 from swarm.plan.doctor.node_findings import ExaminedNode, NodeBaseline
@@ -53,9 +58,12 @@ def run_doctor(context: Context, node: str, all_pairs: bool, images: bool = Fals
     if context.json:
         counts = {"nodes": result.nodes, "pairs_tried": result.pairs_tried, "pairs": result.pairs}
         counts |= {"ports_tried": result.ports_tried, "names_tried": result.names_tried}
-        output.print_json({"findings": result.findings, **counts})
+        incidents = [it for same in _group_findings(result.findings) for it in same]
+        output.print_json({"findings": [each for it in incidents for each in (it.cause, *it.effects)], **counts})
     else:
-        output.print_lines(_format_findings(result.findings))
+        servers = find_servers(context, (step for it in result.findings for step in _list_steps(it)))
+        output.print_lines(_format_findings(result.findings, servers))
+        output.flush_stdout()  # the summary comes last, also in a pipe
         output.note(_format_summary(result, covers_all_pairs=all_pairs or result.nodes <= ALL_PAIRS_NODES_MAX))
     if not all(finding.is_suggestion for finding in result.findings):
         raise SystemExit(int(ExitCode.FAILED))
@@ -145,19 +153,40 @@ def _examine_without_leader(context: Context) -> ExaminationProgress | None:
     return ExaminationProgress(1, 1, tuple(diagnose_without_leader(examined, lost, len(voters), norm)), is_done=True)
 
 
-def _format_findings(findings: Sequence[Finding]) -> Iterator[str]:
-    """Yield the report lines for the findings. Each problem is listed once, with the affected nodes, the fix, and where
-    to run the fix. Suggestions come last.
-    """
-    nodes: dict[tuple[str, str, str], list[Finding]] = {}
-    for finding in sorted(findings, key=lambda finding: finding.is_suggestion):
-        nodes.setdefault((finding.check, finding.text, finding.remedy), []).append(finding)
-    for (_, text, remedy), same in nodes.items():
-        kind = "suggestion for " if same[0].is_suggestion else ""
-        yield output.sanitize(f"{kind}{_format_node_names(sorted(finding.node for finding in same))}: {text}")
-        location = _format_node_names(sorted(finding.on for finding in same)) if same[0].on else "a manager"
-        yield output.sanitize(f"  on {location}:")
-        yield from (f"    {output.sanitize(line)}" for line in remedy.split("\n"))
+def _group_findings(findings: Iterable[Finding]) -> list[list[Incident[Finding]]]:
+    """Return the incidents in the order of the report, with suggestions last. Those that differ only by node share a list."""
+    groups: dict[tuple[str, str, object], list[Incident[Finding]]] = {}
+    for incident in sorted(group_by_cause(findings), key=_is_suggestion):
+        cause = incident.cause
+        groups.setdefault(
+            (cause.check, cause.text, (cause.node, cause.steps) if cause.steps else cause.remedy), []
+        ).append(incident)
+    return list(groups.values())
+
+
+def _is_suggestion(incident: Incident[Finding]) -> bool:
+    return all(it.is_suggestion for it in (incident.cause, *incident.effects))
+
+
+def _list_steps(finding: Finding) -> tuple[Step, ...]:
+    return finding.steps or convert_remedy(finding.remedy, finding.on)
+
+
+def _format_findings(findings: Sequence[Finding], servers: Mapping[str, Destination | None] = {}) -> Iterator[str]:
+    """Yield the report's lines: each cause once, with its effects and its steps."""
+    for index, same in enumerate(_group_findings(findings)):
+        same.sort(key=lambda it: it.cause.node)
+        first, *others = [it.cause for it in same]
+        # The text of a condition names its object.
+        place = "" if first.effect and not first.service else _format_node_names([it.cause.node for it in same])
+        title = " for ".join(filter(None, ("suggestion" if _is_suggestion(same[0]) else "", place)))
+        steps = _list_steps(first)
+        if hosts := sorted({it.on for it in others} - {first.on}):
+            steps = (*steps, Step(f"Do the same on {_format_node_names(hosts)}."))
+        lines = format_details([effect for it in same for effect in it.effects], steps, servers)
+        if index:
+            yield ""
+        yield from map(output.sanitize, [f"{title}: {first.text}" if title else first.text, *lines])
 
 
 def _format_node_names(names: Sequence[str]) -> str:
@@ -181,8 +210,9 @@ def _format_summary(result: ExaminationProgress, *, covers_all_pairs: bool) -> s
         if count
     ]
     tried = f"; {' and '.join(used)} tried" if used else ""
-    suggestions = sum(finding.is_suggestion for finding in result.findings)
-    problems = len(result.findings) - suggestions
+    groups = _group_findings(result.findings)
+    suggestions = sum(_is_suggestion(same[0]) for same in groups)
+    problems = len(groups) - suggestions
     outcome = pluralize(problems, "finding") if problems else "all is well"
     if suggestions:
         outcome += f", {pluralize(suggestions, 'suggestion')}"

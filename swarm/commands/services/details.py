@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from shlex import quote
 
 from swarm.commands.common import listing, output
 from swarm.commands.common.context import Context, parse_name_argument
+from swarm.commands.common.steps import find_servers
 from swarm.commands.services.fields import build_spec_fields
 from swarm.commands.services.scaling import format_scale_step
 from swarm.commands.services.tasks import attach_usage, print_tasks
 from swarm.commands.tables import format_mode, format_replicas, format_status, format_workload
 from swarm.model.objects import Revision
+from swarm.model.reports.conditions import Condition, SubjectType
+from swarm.model.reports.incidents import format_details, group_by_cause
 from swarm.model.reports.routes import RouteStatus
 from swarm.model.states import UpdateState
 from swarm.model.store.node_names import build_node_names, format_revision_author
@@ -86,6 +90,15 @@ def _format_routes(routes: Iterable[RouteStatus]) -> Iterator[str]:
         seen.update(problem.text for problem in route.problems)
 
 
+def _format_incidents(context: Context, conditions: Sequence[Condition], service: str) -> Iterator[str]:
+    """Yield each cause once, with its effects and its steps, except the step that leads here."""
+    incidents = group_by_cause(conditions)
+    servers = find_servers(context, (step for it in incidents for step in it.cause.steps))
+    for incident in incidents:
+        steps = [it for it in incident.cause.steps if it.command != f"swarm svc why {quote(service)}"]
+        yield from (f"  {line}" for line in (incident.cause.text, *format_details(incident.effects, steps, servers)))
+
+
 def explain_service(context: Context, name_or_id: str) -> None:
     """Explain why each task runs where it does, and what would let the pending tasks be scheduled."""
     answer = context.ask(ExplainService(name_or_id))
@@ -94,13 +107,20 @@ def explain_service(context: Context, name_or_id: str) -> None:
         return
     spec = answer.view.service.spec
     lines = [f"{spec.name}: {format_status(answer.view)}, {format_mode(spec.mode)}"]
-    lines += [f"  {note}" for note in (*answer.notes, *map(format_scale_step, answer.scaled))]
+    lines += _format_incidents(context, answer.conditions, spec.name)
+    stated = {it.text for it in answer.conditions}
+    lines += [f"  {note}" for note in (*answer.notes, *map(format_scale_step, answer.scaled)) if note not in stated]
     lines += _format_routes(answer.routes)
+    # The steps for a lost node replace the advice for the tasks that wait for its volumes.
+    is_node_at_fault = any(it.effect and it.effect.noun == SubjectType.NODE for it in answer.conditions)
     explained: dict[tuple[tuple[str, ...], str], str] = {}
     for slot in answer.slots:
         name = slot.task.name
         state = slot.task.task.status.state.name.lower()
         where = f"{state} on {slot.task.node_name}" if slot.task.node_name else "not placed"
+        if is_node_at_fault and slot.is_volume_lost:
+            lines.append(f"  {name}  {where}: waiting for its volume")
+            continue
         lines.append(f"  {name}  {where}: {slot.text}")
         if not slot.nodes and not slot.advice:
             continue

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from attrs import frozen
+from attrs import field, frozen
 
+from swarm.model.features import ungated
 from swarm.model.visibility import Redacted, Shown
 
 
@@ -114,6 +115,30 @@ class Check(StrEnum):
 
 
 @frozen
+class Step:
+    """One thing that an operator can do about a condition."""
+
+    text: Redacted[str]
+    """A sentence that says what the step does and what it loses. Empty if the command speaks for itself."""
+    command: Redacted[str] = ""
+    """One shell command, or empty."""
+    on: Shown[str] = ""
+    """The name of the node on which the command runs as root, or empty if it runs wherever there is a login.
+
+    `incidents.format_step_command` makes it a command for a workstation.
+    """
+
+
+@frozen
+class Effect:
+    """The short form of a condition, which is displayed beneath its cause, as in `service db: down`."""
+
+    noun: Shown[str]
+    name: Shown[str]
+    state: Shown[str]
+
+
+@frozen
 class Condition:
     """One thing that is wrong with an object."""
 
@@ -131,6 +156,13 @@ class Condition:
     """The `Check` value under which `swarm doctor` lists the condition."""
     nodes: Shown[tuple[str, ...]] = ()
     """The names of the other nodes involved."""
+    key: Shown[str] = field(default="", metadata=ungated("each condition is then displayed by itself"))
+    """The kind and the object's ID, as in `node-down/ID`."""
+    cause: Shown[str] = field(default="", metadata=ungated("each condition is then displayed by itself"))
+    """The key of the condition that explains this one and has no cause itself, or empty."""
+    effect: Shown[Effect | None] = field(default=None, metadata=ungated("`text` says the same"))
+    steps: Shown[tuple[Step, ...]] = field(default=(), metadata=ungated("`remedy` is then the only advice"))
+    """What to do, safest first."""
 
     @property
     def needs_attention(self) -> bool:

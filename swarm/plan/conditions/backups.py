@@ -6,11 +6,14 @@ from collections.abc import Iterator
 
 from attrs import evolve
 
+from swarm.model.backups.repositories import BackupRepository
+from swarm.model.backups.targets import CLUSTER_REPOSITORY, IMAGES_REPOSITORY, build_repository_id
 from swarm.model.cluster import Cluster
 from swarm.model.features import Feature
 from swarm.model.ids import Instant
 from swarm.model.objects import Service
 from swarm.model.reports.conditions import Check, Level
+from swarm.model.states import NodeState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.inventory import DataMountKind
 from swarm.model.volumes.mounts import expand_volume_names
@@ -18,7 +21,7 @@ from swarm.plan.backups.groups import find_backup_groups, list_backup_groups
 from swarm.plan.backups.health import BackupHealth
 from swarm.plan.backups.problems import BackupProblem, BackupProblemKind
 from swarm.plan.backups.restore_room import find_shortage
-from swarm.plan.conditions.phrases import quote_for_shell
+from swarm.plan.conditions.phrases import quote_for_shell, truncate_node_text
 from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, condition
 from swarm.plan.conditions.subjects import BACKUPS, CLUSTER, SERVICE
 from swarm.plan.formatting import LISTED_NAMES_MAX, format_list
@@ -46,6 +49,45 @@ _KINDS_WITH_OWN_ALERT = frozenset(
 def assess_last_attempt(view: StoreView, health: BackupHealth, now: Instant) -> Evaluation:
     """Report backups whose latest attempt failed."""
     return _find_problem(view, health, BackupProblemKind.FAILED, BACKUP_GRACE_S) or Healthy("backups no longer fail")
+
+
+@condition("target-failing", BACKUPS, Check.BACKUP)
+def assess_target(view: StoreView, health: BackupHealth, now: Instant) -> Iterator[Problem]:
+    """Report a backup target to which several kinds of backups fail, while none succeeds."""
+    failing = (
+        list_failing_repositories(view, health.target) if health.name == get_target_object_id(health.target) else []
+    )
+    failures = sorted(filter(None, (it.backup_failure for it in failing)), key=lambda it: it.at)
+    repositories = (it for it in view.backups.list_repositories() if it.target == health.target)
+    backups = filter(None, (view.backups.find_latest_backup(it.id) for it in repositories))
+    if len(failures) > 1 and not any(failures[0].at < backup.at <= now for backup in backups):
+        text = f"backups to target {health.target} fail: {truncate_node_text(failures[-1].error)}"
+        yield Problem(Level.ERROR, "target failing", text)
+
+
+def get_target_object_id(target: str) -> str:
+    """Return the ID of the backups under which the conditions of a whole target are reported."""
+    return build_repository_id(target, CLUSTER_REPOSITORY)
+
+
+def list_failing_repositories(view: StoreView, target_name: str) -> list[BackupRepository]:
+    """Return a target's repositories whose last backup has failed, is retried, and is not explained by a lost node."""
+    target = view.backups.get_target(target_name)
+    if target is None or target.is_read_only:
+        return []
+
+    def is_retried(repository: BackupRepository) -> bool:
+        volumes = [view.volumes.get_by_name(name) for name in repository.volumes]
+        nodes = [view.node(id) for volume in filter(None, volumes) for id in volume.nodes]
+        is_reachable = all(node is not None and node.status.state is NodeState.READY for node in nodes)
+        has_policy = any(it.backup is not None and it.backup.target == target_name for it in filter(None, volumes))
+        return repository.path != IMAGES_REPOSITORY and is_reachable and (has_policy or not volumes)
+
+    return [
+        it
+        for it in view.backups.list_repositories()
+        if it.target == target_name and it.backup_failure and is_retried(it)
+    ]
 
 
 @condition("backup-overdue", BACKUPS, Check.BACKUP, alert=Feature.ALERTS)

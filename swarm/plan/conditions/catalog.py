@@ -9,7 +9,7 @@ from attrs import evolve
 
 from swarm.model.alerts import Alert
 from swarm.model.ids import Instant
-from swarm.model.reports.conditions import Check, Condition, Level, ObjectHealth, SubjectType
+from swarm.model.reports.conditions import Check, Condition, Effect, Level, ObjectHealth, SubjectType
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quantities import format_span
@@ -31,8 +31,10 @@ from swarm.plan.conditions import (  # noqa: F401
     task_volumes,
     volumes,
 )
+from swarm.plan.conditions.causes import CauseFinder, ConditionKey
 from swarm.plan.conditions.phrases import quote_for_shell
 from swarm.plan.conditions.rules import RULES, Evaluation, Healthy, Problem, Rule
+from swarm.plan.conditions.steps import convert_remedy, list_steps
 from swarm.plan.conditions.subjects import CLUSTER_ID, SUBJECTS, format_object_name
 
 ObjectKey: TypeAlias = tuple[SubjectType, str]
@@ -83,17 +85,21 @@ def assess_object(view: StoreView, key: ObjectKey, now: Instant, kind: str = "")
     name = format_object_name(view, type, id)
     conditions: list[Condition] = []
     expiries: list[Instant] = []
+    causes = CauseFinder(view, now)
     for subject in (it for it in SUBJECTS if it.type is type):
         object = subject.find(view, id, now)
         for rule in (it for it in RULES.values() if it.subject is subject and kind in ("", it.kind)):
             alert = view.alerts.get_firing(rule.kind, id)
             for result in rule.evaluate(view, object, now):
                 if isinstance(result, Problem):
-                    conditions.append(_describe_problem(view, rule, name, result, is_firing=alert is not None))
+                    found = _describe_problem(view, rule, name, result, is_firing=alert is not None)
+                    own_key = ConditionKey(rule.kind, id)
+                    cause = causes.explain(own_key, result).root
+                    steps = list_steps(view, rule.kind, object, now) or found.steps
+                    conditions.append(evolve(found, key=str(own_key), cause=str(cause or ""), steps=steps))
                 elif alert is not None:
-                    conditions.append(
-                        evolve(describe_alert(alert, result), check=rule.check, remedy=_format_command(rule, name))
-                    )
+                    found = evolve(describe_alert(alert, result), check=rule.check, remedy=_format_command(rule, name))
+                    conditions.append(evolve(found, effect=Effect(type, name, found.label)))
                 if isinstance(result, Healthy) and result.expires_at is not None:
                     expiries.append(result.expires_at)
     if key == _CLUSTER_KEY:
@@ -110,7 +116,11 @@ def _describe_problem(view: StoreView, rule: Rule, name: str, problem: Problem, 
     level = Level.WARNING if is_firing and problem.level is not Level.ERROR else problem.level
     remedy = problem.remedy or _format_command(rule, name)
     names = tuple(sorted({format_node_name(view, id) for id in problem.nodes if id}))
-    return Condition(rule.kind, level, problem.label, problem.text, remedy, rule.check, names)
+    effect = Effect(rule.subject.type, name, problem.effect or problem.label)
+    steps = convert_remedy(remedy, name if rule.subject.type is SubjectType.NODE else "")
+    return Condition(
+        rule.kind, level, problem.label, problem.text, remedy, rule.check, names, effect=effect, steps=steps
+    )
 
 
 def _format_command(rule: Rule, name: str) -> str:
@@ -124,4 +134,7 @@ def describe_alert(alert: Alert, recovery: Healthy | None = None) -> Condition:
         label = "recovering"
         text = f"alert {alert.kind} for {alert.name} is still firing: {recovery.resolution}"
         text += f", which must last for {format_span(recovery.hold_s)}" if recovery.hold_s else ""
-    return Condition(alert.kind, Level.WARNING, label, text, "swarm alert status", Check.ALERT)
+    key, remedy = str(ConditionKey(alert.kind, alert.object_id)), "swarm alert status"
+    return Condition(
+        alert.kind, Level.WARNING, label, text, remedy, Check.ALERT, (), key, alert.cause, steps=convert_remedy(remedy)
+    )

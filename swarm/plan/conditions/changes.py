@@ -25,6 +25,7 @@ from swarm.model.volumes.csi import CsiVolume
 from swarm.model.volumes.inventory import DataMount
 from swarm.model.volumes.local import Volume
 from swarm.plan.backups.groups import find_grouped_names, list_covered_volumes, list_regrouped_volumes
+from swarm.plan.conditions.backups import get_target_object_id
 from swarm.plan.conditions.catalog import ObjectKey, list_objects
 from swarm.plan.conditions.subjects import CLUSTER_ID
 from swarm.plan.volumes.usage import is_used
@@ -67,6 +68,10 @@ def list_affected_objects(event: Event) -> Iterator[ObjectKey]:
                 yield SubjectType.SERVICE, service_id
         case BackupRepository(id=id) | Backup(repository=id) | BackupOperation(repository=id):
             yield SubjectType.BACKUP, SCOPE_PREFIX + id
+            if isinstance(event.object, BackupRepository) and event.alters(
+                BackupRepository, lambda it: it.backup_failure
+            ):
+                yield SubjectType.BACKUP, get_target_object_id(event.object.target)
         # Setting a policy writes its target unchanged.
         case BackupTarget() if not event.is_noop:
             yield SubjectType.BACKUP, SCOPE_PREFIX

@@ -1,7 +1,7 @@
 """Decides which of a node's disks are nearly full. Pure.
 
-A node reports only its nearly full disks, with the figures from the time at which each crossed the threshold. Reporting
-every measurement would write to the Raft log, and wake the scheduler, whenever a task writes a file.
+A node reports only its nearly full disks, with the figures from the time at which each became nearly full or full.
+Reporting every measurement would write to the Raft log, and wake the scheduler, whenever a task writes a file.
 """
 
 from __future__ import annotations
@@ -16,8 +16,12 @@ FREE_SPACE_RATIO_MIN = 0.1
 FREE_BYTES_SUFFICIENT = 10 << 30
 """The free space at which a disk is never nearly full, however large it is."""
 FREE_INODE_RATIO_MIN = 0.05
+FULL_BYTES, FULL_RATIO, FULL_INODES = 64 << 20, 0.01, 100
+"""A disk is full with less free space than both of these limits, or with fewer free inodes."""
 RECOVERY_FACTOR = 1.25
 """The factor by which a nearly full disk must exceed the thresholds to recover, so that it does not flap around them."""
+FULL_RECOVERY_FACTOR = 4.0
+"""The same factor for a full disk, on which a few deleted files make a large difference."""
 
 
 def select_low_disks(measured: Iterable[DiskSpace], reported: Iterable[DiskSpace]) -> tuple[DiskSpace, ...]:
@@ -25,9 +29,12 @@ def select_low_disks(measured: Iterable[DiskSpace], reported: Iterable[DiskSpace
     previous = {disk.path: disk for disk in reported}
     low = []
     for disk in measured:
-        factor = RECOVERY_FACTOR if disk.path in previous else 1.0
+        before = previous.get(disk.path)
+        factor = 1.0 if before is None else RECOVERY_FACTOR
         if lacks_space(disk, factor) or lacks_inodes(disk, factor):
-            low.append(previous.get(disk.path, disk))
+            was_full = before is not None and is_full(before)
+            has_crossed = was_full != is_full(disk, FULL_RECOVERY_FACTOR if was_full else 1.0)
+            low.append(disk if before is None or has_crossed else before)
     return tuple(low)
 
 
@@ -42,6 +49,12 @@ def is_nearly_full(disk: DiskState) -> bool:
     """Return whether a disk is short of space or inodes, so that the caches on it must give way."""
     space = DiskSpace("", disk.capacity.size_bytes, disk.free.size_bytes, disk.capacity.inodes, disk.free.inodes)
     return lacks_space(space) or lacks_inodes(space)
+
+
+def is_full(disk: DiskSpace, factor: float = 1.0) -> bool:
+    """Return whether so little is left on a disk that programs fail to write."""
+    is_out_of_inodes = disk.inodes > 0 and disk.free_inodes < factor * min(FULL_INODES, FULL_RATIO * disk.inodes)
+    return is_out_of_inodes or disk.free_bytes < factor * min(FULL_BYTES, FULL_RATIO * disk.size_bytes)
 
 
 def lacks_inodes(disk: DiskSpace, factor: float = 1.0) -> bool:

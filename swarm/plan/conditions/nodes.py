@@ -12,7 +12,7 @@ from swarm.model.states import NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.view import StoreView
-from swarm.plan.conditions.disks import describe_low_disk
+from swarm.plan.conditions.disks import describe_low_disk, is_full
 from swarm.plan.conditions.phrases import (
     LOG_COMMAND,
     RESTART_COMMAND,
@@ -53,10 +53,35 @@ def assess_reachability(view: StoreView, node: Node, now: Instant) -> Evaluation
     state, is_down = status.state.name.lower(), status.state is NodeState.DOWN
     level, grace_s = (Level.ERROR, NODE_GRACE_S) if is_down else (Level.WARNING, DISCONNECTED_GRACE_S)
     text = f"node {format_node_name(view, node.id)} is {state}"
-    if is_rebooting(node) or node.description.is_shutting_down:
+    if is_absence_planned(node):
         text, grace_s = f"{text} after a planned shutdown", PLANNED_ABSENCE_GRACE_S
     text = append_reason(text, status.message)
     return Problem(level, state, text, f"swarm status || {START_COMMAND}", grace_s=grace_s, since=status.since)
+
+
+def is_absence_planned(node: Node) -> bool:
+    """Return True if the node is marked for a reboot, or has announced its shutdown."""
+    return is_rebooting(node) or node.description.is_shutting_down
+
+
+@condition("runtime-down", NODE, Check.RUNTIME)
+def assess_runtimes(view: StoreView, node: Node, now: Instant) -> Iterator[Problem]:
+    """Report a node whose Docker Engine has stopped or does not respond, if the node has had tasks for it."""
+    for kind in list_failed_runtimes(view, node):
+        text = f"{kind} is not responding on node {format_node_name(view, node.id)}"
+        if kind in node.description.stalled:
+            yield Problem(Level.WARNING, "engine stalled", f"{text}, but its tasks keep running")
+        else:
+            yield Problem(Level.ERROR, "engine down", text)
+
+
+def list_failed_runtimes(view: StoreView, node: Node) -> list[str]:
+    """Return the runtimes that a reachable node needs and that do not respond. A host without an engine needs none."""
+    failed = (*node.description.silent, *node.description.stalled)
+    if not failed or node.status.state.is_unreachable or node.description.is_shutting_down:
+        return []
+    used = {spec.task.runtime_kind for spec in filter(None, map(view.spec_of, view.tasks_of_node(node.id)))}
+    return [kind for kind in failed if kind in used]
 
 
 @condition("reboot-unfinished", NODE, Check.STATE, alert=Feature.CONDITIONS)
@@ -84,12 +109,12 @@ def assess_disks(view: StoreView, node: Node, now: Instant) -> Evaluation:
     if not disks:
         return Healthy("the disk has enough free space again", RECOVERY_HOLD_S)
     details = truncate_node_text("; ".join(map(describe_low_disk, disks)))
-    text = f"a disk of node {format_node_name(view, node.id)} is nearly full: {details}"
+    state = "full" if any(map(is_full, disks)) else "nearly full"
+    text = f"a disk of node {format_node_name(view, node.id)} is {state}: {details}"
     path = quote_for_shell(disks[0].path)
     # The report has no timestamp, so a new leader assumes that the grace period is over.
-    return Problem(
-        Level.WARNING, "disk nearly full", text, f"df -h {path}; df -i {path}", grace_s=DISK_GRACE_S, since=NEVER
-    )
+    level = Level.ERROR if any(map(is_full, disks)) else Level.WARNING
+    return Problem(level, f"disk {state}", text, f"df -h {path}; df -i {path}", grace_s=DISK_GRACE_S, since=NEVER)
 
 
 @condition("ingress-down", NODE, Check.INGRESS, alert=Feature.ALERTS)

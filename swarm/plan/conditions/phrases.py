@@ -27,6 +27,12 @@ def truncate_node_text(text: str) -> str:
     return truncate_text(text, NODE_TEXT_CHARS_MAX)
 
 
+def format_disk_usage_command(path: str) -> str:
+    """Return the command that shows the free space and the largest files and directories of the disk that holds a path."""
+    word = quote_for_shell(path)
+    return f'df -h {word}; du -axh "$(df --output=target {word} | tail -1)" | sort -h | tail'
+
+
 def quote_for_shell(text: str) -> str:
     """Quote text reported by a node as a single shell word.
 

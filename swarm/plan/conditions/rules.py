@@ -43,6 +43,8 @@ class Problem:
     """See `Alert.occurrence`."""
     since: Instant | None = None
     """The start of the problem as estimated from the store, or None. A new leader counts the grace period from it."""
+    effect: str = ""
+    """The state that is displayed beneath the problem's cause. The default is the label."""
 
 
 @frozen

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
+from attrs import evolve
+
 from swarm.model.features import Feature
 from swarm.model.ids import NEVER, Instant, NodeId
 from swarm.model.reports.conditions import Check, Level
@@ -73,9 +75,8 @@ def assess_primary_nodes(view: StoreView, volume: Volume, now: Instant) -> Itera
         text = f"is on {format_list([it.hostname or it.node_id for it in lost])}, which the cluster has lost"
         if copies := describe_other_copies(view, volume):
             is_needed, text = False, f"{text}; {copies}"
-        yield _make_problem(
-            volume, Level.ERROR if is_needed else Level.NOTICE, "node down", text, [it.node_id for it in lost]
-        )
+        level, ids = Level.ERROR if is_needed else Level.NOTICE, [it.node_id for it in lost]
+        yield evolve(_make_problem(volume, level, "node down", text, ids), effect="unreachable")
 
 
 @condition("move-failed", VOLUME, Check.VOLUME)

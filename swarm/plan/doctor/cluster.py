@@ -13,7 +13,7 @@ from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Cluster
 from swarm.model.states import NodeState, Role
 from swarm.model.text.quantities import pluralize
-from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, UNLOCK_COMMAND, quote_for_shell
+from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, START_COMMAND, UNLOCK_COMMAND, quote_for_shell
 from swarm.plan.doctor.facts import Check, Finding, TimedNodeFacts
 from swarm.plan.doctor.node_findings import ExaminedNode
 from swarm.plan.formatting import format_list
@@ -95,11 +95,10 @@ def _check_managers(
         )
         locked = [examined.name for examined in examined_nodes if examined.waits_for_key and examined.name in lost]
         if locked:
-            yield Finding(Check.MANAGERS, f"{text}. Unlock {format_list(locked)}", UNLOCK_COMMAND, on=locked[0])
-            return
-        text += f". If {format_list(lost)} will not come back, promote a replacement"
-        replace = [f"swarm node promote {spare[0]}"] if spare else ["swarm token manager"]
-        yield Finding(Check.MANAGERS, text, "\n".join([f"swarm node rm --force {quote_for_shell(lost[0])}", *replace]))
+            text, remedy, on = f"{text}. Unlock {format_list(locked)}", UNLOCK_COMMAND, locked[0]
+        else:
+            remedy, on = f"swarm status || {START_COMMAND}", lost[0]
+        yield Finding(Check.MANAGERS, text, remedy, on=on, peers=tuple(lost))
         return
     # Count by desired role, since nodes that were just promoted are not voters yet.
     managers = [examined for examined in examined_nodes if examined.node.spec.desired_role is Role.MANAGER]

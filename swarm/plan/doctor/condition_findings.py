@@ -19,11 +19,26 @@ def convert_conditions(health: ObjectHealth, examined: ExaminedNode | None = Non
         if it.kind == ROUTE_FAILED:
             continue  # `check_routes` reports each of the problems
         if it.level != Level.PENDING and not (examined is not None and _is_found_by_examination(it, examined)):
-            yield Finding(it.check, it.text, it.remedy, node, node, it.nodes, is_suggestion=not it.needs_attention)
+            yield Finding(
+                it.check,
+                it.text,
+                it.remedy,
+                node,
+                node,
+                it.nodes,
+                not it.needs_attention,
+                it.level,
+                it.key,
+                it.cause,
+                it.effect,
+                it.steps,
+            )
 
 
 def _is_found_by_examination(condition: Condition, examined: ExaminedNode) -> bool:
     """Return True if `check_node` reports the same problem, with its cause or with newer figures."""
+    if condition.kind == "runtime-down":
+        return True
     if isinstance(examined.answer, ExaminationFailure):
         return condition.kind == AlertKind.NODE_DOWN and not examined.answer.is_old
     disk, paths = examined.answer.facts.machine.disk, [it.path for it in examined.node.description.low_disks]

@@ -12,6 +12,7 @@ from swarm.model.features import ungated
 from swarm.model.ids import Instant, NodeId, NodeNumber
 from swarm.model.objects import NEVER
 from swarm.model.reports.conditions import Check as Check
+from swarm.model.reports.conditions import Effect, Step
 from swarm.model.specs import DiskSpace
 from swarm.model.visibility import Redacted, Shown
 
@@ -36,6 +37,14 @@ class Finding:
     """The names of the other nodes involved."""
     is_suggestion: Shown[bool] = False
     """True if everything works but could be faster or safer. Suggestions do not affect the exit code."""
+    level: Shown[str] = field(default="", metadata=ungated("the findings then keep their order"))
+    """The level of the finding's condition, or empty for the result of a probe. `Condition` documents the next fields."""
+    key: Shown[str] = field(default="", metadata=ungated("each finding is then displayed by itself"))
+    cause: Shown[str] = field(default="", metadata=ungated("each finding is then displayed by itself"))
+    effect: Shown[Effect | None] = field(default=None, metadata=ungated("`text` says the same"))
+    steps: Shown[tuple[Step, ...]] = field(default=(), metadata=ungated("`remedy` is then the only advice"))
+    service: Shown[str] = field(default="", metadata=ungated("`text` names it"))
+    """The name of the service whose tasks a probe has found not to work, or empty."""
 
 
 @frozen

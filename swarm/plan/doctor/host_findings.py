@@ -8,7 +8,7 @@ from swarm.classes import frozen
 from swarm.model.kernel_settings import REPORTABLE_SETTING_PATTERN
 from swarm.model.text.quantities import format_size
 from swarm.plan.conditions.disks import lacks_inodes, lacks_space
-from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, RESTART_COMMAND, quote_for_shell
+from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, RESTART_COMMAND, format_disk_usage_command, quote_for_shell
 from swarm.plan.doctor.facts import Check, Finding, KernelTable, KernelTableName, MachineFacts
 
 DISK_FLUSH_MAX_S = 0.1
@@ -86,7 +86,7 @@ def check_host(facts: MachineFacts, node: str, *, is_manager: bool, uses_network
         return Finding(check, text, remedy, node, on=node)
 
     path = quote_for_shell(facts.directory)
-    largest = f'df -h {path}; du -xh "$(df --output=target {path} | tail -1)" | sort -h | tail'
+    largest = format_disk_usage_command(facts.directory)
     disk = f"the disk that holds {facts.directory}"
     if facts.disk_problem:
         yield make_finding(

@@ -5,9 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from swarm.classes import frozen
+from swarm.model.quorum_advice import NO_LEADER_ADVICE
+from swarm.model.reports.conditions import Effect, Level, Step
+from swarm.plan.alerts.no_leader import NO_LEADER_KIND
 from swarm.plan.conditions.phrases import LOCKED_MESSAGE, START_COMMAND, UNLOCK_COMMAND
 from swarm.plan.doctor.facts import Check, Finding
 from swarm.plan.doctor.node_findings import ExaminedNode, NodeBaseline, check_node
+
+STARTED_MANAGERS_MAX = 4
+"""The number of unreachable managers for which a command is printed."""
 
 
 @frozen
@@ -26,34 +32,40 @@ def diagnose_without_leader(
     voter_count: int,
     baseline: NodeBaseline,
 ) -> Iterator[Finding]:
-    """Yield findings for the unreachable managers, followed by findings for the responding manager itself. Its
-    notes include the advice for a lost quorum.
-    """
+    """Yield the lost quorum with its steps, the unreachable managers, and the findings for the responding manager."""
     no_leader_text = f"there is no leader until {voter_count // 2 + 1} of {voter_count} managers are reachable"
+    lost = [it.name for it in unreachable_managers if not it.waits_for_key]
+    start = f"{START_COMMAND}; {UNLOCK_COMMAND}" if baseline.is_locked else START_COMMAND
+    if lost:
+        text = f"{no_leader_text}, so nothing can be changed or moved"
+        steps = _list_steps(local_node.name, lost, start, is_locked=baseline.is_locked)
+        yield Finding(Check.MANAGERS, text, start, on=lost[0], level=Level.ERROR, key=NO_LEADER_KIND, steps=steps)
     for manager in unreachable_managers:
+        name = manager.name
         if manager.waits_for_key:
-            yield Finding(
-                Check.MANAGERS,
-                f"{no_leader_text}, and this manager is {LOCKED_MESSAGE}",
-                UNLOCK_COMMAND,
-                manager.name,
-                on=manager.name,
-            )
-            continue
-        remedy = f"{START_COMMAND}; swarm unlock" if baseline.is_locked else f"swarm status || {START_COMMAND}"
-        yield Finding(
-            Check.MANAGERS,
-            f"{no_leader_text}, and this manager is unreachable: {manager.problem}",
-            remedy,
-            manager.name,
-            on=manager.name,
-        )
+            text = f"{no_leader_text}, and this manager is {LOCKED_MESSAGE}"
+            yield Finding(Check.MANAGERS, text, UNLOCK_COMMAND, name, on=name, level=Level.ERROR)
+        else:
+            text = f"{no_leader_text}, and this manager is unreachable: {manager.problem}"
+            remedy = start if baseline.is_locked else f"swarm status || {start}"
+            effect = Effect("manager", name, f"unreachable: {manager.problem}" if manager.problem else "unreachable")
+            yield Finding(Check.MANAGERS, text, remedy, name, on=name, cause=NO_LEADER_KIND, effect=effect)
     if not unreachable_managers:
-        yield Finding(
-            Check.MANAGERS,
-            "there is no leader, but all managers are reachable: an election is in progress",
-            "swarm status",
-        )
+        text = "there is no leader, but all managers are reachable: an election is in progress"
+        yield Finding(Check.MANAGERS, text, "swarm status", on=local_node.name)
     for finding in check_node(local_node, baseline):
-        if finding.check != Check.STATE:  # this node is waiting for a leader too
+        # This node is waiting for a leader too, and the steps replace its note about that.
+        if finding.check != Check.STATE and not (lost and NO_LEADER_ADVICE in finding.text):
             yield finding
+
+
+def _list_steps(survivor: str, lost: Sequence[str], start: str, *, is_locked: bool) -> tuple[Step, ...]:
+    text = "Power the managers on, or repair their network, which loses nothing. If they run, start their daemons:"
+    starts = [Step("" if index else text, start, name) for index, name in enumerate(lost[:STARTED_MANAGERS_MAX])]
+    text = (
+        f"Only if they are powered off for good, continue with {survivor} alone, and run `swarm doctor` again. This loses "
+        "the changes that only they had. Never start them with their old disks, or there can be two clusters"
+    )
+    text += ". Save the key that is printed first, and unlock the manager with it:" if is_locked else ":"
+    command = ("swarm unlock-key && " if is_locked else "") + "swarm stop && swarm up --force-new-cluster --detach"
+    return (*starts, Step(text, command, survivor))

@@ -16,6 +16,7 @@ from swarm.model.node_offers import iter_missing_features
 from swarm.model.node_versions import describe_pending_restart, make_version_key
 from swarm.model.objects import Node
 from swarm.model.released_facts import find_note_runtime, is_limitation
+from swarm.model.reports.conditions import Step
 from swarm.model.states import Role
 from swarm.plan.conditions.phrases import (
     LOCKED_MESSAGE,
@@ -66,9 +67,15 @@ class ExaminedNode:
     has_lingering_networks: bool = False
     """True if networks that the node no longer uses have been removed from its reply."""
 
-    def make_finding(self, check: Check, text: str, remedy: str, *, is_suggestion: bool = False) -> Finding:
-        """Return a finding for this node, with a remedy to be run on the node itself."""
-        return Finding(check, text, remedy, self.name, on=self.name, is_suggestion=is_suggestion)
+    def make_finding(
+        self, check: Check, text: str, remedy: str, *, is_suggestion: bool = False, kind: str = ""
+    ) -> Finding:
+        """Return a finding for this node, with a remedy to be run on the node itself.
+
+        `kind` is the node's condition that the finding stands for, if any.
+        """
+        key = f"{kind}/{self.node.id}" if kind else ""
+        return Finding(check, text, remedy, self.name, on=self.name, is_suggestion=is_suggestion, key=key)
 
     @property
     def has_mesh(self) -> bool:
@@ -170,7 +177,9 @@ def _run_node_checks(examined_node: ExaminedNode, baseline: NodeBaseline) -> Ite
     uses_networks = bool(examined_node.node.number) and "docker" in examined_node.node.description.executors
     machine = examined_node.answer.facts.machine
     findings = list(check_host(machine, examined_node.name, is_manager=is_manager, uses_networks=uses_networks))
-    yield from findings
+    for finding in findings:
+        is_disk = finding.check in (Check.DISK_ROOM, Check.DISK_FILES)
+        yield evolve(finding, key=f"disk-low/{examined_node.node.id}") if is_disk else finding
     if examined_node.node.id in baseline.holders and not machine.has_watchdog:
         text = (
             "this host has no watchdog: if it hangs and later resumes, an --at-most-one task could run concurrently "
@@ -201,11 +210,12 @@ def _build_examination_failure_finding(
         )
         return examined_node.make_finding(Check.VERSION, text, failure.remedy)
     if examined_node.waits_for_key:
-        return examined_node.make_finding(Check.STATE, f"this manager is {LOCKED_MESSAGE}", UNLOCK_COMMAND)
+        text, step = f"this manager is {LOCKED_MESSAGE}", Step("", UNLOCK_COMMAND, examined_node.name)
+        return evolve(examined_node.make_finding(Check.STATE, text, UNLOCK_COMMAND, kind="node-down"), steps=(step,))
     remedy = failure.remedy or f"swarm status || {START_COMMAND}"
     if examined_node.node.status.state.is_unreachable and is_locked:
         remedy = f"{START_COMMAND}; swarm unlock"
-    return examined_node.make_finding(Check.STATE, failure.text, remedy)
+    return examined_node.make_finding(Check.STATE, failure.text, remedy, kind="node-down")
 
 
 def _check_stored_state(examined_node: ExaminedNode) -> Iterator[Finding]:
@@ -220,12 +230,12 @@ def _check_stored_state(examined_node: ExaminedNode) -> Iterator[Finding]:
         is_unused = kind == "docker" and not examined_node.needs_engine
         if is_unused:
             text = "docker is not responding, so no containers can run here; no service currently uses containers"
-        yield examined_node.make_finding(Check.RUNTIME, text, remedy, is_suggestion=is_unused)
+        yield examined_node.make_finding(Check.RUNTIME, text, remedy, is_suggestion=is_unused, kind="runtime-down")
     for kind in described.stalled:
         # The remedy only looks, because restarting an engine stops its containers.
         remedy = "uptime; free -h; systemctl status docker" if kind == "docker" else "swarm status"
         text = f"{kind} is not responding, but its tasks keep running; it is overloaded, or has exited without them"
-        yield examined_node.make_finding(Check.RUNTIME, text, remedy)
+        yield examined_node.make_finding(Check.RUNTIME, text, remedy, kind="runtime-down")
     for port, reason in described.refused_ports:
         if is_limitation(described, reason):
             continue  # `check_routes` reports it with the route's service

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
+from attrs import evolve
+
+from swarm.model.reports.conditions import Effect
 from swarm.model.reports.routes import ProblemKind, RouteProblem, RouteStatus, Severity
 from swarm.model.text.quantities import pluralize
 from swarm.plan.conditions.phrases import LOG_COMMAND, RESTART_COMMAND, quote_for_shell
@@ -31,7 +34,11 @@ def check_routes(health: IngressHealth, routes: Iterable[RouteStatus]) -> Iterat
                 seen.add(problem)
                 counts[problem.kind, problem.severity] += 1
                 if counts[problem.kind, problem.severity] <= FINDINGS_PER_KIND_MAX:
-                    yield _make_finding(Check.ROUTE, problem, _suggest_route_command(route, problem))
+                    finding = _make_finding(Check.ROUTE, problem, _suggest_route_command(route, problem))
+                    if problem.kind in (ProblemKind.NO_TASK, ProblemKind.PORT_CLOSED):
+                        effect = Effect("route", route.host + route.path.rstrip("/"), route.state)
+                        finding = evolve(finding, service=route.service, effect=effect)
+                    yield finding
     for (kind, severity), count in counts.items():
         if count > FINDINGS_PER_KIND_MAX:
             text = f"the routes have {pluralize(count - FINDINGS_PER_KIND_MAX, 'more problem')} of the kind {kind}"

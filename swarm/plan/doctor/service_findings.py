@@ -14,6 +14,7 @@ from hashlib import blake2b
 from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId
 from swarm.model.objects import Task
+from swarm.model.reports.conditions import Effect
 from swarm.model.states import TaskState
 from swarm.plan.conditions.phrases import quote_for_shell, truncate_node_text
 from swarm.plan.doctor.facts import Check, Finding, ProbeEndpoint, ServiceDnsName, ServiceFacts
@@ -191,11 +192,13 @@ def check_rejected_tasks(
         if tasks := rejected_tasks.get(examined.node.id):
             names = format_list(sorted({task.service for task in tasks}))
             error = tasks[0].why
-            remedy = f"swarm svc why {quote_for_shell(tasks[0].service)}"
-            if "iptables" in error:  # the engine's rules were flushed, or the iptables backend was switched
-                remedy = "systemctl restart docker"
             text = f"this node cannot start tasks of {names}: {truncate_node_text(error)}"
-            yield examined.make_finding(Check.RUNTIME, text, remedy)
+            if "iptables" in error:  # the engine's rules were flushed, or the iptables backend was switched
+                yield examined.make_finding(Check.RUNTIME, text, "systemctl restart docker")
+            else:
+                remedy = f"swarm svc why {quote_for_shell(tasks[0].service)}"
+                effect = Effect("node", examined.name, f"cannot start tasks of {names}")
+                yield Finding(Check.RUNTIME, text, remedy, examined.name, effect=effect, service=tasks[0].service)
 
 
 def _check_published_ports(
@@ -242,4 +245,4 @@ def _describe_unreachable_port(port: ProbedPort, errors: Sequence[str]) -> Findi
         text += f" refuses connections on all nodes: the service is not listening on port {port.target}"
         return Finding(Check.PUBLISHED_PORT, text, f"swarm svc logs {service} --tail 20; swarm svc inspect {service}")
     text += " does not respond on any node; a firewall may be blocking the nodes on purpose"
-    return Finding(Check.PUBLISHED_PORT, text, f"swarm svc why {service}; iptables -L -nv", is_suggestion=True)
+    return Finding(Check.PUBLISHED_PORT, text, f"swarm svc why {service}", is_suggestion=True)

@@ -14,6 +14,7 @@ from swarm.model.features import ungated
 from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceId, TaskId, Version
 from swarm.model.logs import Stream, TaskLogLine
 from swarm.model.objects import Cluster, Node, Revision, Service, Task, TaskAddress
+from swarm.model.reports.conditions import Condition
 from swarm.model.reports.losses import DataLoss
 from swarm.model.reports.progress import DrainProgress, ScaleStep, ServiceProgress
 from swarm.model.reports.routes import RouteStatus
@@ -96,6 +97,8 @@ class SlotExplanation:
     """The nodes that cannot run a pending task, each with the reason. The nodes that come closest to meeting the task's
     requirements are listed first.
     """
+    is_volume_lost: Shown[bool] = field(default=False, metadata=ungated("`text` says the same"))
+    """Whether the task waits for a volume whose node is down, and for which that node's steps are all the advice."""
 
 
 @frozen
@@ -109,6 +112,8 @@ class ServiceExplanation:
     scaled: Shown[tuple[ScaleStep, ...]] = ()
     """The most recent autoscaling steps of the service, newest first."""
     routes: Shown[tuple[RouteStatus, ...]] = ()
+    conditions: Shown[tuple[Condition, ...]] = field(default=(), metadata=ungated("`notes` has their texts"))
+    """The conditions of the service and its volumes, and their causes. `notes` repeats the texts of the former."""
 
 
 @frozen

@@ -7,18 +7,18 @@ proportional to what it shows.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TypeAlias
 
 from attrs import evolve
 
-from swarm.actors.control.conditions import assess_or_fall_back
+from swarm.actors.control.conditions import assess_or_fall_back, find_condition
 from swarm.actors.control.views import build_service_view, build_task_views
 from swarm.model.ids import Instant, NodeId, RevisionNumber
 from swarm.model.objects import Service, Task
 from swarm.model.placement_reasons import ReasonCode
-from swarm.model.reports.conditions import Level, SubjectType
-from swarm.model.specs import Global, GlobalJob, ReplicatedJob
+from swarm.model.reports.conditions import Condition, Level, SubjectType
+from swarm.model.specs import Global, GlobalJob, ReplicatedJob, ServiceSpec
 from swarm.model.states import NodeState, TaskState, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import expand_volume_names, find_csi_mounts, find_local_volumes
@@ -39,6 +39,7 @@ from swarm.plan.scheduler.explain import (
 from swarm.plan.services.restart import describe_restart_delay
 from swarm.plan.usage import UsageTracker, describe_metric_failures
 from swarm.plan.volumes.explain import find_volume_loss
+from swarm.plan.volumes.recovery_sources import RecoveryKind, find_recovery_source
 from swarm.plan.volumes.second_servers import describe_second_server
 from swarm.wire.messages.control import ServiceExplanation, SlotExplanation, TaskView
 
@@ -64,6 +65,7 @@ def explain_service_tasks(
     tasks = view.tasks_of_service(service.id)
     shown_tasks = [task for task in tasks if task.is_live] or _find_newest_per_slot(service, tasks)
     explained: ExplanationCache = {}
+    conditions = _list_conditions(view, service, shown_tasks, now)
     return ServiceExplanation(
         build_service_view(view, service),
         tuple(
@@ -73,9 +75,10 @@ def explain_service_tasks(
         (
             *([quarantine_message] if quarantine_message else []),
             *describe_job_runs(view, service, now),
-            *_describe_conditions(view, service, shown_tasks, now),
+            *(it.text for it in conditions if it.level != Level.PENDING and it.kind != ROUTE_FAILED),
             *_collect_service_notes(view, service, shown_tasks),
         ),
+        conditions=_add_causes(view, conditions, now),
     )
 
 
@@ -84,14 +87,20 @@ def _find_newest_per_slot(service: Service, tasks: Iterable[Task]) -> list[Task]
     return list({service.spec.format_task_suffix(task.slot, task.node_id): task for task in tasks}.values())
 
 
-def _describe_conditions(view: StoreView, service: Service, tasks: Iterable[Task], now: Instant) -> list[str]:
-    """Describe the problems of the service and its volumes for `svc why`, except route failures and pending conditions."""
+def _list_conditions(view: StoreView, service: Service, tasks: Iterable[Task], now: Instant) -> list[Condition]:
+    """Return the conditions of the service and its volumes."""
     spec = service.spec
     slots = [task.slot for task in tasks] if find_local_volumes(spec) else []
     names = {*find_csi_mounts(spec), *(name for slot in slots for name in expand_volume_names(spec, service.id, slot))}
     keys = [(SubjectType.SERVICE, service.id), *((SubjectType.VOLUME, name) for name in sorted(names))]
-    conditions = (it for key in keys for it in assess_or_fall_back(view, key, now)[0].conditions)
-    return [it.text for it in conditions if it.level != Level.PENDING and it.kind != ROUTE_FAILED]
+    return [it for key in keys for it in assess_or_fall_back(view, key, now)[0].conditions]
+
+
+def _add_causes(view: StoreView, conditions: Sequence[Condition], now: Instant) -> tuple[Condition, ...]:
+    """Return the conditions that are worth showing, and their causes in other objects. The routes speak for themselves."""
+    shown = [it for it in conditions if it.cause or (it.level != Level.PENDING and it.kind != ROUTE_FAILED)]
+    causes = sorted({it.cause for it in shown} - {it.key for it in shown})
+    return (*filter(None, (find_condition(view, key, now) for key in causes)), *shown)
 
 
 def _collect_service_notes(view: StoreView, service: Service, shown_tasks: Iterable[Task]) -> Iterator[str]:
@@ -173,11 +182,24 @@ def _explain_slot(
     creation_reason = task.reason.made if task.reason is not None else ""
     waits = task.status.error or reason or "the scheduler has not processed the task yet"
     spec, advice = view.spec_of(task), explanation.change
+    is_lost = False
     if spec is not None and (loss := find_volume_loss(view, spec, task.service_id, task.slot, now)):
-        waits, advice = loss.text, loss.advice
+        waits, advice, is_lost = loss.text, loss.advice, _is_covered_by_fence(view, spec, task, now)
     text = "; ".join(filter(None, (creation_reason, waits)))
-    return SlotExplanation(
-        task_view, placed=False, text=text, advice=advice, nodes=_group_nodes_by_obstacle(explanation.nodes)
+    return SlotExplanation(task_view, False, text, advice, _group_nodes_by_obstacle(explanation.nodes), is_lost)
+
+
+def _is_covered_by_fence(view: StoreView, spec: ServiceSpec, task: Task, now: Instant) -> bool:
+    """Return True if the task's volumes are on nodes that are down, and a fence can use a copy or a backup of each."""
+    volumes = filter(None, map(view.volumes.get_by_name, expand_volume_names(spec, task.service_id, task.slot)))
+    homes = [(volume, view.node(id)) for volume in volumes for id in volume.nodes]
+    sources = [
+        find_recovery_source(view, volume, node.id, now)
+        for volume, node in homes
+        if node and node.status.state is NodeState.DOWN
+    ]
+    return len(sources) == len(homes) and all(
+        it.kind in (RecoveryKind.COPY, RecoveryKind.BACKUP) and not it.obstacle for it in sources
     )
 
 

@@ -1,0 +1,40 @@
+"""Finds out how this machine reaches the nodes, so that the commands of steps run as they are printed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+from swarm.commands.common.context import Context
+from swarm.model.reports.conditions import Step
+from swarm.model.ssh import Destination
+from swarm.model.store.node_names import build_node_names
+from swarm.ports.storage import ssh_records, user_logins
+from swarm.ports.storage.default_paths import CONTEXT_SCHEME, LOCAL_CONTEXT
+from swarm.runtime.errors import SwarmError
+from swarm.wire.messages.control import ListNodes
+from swarm.wire.messages.node import GetNodeStatus
+
+LOOKUP_TIMEOUT_S = 5.0
+
+
+def find_servers(context: Context, steps: Iterable[Step]) -> dict[str, Destination | None]:
+    """Return the `servers` argument of `format_step_command` for these steps. This needs no leader, and cannot fail.
+
+    A node that this machine has not set up is reached by its name.
+    """
+    servers: dict[str, Destination | None] = {}
+    if not any(step.on for step in steps):
+        return servers
+    with suppress(SwarmError):
+        status = context.ask_or_raise(GetNodeStatus(), LOOKUP_TIMEOUT_S)
+        is_login = context.socket.startswith(CONTEXT_SCHEME)
+        if not is_login:
+            servers[status.hostname] = None
+        names = build_node_names(it.node for it in context.ask_or_raise(ListNodes(stale=True), LOOKUP_TIMEOUT_S))
+        name = user_logins.load_login(context.socket.removeprefix(CONTEXT_SCHEME)).name if is_login else LOCAL_CONTEXT
+        recorded = ssh_records.load_record(name, status.cluster_id).nodes
+        servers = {names[id]: recorded[id] for id in names if id in recorded}
+        if not is_login:
+            servers[names.get(status.node_id, status.hostname)] = None
+    return servers

@@ -1,0 +1,187 @@
+"""Finds the condition that explains another one, so that an incident is reported once. Pure.
+
+A condition has *suspects*: the conditions of the objects on which it depends right now, such as the node of a task that
+does not run. The first suspect that holds explains it, and may have a cause of its own. Only facts in the store name a
+suspect; that two problems began together does not.
+
+    node-down <- volume-lost <- service-down of db <- service-down of a worker that waits for db
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NamedTuple
+
+from swarm.classes import frozen
+from swarm.model.ids import Instant, NodeId
+from swarm.model.labels import STACK_LABEL
+from swarm.model.objects import Node, Service, Task
+from swarm.model.reports.conditions import Level
+from swarm.model.stacks import ReleaseResult
+from swarm.model.states import NodeState, TaskState, UpdateState
+from swarm.model.store.view import StoreView
+from swarm.model.volumes.local import Volume
+from swarm.model.volumes.mounts import expand_volume_names, find_csi_mounts
+from swarm.plan.backups.health import BackupHealth
+from swarm.plan.conditions.backups import get_target_object_id
+from swarm.plan.conditions.disks import is_full
+from swarm.plan.conditions.nodes import is_absence_planned
+from swarm.plan.conditions.rules import RULES, Problem
+from swarm.plan.conditions.stacks import find_failed_release
+
+_ROLLBACK_STATES = (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED)
+
+
+class ConditionKey(NamedTuple):
+    """One condition of one object."""
+
+    kind: str
+    id: str
+
+    def __str__(self) -> str:
+        return f"{self.kind}/{self.id}"
+
+    @classmethod
+    def parse(cls, text: str) -> ConditionKey:
+        kind, _, id = text.partition("/")
+        return cls(kind, id)
+
+
+@frozen
+class Explanation:
+    """The result of following a condition's causes."""
+
+    root: ConditionKey | None = None
+    """The last cause that is worth reporting, or None if the condition is its own cause."""
+    is_planned: bool = False
+    """Whether the condition depends on a node that is away for a planned reboot or shutdown."""
+
+
+class CauseFinder:
+    """Follows causes at one point in time. It caches its results, so create a new one for each state of the store."""
+
+    def __init__(self, view: StoreView, now: Instant) -> None:
+        self._view, self._now = view, now
+        self._problems: dict[ConditionKey, Problem | None] = {}
+
+    def explain(self, key: ConditionKey, problem: Problem) -> Explanation:
+        """Return the root cause of a condition that has this problem."""
+        root, is_planned, seen = None, False, {key}
+        while True:
+            for suspect in self._list_suspects(key, problem):
+                if suspect.kind == "node-down" and (node := self._view.node(NodeId(suspect.id))) is not None:
+                    is_planned = is_planned or is_absence_planned(node)
+                if suspect not in seen and (found := self.find_problem(suspect)) is not None:
+                    break
+            else:
+                return Explanation(root, is_planned)
+            key, problem = suspect, found
+            seen.add(key)
+            # A pending condition is not displayed, but it leads on: a service that waits for its volume is pending.
+            if problem.level is not Level.PENDING:
+                root = key
+
+    def find_problem(self, key: ConditionKey) -> Problem | None:
+        """Return the condition's first problem, or None if it has none."""
+        if key not in self._problems:
+            rule = RULES[key.kind]
+            result = rule.evaluate(self._view, rule.subject.find(self._view, key.id, self._now), self._now)[0]
+            self._problems[key] = result if isinstance(result, Problem) else None
+        return self._problems[key]
+
+    def _list_suspects(self, key: ConditionKey, problem: Problem) -> Iterable[ConditionKey]:
+        find_suspects = _SUSPECTS.get(key.kind)
+        object = find_suspects and RULES[key.kind].subject.find(self._view, key.id, self._now)
+        return find_suspects(self._view, object, problem) if find_suspects and object is not None else ()
+
+
+def _suspect_nodes(view: StoreView, ids: Iterable[NodeId], runtime: str = "docker") -> Iterator[ConditionKey]:
+    """Yield what keeps these nodes from doing their work, if anything does."""
+    nodes = list(filter(None, map(view.node, dict.fromkeys(ids))))
+    for node in nodes:
+        if node.status.state is not NodeState.READY or is_absence_planned(node):
+            yield ConditionKey("node-down", node.id)
+    yield from _suspect_disks(nodes)
+    for node in nodes:
+        if runtime in (*node.description.silent, *node.description.stalled):
+            yield ConditionKey("runtime-down", node.id)
+
+
+def _suspect_disks(nodes: Iterable[Node | None]) -> Iterator[ConditionKey]:
+    """Yield the nodes' full disks. One that is only nearly full has broken nothing yet."""
+    return (ConditionKey("disk-low", it.id) for it in nodes if it and any(map(is_full, it.description.low_disks)))
+
+
+def _list_last_placed_tasks(view: StoreView, service: Service) -> list[Task]:
+    """Return for each slot its newest task, or the one before if the newest has found no node."""
+    last: dict[object, Task] = {}
+    for task in view.tasks_of_service(service.id):
+        if task.desired is not TaskState.REMOVE and (task.node_id or task.slot not in last):
+            last[task.slot or task.node_id] = task
+    return list(last.values())
+
+
+def _suspect_missing_tasks(view: StoreView, service: Service, problem: Problem) -> Iterator[ConditionKey]:
+    """Yield the suspects of a service that lacks working tasks: its nodes, its volumes, and then its programs."""
+    spec, tasks = service.spec, _list_last_placed_tasks(view, service)
+    names = sorted({name for task in tasks for name in expand_volume_names(spec, service.id, task.slot)})
+    homes = [id for volume in filter(None, map(view.volumes.get_by_name, names)) for id in volume.nodes]
+    yield from _suspect_nodes(view, [*homes, *(task.node_id for task in tasks), *problem.nodes], spec.task.runtime_kind)
+    yield from (ConditionKey(kind, name) for name in names for kind in ("volume-blocked", "volume-lost"))
+    yield from (ConditionKey("plugin-failed", name) for name in find_csi_mounts(spec))
+    yield from (ConditionKey(kind, service.id) for kind in ("tasks-failing", "tasks-unhealthy"))
+    yield from _suspect_failing_tasks(view, service, problem)
+
+
+def _suspect_failing_tasks(view: StoreView, service: Service, problem: Problem) -> Iterator[ConditionKey]:
+    """Yield the suspects of a program that crashes or is unhealthy: its disk, its release and its dependencies."""
+    yield from _suspect_disks(view.node(task.node_id) for task in _list_last_placed_tasks(view, service))
+    stack = service.spec.labels.get(STACK_LABEL, "")
+    if _runs_failed_release(view, service, stack):
+        yield ConditionKey("release-failed", stack)
+    for needed in filter(None, (view.get_service_by_name(it.service) for it in service.spec.after)):
+        yield from (ConditionKey(kind, needed.id) for kind in ("service-down", "majority-lost"))
+
+
+def _runs_failed_release(view: StoreView, service: Service, stack: str) -> bool:
+    """Return True if the stack's last release has failed at this service, and has left it as it failed."""
+    release = find_failed_release(view, stack) if stack else None
+    if release is None or release.failed_service != service.spec.name or release.result is ReleaseResult.ROLLED_BACK:
+        return False
+    is_rolled_back = service.update_status is not None and service.update_status.state in _ROLLBACK_STATES
+    revision = view.revision(service.id, service.revision)
+    return (
+        not is_rolled_back
+        and revision is not None
+        and (release.is_running or revision.created_at <= release.finished_at)
+    )
+
+
+def _suspect_outage(view: StoreView, service: Service, problem: Problem) -> Iterator[ConditionKey]:
+    yield ConditionKey("service-down", service.id)
+
+
+def _suspect_volume_nodes(view: StoreView, volume: Volume, problem: Problem) -> Iterator[ConditionKey]:
+    return _suspect_nodes(view, [*volume.nodes, *problem.nodes])
+
+
+def _suspect_backup_path(view: StoreView, health: BackupHealth, problem: Problem) -> Iterator[ConditionKey]:
+    """Yield the suspects of backups that are not made: the nodes that read the volumes, and the target."""
+    volumes = filter(None, map(view.volumes.get_by_name, health.volumes))
+    yield from _suspect_nodes(view, [id for volume in volumes for id in volume.nodes])
+    yield ConditionKey("target-failing", get_target_object_id(health.target))
+
+
+_SUSPECTS: dict[str, Callable[[StoreView, Any, Problem], Iterable[ConditionKey]]] = {
+    kind: find_suspects
+    for find_suspects, kinds in (
+        (_suspect_missing_tasks, "service-down tasks-missing tasks-slow volume-wait fence-needed update-paused"),
+        (_suspect_missing_tasks, "members-unready majority-lost run-failed run-missed job-failed"),
+        (_suspect_failing_tasks, "tasks-failing tasks-unhealthy"),
+        (_suspect_outage, "route-failed"),
+        (_suspect_volume_nodes, "volume-lost move-failed copy-failed copies-missing copy-overdue"),
+        (_suspect_backup_path, "backup-failed backup-overdue backup-check-failed backup-maintenance-failed"),
+    )
+    for kind in kinds.split()
+}
+"""The function that yields the suspects, by kind of condition. The other kinds are always their own cause."""
