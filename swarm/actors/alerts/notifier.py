@@ -10,17 +10,24 @@ import logging
 from itertools import islice
 
 import trio
+from attrs import evolve
 
 from swarm.actors.context import ManagerContext
+from swarm.actors.control.conditions import find_condition
 from swarm.actors.control.requests import COMMIT_TIMEOUT_S, OperatorApiActor
 from swarm.actors.store.messages import Committed, ProposeChanges, WatchStore
 from swarm.model.alerts import Webhook
 from swarm.model.changes import Create, Delete, Kind, Transaction, Update
 from swarm.model.features import Feature
+from swarm.model.ids import Instant
+from swarm.model.reports.conditions import Condition
 from swarm.model.store.view import StoreView
 from swarm.plan.alerts import delivery
+from swarm.plan.alerts.grouping import EFFECT_HOLD_S, find_delivery_time
 from swarm.plan.alerts.payload import build_alert_request, build_test_request
+from swarm.plan.alerts.planner import make_public_text
 from swarm.plan.alerts.webhooks import build_webhook, find_webhooks
+from swarm.plan.conditions.causes import ConditionKey
 from swarm.runtime.actor import handles
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.runtime.turn import Turn
@@ -45,6 +52,8 @@ class AlertNotifier(OperatorApiActor):
         self._post = manager.node.ports.post_webhook
         self._deliveries: dict[str, trio.CancelScope] = {}
         """The cancel scope of each running delivery job, by webhook name."""
+        self._committed = trio.Event()
+        """Set, and replaced, when the alerts change."""
 
     async def on_start(self) -> None:
         self.keep_subscribed(self._store, WatchStore(frozenset({Kind.ALERT, Kind.WEBHOOK})), window=STORE_WATCH_WINDOW)
@@ -56,6 +65,8 @@ class AlertNotifier(OperatorApiActor):
         for event in committed.events:
             if event.kind is Kind.WEBHOOK and event.after is None and event.object.id in self._deliveries:
                 self._deliveries.pop(event.object.id).cancel()
+        self._committed.set()
+        self._committed = trio.Event()
         self._start_deliveries()
 
     def _start_deliveries(self) -> None:
@@ -69,6 +80,12 @@ class AlertNotifier(OperatorApiActor):
         await trio.sleep(GATHER_DELAY_S)
         table = self._local_view().alerts
         while (webhook := table.get_webhook(name)) is not None and webhook.is_behind(table.last_number):
+            # A clock that was set back must not extend the wait.
+            if 0 < (hold_s := find_delivery_time(self._local_view(), webhook) - self._clock.now()) <= EFFECT_HOLD_S:
+                with trio.move_on_after(hold_s):
+                    await self._committed.wait()
+                await trio.sleep(GATHER_DELAY_S)
+                continue
             await trio.sleep(delivery.compute_delivery_delay_s(webhook, self._clock.now()))
             try:
                 if not await self._deliver_batch(name):
@@ -87,7 +104,8 @@ class AlertNotifier(OperatorApiActor):
         batch = None if webhook is None else delivery.select_batch(view, webhook)
         if webhook is None or batch is None:
             return False
-        response = await self._post(webhook.url, build_alert_request(self._manager.cluster_id, batch))
+        conditions = _find_conditions(view, batch, self._clock.now())
+        response = await self._post(webhook.url, build_alert_request(self._manager.cluster_id, batch, conditions))
         updated = delivery.record_attempt(webhook, batch, response, self._clock.now())
         if updated.error and updated.error != webhook.error:
             log.warning("cannot deliver alerts to webhook %s: %s", name, updated.error)
@@ -114,7 +132,9 @@ class AlertNotifier(OperatorApiActor):
     @handles(api.AddWebhook)
     def add_webhook(self, request: api.AddWebhook, turn: Turn[api.WebhookView]) -> None:
         def decide(view: StoreView) -> tuple[api.WebhookView, Transaction]:
-            webhook = build_webhook(view, request.name, request.url, self._clock.now())
+            webhook = build_webhook(
+                view, request.name, request.url, self._clock.now(), is_immediate=request.is_immediate
+            )
             return _build_webhook_view(view, webhook), (Create(webhook),)
 
         self._write_and_return(turn, decide)
@@ -163,6 +183,13 @@ class AlertNotifier(OperatorApiActor):
             for webhook in webhooks:
                 nursery.start_soon(test_webhook, webhook)
         return tuple([api.WebhookTestResult(webhook.name, errors[webhook.name]) for webhook in webhooks])
+
+
+def _find_conditions(view: StoreView, batch: delivery.AlertBatch, now: Instant) -> dict[str, Condition]:
+    """Return the `conditions` argument of `build_alert_request`."""
+    keys = {key for it in batch.transitions if it.is_firing for key in (it.alert.key, it.alert.cause)}
+    found = filter(None, (find_condition(view, key, now) for key in sorted(keys)))
+    return {it.key: evolve(it, text=make_public_text(view, ConditionKey.parse(it.key).id, it.text)) for it in found}
 
 
 def _build_webhook_view(view: StoreView, webhook: Webhook) -> api.WebhookView:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 
 from swarm.commands.common import listing, output
@@ -13,11 +13,11 @@ from swarm.model.text.quantities import pluralize
 from swarm.wire.messages.alerts import AddWebhook, ListAlerts, ListWebhooks, RemoveWebhooks, SendTestAlert, WebhookView
 
 
-def add_webhook(context: Context, url_argument: str | None, name: str) -> None:
+def add_webhook(context: Context, url_argument: str | None, name: str, *, is_immediate: bool = False) -> None:
     url = read_secret(url_argument, "SWARM_ALERT_URL", "URL")
     if not url:
         exit_with_usage_error("the URL is missing: run `swarm alert add -` and paste it, or set SWARM_ALERT_URL")
-    webhook = context.ask(AddWebhook(url, name))
+    webhook = context.ask(AddWebhook(url, name, is_immediate))
     if url.lower().startswith("http://"):
         output.warn(["the URL does not use https, so it and the alerts travel unencrypted"])
     context.show(webhook, [webhook.name])
@@ -64,7 +64,7 @@ def send_test_alert(context: Context, names: Sequence[str]) -> None:
 def list_alerts(context: Context, includes_resolved: bool, now: float) -> None:
     reply = context.ask(ListAlerts(includes_resolved))
     header = ("KIND", "NAME", "FIRED", "STATE", "DESCRIPTION")
-    rows = partial(map, partial(_build_alert_row, now))
+    rows = partial(_build_alert_rows, now)
     keys = {"id": lambda alert: [alert.id], "kind": lambda alert: [alert.kind], "name": lambda alert: [alert.name]}
     listing.show_list(context, reply.alerts, Listing(header, rows, lambda alert: alert.id, keys))
     if reply.older_managers:
@@ -72,6 +72,20 @@ def list_alerts(context: Context, includes_resolved: bool, now: float) -> None:
     if reply.failing_webhooks:
         webhooks = pluralize(reply.failing_webhooks, "webhook")
         output.warn([f"deliveries to {webhooks} are failing; an admin can see why with `swarm alert ls`"])
+
+
+def _build_alert_rows(now: float, alerts: Iterable[Alert]) -> Iterator[tuple[str, ...]]:
+    """Yield a row for each alert. Those that a firing alert explains are indented beneath it."""
+    alerts = list(alerts)
+    effects: dict[str, list[Alert]] = {it.key: [] for it in alerts if it.is_firing and not it.cause}
+    for alert in alerts:
+        if alert.is_firing and alert.cause in effects:
+            effects[alert.cause].append(alert)
+    for alert in (it for it in alerts if not (it.is_firing and it.cause in effects)):
+        yield _build_alert_row(now, alert)
+        for effect in effects.get(alert.key, ()) if alert.is_firing else ():
+            kind, *cells = _build_alert_row(now, effect)
+            yield f"  {kind}", *cells
 
 
 def _build_alert_row(now: float, alert: Alert) -> tuple[str, ...]:

@@ -28,8 +28,14 @@ def add(
     name: Annotated[
         str, typer.Option("--name", help="Name of the webhook (default: webhook-N)", show_default=False)
     ] = "",
+    immediate: Annotated[
+        bool, typer.Option("--immediate", help="Post every alert at once, even if its cause was already reported")
+    ] = False,
 ) -> None:
     """Add a webhook to which the leader posts alerts.
+
+    One incident is one message: the further alerts of a known cause wait for the next message, or for an hour. Use
+    --immediate for a program that acts on single alerts.
 
     Slack, Mattermost, Discord (append /slack to the URL) and ntfy work without further settings. The URL is a secret
     and is never shown again.
@@ -39,7 +45,7 @@ def add(
     """
     from swarm.commands.diagnostics import alerts
 
-    alerts.add_webhook(context, url, name)
+    alerts.add_webhook(context, url, name, is_immediate=immediate)
 
 
 @app.command("ls")

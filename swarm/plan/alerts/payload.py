@@ -8,13 +8,16 @@ instead. Programs read `alerts`. Each receiver ignores the fields and headers th
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.ids import SHORT_ID_LENGTH
+from swarm.model.reports.conditions import Condition, Effect, Level
+from swarm.model.reports.incidents import format_details
 from swarm.plan.alerts.delivery import AlertBatch
+from swarm.plan.alerts.grouping import get_incident
 from swarm.plan.alerts.transitions import AlertTransition
 
 MESSAGE_BYTES_MAX = 1_700
@@ -43,8 +46,12 @@ class WebhookRequest:
     body: bytes = field(repr=False)
 
 
-def build_alert_request(cluster_id: str, batch: AlertBatch) -> WebhookRequest:
-    """Return the request that delivers a batch of transitions, or that announces a restore."""
+def build_alert_request(cluster_id: str, batch: AlertBatch, conditions: Mapping[str, Condition] = {}) -> WebhookRequest:
+    """Return the request that delivers a batch of transitions, or that announces a restore.
+
+    `conditions` has the current conditions of the firing alerts and of their causes by key, with texts that may leave
+    the cluster.
+    """
     if batch.restored_on:
         line = (
             f"The cluster was restored from a backup on {batch.restored_on}. Alerts that fired after the backup will not "
@@ -54,7 +61,7 @@ def build_alert_request(cluster_id: str, batch: AlertBatch) -> WebhookRequest:
     firing = sum(transition.is_firing for transition in batch.transitions)
     counts = {"firing": firing, "resolved": len(batch.transitions) - firing}
     summary = ", ".join(f"{count} {status}" for status, count in counts.items() if count)
-    lines = _format_lines(batch.transitions)
+    lines = _format_lines(batch.transitions, conditions)
     if batch.dropped:
         lines.append(f"Earlier notifications that were dropped: {batch.dropped}. Run: swarm alert status --all")
     alerts = [_convert_transition(transition) for transition in batch.transitions]
@@ -73,19 +80,45 @@ def escape_chat_text(text: str) -> str:
     return text.translate(_CHAT_ESCAPES)
 
 
-def _format_lines(transitions: Sequence[AlertTransition]) -> list[str]:
-    """Return one line per transition while the message is short enough, and then one line that counts the rest."""
-    lines: list[str] = []
-    size_bytes = 0
-    for transition in transitions[:MESSAGE_LINES_MAX]:
-        line = f"{'FIRING' if transition.is_firing else 'RESOLVED'} {transition.text}"
-        size_bytes += len(escape_chat_text(line).encode()) + 1
-        if size_bytes > MESSAGE_BYTES_MAX:
+def _format_lines(transitions: Sequence[AlertTransition], conditions: Mapping[str, Condition]) -> list[str]:
+    """Return an entry per incident or resolution while the message is short enough, and a line that counts the rest."""
+    groups: dict[object, list[AlertTransition]] = {}
+    for each in transitions:
+        is_grouped = each.is_firing and each.alert.is_firing and get_incident(each.alert) in conditions
+        groups.setdefault(get_incident(each.alert) if is_grouped else each.number, []).append(each)
+    entries: list[str] = []
+    size_bytes, omitted = 0, len(transitions)
+    has_one_incident = sum(group[0].is_firing for group in groups.values()) == 1
+    for key, group in list(groups.items())[:MESSAGE_LINES_MAX]:
+        forms = [f"{'FIRING' if group[0].is_firing else 'RESOLVED'} {group[0].text}"]
+        if isinstance(key, str):
+            forms = [
+                _format_incident(conditions[key], group, conditions, has_steps=it) for it in (has_one_incident, False)
+            ]
+        sizes = {form: len(escape_chat_text(form).encode()) + 1 for form in forms}
+        entry = next((form for form in forms if size_bytes + sizes[form] <= MESSAGE_BYTES_MAX), None)
+        if entry is None:
             break
-        lines.append(line)
-    if omitted := len(transitions) - len(lines):
-        lines.append(f"... and {omitted} more. Run: swarm alert status --all")
-    return lines
+        entries.append(entry)
+        size_bytes, omitted = size_bytes + sizes[entry], omitted - len(group)
+    if omitted:
+        entries.append(f"... and {omitted} more. Run: swarm alert status --all")
+    return entries
+
+
+def _format_incident(
+    cause: Condition, group: Sequence[AlertTransition], conditions: Mapping[str, Condition], *, has_steps: bool
+) -> str:
+    """Return the cause, with the other alerts of the group beneath it."""
+    text = next((it.text for it in group if it.alert.key == cause.key), cause.text)
+    effects = []
+    for alert in (it.alert for it in group if it.alert.key != cause.key):
+        current = conditions.get(alert.key)
+        state = current.effect.state if current is not None and current.effect is not None else alert.kind
+        effects.append(Condition(alert.kind, Level.ERROR, state, effect=Effect(alert.subject, alert.name, state)))
+    steps = cause.steps if has_steps and any(step.text for step in cause.steps) else ()
+    lines = [f"FIRING {text}", *format_details(effects, steps)]
+    return "\n".join("".join(char if char.isprintable() else " " for char in line) for line in lines)
 
 
 def _convert_transition(transition: AlertTransition) -> dict[str, object]:

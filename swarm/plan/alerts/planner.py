@@ -26,8 +26,10 @@ from swarm.model.ids import IdGenerator, Instant, ServiceId
 from swarm.model.objects import Service, Task
 from swarm.model.reports.conditions import SubjectType
 from swarm.model.store.view import StoreView
+from swarm.plan.alerts.grouping import OUTAGE_KINDS
 from swarm.plan.base import Plan
 from swarm.plan.conditions.catalog import ObjectKey, evaluate_alert, get_rule, list_alert_kinds, list_objects
+from swarm.plan.conditions.causes import CauseFinder, ConditionKey, Explanation
 from swarm.plan.conditions.changes import SCOPE_PREFIX, expand_scope, list_affected_objects
 from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, Rule
 from swarm.plan.conditions.services import TASKS_UNHEALTHY
@@ -48,6 +50,12 @@ TAKEOVER_DELAY_S = 10.0
 """Seconds for which a new leader observes a result before it acts on a resumed timer. The store may be out of date until
 the nodes have found the leader.
 """
+PLANNED_OUTAGE_GRACE_S = 300.0
+"""The least grace period of a problem that a planned reboot or shutdown explains. It covers the services' start."""
+JOIN_WINDOW_S = 5.0
+"""Seconds after a node's alert has fired in which the outages that it explains fire too, without their grace period."""
+_OUTAGES_KEY = f"outages/{SCOPE_PREFIX}"
+"""The key that stands for all outages whose grace period is running."""
 
 
 @define
@@ -57,6 +65,8 @@ class _Timers:
     problem_since: Instant | None = None
     revision: int = 0
     healthy_since: Instant | None = None
+    is_planned: bool = False
+    """Whether a planned absence has explained the problem at some time."""
 
 
 @define
@@ -89,6 +99,8 @@ class AlertsPlanner:
     def dirty(self, event: Event, memory: AlertsMemory) -> Iterable[str]:
         """Return the keys of the conditions whose result the event may change."""
         object = event.object
+        if isinstance(object, Alert):
+            return (_OUTAGES_KEY,) if event.before is None and object.subject == SubjectType.NODE else ()
         if isinstance(object, Task) and object.service_id in memory.member_service_ids:
             return tuple(_list_keys(list_affected_objects(event)))
         if isinstance(object, Service):
@@ -115,14 +127,13 @@ class AlertsPlanner:
         changes: list[Change] = []
         wake: dict[str, Instant] = {}
         again: dict[str, None] = {}
-        numbers = count(view.alerts.last_number + 1)
+        numbers, causes = count(view.alerts.last_number + 1), CauseFinder(view, now)
         if memory.started_at is None or memory.started_at > now:
             memory.started_at = now
         for key in keys:
             kind, _, id = key.partition("/")
             if id.startswith(SCOPE_PREFIX):
-                subject = SubjectType(kind)
-                again |= dict.fromkeys(_list_keys((subject, it) for it in expand_scope(view, subject, id)))
+                again |= dict.fromkeys(_expand_key(view, memory, key))
                 continue
             if id in memory.quarantined_ids:
                 continue
@@ -136,11 +147,20 @@ class AlertsPlanner:
             if alert is not None and isinstance(result, Problem) and result.occurrence != alert.occurrence:
                 changes.append(_resolve_alert(alert, "replaced by a newer alert", now, next(numbers)))
                 alert = None
+            explanation = Explanation()
+            if isinstance(result, Problem) and alert is None:
+                with working_on(id):
+                    explanation = causes.explain(ConditionKey(kind, id), result)
+                is_planned = explanation.is_planned or (key in memory.timers and memory.timers[key].is_planned)
+                explanation = evolve(explanation, is_planned=is_planned)
+                result = evolve(result, grace_s=_choose_grace_s(view, kind, result, explanation, now))
             due_at = _update_timers(memory, key, result, now, is_firing=alert is not None)
+            if key in memory.timers:
+                memory.timers[key].is_planned = explanation.is_planned
             if due_at is not None and due_at <= now:
                 due_at = None
                 if isinstance(result, Problem):
-                    changes += _fire_alert(view, get_rule(kind), id, result, now, ids, numbers)
+                    changes += _fire_alert(view, get_rule(kind), id, result, explanation.root, now, ids, numbers)
                 elif isinstance(result, Healthy) and alert is not None:
                     changes.append(_resolve_alert(alert, result.resolution, now, next(numbers)))
             recheck_at = Instant(now + RECHECK_INTERVAL_S) if key in memory.timers else None
@@ -153,20 +173,50 @@ class AlertsPlanner:
         return Plan(memory, ((*changes, *_prune_resolved_alerts(view)),), wake, tuple(again))
 
 
+def _expand_key(view: StoreView, memory: AlertsMemory, key: str) -> Iterable[str]:
+    if key == _OUTAGES_KEY:
+        return [it for it in memory.timers if it.partition("/")[0] in OUTAGE_KINDS]
+    subject, _, scope = key.partition("/")
+    return _list_keys((SubjectType(subject), it) for it in expand_scope(view, SubjectType(subject), scope))
+
+
+def _choose_grace_s(view: StoreView, kind: str, problem: Problem, explanation: Explanation, now: Instant) -> float:
+    """Return the grace period of a problem, given its cause."""
+    if explanation.is_planned:
+        return max(problem.grace_s, PLANNED_OUTAGE_GRACE_S)
+    cause = None if explanation.root is None else view.alerts.get_firing(*explanation.root)
+    is_announced = (
+        cause is not None and cause.subject == SubjectType.NODE and 0 <= now - cause.fired_at <= JOIN_WINDOW_S
+    )
+    return 0.0 if is_announced and kind in OUTAGE_KINDS else problem.grace_s
+
+
 def _fire_alert(
-    view: StoreView, rule: Rule, id: str, problem: Problem, now: Instant, ids: IdGenerator, numbers: Iterator[int]
+    view: StoreView,
+    rule: Rule,
+    id: str,
+    problem: Problem,
+    cause: ConditionKey | None,
+    now: Instant,
+    ids: IdGenerator,
+    numbers: Iterator[int],
 ) -> Iterator[Create]:
     """Yield the new alert, unless a manager is too old for it. The timer then stays expired until a later recheck."""
     if rule.alert is None or not view.versions.supports(rule.alert):
         return
     name = sanitize_alert_text(format_object_name(view, rule.subject.type, id), ALERT_NAME_BYTES_MAX)
-    # The text leaves the cluster without passing the filter for users' replies.
-    probes = filter(None, (task.status.failed_probe for task in view.tasks_of_service(ServiceId(id))))
-    text = sanitize_alert_text(redact_mount_passwords(omit_probe_output(problem.text, probes)))
+    text = make_public_text(view, id, problem.text)
     subject = rule.subject.type.value if view.versions.supports(Feature.CONDITIONS) else ""
-    yield Create(
-        Alert(ids.new(), rule.kind, id, name, text, now, next(numbers), occurrence=problem.occurrence, subject=subject)
+    alert = Alert(
+        ids.new(), rule.kind, id, name, text, now, next(numbers), occurrence=problem.occurrence, subject=subject
     )
+    yield Create(evolve(alert, cause=str(cause)) if cause and view.versions.supports(Feature.ALERT_CAUSES) else alert)
+
+
+def make_public_text(view: StoreView, object_id: str, text: str) -> str:
+    """Return a condition's text as it may leave the cluster, which it does without passing the filter for users' replies."""
+    probes = filter(None, (task.status.failed_probe for task in view.tasks_of_service(ServiceId(object_id))))
+    return sanitize_alert_text(redact_mount_passwords(omit_probe_output(text, probes)))
 
 
 def _resolve_alert(alert: Alert, resolution: str, now: Instant, number: int) -> Update:

@@ -14,6 +14,7 @@ from attrs import evolve
 from swarm.model.alerts import Webhook, is_webhook_name
 from swarm.model.changes import Delete, Kind, Transaction, Update
 from swarm.model.errors import ErrorCode, SwarmError
+from swarm.model.features import Feature
 from swarm.model.ids import NEVER, Instant
 from swarm.model.store.view import StoreView
 from swarm.plan.alerts.planner import ALERT_NAME_BYTES_MAX, sanitize_alert_text
@@ -24,7 +25,7 @@ URL_LENGTH_MAX = 2_048
 _LIST_HINT = {"hint": "run `swarm alert ls` to list the webhooks"}
 
 
-def build_webhook(view: StoreView, name: str, url: str, now: Instant) -> Webhook:
+def build_webhook(view: StoreView, name: str, url: str, now: Instant, *, is_immediate: bool = False) -> Webhook:
     """Return a new webhook, which is first told of the alerts that are firing. An empty `name` selects a free one."""
     _check_url(url)
     table = view.alerts
@@ -39,7 +40,8 @@ def build_webhook(view: StoreView, name: str, url: str, now: Instant) -> Webhook
         text = f"the cluster already has {WEBHOOKS_MAX} webhooks, which is the maximum"
         raise SwarmError(ErrorCode.PRECONDITION, text, {"hint": "remove one with `swarm alert rm NAME`"})
     cursor = min((alert.fired_number - 1 for alert in table.list_firing()), default=table.last_number)
-    return Webhook(name, url, now, created_after=table.last_number, cursor=cursor)
+    holds_effects = not is_immediate and view.versions.supports(Feature.ALERT_CAUSES)
+    return Webhook(name, url, now, created_after=table.last_number, cursor=cursor, holds_effects=holds_effects)
 
 
 def find_webhooks(view: StoreView, names: Iterable[str]) -> list[Webhook]:

@@ -6,6 +6,7 @@ from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.alerts import Alert, is_webhook_name
+from swarm.model.features import ungated
 from swarm.model.ids import Instant
 from swarm.model.users import UserRole
 from swarm.model.visibility import Shown
@@ -59,6 +60,7 @@ class AddWebhook(Request[WebhookView]):
 
     url: str = field(repr=False)
     name: str = ""
+    is_immediate: bool = field(default=False, metadata=ungated("an older leader posts every alert at once"))
 
 
 @wire_message("alerts.list_webhooks", to="alerts", at=At.LEADER, roles=OPERATORS)

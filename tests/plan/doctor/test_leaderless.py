@@ -20,7 +20,13 @@ NORM = NodeBaseline("1.0", NOW)
 
 def test_unreachable_managers_are_reported_with_a_start_command() -> None:
     lost = [UnreachableManager("m2", "connection refused"), UnreachableManager("m3", "no answer")]
-    found = [*diagnose_without_leader(ME, lost, 3, NORM)]
+    cause, *found = diagnose_without_leader(ME, lost, 3, NORM)
+    assert [one.cause for one in found] == [cause.key] * 2
+    assert [(step.on, "--force-new-cluster" in step.command) for step in cause.steps] == [
+        ("m2", False),
+        ("m3", False),
+        ("m1", True),
+    ]
     assert [(one.check, one.on, one.remedy) for one in found] == [
         (Check.MANAGERS, "m2", "swarm status || systemctl start swarm || swarm up --detach"),
         (Check.MANAGERS, "m3", "swarm status || systemctl start swarm || swarm up --detach"),
