@@ -11,6 +11,7 @@ from collections.abc import Collection
 from swarm.model.cron.runs import JobRun
 from swarm.model.objects import Revision
 from swarm.model.placement_reasons import TaskReason
+from swarm.model.quorum_advice import NO_LEADER_ADVICE
 from swarm.model.released_phrases import ReleasedPhrase
 from swarm.model.specs import NodeDescription
 
@@ -55,3 +56,8 @@ def get_dependency_failure(revision: Revision) -> str:
 def was_canceled(run: JobRun) -> bool:
     """Return True if the run was skipped because its schedule was paused or removed."""
     return run.is_canceled or run.note == ReleasedPhrase.SCHEDULE_STOPPED
+
+
+def is_no_leader_note(note: str) -> bool:
+    """Return True if a node's note is the advice for a lost quorum. Nodes send their notes only as text."""
+    return NO_LEADER_ADVICE in note

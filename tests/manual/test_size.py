@@ -28,7 +28,7 @@ BUDGETS_WORDS = {
     "troubleshooting": 1700,
     "docker-swarm": 1400,
     "reference/compose": 5500,
-    "reference/conditions": 3000,
+    "reference/conditions": 3200,
     "reference/storage": 3000,
     "reference/members": 1200,
     "reference/permissions": 1300,

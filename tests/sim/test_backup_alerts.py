@@ -34,7 +34,7 @@ def test_failing_target_reaches_the_webhook_and_is_resolved() -> None:
         await start_cluster(world)
         receiver = Receiver()
         world.nodes["m1"].machine.post_webhook = receiver.receive
-        await world.ask("m1", AddWebhook(GOOD_URL, "ops"), to="alerts")
+        await world.ask("m1", AddWebhook(GOOD_URL, "ops", is_immediate=True), to="alerts")
         laptop = await log_in(world, "anna", UserRole.DEPLOYER, "shop")
         rule = VolumeBackup("shop_data", "offsite", keep=Retention(daily=7))
         async with laptop.link("m1") as link:

@@ -257,7 +257,7 @@ class Doctor(OperatorApiActor):
             assessor = RouteAssessor(view, now, self._manager.ingress.list_pending_nodes)
             routes = await run_in_slices(assessor.assess_services(list_routed_services(view)))
             findings += check_routes(assessor.health, routes)
-        return list(dict.fromkeys(findings))  # a certificate's condition is also a problem of its routes
+        return _drop_repeated(findings)  # a certificate's condition is also a problem of its routes
 
 
 def list_condition_findings(
@@ -269,7 +269,15 @@ def list_condition_findings(
         for health in objects:
             findings += convert_conditions(health, examined_nodes.get(NodeId(health.id)))
         yield
-    return list(dict.fromkeys(findings))  # a backup that has failed and is overdue has one description
+    return _drop_repeated(findings)  # a backup that has failed and is overdue has one description
+
+
+def _drop_repeated(findings: Sequence[Finding]) -> list[Finding]:
+    """Return the first finding with each description."""
+    first: dict[tuple[str, ...], Finding] = {}
+    for finding in findings:
+        first.setdefault((finding.node, finding.text, finding.remedy), finding)
+    return list(first.values())
 
 
 async def _drop_lingering_networks(view: StoreView, examined_nodes: Sequence[ExaminedNode]) -> list[ExaminedNode]:

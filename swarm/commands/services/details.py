@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from shlex import quote
 
 from swarm.commands.common import listing, output
 from swarm.commands.common.context import Context, parse_name_argument
@@ -90,13 +89,15 @@ def _format_routes(routes: Iterable[RouteStatus]) -> Iterator[str]:
         seen.update(problem.text for problem in route.problems)
 
 
-def _format_incidents(context: Context, conditions: Sequence[Condition], service: str) -> Iterator[str]:
-    """Yield each cause once, with its effects and its steps, except the step that leads here."""
+def _format_incidents(context: Context, conditions: Sequence[Condition]) -> Iterator[str]:
+    """Yield each cause once, with its effects and its steps."""
     incidents = group_by_cause(conditions)
     servers = find_servers(context, (step for it in incidents for step in it.cause.steps))
     for incident in incidents:
-        steps = [it for it in incident.cause.steps if it.command != f"swarm svc why {quote(service)}"]
-        yield from (f"  {line}" for line in (incident.cause.text, *format_details(incident.effects, steps, servers)))
+        yield from (
+            f"  {line}"
+            for line in (incident.cause.text, *format_details(incident.effects, incident.cause.steps, servers))
+        )
 
 
 def explain_service(context: Context, name_or_id: str) -> None:
@@ -107,7 +108,7 @@ def explain_service(context: Context, name_or_id: str) -> None:
         return
     spec = answer.view.service.spec
     lines = [f"{spec.name}: {format_status(answer.view)}, {format_mode(spec.mode)}"]
-    lines += _format_incidents(context, answer.conditions, spec.name)
+    lines += _format_incidents(context, answer.conditions)
     stated = {it.text for it in answer.conditions}
     lines += [f"  {note}" for note in (*answer.notes, *map(format_scale_step, answer.scaled)) if note not in stated]
     lines += _format_routes(answer.routes)

@@ -25,6 +25,7 @@ from swarm.model.volumes.mounts import expand_volume_names, find_csi_mounts
 from swarm.plan.backups.health import BackupHealth
 from swarm.plan.conditions.backups import get_target_object_id
 from swarm.plan.conditions.disks import is_full
+from swarm.plan.conditions.failures import is_failing_for_memory
 from swarm.plan.conditions.nodes import is_absence_planned
 from swarm.plan.conditions.rules import RULES, Problem
 from swarm.plan.conditions.stacks import find_failed_release
@@ -92,7 +93,7 @@ class CauseFinder:
     def _list_suspects(self, key: ConditionKey, problem: Problem) -> Iterable[ConditionKey]:
         find_suspects = _SUSPECTS.get(key.kind)
         object = find_suspects and RULES[key.kind].subject.find(self._view, key.id, self._now)
-        return find_suspects(self._view, object, problem) if find_suspects and object is not None else ()
+        return find_suspects(self._view, object, problem, self._now) if find_suspects and object is not None else ()
 
 
 def _suspect_nodes(view: StoreView, ids: Iterable[NodeId], runtime: str = "docker") -> Iterator[ConditionKey]:
@@ -121,7 +122,7 @@ def _list_last_placed_tasks(view: StoreView, service: Service) -> list[Task]:
     return list(last.values())
 
 
-def _suspect_missing_tasks(view: StoreView, service: Service, problem: Problem) -> Iterator[ConditionKey]:
+def _suspect_missing_tasks(view: StoreView, service: Service, problem: Problem, now: Instant) -> Iterator[ConditionKey]:
     """Yield the suspects of a service that lacks working tasks: its nodes, its volumes, and then its programs."""
     spec, tasks = service.spec, _list_last_placed_tasks(view, service)
     names = sorted({name for task in tasks for name in expand_volume_names(spec, service.id, task.slot)})
@@ -130,16 +131,21 @@ def _suspect_missing_tasks(view: StoreView, service: Service, problem: Problem) 
     yield from (ConditionKey(kind, name) for name in names for kind in ("volume-blocked", "volume-lost"))
     yield from (ConditionKey("plugin-failed", name) for name in find_csi_mounts(spec))
     yield from (ConditionKey(kind, service.id) for kind in ("tasks-failing", "tasks-unhealthy"))
-    yield from _suspect_failing_tasks(view, service, problem)
+    yield from _suspect_failing_tasks(view, service, problem, now)
 
 
-def _suspect_failing_tasks(view: StoreView, service: Service, problem: Problem) -> Iterator[ConditionKey]:
-    """Yield the suspects of a program that crashes or is unhealthy: its disk, its release and its dependencies."""
-    yield from _suspect_disks(view.node(task.node_id) for task in _list_last_placed_tasks(view, service))
+def _suspect_failing_tasks(view: StoreView, service: Service, problem: Problem, now: Instant) -> Iterator[ConditionKey]:
+    """Yield the suspects of a program that crashes or is unhealthy: its node, its release and its dependencies."""
+    nodes = [view.node(task.node_id) for task in _list_last_placed_tasks(view, service)]
+    is_killed = is_failing_for_memory(view, service, now)
+    if not is_killed:
+        yield from _suspect_disks(nodes)
+    elif not service.spec.task.resources.limits.memory_bytes:
+        yield from (ConditionKey("memory-low", it.id) for it in nodes if it and it.description.low_memory)
     stack = service.spec.labels.get(STACK_LABEL, "")
     if _runs_failed_release(view, service, stack):
         yield ConditionKey("release-failed", stack)
-    for needed in filter(None, (view.get_service_by_name(it.service) for it in service.spec.after)):
+    for needed in filter(None, (view.get_service_by_name(it.service) for it in service.spec.after if not is_killed)):
         yield from (ConditionKey(kind, needed.id) for kind in ("service-down", "majority-lost"))
 
 
@@ -157,22 +163,24 @@ def _runs_failed_release(view: StoreView, service: Service, stack: str) -> bool:
     )
 
 
-def _suspect_outage(view: StoreView, service: Service, problem: Problem) -> Iterator[ConditionKey]:
+def _suspect_outage(view: StoreView, service: Service, problem: Problem, now: Instant) -> Iterator[ConditionKey]:
     yield ConditionKey("service-down", service.id)
 
 
-def _suspect_volume_nodes(view: StoreView, volume: Volume, problem: Problem) -> Iterator[ConditionKey]:
+def _suspect_volume_nodes(view: StoreView, volume: Volume, problem: Problem, now: Instant) -> Iterator[ConditionKey]:
     return _suspect_nodes(view, [*volume.nodes, *problem.nodes])
 
 
-def _suspect_backup_path(view: StoreView, health: BackupHealth, problem: Problem) -> Iterator[ConditionKey]:
+def _suspect_backup_path(
+    view: StoreView, health: BackupHealth, problem: Problem, now: Instant
+) -> Iterator[ConditionKey]:
     """Yield the suspects of backups that are not made: the nodes that read the volumes, and the target."""
     volumes = filter(None, map(view.volumes.get_by_name, health.volumes))
     yield from _suspect_nodes(view, [id for volume in volumes for id in volume.nodes])
     yield ConditionKey("target-failing", get_target_object_id(health.target))
 
 
-_SUSPECTS: dict[str, Callable[[StoreView, Any, Problem], Iterable[ConditionKey]]] = {
+_SUSPECTS: dict[str, Callable[[StoreView, Any, Problem, Instant], Iterable[ConditionKey]]] = {
     kind: find_suspects
     for find_suspects, kinds in (
         (_suspect_missing_tasks, "service-down tasks-missing tasks-slow volume-wait fence-needed update-paused"),

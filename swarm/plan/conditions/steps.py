@@ -6,6 +6,7 @@ command is complete, and has no placeholder. A condition without an entry here h
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
@@ -22,6 +23,7 @@ from swarm.model.text.quantities import format_span
 from swarm.model.volumes.local import Volume
 from swarm.plan.backups.health import BackupHealth
 from swarm.plan.conditions.backups import list_failing_repositories
+from swarm.plan.conditions.failures import is_failing_for_memory
 from swarm.plan.conditions.nodes import is_absence_planned, list_failed_runtimes
 from swarm.plan.conditions.phrases import START_COMMAND, UNLOCK_COMMAND, format_disk_usage_command, quote_for_shell
 from swarm.plan.conditions.stacks import find_failed_release
@@ -97,6 +99,12 @@ def _advise_on_disk(view: StoreView, node: Node, now: Instant) -> Iterator[Step]
         yield Step(text, f"swarm node drain {quote_for_shell(name)}")
 
 
+def _advise_on_memory(view: StoreView, node: Node, now: Instant) -> Iterator[Step]:
+    yield Step(
+        "See which service uses the memory. Restarting it frees that, and a limit protects the others:", "swarm stats"
+    )
+
+
 # --- services ------------------------------------------------------------------------------------------------------
 def _read_logs(name: str) -> Step:
     return Step("Read its last output:", f"swarm svc logs {quote_for_shell(name)} --tail 30")
@@ -109,7 +117,14 @@ def _advise_on_outage(view: StoreView, service: Service, now: Instant) -> Iterat
 
 
 def _advise_on_failures(view: StoreView, service: Service, now: Instant) -> Iterator[Step]:
-    yield _read_logs(service.spec.name)
+    limit_bytes, word = service.spec.task.resources.limits.memory_bytes, quote_for_shell(service.spec.name)
+    if not is_failing_for_memory(view, service, now):
+        yield _read_logs(service.spec.name)
+    else:
+        yield Step("See how its memory has grown:", "swarm stats --since 1h")
+        if limit_bytes:
+            text = "Double its limit until the next deploy, which restarts it. A leak will reach the new limit too:"
+            yield Step(text, f"swarm svc update {word} --limit-memory {math.ceil(2 * limit_bytes / 2**20)}m")
     yield from _offer_rollback(view, service, now)
 
 
@@ -188,6 +203,7 @@ _STEPS: dict[str, Callable[[StoreView, Any, Instant], Iterator[Step]]] = {
     "node-down": _advise_on_lost_node,
     "runtime-down": _advise_on_runtime,
     "disk-low": _advise_on_disk,
+    "memory-low": _advise_on_memory,
     "service-down": _advise_on_outage,
     "tasks-failing": _advise_on_failures,
     "tasks-unhealthy": _advise_on_health,

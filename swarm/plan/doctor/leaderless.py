@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from swarm.classes import frozen
-from swarm.model.quorum_advice import NO_LEADER_ADVICE
+from swarm.model.released_facts import is_no_leader_note
 from swarm.model.reports.conditions import Effect, Level, Step
 from swarm.plan.alerts.no_leader import NO_LEADER_KIND
 from swarm.plan.conditions.phrases import LOCKED_MESSAGE, START_COMMAND, UNLOCK_COMMAND
@@ -55,7 +55,7 @@ def diagnose_without_leader(
         yield Finding(Check.MANAGERS, text, "swarm status", on=local_node.name)
     for finding in check_node(local_node, baseline):
         # This node is waiting for a leader too, and the steps replace its note about that.
-        if finding.check != Check.STATE and not (lost and NO_LEADER_ADVICE in finding.text):
+        if finding.check != Check.STATE and not (lost and is_no_leader_note(finding.text)):
             yield finding
 
 

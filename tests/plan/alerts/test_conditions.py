@@ -122,8 +122,8 @@ def test_flapping_leader_fires_and_resolves_alerts(mode: Global | None) -> None:
     world.create(spec(mode=mode))
     world.pass_time(HOUR)
     world.set_node("a", state=NodeState.DOWN)
-    pass_time_with_flapping_leader(world, 48)
-    assert list_alerts(world) == ["node-down a"], "the service's grace period counts from the loss of its node"
+    pass_time_with_flapping_leader(world, 12)
+    assert list_alerts(world) == [], "the grace periods count from the loss of the node"
     pass_time_with_flapping_leader(world, 24)
     assert list_alerts(world) == ["node-down a", "service-down web"]
     world.set_node("a", state=NodeState.READY)
@@ -424,7 +424,7 @@ def test_low_disk_fires_and_resolves() -> None:
     world = make_world()
     describe_node(world, "a", low_disks=(DiskSpace("/var/lib/docker", GIB, 5 << 20),))
     world.pass_time(61)
-    assert get_last_text(world) == "a disk of node a is nearly full: /var/lib/docker has 5 MiB of 1 GiB free"
+    assert get_last_text(world) == "a disk of node a is full: /var/lib/docker has 5 MiB of 1 GiB free"
     describe_node(world, "a", low_disks=())
     world.pass_time(61)
     assert list_alerts(world) == ["disk-low a resolved"]

@@ -75,7 +75,11 @@ def test_newly_promoted_learners_count_as_managers() -> None:
 def test_quorum_with_no_remaining_fault_tolerance_is_reported() -> None:
     (finding,) = diagnose_cluster("m1", "m2", "m3", "w1", lost=("m3",))
     assert "2 of 3 managers are reachable, and 2 are needed" in finding.text
-    assert (finding.on, finding.peers) == ("m3", ("m3",)) and "start" in finding.remedy and "rm" not in finding.remedy.split()
+    assert (
+        (finding.on, finding.peers) == ("m3", ("m3",))
+        and "start" in finding.remedy
+        and "rm" not in finding.remedy.split()
+    )
     assert diagnose_cluster("m1", "m2", "m3", "m4", "m5", lost=("m5",)) == []
 
 

@@ -22,7 +22,9 @@ from swarm.model.specs import Global, GlobalJob, ReplicatedJob, ServiceSpec
 from swarm.model.states import NodeState, TaskState, UpdateState
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import expand_volume_names, find_csi_mounts, find_local_volumes
+from swarm.plan.conditions.phrases import quote_for_shell
 from swarm.plan.conditions.routes import ROUTE_FAILED
+from swarm.plan.conditions.subjects import SERVICE
 from swarm.plan.cron.explain import describe_job_runs
 from swarm.plan.formatting import format_list
 from swarm.plan.nodes.leases import compute_replacement_delay_s, needs_fencing
@@ -78,7 +80,7 @@ def explain_service_tasks(
             *(it.text for it in conditions if it.level != Level.PENDING and it.kind != ROUTE_FAILED),
             *_collect_service_notes(view, service, shown_tasks),
         ),
-        conditions=_add_causes(view, conditions, now),
+        conditions=_add_causes(view, service, conditions, now),
     )
 
 
@@ -96,10 +98,14 @@ def _list_conditions(view: StoreView, service: Service, tasks: Iterable[Task], n
     return [it for key in keys for it in assess_or_fall_back(view, key, now)[0].conditions]
 
 
-def _add_causes(view: StoreView, conditions: Sequence[Condition], now: Instant) -> tuple[Condition, ...]:
+def _add_causes(
+    view: StoreView, service: Service, conditions: Sequence[Condition], now: Instant
+) -> tuple[Condition, ...]:
     """Return the conditions that are worth showing, and their causes in other objects. The routes speak for themselves."""
     shown = [it for it in conditions if it.cause or (it.level != Level.PENDING and it.kind != ROUTE_FAILED)]
     causes = sorted({it.cause for it in shown} - {it.key for it in shown})
+    own_command = SERVICE.command.format(quote_for_shell(service.spec.name))
+    shown = [evolve(it, steps=tuple([step for step in it.steps if step.command != own_command])) for it in shown]
     return (*filter(None, (find_condition(view, key, now) for key in causes)), *shown)
 
 
