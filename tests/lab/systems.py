@@ -139,10 +139,22 @@ class Swarm(System):
         for node in others:
             node.run(f"SWARM_TOKEN={token} swarm join {first.address}:4242 --detach")
         self.run(f"swarm cert set {HOST} --cert {CERTIFICATE} --key {CERTIFICATE}")
+        self._add_backup_target()
+
+    def _add_backup_target(self) -> None:
         self.run("mkdir /mnt/shared/backups; swarm backup-target add offsite /mnt/shared/backups")
 
     def deploy(self) -> None:
         self.run(read_instructions()["deploy"])
+
+    def run_on_workstation(self, *arguments: str) -> None:
+        """Run a `swarm` command that needs SSH, and log it."""
+        done = self.lab.swarm(*arguments)
+        with (self.lab.hardware.logs / "commands.log").open("a") as log:
+            print(f"workstation$ swarm {' '.join(arguments)}", file=log)
+            print(f"{done.stderr}{done.stdout}{time.strftime('%T')} exit code {done.returncode}", file=log)
+        if done.returncode:
+            raise CommandFailed(f"swarm {' '.join(arguments)}: {done.stderr[-1000:]}")
 
     def get_rollback_command(self) -> str:
         return "swarm stack rollback shop"
@@ -163,6 +175,18 @@ class SwarmAtMostOne(Swarm):
         (self.project / "compose.override.yaml").write_text(yaml.safe_dump({"services": services}))
         super().install()
         assert '"duration_s"' in self.run("swarm svc ps shop_db --format json"), "the database has no lease"
+
+
+class SwarmWithBucket(Swarm):
+    """swarm as the README sets it up: with a login on the workstation, and with its backups in an S3 bucket."""
+
+    def _add_backup_target(self) -> None:
+        address = self.lab.hardware.network.gateway
+        s3 = self.outside.enter_context(run_s3_server(self.lab.folder / "s3", self.lab.network.inside, address))
+        keys = f"AWS_ACCESS_KEY_ID={s3.access_key}\nAWS_SECRET_ACCESS_KEY={s3.secret_key}\n"
+        (self.lab.hardware.shared / "s3.env").write_text(keys)
+        self.run(f"swarm backup-target add offsite s3:http://{address}:{S3_PORT}/backups --env-file ../s3.env")
+        self.run_on_workstation("setup", *(f"root@{node.name}" for node in self.nodes))  # only logs in
 
 
 class SwarmHighlyAvailable(Swarm):
@@ -210,15 +234,6 @@ class SwarmHighlyAvailable(Swarm):
     def run_in_application(self, code: str) -> str:
         """Run Python code with the application's settings, and return its output."""
         return self.run(f"swarm exec shop_worker -- python manage.py shell --no-imports -c {shlex.quote(code)}")
-
-    def run_on_workstation(self, *arguments: str) -> None:
-        """Run a `swarm` command that needs SSH, and log it."""
-        done = self.lab.swarm(*arguments)
-        with (self.lab.hardware.logs / "commands.log").open("a") as log:
-            print(f"workstation$ swarm {' '.join(arguments)}", file=log)
-            print(f"{done.stderr}{done.stdout}{time.strftime('%T')} exit code {done.returncode}", file=log)
-        if done.returncode:
-            raise CommandFailed(f"swarm {' '.join(arguments)}: {done.stderr[-1000:]}")
 
     def _list_primaries(self) -> list[Node]:
         command = self._build_query("select pg_is_in_recovery()")

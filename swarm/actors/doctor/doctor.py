@@ -43,7 +43,7 @@ from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, LOG_COMMAND
 from swarm.plan.doctor.address_findings import explain_missing_addresses
 from swarm.plan.doctor.causes import link_findings
 from swarm.plan.doctor.cluster import MemberState, check_cluster
-from swarm.plan.doctor.condition_findings import convert_conditions
+from swarm.plan.doctor.condition_findings import convert_conditions, drop_repeated
 from swarm.plan.doctor.connectivity import check_connectivity, check_manager_ports
 from swarm.plan.doctor.facts import Check, ConnectivityFacts, Finding, ProbePeer, TimedNodeFacts
 from swarm.plan.doctor.lingering_networks import drop_lingering_networks, drop_unused_paths
@@ -257,7 +257,7 @@ class Doctor(OperatorApiActor):
             assessor = RouteAssessor(view, now, self._manager.ingress.list_pending_nodes)
             routes = await run_in_slices(assessor.assess_services(list_routed_services(view)))
             findings += check_routes(assessor.health, routes)
-        return _drop_repeated(findings)  # a certificate's condition is also a problem of its routes
+        return drop_repeated(findings)  # a certificate's condition is also a problem of its routes
 
 
 def list_condition_findings(
@@ -269,15 +269,7 @@ def list_condition_findings(
         for health in objects:
             findings += convert_conditions(health, examined_nodes.get(NodeId(health.id)))
         yield
-    return _drop_repeated(findings)  # a backup that has failed and is overdue has one description
-
-
-def _drop_repeated(findings: Sequence[Finding]) -> list[Finding]:
-    """Return the first finding with each description."""
-    first: dict[tuple[str, ...], Finding] = {}
-    for finding in findings:
-        first.setdefault((finding.node, finding.text, finding.remedy), finding)
-    return list(first.values())
+    return drop_repeated(findings)  # a backup that has failed and is overdue has one description
 
 
 async def _drop_lingering_networks(view: StoreView, examined_nodes: Sequence[ExaminedNode]) -> list[ExaminedNode]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from swarm.model.alerts import AlertKind
 from swarm.model.reports.conditions import Condition, Level, ObjectHealth, SubjectType
@@ -43,3 +43,11 @@ def _is_found_by_examination(condition: Condition, examined: ExaminedNode) -> bo
         return condition.kind == AlertKind.NODE_DOWN and not examined.answer.is_old
     disk, paths = examined.answer.facts.machine.disk, [it.path for it in examined.node.description.low_disks]
     return condition.kind == AlertKind.DISK_LOW and paths == [disk.path] and (lacks_space(disk) or lacks_inodes(disk))
+
+
+def drop_repeated(findings: Sequence[Finding]) -> list[Finding]:
+    """Return the first finding with each description."""
+    first: dict[tuple[str, ...], Finding] = {}
+    for finding in findings:
+        first.setdefault((finding.node, finding.text, finding.remedy), finding)
+    return list(first.values())
