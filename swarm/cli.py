@@ -42,6 +42,7 @@ COMMAND_SECTIONS: Mapping[str, Mapping[str, LazyCommand]] = {
         "run": LazyCommand("exec", "Run a command in a one-off task with a service's image and settings."),
         "ui": LazyCommand("watching", "Show a live view of the cluster in the browser."),
         "top": LazyCommand("watching", "Show a live view of the cluster in the terminal."),
+        "stats": LazyCommand("watching", "Show the CPU and memory usage of services and nodes."),
         "doctor": LazyCommand("watching", "Check all nodes for problems and suggest fixes."),
     },
     "Application resources": {

@@ -42,6 +42,7 @@ from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.storage.files import StateDirError
 from swarm.ports.storage.node_file import NodeFile
 from swarm.ports.storage.state_dir import StateDir
+from swarm.ports.system.cpu_time import CpuTime
 from swarm.ports.system.own_usage import DaemonUsage
 from swarm.ports.wireguard import TunnelDevices
 
@@ -293,6 +294,18 @@ class NodePorts(Protocol):
 
     async def measure_usage(self, state: StateDir) -> DaemonUsage:
         """Measure the resource usage of this process."""
+        ...
+
+    def measure_cpu_time(self) -> CpuTime:
+        """Measure the CPU time of the whole machine."""
+        ...
+
+    async def load_usage(self, state: StateDir, slots: Sequence[int]) -> list[bytes]:
+        """Call `StateDir.load_usage` without blocking other tasks."""
+        ...
+
+    async def save_usage(self, state: StateDir, slot: int, data: bytes) -> None:
+        """Call `StateDir.save_usage` without blocking other tasks."""
         ...
 
     async def measure_disks(self, state: StateDir, directories: Sequence[str]) -> Sequence[DiskSpace]:

@@ -1,4 +1,4 @@
-"""Defines the optional executor capability that reports the resource usage of tasks, which autoscaling relies on."""
+"""Defines the optional executor capability that reports the resource usage of tasks, for autoscaling and statistics."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ class Measuring(Protocol):
     """
 
     async def consumption(self, workloads: Collection[Workload]) -> Mapping[TaskId, TaskResourceUsage]:
-        """Return the resource usage of each of these tasks that is running. This is called every few seconds while
-        metrics are needed, so it must be cheap.
+        """Return the resource usage of each of these tasks that is running. This is called every few seconds, so it
+        must be cheap.
         """
         ...
 

@@ -13,6 +13,10 @@ HISTORY_DURATION_S = 24 * 3600
 """Seconds for which a node keeps its usage."""
 HISTORY_STEP_S = 60
 """The resolution of the history, in seconds."""
+HISTORY_SAMPLE_INTERVAL_S = 10.0
+"""Seconds between the samples from which a node computes each step."""
+SERVICES_MAX = 200
+"""The number of services that a node records in one hour or reports in one reply. A day of that many takes 3 MB."""
 
 
 @frozen(weakref_slot=False)

@@ -8,11 +8,15 @@ from typing import TypeVar
 
 from swarm.model.features import Feature
 from swarm.model.objects import Node
+from swarm.model.specs import NANO_CPUS_PER_CORE, ServiceSpec
 from swarm.model.states import NodeState
 from swarm.model.usage import (
     HISTORY_DURATION_S,
     HISTORY_STEP_S,
+    SERVICES_MAX,
     MissingReason,
+    NodeHistory,
+    NodeSample,
     ServiceUsage,
     StepRange,
     UsageSeries,
@@ -22,6 +26,14 @@ Number = TypeVar("Number", int, float)
 
 POINTS_PER_REQUEST_MAX = 150_000
 """The number of points that all nodes together should send for one request: a day of about 100 series, or 2 MB."""
+VALUE_MAX = 1 << 50
+"""The highest value that a node may report. The sum over thousands of nodes still fits in 64 bits."""
+
+
+def build_task_usage(spec: ServiceSpec, cpus: float, memory_bytes: int) -> ServiceUsage:
+    """Return one task's part of its service's usage."""
+    limits = spec.task.resources.limits
+    return ServiceUsage(spec.name, 1, cpus, memory_bytes, limits.nano_cpus / NANO_CPUS_PER_CORE, limits.memory_bytes)
 
 
 def sum_service_usage(parts: Iterable[ServiceUsage]) -> tuple[ServiceUsage, ...]:
@@ -69,12 +81,35 @@ def choose_steps(since: float, until: float | None, step_s: int, series_count: i
     if end < begin:
         return StepRange(int(begin // HISTORY_STEP_S) * HISTORY_STEP_S, HISTORY_STEP_S, 0)
     first, last = int(begin // HISTORY_STEP_S), int(end // HISTORY_STEP_S)
-    wanted = ceil(min(step_s, HISTORY_DURATION_S) / HISTORY_STEP_S)
-    minutes = max(1, wanted, ceil((last - first + 1) * series_count / POINTS_PER_REQUEST_MAX))
+    affordable = ceil((last - first + 1) * series_count / POINTS_PER_REQUEST_MAX)
+    minutes = min(max(1, ceil(step_s / HISTORY_STEP_S), affordable), HISTORY_DURATION_S // HISTORY_STEP_S)
     # Steps begin at multiples of their length, so that a chart does not change its shape with every request.
     return StepRange(
         first // minutes * minutes * HISTORY_STEP_S, minutes * HISTORY_STEP_S, last // minutes - first // minutes + 1
     )
+
+
+def is_valid_sample(sample: NodeSample) -> bool:
+    """Return True if a node's sample is within its bounds. One node must not be able to spoil the sums of the others."""
+    cores = [sample.machine.cpus, sample.machine.cpu_capacity]
+    cores += [value for service in sample.services for value in (service.cpus, service.cpu_limit)]
+    sizes = [value for service in sample.services for value in (service.memory_bytes, service.memory_limit_bytes)]
+    counts = [service.tasks for service in sample.services]
+    return len(sample.services) <= SERVICES_MAX and _are_plausible([*cores, *sizes, *counts])
+
+
+def is_valid_history(history: NodeHistory, steps: StepRange) -> bool:
+    """Return True if a node's history has the requested steps, and is within its bounds."""
+    return len(history.services) <= SERVICES_MAX and all(
+        len(values) == steps.count and _are_plausible(values)
+        for series in (*history.services, history.machine)
+        if series is not None
+        for values in (series.cpus, series.memory_bytes)
+    )
+
+
+def _are_plausible(values: Iterable[float | None]) -> bool:
+    return all(0 <= value <= VALUE_MAX for value in values if value)  # NaN fails the comparison
 
 
 def find_reason_not_to_ask(node: Node) -> MissingReason | None:

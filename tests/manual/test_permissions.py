@@ -148,6 +148,7 @@ COMMANDS = {
     "import compose": "FindComposeProject ReadProjectPath RunImportStep",
     "what-if": "RunWhatIf",
     "status": "GetNodeStatus",
+    "stats": "GetClusterUsage GetUsageHistory",
     "doctor": "ExamineCluster",
     "events": "FollowEvents",
     "ui": "WatchCluster GetTraffic",
@@ -170,7 +171,6 @@ COMMANDS = {
 AUXILIARY_REQUESTS = """
     ExamineNode ExchangeAccessToken GetImageOrigin GetNames GetRecoveryStatus GetRootCertificate InspectRegistryImage
     JoinWithToken LogIn OfferImage RenewExpiredCertificate RenewLogin ReportManagerLocked ResolveImage WhoAmI
-    GetClusterUsage GetUsageHistory
 """
 """The requests that decide no command's role: they authenticate a client, or are optional steps."""
 EXEC_OPERATIONS = (

@@ -147,6 +147,8 @@ stack rm x
 stack rollback x --plan
 stack services x
 stack up new -f compose.yaml --resolve-image never --plan
+stats
+stats --since 1h
 status
 svc create --name x --detach -- true
 svc create --name x --plan -- true

@@ -26,6 +26,8 @@ from swarm.actors.agent.messages import (
     GetAgentStatus,
     LeaveSession,
     LeftRaft,
+    MeasuredServices,
+    MeasureServices,
     NodeRemoved,
     RefreshDescription,
     RemoveAllTasks,
@@ -405,6 +407,10 @@ class Agent(TaskAccessHandlers):
             return status
         statuses = await self._reporter.ask(GetStatuses(), timeout_s=AGENT_REQUEST_TIMEOUT_S)
         return evolve(status, running=sum(task_status.state is TaskState.RUNNING for task_status in statuses.values()))
+
+    @handles(MeasureServices)
+    def measure_services(self, request: MeasureServices, turn: Turn[MeasuredServices]) -> None:
+        self.answer_in_job(turn, self._usage.measure_services)
 
     @handles(RuntimeFailed)
     def handle_runtime_failed(self, message: RuntimeFailed, turn: Turn[None]) -> None:

@@ -9,6 +9,7 @@ from swarm.classes import frozen
 from swarm.model.ids import NodeId
 from swarm.model.objects import Node
 from swarm.model.specs import ClusterSettings
+from swarm.model.usage import ServiceUsage
 from swarm.runtime.message import Message, Request
 from swarm.wire.messages.dispatcher import ManagerAddress
 
@@ -36,6 +37,20 @@ class NodeRemoved(Message):
 @frozen
 class RefreshDescription(Message):
     """A notification that the node description has changed, for example because of a new tunnel key."""
+
+
+@frozen
+class MeasuredServices:
+    """The usage of the services on this node, highest memory first."""
+
+    services: tuple[ServiceUsage, ...] = ()
+    is_partial: bool = False
+    """Whether an executor could not measure its tasks."""
+
+
+@frozen
+class MeasureServices(Request[MeasuredServices]):
+    """Measure the usage of each service on this node since the last such request."""
 
 
 @frozen

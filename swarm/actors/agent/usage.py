@@ -1,5 +1,5 @@
-"""Measures the resource usage of this node's tasks and reports it to the leader. Stays idle until the leader requests
-metrics.
+"""Measures the resource usage of this node's tasks, for the node's history and for the leader. Reports to the leader only
+while it requests metrics.
 
 Only the latest samples matter, so a failed report is not retried.
 """
@@ -14,6 +14,7 @@ from urllib.parse import quote, urlsplit
 
 import trio
 
+from swarm.actors.agent.messages import MeasuredServices
 from swarm.actors.agent.session import SessionUp
 from swarm.classes import frozen
 from swarm.executors.base import ExecutorError, Workload
@@ -25,9 +26,10 @@ from swarm.model.objects import TaskStatus
 from swarm.model.specs import ContainerSpec, MetricKind, RuntimeSpec, ScaleMetric
 from swarm.model.specs.autoscale import LOOPBACK_HOSTS
 from swarm.model.states import NetworkMode, TaskState
-from swarm.model.usage import MetricFailure, TaskUsage
+from swarm.model.usage import HISTORY_SAMPLE_INTERVAL_S, MetricFailure, TaskUsage
 from swarm.plan.autoscale import MEASUREMENT_PERIOD_S
 from swarm.plan.usage import shorten_metric_error
+from swarm.plan.usage_sums import build_task_usage, sum_service_usage
 from swarm.runtime import SwarmError
 from swarm.runtime.errors import flatten_errors
 from swarm.wire.messages.usage import ReportUsage, UsageSamplingTarget
@@ -52,6 +54,30 @@ class MeasuredTask:
     status: TaskStatus
 
 
+class CpuMeter:
+    """Converts the CPU time of tasks into the number of cores in use. A young task is averaged over `window_min_s`."""
+
+    def __init__(self, window_min_s: float = 0.0) -> None:
+        self._window_min_s = window_min_s
+        self._previous: dict[TaskId, tuple[TaskResourceUsage, float]] = {}
+        """Each task's previous measurement, paired with the number of cores that was computed from it."""
+
+    def compute_cores(self, measurements: Mapping[TaskId, TaskResourceUsage]) -> dict[TaskId, float]:
+        """Return the average number of CPU cores that each task has used since its previous measurement."""
+        now: dict[TaskId, tuple[TaskResourceUsage, float]] = {}
+        for id, newest in measurements.items():
+            before, cores = self._previous.get(id, (None, 0.0))
+            # A first measurement is averaged over the task's lifetime. If there is no newer measurement, the previous
+            # value is kept.
+            if before is None:
+                cores = newest.cpu_s / max(newest.age_s, self._window_min_s) if newest.age_s else 0.0
+            elif newest.at > before.at:
+                cores = max(0.0, newest.cpu_s - before.cpu_s) / (newest.at - before.at)
+            now[id] = newest, cores
+        self._previous = now
+        return {id: cores for id, (_, cores) in now.items()}
+
+
 class UsageCollector:
     """The collector of task metrics on one node. `tasks` returns the node's tasks with their latest statuses."""
 
@@ -68,10 +94,8 @@ class UsageCollector:
         self._tasks = tasks
         self._wanted: tuple[UsageSamplingTarget, ...] = ()
         self._changed = trio.Event()
-        self._previous: dict[TaskId, tuple[TaskResourceUsage, float]] = {}
-        """Each task's previous resource usage measurement, paired with the number of CPU cores in use that was computed
-        from it.
-        """
+        self._reported_cpu = CpuMeter()
+        self._recorded_cpu = CpuMeter(HISTORY_SAMPLE_INTERVAL_S)
 
     def set_metrics(self, targets: tuple[UsageSamplingTarget, ...]) -> None:
         """Set the services and metrics to measure from now on."""
@@ -135,7 +159,7 @@ class UsageCollector:
                 for index, metric in enumerate(task_metrics):
                     if metric.source:
                         nursery.start_soon(collect_metric, task, index, metric)
-        cores = self._compute_cores(measurements)
+        cores = self._reported_cpu.compute_cores(measurements)
         usages = tuple(
             [
                 TaskUsage(
@@ -150,20 +174,25 @@ class UsageCollector:
         )
         return usages, tuple(failures.values())
 
-    def _compute_cores(self, measurements: Mapping[TaskId, TaskResourceUsage]) -> dict[TaskId, float]:
-        """Return the average number of CPU cores that each task has used since its previous measurement."""
-        now: dict[TaskId, tuple[TaskResourceUsage, float]] = {}
-        for id, newest in measurements.items():
-            before, cores = self._previous.get(id, (None, 0.0))
-            # A first measurement is averaged over the task's lifetime. If there is no newer measurement, the previous
-            # value is kept.
-            if before is None:
-                cores = newest.cpu_s / newest.age_s if newest.age_s else 0.0
-            elif newest.at > before.at:
-                cores = max(0.0, newest.cpu_s - before.cpu_s) / (newest.at - before.at)
-            now[id] = newest, cores
-        self._previous = now
-        return {id: cores for id, (_, cores) in now.items()}
+    async def measure_services(self) -> MeasuredServices:
+        """Return the usage of each service since the last call."""
+        # A task that is not healthy yet may already be the one that uses the memory.
+        tasks = [task for task in self._tasks() if task.status.state in (TaskState.STARTING, TaskState.RUNNING)]
+        measurements: dict[TaskId, TaskResourceUsage] = {}
+        is_partial = False
+        for kind, executor in self._executors.items():
+            own = [task for task in tasks if task.workload.spec.task.runtime_kind == kind]
+            measured = await _measure_consumption(executor, [task.workload for task in own])
+            # A single task without a measurement has usually just exited.
+            is_partial |= not measured and any(task.status.state is TaskState.RUNNING for task in own)
+            measurements.update(measured)
+        cores = self._recorded_cpu.compute_cores(measurements)
+        parts = [
+            build_task_usage(task.workload.spec, cores[id], measurements[id].memory_bytes)
+            for task in tasks
+            if (id := task.workload.task_id) in measurements
+        ]
+        return MeasuredServices(sum_service_usage(parts), is_partial)
 
     async def _sample_metric(self, task: MeasuredTask, metric: ScaleMetric) -> float | str:
         """Return the task's current value for a metric, or an error message if it cannot be obtained."""

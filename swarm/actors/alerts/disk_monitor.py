@@ -26,6 +26,8 @@ class LowDiskReport:
     """The node's nearly full disks. The `disks` actor writes them, and the node description reads them."""
 
     disks: tuple[DiskSpace, ...] = ()
+    all_disks: Sequence[DiskSpace] = ()
+    """The last measurement of every disk, which `swarm stats` shows."""
 
 
 class DiskMonitor(Actor):
@@ -46,7 +48,8 @@ class DiskMonitor(Actor):
 
     async def _monitor_disks(self) -> None:
         while True:
-            low_disks = select_low_disks(await self._measure(), self._report.disks)
+            self._report.all_disks = await self._measure()
+            low_disks = select_low_disks(self._report.all_disks, self._report.disks)
             if low_disks != self._report.disks:
                 self._report.disks = low_disks
                 self._on_change()

@@ -1,6 +1,6 @@
 """Implements the leader's `usage` actor, which collects the nodes' usage for `swarm stats` and the live view.
 
-The actor keeps no history, and asks the nodes only when a client does.
+The actor keeps no history, and asks the nodes only when a client does. See docs/design/usage.md.
 """
 
 from __future__ import annotations
@@ -27,7 +27,14 @@ from swarm.model.usage import (
     UsageHistory,
     UsageSeries,
 )
-from swarm.plan.usage_sums import add_series, choose_steps, find_reason_not_to_ask, sum_service_usage
+from swarm.plan.usage_sums import (
+    add_series,
+    choose_steps,
+    find_reason_not_to_ask,
+    is_valid_history,
+    is_valid_sample,
+    sum_service_usage,
+)
 from swarm.runtime import Actor, ErrorCode, Request, SwarmError, Turn, handles
 from swarm.wire.messages.usage import GetClusterUsage, GetUsageHistory, ReadNodeHistory, ReadNodeSample
 
@@ -67,7 +74,13 @@ class UsageReader(Actor):
     async def _collect_latest(self, nodes: Sequence[Node]) -> ClusterUsage:
         view = self._manager.view()
         samples: dict[NodeId, NodeSample] = {}
-        missing = await self._ask_nodes(nodes, ReadNodeSample(), samples.__setitem__, LATEST_TIMEOUT_S)
+
+        def add_sample(id: NodeId, sample: NodeSample) -> None:
+            if not is_valid_sample(sample):
+                raise SwarmError(ErrorCode.INVALID, "the node's sample is not valid")
+            samples[id] = sample
+
+        missing = await self._ask_nodes(nodes, ReadNodeSample(), add_sample, LATEST_TIMEOUT_S)
         usages = [NodeUsage(id, format_node_name(view, id), sample.machine) for id, sample in samples.items()]
         return ClusterUsage(
             sum_service_usage(service for sample in samples.values() for service in sample.services),
@@ -93,9 +106,8 @@ class UsageReader(Actor):
 
         def add_history(id: NodeId, history: NodeHistory) -> None:
             # Add each reply as it arrives, so that the leader holds only the sums.
-            received = [*history.services, *filter(None, [history.machine])]
-            if any(not len(series.cpus) == len(series.memory_bytes) == steps.count for series in received):
-                raise SwarmError(ErrorCode.INVALID, "the node sent a series of the wrong length")
+            if not is_valid_history(history, steps):
+                raise SwarmError(ErrorCode.INVALID, "the node's history is not valid")
             for series in history.services:
                 services[series.name] = add_series(services[series.name], series) if series.name in services else series
             if history.machine is not None:
@@ -121,7 +133,10 @@ class UsageReader(Actor):
     async def _ask_nodes(
         self, nodes: Sequence[Node], request: Request[R], add_reply: Callable[[NodeId, R], None], timeout_s: float
     ) -> tuple[MissingNode, ...]:
-        """Pass the reply of each node to `add_reply`. Return the nodes that sent nothing or only a part, sorted by name."""
+        """Pass the reply of each node to `add_reply`. Return the nodes that sent nothing or only a part, sorted by name.
+
+        A node counts as silent if `add_reply` raises `SwarmError`.
+        """
         view = self._manager.view()
         reasons = {node.id: reason for node in nodes if (reason := find_reason_not_to_ask(node))}
 

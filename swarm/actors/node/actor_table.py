@@ -21,6 +21,7 @@ from swarm.actors.agent.config import AgentConfig
 from swarm.actors.agent.finder import ManagerPool
 from swarm.actors.agent.messages import RefreshDescription
 from swarm.actors.agent.tasks.csi_mounts import CsiMounter
+from swarm.actors.agent.usage_recorder import UsageRecorder
 from swarm.actors.alerts.disk_monitor import DiskMonitor, LowDiskReport
 from swarm.actors.alerts.memory_monitor import LowMemoryReport, MemoryMonitor
 from swarm.actors.context import NodeContext
@@ -71,6 +72,7 @@ from swarm.ports.storage.paths import SOCKET_NAME
 from swarm.runtime.actor import Actor
 from swarm.runtime.scope import Scope
 from swarm.runtime.supervise import Restart
+from swarm.wire.messages.usage import NODE_USAGE_ACTOR_NAME
 
 if TYPE_CHECKING:
     from swarm.actors.volumes.node_directories import NodeDirectories
@@ -209,6 +211,12 @@ def _make_memory_monitor(dependencies: NodeActorDependencies) -> MemoryMonitor:
     return MemoryMonitor(measure, dependencies.low_memory, dependencies.refresh_description)
 
 
+def _make_usage_recorder(dependencies: NodeActorDependencies) -> UsageRecorder:
+    return UsageRecorder(
+        dependencies.node, dependencies.front.actors["agent"], lambda: dependencies.low_disks.all_disks
+    )
+
+
 def _make_proxy_actor(dependencies: NodeActorDependencies) -> ProxyActor:
     node = dependencies.node
     return ProxyActor(
@@ -331,6 +339,7 @@ NODE_ACTORS = (
     NodeActorEntry("agent", _prepare_agent_actor, on_wire=True),
     NodeActorEntry("disks", make_simple_opener(_make_disk_monitor)),
     NodeActorEntry("memory", make_simple_opener(_make_memory_monitor)),
+    NodeActorEntry(NODE_USAGE_ACTOR_NAME, make_simple_opener(_make_usage_recorder), on_wire=True),
     NodeActorEntry(
         "exec", make_simple_opener(lambda parts: ExecRelay(parts.node, parts.front.get_manager_context)), on_wire=True
     ),

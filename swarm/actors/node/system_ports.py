@@ -57,6 +57,7 @@ from swarm.ports.storage.task_files import DiskTaskFiles, TaskFiles, list_task_f
 from swarm.ports.storage.task_store import SqliteTaskStore, TaskStore
 from swarm.ports.system.available_memory import measure_memory
 from swarm.ports.system.checkup import collect_machine_facts
+from swarm.ports.system.cpu_time import CpuTime, measure_cpu_time
 from swarm.ports.system.disk_space import measure_disk_space
 from swarm.ports.system.dns_handover import connect_to_interim_resolver
 from swarm.ports.system.freeze import freeze_processes, walk_process_tree
@@ -338,6 +339,16 @@ class SystemPorts:
     async def measure_usage(self, state: StateDir) -> DaemonUsage:
         """Measure this process's resource usage in a thread, since a disk may hang."""
         return await threads.run_sync(measure_own_usage, state.root, abandon_on_cancel=True)
+
+    def measure_cpu_time(self) -> CpuTime:
+        return measure_cpu_time()
+
+    async def load_usage(self, state: StateDir, slots: Sequence[int]) -> list[bytes]:
+        return await threads.run_sync(state.load_usage, slots, abandon_on_cancel=True)
+
+    async def save_usage(self, state: StateDir, slot: int, data: bytes) -> None:
+        """Write in a thread. An abandoned write could recreate the directory after the node has left and erased it."""
+        await threads.run_sync(state.save_usage, slot, data)
 
     async def measure_disks(self, state: StateDir, directories: Sequence[str]) -> Sequence[DiskSpace]:
         """Measure the file systems in a thread, since a disk may hang."""

@@ -15,6 +15,7 @@ from swarm.model.ids import Instant
 from swarm.model.image import format_image_name
 from swarm.model.objects import TaskStatus
 from swarm.model.states import TaskState
+from swarm.model.text.quantities import format_cpu as format_cpu
 from swarm.model.text.quantities import format_size
 from swarm.model.usage import TaskUsage
 from swarm.plan.services.restart import describe_restart_delay
@@ -175,8 +176,3 @@ def attach_usage(context: Context, views: Iterable[TaskView]) -> list[TaskView]:
 def format_usage(usage: TaskUsage | None) -> tuple[str, str]:
     """Format CPU usage (`12 %` of one core, as in `docker stats`) and memory usage (`34 MiB`)."""
     return ("", "") if usage is None else (format_cpu(usage.cpus), format_size(usage.memory_bytes))
-
-
-def format_cpu(cpus: float) -> str:
-    """Format a number of cores as a percentage of one core."""
-    return f"{100 * cpus:.0f} %"

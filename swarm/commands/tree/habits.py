@@ -51,9 +51,11 @@ _SERVICE_HINTS = {
     "describe": "For all details: swarm svc inspect NAME",
     "events": "To watch what changes: swarm events",
     "top": "For a live view: swarm top",
+    "stats": "For CPU and memory usage: swarm stats NAME",
     "deploy": "To deploy a Compose file: swarm stack deploy -f FILE NAME",
 }
 _NODE_HINTS = {
+    "stats": "For CPU, memory and disk usage: swarm stats --node NAME",
     "join": "To add a server: swarm node add USER@HOST",
     "delete": "To remove a node: swarm node rm NAME",
     "cordon": "To place no new tasks on a machine: swarm node pause NAME",

@@ -1,4 +1,4 @@
-"""Declares the monitoring commands: `swarm ui`, `swarm top`, `swarm events`, `swarm audit` and `swarm doctor`."""
+"""Declares the monitoring commands: `swarm ui`, `top`, `stats`, `events`, `audit` and `doctor`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,16 @@ from typing import Annotated
 import typer
 
 from swarm.commands.common import completion
-from swarm.commands.tree.options import GROUP_SETTINGS, Filter, Format, Socket, build_context, build_list_context, now
+from swarm.commands.tree.options import (
+    GROUP_SETTINGS,
+    Filter,
+    Format,
+    Quiet,
+    Socket,
+    build_context,
+    build_list_context,
+    now,
+)
 
 app = typer.Typer(help="", **GROUP_SETTINGS)
 
@@ -35,6 +44,45 @@ def ui(
     from swarm.commands.ui import serve
 
     serve.serve(build_context(socket), port or 0, not no_open, service)
+
+
+@app.command()
+def stats(
+    services: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[SERVICE]...", help="Show only these services", autocompletion=completion.services),
+    ] = None,
+    node: Annotated[
+        str | None,
+        typer.Option("--node", help="Show only this node and the tasks on it", autocompletion=completion.nodes),
+    ] = None,
+    since: Annotated[
+        str | None,
+        typer.Option("--since", help="Show the average and the peak since a time: 12h (ago) or 2026-01-31T12:00"),
+    ] = None,
+    until: Annotated[
+        str | None, typer.Option("--until", help="End the range at a time, in the same format as --since")
+    ] = None,
+    format: Format = "table",
+    quiet: Quiet = False,
+    socket: Socket = None,
+) -> None:
+    """Show the CPU and memory usage of services and nodes.
+
+    Rows are sorted by memory. A service's usage and limits are summed over its tasks. A node's row shows the whole
+    machine and its fullest disk. 100 % CPU is one core, and memory excludes the cache that the kernel can reclaim.
+
+    Each node takes a sample every 10 seconds. It keeps each minute's average CPU and highest memory for 24 hours, also
+    across restarts and for removed services. With --since, JSON has these series. A warning names each node that is
+    missing from the result.
+    """
+    from swarm.commands.common.context import parse_name_argument
+    from swarm.commands.diagnostics import stats
+
+    names = [parse_name_argument("SERVICE", name) for name in services or ()]
+    stats.show_stats(
+        build_context(socket, format, quiet), names, parse_name_argument("--node", node), since, until, now()
+    )
 
 
 @app.command()

@@ -349,7 +349,7 @@ class DockerExecutor(LeaseGuardMixin):
 
     async def consumption(self, workloads: Collection[Workload]) -> Mapping[TaskId, TaskResourceUsage]:
         """Return the resource usage of these tasks. See `Measuring`."""
-        return self._stats.read({workload.task_id: workload.name for workload in workloads}, await self._get_nursery())
+        return await self._stats.read({workload.task_id: workload.name for workload in workloads})
 
     async def answer(self, workload: Workload, command: str, timeout_s: float) -> str:
         """Run a shell command in the task's container and return its output. See `Measuring`."""

@@ -7,6 +7,7 @@ find, kill, and delete a task without knowing its spec.
 from __future__ import annotations
 
 import signal
+from collections.abc import Sequence
 
 import trio
 from attrs import evolve
@@ -16,7 +17,7 @@ from swarm.executors.base import OUT_OF_MEMORY, Exit, Stream, TemporaryError
 from swarm.executors.measuring import TaskResourceUsage
 from swarm.executors.process.layout import TaskLayout
 from swarm.executors.process.log_rotation import maintain_log
-from swarm.executors.process.process_scan import ProcessScanner
+from swarm.executors.process.process_scan import ProcessScanner, ScannedProcess
 from swarm.executors.process.record import TaskRecord, parse_record
 from swarm.executors.process.shim import is_supervisor
 from swarm.executors.process.task_processes import TaskProcesses
@@ -140,13 +141,13 @@ class TaskDiskState:
             disk.append_bytes(self.layout.record, b"exceeded\n")
             await self.kill()
 
-    async def measure_usage(self) -> TaskResourceUsage | None:
-        """Return the task's resource usage, or None if it is not running."""
+    async def measure_usage(self, seen: Sequence[ScannedProcess] | None = None) -> TaskResourceUsage | None:
+        """Return the task's resource usage, or None if it is not running. `seen` is a recent scan to reuse."""
         shell = self.find_live_shell()
         if shell is None:
             return None
         members = self._get_processes(shell)
-        family = await members.find()
+        family = await members.find(seen)
         return await threads.run_sync(_sample_usage, members.group, family, shell)
 
     async def kill(self) -> None:

@@ -169,8 +169,9 @@ class ProcessExecutor(LeaseGuardMixin):
     async def consumption(self, workloads: Collection[Workload]) -> Mapping[TaskId, TaskResourceUsage]:
         """Return the resource usage of each of these tasks that is running. See `Measuring`."""
         usage_by_task = {}
+        seen = await self._scanner.scan()  # one scan for all tasks, since it is the main cost
         for workload in workloads:
-            if (used := await self._get_disk_state(workload.task_id).measure_usage()) is not None:
+            if (used := await self._get_disk_state(workload.task_id).measure_usage(seen)) is not None:
                 usage_by_task[workload.task_id] = used
         return usage_by_task
 

@@ -9,13 +9,14 @@ it may belong to another daemon whose session has also lost its leader.
 from __future__ import annotations
 
 import signal
+from collections.abc import Sequence
 
 import trio
 
 from swarm.backoff import Backoff
 from swarm.classes import frozen
 from swarm.executors.base import TemporaryError
-from swarm.executors.process.process_scan import ProcessScanner
+from swarm.executors.process.process_scan import ProcessScanner, ScannedProcess
 from swarm.model.ids import TaskId
 from swarm.ports import threads
 from swarm.ports.system import cgroups, processes
@@ -38,11 +39,12 @@ class TaskProcesses:
     group: cgroups.TaskCgroups
     census: ProcessScanner
 
-    async def find(self) -> list[ProcessId]:
-        """Return all of the task's processes that are currently running."""
+    async def find(self, seen: Sequence[ScannedProcess] | None = None) -> list[ProcessId]:
+        """Return all of the task's processes that are currently running. `seen` is a recent scan to reuse."""
         if self.group.tracked:
             return await threads.run_sync(self._list_cgroup_processes)
-        seen = await self.census.scan()
+        if seen is None:
+            seen = await self.census.scan()
         session = self._find_shell_session()
         return [
             process.stat.id

@@ -16,6 +16,11 @@ def format_size(size_bytes: int) -> str:
     return f"{size_bytes * scale // 1024**power / scale:g} {_SIZE_UNITS[power]}"
 
 
+def format_cpu(cpus: float) -> str:
+    """Format a number of cores as a percentage of one core."""
+    return f"{100 * cpus:.0f} %"
+
+
 def format_span(seconds: float, *, is_short: bool = False) -> str:
     """Format an age or a remaining time in one unit, as in `40 seconds` or `3 hours`, or `40s` and `3h` if `is_short`."""
     units = (("day", 86_400), ("hour", 3_600), ("minute", 60))

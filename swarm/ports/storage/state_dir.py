@@ -14,6 +14,7 @@
     left-raft       an empty marker that invalidates the member ID in `node.json`, which a full disk cannot rewrite
     held-version    the protocol version at which an upgrade holds the node: see `model/holds.py`
     agent/  tasks/  the agent's task records; the executors' files
+    agent/usage/    a day of CPU and memory usage, one file per hour: see `plan/usage_log.py`
     restic-cache/   restic's cache of encrypted repository metadata
     swarm.sock      the local socket;  swarm.log  the log of a node that runs in the background
 
@@ -26,6 +27,7 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -72,6 +74,7 @@ BOOTSTRAP_FILE = "pki/founding.json"
 TUNNEL_FILE, TUNNEL_NODES_FILE = "pki/tunnel.json", "pki/tunnel-nodes.json"
 DATA_KEY_FILE, MEMBER_FILE = "raft/data.key", "raft/member"
 NO_LEADER_ALERT_FILE = "raft/no-leader-alert.json"
+USAGE_DIRECTORY = "agent/usage"
 SOCKET_PATH_BYTES_MAX = 107
 """The maximum path length of a Unix socket on Linux, in bytes."""
 _DIRS_CREATED_AFTER_NODE_FILE = ("raft", "agent", "tasks")
@@ -222,6 +225,20 @@ class StateDir:
         """Record that the alert has been resolved."""
         with suppress(StateDirError):
             self._files.remove(NO_LEADER_ALERT_FILE)
+
+    # --- usage history --------------------------------------------------------------------------------------------
+    def load_usage(self, slots: Iterable[int]) -> list[bytes]:
+        """Return the contents of those slots of the usage history that exist and can be read."""
+        contents = []
+        for slot in slots:
+            with suppress(StateDirError):
+                if data := self._files.read(f"{USAGE_DIRECTORY}/{slot}"):
+                    contents.append(data)
+        return contents
+
+    def save_usage(self, slot: int, data: bytes) -> None:
+        """Replace one slot of the usage history. Raises `StateDirError`."""
+        self._files.write(f"{USAGE_DIRECTORY}/{slot}", data)
 
     # --- credentials ----------------------------------------------------------------------------------------------
     def credentials(self) -> Credentials | None:

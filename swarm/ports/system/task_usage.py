@@ -33,6 +33,22 @@ finds the inactive page cache in `memory.stat`.
 """
 
 
+def find_container_cgroups(cgroup_paths: str, container_id: str, root: str = "/sys/fs/cgroup") -> TaskCgroups:
+    """Return the cgroups that account for a container, given /proc/PID/cgroup of one of its processes.
+
+    There are none unless all are visible here. The process may have moved into a child, as systemd in a container does.
+    """
+    hierarchies: dict[str, str] = {}
+    for line in cgroup_paths.splitlines():
+        _, controllers, path = line.split(":", 2)
+        if match := re.match(rf".*?{re.escape(container_id)}[^/]*", path):
+            hierarchies |= dict.fromkeys(controllers.split(","), os.path.join(root, controllers) + match[0])
+    # Version 1 has a hierarchy for each controller. Version 2 has one, without a name.
+    names = ("cpuacct", "memory") if "cpuacct" in hierarchies else ("",)
+    directories = tuple([os.path.normpath(hierarchies[name]) for name in names if name in hierarchies])
+    return TaskCgroups(directories=directories if all(map(disk.is_directory, directories)) else ())
+
+
 def read_cpu_s(groups: TaskCgroups, task_processes: Iterable[ProcessId]) -> float:
     """Return the CPU time, in seconds, that the task has used since it started."""
     for directory in groups.directories:

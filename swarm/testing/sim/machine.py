@@ -27,6 +27,7 @@ from swarm.ports.entropy import Entropy
 from swarm.ports.network.internet import Internet
 from swarm.ports.storage.paths import NODE_FILE
 from swarm.ports.storage.task_store import StoredTask
+from swarm.ports.system.cpu_time import CpuTime
 from swarm.ports.volumes.csi_plugins import CsiPlugins
 from swarm.ports.volumes.storage import VolumeAccess
 from swarm.testing.doubles.data_plane import MemoryDataPlane
@@ -138,6 +139,8 @@ class SimMachine:
     """The free space that the host measures on its disks."""
     memory_space: MemorySpace | None = field(default=None, kw_only=True)
     """The memory that the host measures."""
+    read_cpu_time: Callable[[], CpuTime] = field(default=CpuTime, kw_only=True)
+    """A function that returns the CPU time of the whole host."""
     post_webhook: Callable[[str, WebhookRequest], Awaitable[WebhookResponse]] | None = field(default=None, kw_only=True)
     """The receiver of the host's requests to webhooks."""
     proxy: MemoryProxy = field(factory=MemoryProxy, kw_only=True)

@@ -35,6 +35,7 @@ from swarm.ports.storage.raft_log.store import LogStore
 from swarm.ports.storage.state_dir import StateDir
 from swarm.ports.storage.task_files import TaskFiles
 from swarm.ports.storage.task_store import TaskStore
+from swarm.ports.system.cpu_time import CpuTime
 from swarm.ports.system.freeze import FREEZE_DELAY_S
 from swarm.ports.system.own_usage import DaemonUsage
 from swarm.ports.volumes.csi_plugins import CsiPlugins
@@ -260,6 +261,18 @@ class SimPorts:
         """
         await trio.lowlevel.checkpoint()
         return DaemonUsage()
+
+    def measure_cpu_time(self) -> CpuTime:
+        """Return the CPU time that the scenario has configured for the host."""
+        return self.machine.read_cpu_time()
+
+    async def load_usage(self, state: StateDir, slots: Sequence[int]) -> list[bytes]:
+        await trio.lowlevel.checkpoint()
+        return state.load_usage(slots)
+
+    async def save_usage(self, state: StateDir, slot: int, data: bytes) -> None:
+        await trio.lowlevel.checkpoint()
+        state.save_usage(slot, data)
 
     async def measure_disks(self, state: StateDir, directories: Sequence[str]) -> Sequence[DiskSpace]:
         """Return the disks that the scenario has configured for the host."""
