@@ -120,7 +120,9 @@ def explain_service(context: Context, name_or_id: str) -> None:
         state = slot.task.task.status.state.name.lower()
         where = f"{state} on {slot.task.node_name}" if slot.task.node_name else "not placed"
         if is_node_at_fault and slot.is_volume_lost:
-            lines.append(f"  {name}  {where}: waiting for its volume")
+            lines.append(
+                f"  {name}  last seen {where}" if slot.placed else f"  {name}  {where}: waiting for its volume"
+            )
             continue
         lines.append(f"  {name}  {where}: {slot.text}")
         if not slot.nodes and not slot.advice:

@@ -63,7 +63,7 @@ def _advise_on_lost_node(view: StoreView, node: Node, now: Instant) -> Iterator[
     if restored or failed_over or any(map(needs_fencing, view.tasks_of_node(node.id))):
         loss = "It loses nothing"
         if restored or failed_over:
-            loss = f"This loses the writes since the last copy or backup of {_list_sources([*restored, *failed_over], now)}"
+            loss = f"This loses the newer writes to {_list_sources([*restored, *failed_over], now)}"
         command = f"swarm node fence {word}" + (" --restore" if restored else "")
         yield Step(f"If you cannot wait, make sure that it is powered off, and continue without it. {loss}:", command)
     if not is_planned:
@@ -76,7 +76,9 @@ def _advise_on_lost_node(view: StoreView, node: Node, now: Instant) -> Iterator[
 def _list_sources(sources: Sequence[RecoverySource], now: Instant) -> str:
     """Name the volumes with the ages of their sources, oldest first."""
     oldest_first = sorted(sources, key=lambda it: it.at)
-    return format_list([f"{it.volume} ({format_span(now - it.at)} old)" for it in oldest_first], LISTED_VOLUMES_MAX)
+    return format_list(
+        [f"{it.volume} ({describe_recovery_source(it, now)})" for it in oldest_first], LISTED_VOLUMES_MAX
+    )
 
 
 def _advise_on_runtime(view: StoreView, node: Node, now: Instant) -> Iterator[Step]:

@@ -98,7 +98,7 @@ class SlotExplanation:
     requirements are listed first.
     """
     is_volume_lost: Shown[bool] = field(default=False, metadata=ungated("`text` says the same"))
-    """Whether the task waits for a volume whose node is down, and for which that node's steps are all the advice."""
+    """Whether the node of the task's volumes is down, and that node's steps are all the advice that there is."""
 
 
 @frozen

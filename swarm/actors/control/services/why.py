@@ -177,7 +177,9 @@ def _explain_slot(
         )
         problem = task.status.error or describe_second_server(view, task)
         text = "; ".join(filter(None, (_describe_unreachable_node(view, task), needs, reason, problem)))
-        return SlotExplanation(task_view, placed=True, text=text or "no scheduling reason was recorded")
+        spec = view.spec_of(task)
+        is_lost = spec is not None and _is_covered_by_fence(view, spec, task, now)
+        return SlotExplanation(task_view, True, text or "no scheduling reason was recorded", is_volume_lost=is_lost)
     # Pending task: evaluate the nodes again, once per revision and assigned node.
     key = (task.revision, task.node_id)
     if key not in cache:
@@ -204,7 +206,7 @@ def _is_covered_by_fence(view: StoreView, spec: ServiceSpec, task: Task, now: In
         for volume, node in homes
         if node and node.status.state is NodeState.DOWN
     ]
-    return len(sources) == len(homes) and all(
+    return 0 < len(sources) == len(homes) and all(
         it.kind in (RecoveryKind.COPY, RecoveryKind.BACKUP) and not it.obstacle for it in sources
     )
 

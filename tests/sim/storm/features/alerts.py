@@ -1,7 +1,8 @@
 """Webhooks that come and go, with receivers that fail, hang and lose responses, and disks that fill up.
 
 Invariants: no object has two firing alerts of one kind; a receiver gets transitions in order and never one that was not
-committed; a cursor never passes a transition that the receiver did not get; and in the end every receiver has caught up.
+committed; a cursor never passes a transition that the receiver did not get; and in the end every receiver has caught up,
+except for the later alerts of an incident that it knows.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from swarm.model.alerts import Alert, Webhook
 from swarm.model.events import Event
 from swarm.model.specs import DiskSpace
 from swarm.plan.alerts.delivery import RETRY_DELAY_MAX_S, WebhookResponse, list_undelivered
+from swarm.plan.alerts.grouping import find_delivery_time
 from swarm.plan.alerts.no_leader import NO_LEADER_KIND
 from swarm.plan.alerts.payload import WebhookRequest
 from swarm.plan.alerts.transitions import list_transitions
@@ -53,7 +55,7 @@ class Alerts(Feature):
 
     def _build_add_request(self) -> AddWebhook:
         self._added += 1
-        return AddWebhook(f"https://receiver.test/{self._added}")
+        return AddWebhook(f"https://receiver.test/{self._added}", is_immediate=self._added % 2 == 0)
 
     async def add_webhook(self) -> None:
         await self.story.ask(self._build_add_request())
@@ -85,7 +87,10 @@ class Alerts(Feature):
             self.world.checkers.fail(f"webhooks {lagging} did not catch up after healing")
 
     def _list_lagging_webhooks(self, number: int) -> list[str]:
-        return [webhook.name for webhook in self.store.alerts.list_webhooks() if webhook.cursor < number]
+        """Return the webhooks that are behind, unless all that they lack may still wait for the rest of its incident."""
+        now = min(node.machine.clock.now() for node in self.world.nodes.values())
+        behind = [webhook for webhook in self.store.alerts.list_webhooks() if webhook.cursor < number]
+        return [webhook.name for webhook in behind if find_delivery_time(self.store, webhook) <= now]
 
     async def _receive(self, url: str, request: WebhookRequest) -> WebhookResponse:
         if not self.story.is_calm and self.draw.one_in(4):
@@ -134,6 +139,10 @@ class Alerts(Feature):
         for transition in list_transitions(alert):
             self._numbers[alert.id, "firing" if transition.is_firing else "resolved"] = transition.number
         key = (alert.kind, alert.object_id)
+        if alert.cause == alert.key:
+            self.world.checkers.fail(f"the {alert.kind} alert of {alert.name} is its own cause")
+        elif alert.cause:
+            self.world.checkers.probe("alert has a cause")
         if not alert.is_firing:
             self._firing.pop(key, None)
         elif self._firing.setdefault(key, alert.id) != alert.id:
