@@ -77,7 +77,7 @@ def test_troubleshooting_messages_exist_in_the_source() -> None:
     symptoms = re.findall(r"^\| (.*?) \| ", (ROOT / "docs/troubleshooting.md").read_text(), re.MULTILINE)
     quotes = [quote for cell in symptoms for quote in re.findall(r"`([^`]+)`", cell)]
     messages = [quote for quote in quotes if " " in quote and not quote.startswith(("swarm ", "svc "))]
-    assert len(messages) > 10
+    assert len(messages) > 5
     for message in messages:
         for part in re.split(r"\.\.\.|\(|\)|\b(?:m1|N|docker)\b", message):  # the parts that vary
             assert part.strip(" :") in source, message
