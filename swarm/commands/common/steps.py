@@ -23,9 +23,12 @@ def find_servers(context: Context, steps: Iterable[Step]) -> dict[str, Destinati
 
     A node that this machine has not set up is reached by its name.
     """
+    return load_servers(context) if any(step.on for step in steps) else {}
+
+
+def load_servers(context: Context) -> dict[str, Destination | None]:
+    """Return the `servers` argument of `format_step_command` for any step."""
     servers: dict[str, Destination | None] = {}
-    if not any(step.on for step in steps):
-        return servers
     with suppress(SwarmError):
         status = context.ask_or_raise(GetNodeStatus(), LOOKUP_TIMEOUT_S)
         is_login = context.socket.startswith(CONTEXT_SCHEME)

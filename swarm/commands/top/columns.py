@@ -64,11 +64,16 @@ def _get_memory_sort_key(row: Any, state: TopState) -> float:
     return 1.0 if usage is None else -usage.memory_bytes
 
 
+_USAGE_COLUMNS = (
+    Column("CPU", lambda row, picture: format_usage(picture.get_usage(row))[0], 6, _get_cpu_sort_key),
+    Column("MEMORY", lambda row, picture: format_usage(picture.get_usage(row))[1], 9, _get_memory_sort_key),
+)
 COLUMNS: dict[TopList, Sequence[Column]] = {
     TopList.SERVICES: (
         Column("NAME", lambda row, _: row.name),
         Column("STATE", lambda row, picture: picture.format_service_state(row), 25, _get_tone_sort_key),
         Column("RUNNING", lambda row, _: f"{row.running}/{row.desired}", 9, lambda row, _: row.running),
+        *_USAGE_COLUMNS,
         Column(
             "CHANGED",
             lambda row, picture: format_span(picture.now - row.changed_at, is_short=True),
@@ -86,8 +91,7 @@ COLUMNS: dict[TopList, Sequence[Column]] = {
             5,
             lambda row, _: -row.since,
         ),
-        Column("CPU", lambda row, picture: format_usage(picture.get_usage(row))[0], 6, _get_cpu_sort_key),
-        Column("MEMORY", lambda row, picture: format_usage(picture.get_usage(row))[1], 9, _get_memory_sort_key),
+        *_USAGE_COLUMNS,
         Column("NODE", lambda row, picture: picture.get_node_name(row.node), 14),
         Column("REASON", lambda row, _: row.note),
     ),
@@ -118,8 +122,9 @@ def compute_widths(columns: Sequence[Column], names: Sequence[str], total_width:
     widths[-1] = 0
     widths[-1] = total_width - sum(widths) - COLUMN_GAP * (len(widths) - 1)
     for index, width in enumerate(widths):
-        widths[index] = max(0, min(width, total_width))
-        total_width -= widths[index] + COLUMN_GAP
+        fitted = min(width, total_width)
+        widths[index] = max(0, fitted) if not index or fitted > len(columns[index].header) else 0
+        total_width -= max(0, fitted) + COLUMN_GAP
     return widths
 
 

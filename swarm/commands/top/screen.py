@@ -195,7 +195,12 @@ class Screen:
             return self._colorize(fit_text(f" NOT LIVE, {self.status}", width), Tone.BAD)
         outages = sorted(row.name for row in picture.services.values() if row.is_outage)
         texts = [f"DOWN: {', '.join(outages)}"] if outages else []
-        tone = Tone.BAD if any(row.tone is Tone.BAD for row in picture.services.values()) else Tone.WAITING
+        explained = {id for incident in picture.incidents for id in incident.rows}
+        texts += [incident.text for incident in picture.incidents[:1]]
+        if others := picture.incidents[1:]:
+            texts.append(f"and {pluralize(len(others), 'more problem')}")
+        tones = [*(it.tone for it in picture.services.values()), *(it.tone for it in picture.incidents)]
+        tone = Tone.BAD if Tone.BAD in tones else Tone.WAITING
         groups: dict[str, Iterable[Any]] = {
             "node": picture.nodes.values(),
             "service": (row for row in picture.services.values() if not row.is_outage),
@@ -204,10 +209,10 @@ class Screen:
             "backup": ()
             if any(it.subject == SubjectType.BACKUP for it in picture.alerts.values())
             else picture.list_backups(),
-            "alert": picture.alerts.values(),
+            "alert": (row for row in picture.alerts.values() if row.row not in explained),
         }
         for noun, candidates in groups.items():
-            rows = [row for row in candidates if row.tone in (Tone.BAD, Tone.WAITING)]
+            rows = [row for row in candidates if row.tone in (Tone.BAD, Tone.WAITING) and row.id not in explained]
             if len(rows) == 1:
                 texts.append(f"{f'{noun} ' if noun in ('volume', 'backup') else ''}{rows[0].name}: {rows[0].state}")
             elif rows:

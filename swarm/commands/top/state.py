@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections import deque
 
-from attrs import define, field
+from attrs import define, evolve, field
 
+from swarm.commands.ui.incident_rows import IncidentRow
 from swarm.commands.ui.live_rows import LiveRows
 from swarm.commands.ui.rows import (
     AlertRow,
@@ -34,6 +35,7 @@ class TopState:
     volumes: dict[str, VolumeRow] = field(factory=dict)
     repositories: dict[str, BackupRow] = field(factory=dict)
     alerts: dict[str, AlertRow] = field(factory=dict)
+    incidents: list[IncidentRow] = field(factory=list)
     usages: dict[str, TaskUsage] = field(factory=dict)
     """The resource usage of tasks, by task ID."""
     events: deque[EventRow] = field(factory=lambda: deque(maxlen=EVENTS_MAX))
@@ -43,6 +45,8 @@ class TopState:
     version: int = 0
     """A counter that increases with each stream item."""
     _rows: LiveRows = field(factory=LiveRows)
+    _service_usages: dict[str, TaskUsage] | None = None
+    """The sums of the tasks' usages by service ID, or None until they are needed."""
 
     def apply_changes(self, item: ClusterChanges) -> None:
         changes = self._rows.apply(item)
@@ -65,6 +69,9 @@ class TopState:
             self.usages.pop(id, None)
             for rows in (self.services, self.tasks, self.nodes, self.volumes, self.repositories, self.alerts):
                 rows.pop(id, None)
+        if changes.incidents is not None:
+            self.incidents = changes.incidents
+        self._service_usages = None
         self.now = item.now
         self.version += 1
         self.is_whole = self.is_whole or not item.more
@@ -73,9 +80,25 @@ class TopState:
         """Return the backups of the volumes, the cluster state and the images."""
         return [*(row for volume in self.volumes.values() for row in volume.backups), *self.repositories.values()]
 
-    def get_usage(self, task: TaskRow) -> TaskUsage | None:
-        """Return a task's resource usage, or None if it is not running or its usage is unknown."""
-        return self.usages.get(task.id) if task.tone is Tone.GOOD else None
+    def get_usage(self, row: TaskRow | ServiceRow) -> TaskUsage | None:
+        """Return the resource usage of a task or of a service's tasks, or None if none is running and measured."""
+        if isinstance(row, TaskRow):
+            return self.usages.get(row.id) if row.is_running else None
+        if self._service_usages is None:
+            self._service_usages = self._sum_usages()
+        return self._service_usages.get(row.id)
+
+    def _sum_usages(self) -> dict[str, TaskUsage]:
+        sums: dict[str, TaskUsage] = {}
+        for task in self.tasks.values():
+            if (usage := self.get_usage(task)) is None:
+                continue
+            if (total := sums.get(task.service)) is not None:
+                usage = evolve(
+                    total, cpus=total.cpus + usage.cpus, memory_bytes=total.memory_bytes + usage.memory_bytes
+                )
+            sums[task.service] = usage
+        return sums
 
     def get_node_name(self, id: str) -> str:
         """Return a node's name, or its short ID if the node is unknown. An empty ID yields ""."""

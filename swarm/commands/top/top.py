@@ -14,10 +14,14 @@ import trio
 
 from swarm.commands.common.context import Context, ExitCode, exit_with_error
 from swarm.commands.common.output import sanitize
+from swarm.commands.common.steps import load_servers
 from swarm.commands.top.columns import TopList
 from swarm.commands.top.screen import LIVE_STATUS, KeyAction, Screen
+from swarm.commands.top.state import TopState
 from swarm.commands.top.terminal import Terminal
 from swarm.commands.ui.daemon import DaemonConnection
+from swarm.commands.ui.incident_rows import Servers
+from swarm.commands.ui.live_rows import LiveRows
 from swarm.commands.ui.rows import group_explanations
 from swarm.model.error_causes import describe_interruption
 from swarm.runtime.errors import SwarmError
@@ -42,19 +46,19 @@ def run_top(context: Context) -> None:
         )
         exit_with_error("swarm top needs a terminal", ExitCode.USAGE, hint)
     context.ask(GetCluster())  # Fail on a worker before entering full-screen mode.
-    terminal = Terminal()
+    terminal, servers = Terminal(), load_servers(context)
     with terminal.use_full_screen():
         try:
-            trio.run(_TopApp(context.socket, terminal).run)
+            trio.run(_TopApp(context.socket, terminal, servers).run)
         except* KeyboardInterrupt:
             pass
 
 
 class _TopApp:
-    def __init__(self, socket: str, terminal: Terminal) -> None:
+    def __init__(self, socket: str, terminal: Terminal, servers: Servers) -> None:
         self._socket = socket
         self._terminal = terminal
-        self._screen = Screen(has_colour=not os.environ.get("NO_COLOR"))
+        self._screen = Screen(TopState(rows=LiveRows(servers)), has_colour=not os.environ.get("NO_COLOR"))
         self._changed = trio.Event()
         self._fetching = trio.CancelScope()
         self._silent_at = math.inf
@@ -141,13 +145,18 @@ class _TopApp:
     async def _iter_detail_lines(self, daemon: DaemonConnection, row: Any) -> AsyncGenerator[str, None]:
         kind = self._screen.listed
         yield f"{row.name}: {row.state}"
+        incidents = [it for it in self._screen.picture.incidents if getattr(row, "id", "") in it.rows]
+        for incident in incidents:
+            for line in (*incident.format_lines(), ""):
+                yield line
         for name in ("update", "note", "why", "runs", "ports", "address", "by", "id"):
-            if getattr(row, name, ""):
+            if getattr(row, name, "") and not (incidents and name == "note"):
                 yield f"{name}: {getattr(row, name)}"
         yield ""
         try:
             link = await daemon.get_link()
-            if kind is TopList.SERVICES:
+            # If a node or a volume is the cause, the scheduler would only repeat it.
+            if kind is TopList.SERVICES and not any(it.view in ("nodes", "volumes") for it in incidents):
                 explanation = await link.ask(ExplainService(row.id), timeout_s=DAEMON_REQUEST_TIMEOUT_S)
                 for line in _format_placement_reasons(group_explanations(explanation)):
                     yield line

@@ -9,6 +9,7 @@ from typing import Any
 
 from attrs import asdict, define, field
 
+from swarm.commands.ui.incident_rows import NO_SERVERS, IncidentRow, Servers, build_incident_rows
 from swarm.commands.ui.older_leaders import OlderLeaderAdapter, estimate_conditions
 from swarm.commands.ui.rows import (
     AlertRow,
@@ -20,11 +21,11 @@ from swarm.commands.ui.rows import (
     build_release_row,
     build_service_row,
     build_task_row,
-    build_usage_document,
     row_to_dict,
 )
 from swarm.commands.ui.storage_rows import VolumeRow, build_repository_row, build_volume_row
 from swarm.commands.ui.tones import list_problem_texts
+from swarm.commands.ui.usage_documents import build_task_usage_document
 from swarm.model.reports.conditions import ObjectHealth, SubjectType
 from swarm.wire.messages.control import NodeView, ServiceView
 from swarm.wire.messages.overview import SILENCE_TIMEOUT_S, STORAGE_ID_PREFIX, ClusterChanges, VolumeSummary
@@ -42,17 +43,22 @@ class RowChanges:
     services: list[ServiceRow] = field(factory=list)
     volumes: list[VolumeRow] = field(factory=list)
     alerts: list[AlertRow] = field(factory=list)
+    incidents: list[IncidentRow] | None = None
+    """All incidents, or None if they have not changed or the update is not complete yet."""
+    has_conditions: bool = False
 
 
 class LiveRows:
     """The nodes, services, volumes and conditions of one stream, by row ID."""
 
-    def __init__(self) -> None:
+    def __init__(self, servers: Servers = NO_SERVERS) -> None:
+        self._servers = servers
         self._adapter = OlderLeaderAdapter()
         self._has_conditions = False
         self._views: dict[str, NodeView | ServiceView | VolumeSummary] = {}
         self._health: dict[str, ObjectHealth] = {}
         self._alert_ids: set[str] = set()
+        self._are_incidents_outdated = False
 
     def apply(self, item: ClusterChanges) -> RowChanges:
         """Return the rows that the item changes. Raises UNAVAILABLE if it shows that the leader has stepped down."""
@@ -75,9 +81,13 @@ class LiveRows:
             }
         self._views |= views
         self._health |= health
-        changes = RowChanges(item, list(item.gone))
+        changes = RowChanges(item, list(item.gone), has_conditions=self._has_conditions)
         for id in dict.fromkeys([*views, *health, *item.gone]):
             self._build_row(id, changes)
+        self._are_incidents_outdated |= item.begins or bool(item.conditions)
+        if self._are_incidents_outdated and not item.more:
+            changes.incidents = build_incident_rows(self._health, self._servers)
+            self._are_incidents_outdated = False
         return changes
 
     def _build_row(self, id: str, changes: RowChanges) -> None:
@@ -93,7 +103,7 @@ class LiveRows:
                 changes.volumes.append(build_volume_row(volume, conditions))
             case None if list_problem_texts(conditions):
                 self._alert_ids.add(id)
-                changes.alerts.append(build_alert_row(_ALERT_ROW_PREFIX + id, self._health[id]))
+                changes.alerts.append(build_alert_row(_ALERT_ROW_PREFIX + id, self._health[id], id))
                 return
         if id in self._alert_ids:
             self._alert_ids.remove(id)
@@ -115,10 +125,12 @@ def build_changes_document(rows: RowChanges) -> dict[str, Any]:
         "tasks": [row_to_dict(build_task_row(view)) for view in changes.tasks],
         "releases": [row_to_dict(build_release_row(summary)) for summary in changes.releases],
         "events": [row_to_dict(build_event_row(event)) for event in changes.events],
-        "usages": [build_usage_document(usage) for usage in changes.usages],
+        "usages": [build_task_usage_document(usage) for usage in changes.usages],
         "volumes": [asdict(row) for row in rows.volumes],
         "repositories": [asdict(build_repository_row(summary)) for summary in changes.repositories],
         "alerts": [row_to_dict(row) for row in rows.alerts],
+        "incidents": None if rows.incidents is None else [asdict(row) for row in rows.incidents],
+        "has_conditions": rows.has_conditions,
         "is_extended": changes.is_extended,
         "silence_timeout_s": SILENCE_TIMEOUT_S,
         "gone": rows.gone,

@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 from attrs import evolve, fields
 
 from swarm.classes import frozen
-from swarm.commands.services.tasks import NODE_DOWN_TEXT, format_cpu, format_published_ports
+from swarm.commands.services.tasks import NODE_DOWN_TEXT, format_published_ports
 from swarm.commands.tables import format_mode, format_ports, format_workload
 from swarm.commands.ui.tones import Tone as Tone
 from swarm.commands.ui.tones import choose_state, list_problem_texts
@@ -30,12 +30,11 @@ from swarm.model.states import (
     TaskState,
     UpdateState,
 )
-from swarm.model.text.quantities import format_size
-from swarm.model.usage import TaskUsage
 from swarm.plan.alerts.transitions import RESOLVE_ACTION
 from swarm.plan.backups.events import BackupAction
 from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
 from swarm.plan.ingress.certificate_events import CertificateAction
+from swarm.plan.networks.directory import get_node_address
 from swarm.plan.volumes.events import VolumeAction
 from swarm.wire.messages.control import NodeView, ServiceExplanation, ServiceView, SlotExplanation, TaskView
 from swarm.wire.messages.overview import STORAGE_ID_PREFIX, ReleaseSummary
@@ -78,6 +77,9 @@ class ServiceRow:
     """The hosts and paths of the service's routes."""
     is_outage: bool = False
     """Whether the service should have a running task and has none. Such rows sort before all other problems."""
+    cpu_limit: float = 0.0
+    """The limit of one task in cores, or 0 if there is none."""
+    memory_limit_bytes: int = 0
 
 
 @frozen
@@ -121,6 +123,8 @@ class TaskRow:
     """The reason the task was created or placed on its node."""
     runs: str
     ports: str
+    is_running: bool = False
+    """Whether the task is known to use resources, even if it is unhealthy or stopping."""
 
 
 @frozen
@@ -132,9 +136,11 @@ class NodeRow:
     role: str
     tasks: int
     address: str
-    cpus: float
-    memory: str
+    cpu_capacity: float
+    memory_capacity_bytes: int
     note: str
+    remarks: tuple[str, ...]
+    """The parts of `note` that are not conditions, and so belong to no incident."""
     since: float
 
 
@@ -166,13 +172,15 @@ class AlertRow:
     view: str
     """The name of the page's tab that lists the object that the alert is about."""
     subject: str
+    row: str = ""
+    """The ID by which an incident refers to the object."""
 
 
 DisplayRow: TypeAlias = ServiceRow | ReleaseRow | TaskRow | NodeRow | EventRow | AlertRow
 
 
 def build_service_row(view: ServiceView, conditions: Sequence[Condition] = ()) -> ServiceRow:
-    service = view.service
+    service, limits = view.service, view.service.spec.task.resources.limits
     status = service.update_status
     update = UpdateState.UNKNOWN if status is None else status.state
     tone, state = choose_state(conditions, *_describe_service_activity(view, update))
@@ -199,6 +207,8 @@ def build_service_row(view: ServiceView, conditions: Sequence[Condition] = ()) -
         routes=len(service.spec.routes),
         hosts=", ".join(route.host + route.path for route in service.spec.routes),
         is_outage=is_outage,
+        cpu_limit=limits.nano_cpus / 1e9,
+        memory_limit_bytes=limits.memory_bytes,
     )
 
 
@@ -295,6 +305,7 @@ def build_task_row(view: TaskView) -> TaskRow:
         why=reason,
         runs=format_image_name(view.image),
         ports=format_published_ports(status),
+        is_running=status.state is TaskState.RUNNING and not view.is_node_down,
     )
     if task.is_up and not task.is_healthy:
         row = evolve(row, tone=Tone.WAITING, note=status.describe_unreadiness())
@@ -305,9 +316,8 @@ def build_node_row(view: NodeView, conditions: Sequence[Condition] = ()) -> Node
     node = view.node
     description, resources = node.description, node.description.resources
     tone, state = choose_state(conditions, *_describe_node_activity(view))
-    notes = list_problem_texts(conditions)
-    notes += [f"{kind} is not responding" for kind in (*description.silent, *description.stalled)]
-    notes += [f"{view.lag} log entries behind"] if view.lag >= MANAGER_LAG_ENTRIES_MAX else []
+    remarks = [f"{kind} is not responding" for kind in (*description.silent, *description.stalled)]
+    remarks += [f"{view.lag} log entries behind"] if view.lag >= MANAGER_LAG_ENTRIES_MAX else []
     return NodeRow(
         id=node.id,
         name=description.hostname or node.id,
@@ -315,10 +325,12 @@ def build_node_row(view: NodeView, conditions: Sequence[Condition] = ()) -> Node
         state=state,
         role="leader" if view.leader else _format_enum(node.role),
         tasks=view.tasks,
-        address=node.status.address,
-        cpus=resources.nano_cpus / 1e9,
-        memory=format_size(resources.memory_bytes) if resources.memory_bytes else "",
-        note="; ".join(filter(None, notes)),
+        # The leader's own agent does not connect over the network, so its status has no address.
+        address=node.status.address or get_node_address(node),
+        cpu_capacity=resources.nano_cpus / 1e9,
+        memory_capacity_bytes=resources.memory_bytes,
+        note="; ".join([*list_problem_texts(conditions), *remarks]),
+        remarks=tuple(remarks),
         since=node.status.since,
     )
 
@@ -397,22 +409,12 @@ _VIEWS_BY_SUBJECT: dict[str, str] = {
 }
 
 
-def build_alert_row(id: str, health: ObjectHealth) -> AlertRow:
+def build_alert_row(id: str, health: ObjectHealth, object_row_id: str) -> AlertRow:
     tone, state = choose_state(health.conditions)
     name = f"backup of {health.name}" if health.subject == SubjectType.BACKUP else health.name
     note = "; ".join(dict.fromkeys(list_problem_texts(health.conditions)))
-    return AlertRow(id, name, tone, state, note, _VIEWS_BY_SUBJECT.get(health.subject, "services"), health.subject)
-
-
-def build_usage_document(usage: TaskUsage) -> dict[str, Any]:
-    """Convert a task's resource usage to the JSON object that the page expects."""
-    return {
-        "id": usage.task_id,
-        "cpus": usage.cpus,
-        "cpu": format_cpu(usage.cpus),
-        "memory_bytes": usage.memory_bytes,
-        "memory": format_size(usage.memory_bytes),
-    }
+    view = _VIEWS_BY_SUBJECT.get(health.subject, "services")
+    return AlertRow(id, name, tone, state, note, view, health.subject, object_row_id)
 
 
 def _format_enum(state: Any) -> str:

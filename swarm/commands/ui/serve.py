@@ -19,7 +19,9 @@ import trio
 
 from swarm.commands.common import output
 from swarm.commands.common.context import Context, ExitCode, exit_with_error, exit_with_usage_error
+from swarm.commands.common.steps import load_servers
 from swarm.commands.ui.daemon import DaemonConnection
+from swarm.commands.ui.incident_rows import Servers
 from swarm.commands.ui.site import UiRequestHandler
 from swarm.http.server import HttpServer
 from swarm.ports.entropy import SystemEntropy
@@ -44,7 +46,7 @@ def serve(context: Context, port: int, open_browser: bool, service: str = "") ->
     page_path = f"/services/{quote(context.ask(GetService(service)).service.spec.name, safe='')}" if service else ""
     key = SystemEntropy().bytes(ACCESS_KEY_BYTES).hex()
     try:
-        trio.run(_run_ui_server, context.socket, port, key, page_path, open_browser)
+        trio.run(_run_ui_server, context.socket, load_servers(context), port, key, page_path, open_browser)
     except* KeyboardInterrupt:
         pass
     except* OSError as errors:
@@ -53,11 +55,14 @@ def serve(context: Context, port: int, open_browser: bool, service: str = "") ->
         )
 
 
-async def _run_ui_server(socket: str, port: int, key: str, page_path: str, open_browser: bool) -> None:
+async def _run_ui_server(
+    socket: str, servers: Servers, port: int, key: str, page_path: str, open_browser: bool
+) -> None:
     (listener,) = await _open_listeners(port)
     async with trio.open_nursery() as nursery:
         link = f"http://{LISTEN_HOST}:{listener.socket.getsockname()[1]}/#key={key}{page_path}"
-        nursery.start_soon(HttpServer(UiRequestHandler(DaemonConnection(socket, nursery), key).answer).serve, listener)
+        handler = UiRequestHandler(DaemonConnection(socket, nursery), key, servers)
+        nursery.start_soon(HttpServer(handler.answer).serve, listener)
         output.print_lines([link])
         output.flush_stdout()
         output.note("Anyone who has this link can read the cluster until you stop this command with Ctrl-C.")

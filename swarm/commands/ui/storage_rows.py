@@ -9,7 +9,7 @@ from swarm.commands.backups.settings import format_schedule
 from swarm.commands.ui.tones import Tone, choose_state, list_problem_texts
 from swarm.model.backups.targets import CLUSTER_REPOSITORY
 from swarm.model.reports.conditions import Condition
-from swarm.model.reports.views import BackupStatus
+from swarm.model.reports.views import BackupStatus, VolumeView
 from swarm.model.rules.backup_policies import format_retention
 from swarm.model.text.quantities import format_size
 from swarm.plan.backups.problems import BackupProblemKind
@@ -62,6 +62,10 @@ class VolumeRow:
     note: str
     problems: tuple[str, ...]
     created_at: float
+    size: str
+    """The size, or empty if it is unknown. A volume that tasks mount is not measured, because that takes a full scan."""
+    size_bytes: int
+    size_source: str
 
 
 def build_volume_row(summary: VolumeSummary, conditions: Sequence[Condition] = ()) -> VolumeRow:
@@ -70,6 +74,7 @@ def build_volume_row(summary: VolumeSummary, conditions: Sequence[Condition] = (
     activity = (Tone.BUSY, "moving") if view.move else (Tone.GOOD, "in use") if view.services else (Tone.IDLE, "unused")
     tone, state = choose_state(conditions, *activity)
     problems = (*list_problem_texts(conditions), *([f"moving {view.move}"] if view.move else []))
+    size_bytes, size_source = _find_volume_size(view)
     return VolumeRow(
         id=STORAGE_ID_PREFIX + volume.name,
         name=volume.name,
@@ -84,7 +89,19 @@ def build_volume_row(summary: VolumeSummary, conditions: Sequence[Condition] = (
         note=problems[0] if problems else "",
         problems=problems,
         created_at=volume.created_at,
+        size=format_size(size_bytes) if size_bytes else "",
+        size_bytes=size_bytes,
+        size_source=size_source,
     )
+
+
+def _find_volume_size(view: VolumeView) -> tuple[int, str]:
+    """Return a volume's size in bytes, or 0, and the source of that figure."""
+    if view.made is not None:
+        return view.made.size_bytes, "capacity"
+    # The size of a backup covers all volumes that are backed up together.
+    backups = [it.latest for it in view.backups if it.latest is not None and len(it.volumes) == 1]
+    return (max(backups, key=lambda it: it.at).size_bytes, "at its last backup") if backups else (0, "")
 
 
 def build_repository_row(summary: RepositorySummary) -> BackupRow:

@@ -38,6 +38,11 @@ def choose_state(conditions: Sequence[Condition], tone: Tone = Tone.GOOD, activi
     return worst, ", ".join(dict.fromkeys(labels))
 
 
+def is_problem(condition: Condition) -> bool:
+    """Return True unless the condition is a suggestion or pending."""
+    return condition.level not in (Level.SUGGESTION, Level.PENDING)
+
+
 def list_problem_texts(conditions: Sequence[Condition]) -> list[str]:
-    """Return the descriptions of the conditions that are neither suggestions nor pending."""
-    return [it.text for it in conditions if it.text and it.level not in (Level.SUGGESTION, Level.PENDING)]
+    """Return the descriptions of the problems."""
+    return [it.text for it in conditions if it.text and is_problem(it)]

@@ -10,11 +10,16 @@ import tempfile
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from itertools import count
-from typing import Any
+from typing import Any, cast
 
 import trio
 from trio_websocket import WebSocketConnection, open_websocket_url
 
+from swarm.commands.ui.daemon import DaemonConnection
+from swarm.commands.ui.site import UiRequestHandler
+from swarm.http.server import HttpServer
+
+KEY = "c0ffee"
 NAMES = ("chromium", "chromium-browser", "google-chrome")
 START_S = STEP_S = 300.0
 FLAGS = (
@@ -87,6 +92,17 @@ class Page:
             await self.call("Input.dispatchKeyEvent", type="keyDown", text=text, **options)
             await self.call("Input.dispatchKeyEvent", type="keyUp", **options)
 
+    async def click(self, selector: str) -> None:
+        """Click an element with the mouse, which unlike a script counts as a user's gesture."""
+        await self.until(f"!!document.querySelector({json.dumps(selector)})")
+        box = await self.run(
+            f"{{ const it = document.querySelector({json.dumps(selector)}); it.scrollIntoView({{block: 'center'}});"
+            "it.getBoundingClientRect().toJSON() }"
+        )
+        position = {"x": box["x"] + box["width"] / 2, "y": box["y"] + box["height"] / 2}
+        for kind in ("mousePressed", "mouseReleased"):
+            await self.call("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **position)
+
     async def resize(self, width: int, height: int, *, phone: bool = False, dark: bool = False) -> None:
         """Emulate a screen of the given size and color scheme."""
         await self.call(
@@ -129,3 +145,20 @@ async def open_page(url: str, *extra_flags: str, netns_prefix: Sequence[str] = (
             child.terminate()
             with trio.CancelScope(shield=True):
                 await child.wait()
+
+
+@asynccontextmanager
+async def serve_and_open_page(fake_daemon: object) -> AsyncIterator[Page]:
+    """Serve the UI, open it in a browser, and yield the page once it is fully loaded."""
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(
+            HttpServer(UiRequestHandler(cast(DaemonConnection, fake_daemon), KEY).answer).serve, listener
+        )
+        async with open_page(f"http://127.0.0.1:{listener.socket.getsockname()[1]}/#key={KEY}") as page:
+            await page.until("document.querySelector('#link')?.dataset.state === 'live'")
+            yield page
+            assert page.complaints == []
+            assert await page.run("document.title") == "swarm", "a text became markup"
+            assert await page.run("document.querySelectorAll('img').length") == 0
+        nursery.cancel_scope.cancel()

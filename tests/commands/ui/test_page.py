@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
-from typing import Any, cast
+import shlex
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import aclosing, asynccontextmanager
+from typing import Any
 from urllib.parse import quote
 
 import pytest
@@ -13,10 +14,7 @@ import trio
 from attrs import evolve
 
 from swarm.commands.ui import live_rows as row_builders
-from swarm.commands.ui.daemon import DaemonConnection
-from swarm.commands.ui.site import UiRequestHandler
 from swarm.executors.base import Stream
-from swarm.http.server import HttpServer
 from swarm.model.alerts import Alert, AlertKind
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId
 from swarm.model.labels import STACK_LABEL
@@ -28,6 +26,7 @@ from swarm.model.stacks import Release, ReleasePhase, ReleaseResult, ReleaseStep
 from swarm.model.states import NodeState, TaskState
 from swarm.plan.cluster_events import ClusterEvent, EventAction, EventSubject
 from swarm.plan.ingress.traffic import RouteTraffic
+from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import (
     FollowLogs,
     ListNodes,
@@ -39,13 +38,14 @@ from swarm.wire.messages.control import (
     SlotExplanation,
     TaskView,
 )
+from swarm.wire.messages.events import EventBatch, FollowEvents
 from swarm.wire.messages.node import TaskLogLine
 from swarm.wire.messages.overview import ClusterChanges, ReleaseSummary, VolumeSummary
 from swarm.wire.messages.routes import ListRoutes
 from swarm.wire.messages.traffic import GetTraffic, TrafficReport
-from tests.commands.ui.browser import Page, open_page
+from swarm.wire.messages.usage import GetClusterUsage, GetUsageHistory
+from tests.commands.ui.browser import KEY, Page, serve_and_open_page
 
-KEY = "c0ffee"
 EVIL = "<img src=x onerror=document.title='owned'>"
 NODES, TASKS = 1_000, 10_000
 IS_OPEN = "document.querySelector('#detail h2')?.textContent"
@@ -109,6 +109,8 @@ class FakeUiDaemon:
             problem = RouteProblem("certificate", "warning", EVIL)
             status = RouteStatus("shop.example.com", "/api", EVIL, EVIL, "degraded", "valid", Instant(1e6), port=80)
             return (evolve(status, problems=(problem,)),)
+        if isinstance(request, GetClusterUsage | GetUsageHistory):
+            raise SwarmError(ErrorCode.INVALID, "unknown message")
         if isinstance(request, ListNodes):
             return (node(1),)
         return ServiceExplanation(
@@ -119,7 +121,11 @@ class FakeUiDaemon:
     async def stream(self, request: object) -> AsyncIterator[AsyncIterator[Any]]:
         self.readers += 1
         try:
-            yield self._output() if isinstance(request, FollowLogs) else self._changes()
+            if isinstance(request, FollowEvents):
+                async with aclosing(self._events()) as events:
+                    yield events
+            else:
+                yield self._output() if isinstance(request, FollowLogs) else self._changes()
         finally:
             self.readers -= 1
 
@@ -129,25 +135,13 @@ class FakeUiDaemon:
         async for item in self._receive:
             yield item
 
+    async def _events(self) -> AsyncGenerator[EventBatch, None]:
+        yield EventBatch((), index=1)
+
     async def _output(self) -> AsyncIterator[LogItem]:
         line = TaskLogLine(TaskId("t1"), NodeId("n1"), Stream.STDOUT, Instant(900.0), f"\x1b[31m{EVIL}\x1b[0m".encode())
         yield LogItem(line, "web.1", EVIL)
         await trio.sleep_forever()
-
-
-@asynccontextmanager
-async def serve_and_open_page(daemon: FakeUiDaemon) -> AsyncIterator[Page]:
-    """Serve the UI, open it in a browser, and yield the page once it is fully loaded."""
-    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(HttpServer(UiRequestHandler(cast(DaemonConnection, daemon), KEY).answer).serve, listener)
-        async with open_page(f"http://127.0.0.1:{listener.socket.getsockname()[1]}/#key={KEY}") as page:
-            await page.until("document.querySelector('#link')?.dataset.state === 'live'")
-            yield page
-            assert page.complaints == []
-            assert await page.run("document.title") == "swarm", "a text became markup"
-            assert await page.run("document.querySelectorAll('img').length") == 0
-        nursery.cancel_scope.cancel()
 
 
 async def test_large_cluster_can_be_navigated_by_keyboard() -> None:
@@ -238,6 +232,8 @@ async def test_service_page_has_a_shareable_url() -> None:
         link = await page.run("document.querySelector('[data-part=link] button').title")
         assert link.endswith(address) and KEY not in link
         assert daemon.histories == 1
+        commands = await page.run("[...document.querySelectorAll('.commands code')].map((it) => it.textContent)")
+        assert len(commands) == 3 and all(EVIL in shlex.split(command) for command in commands)
         await page.run("window.isOld = true; sessionStorage.clear(); location.reload()")
         await page.until(f"!window.isOld && {IS_OPEN}?.includes('onerror')")
 
@@ -256,7 +252,7 @@ async def check_storage_views(daemon: FakeUiDaemon, page: Page) -> None:
     alert = Alert("alert", AlertKind.RENEWAL_FAILED, EVIL, EVIL, EVIL, Instant(990.0), 1)
     await daemon.change(ClusterChanges(volumes=(volume,), alerts=(alert,), is_extended=True))
     for key, cells in (
-        ("6", [EVIL, "blocked", EVIL, "no copy", "never (failed)", EVIL, EVIL]),
+        ("6", [EVIL, "blocked", EVIL, "", "no copy", "never (failed)", EVIL, EVIL]),
         ("7", [EVIL, "failed", EVIL, "never", "", "", EVIL]),
     ):
         await page.press(key)

@@ -1,6 +1,7 @@
 // The cluster as the page knows it. Rows are never changed: a new one replaces the one with its id.
 
 import { buildStackRows } from "./stacks.js";
+import { RecentUsage } from "./usage.js";
 
 const KINDS = ["services", "tasks", "nodes", "releases", "volumes", "repositories", "alerts"];
 const NAMED_VIEWS = ["services", "stacks", "volumes"];
@@ -21,6 +22,12 @@ export class Cluster {
   events = new Map();
   routes = new Map(); // filled by routes.js, only while the Routes view is open
   routesNote = ""; // the text to show if there are no rows
+  hasCauses = false;
+  incidents = []; // worst first; empty if the leader is too old to name causes
+  explained = new Set(); // the IDs of the rows whose problems an incident states
+  serviceUsages = new Map(); // the sums of the tasks' usages, by the ID of a service or a stack's row
+  machines = new Map(); // the usage of the nodes, filled by usage.js, only while the Nodes view is open
+  recentUsage = new RecentUsage();
   #usages = new Map();
   #next = null;
   #folded = new Map(); // what happened to a slot, to the event that tells it
@@ -55,7 +62,23 @@ export class Cluster {
     const backups = [...[...this.volumes.values()].flatMap((volume) => volume.backups), ...this.repositories.values()];
     this.backups = new Map(backups.map((row) => [row.id, row]));
     this.stacks = buildStackRows(this.services.values(), this.releases.values(), this.alerts.values());
+    this.hasCauses = item.has_conditions;
+    this.incidents = item.incidents ?? this.incidents;
+    this.explained = new Set(this.incidents.flatMap((incident) => incident.rows));
+    this.#sumUsages();
     return true;
+  }
+
+  #sumUsages() {
+    this.serviceUsages = new Map();
+    for (const [taskId, used] of this.#usages) {
+      const task = this.tasks.get(taskId), service = this.services.get(task?.service);
+      if (!service || !task.is_running) continue;
+      for (const id of service.stack ? [service.id, this.stacks.get(service.stack).id] : [service.id]) {
+        const sum = this.serviceUsages.get(id) ?? { cpus: 0, memory_bytes: 0, tasks: 0 };
+        this.serviceUsages.set(id, { cpus: sum.cpus + used.cpus, memory_bytes: sum.memory_bytes + used.memory_bytes, tasks: sum.tasks + 1 });
+      }
+    }
   }
 
   /** Keep an event. What happens to a slot's tasks again and again becomes one row, with how often it happened. */
@@ -81,7 +104,7 @@ export class Cluster {
 
   /** What a running task uses, as far as it was measured. */
   usageOf(task) {
-    return (task.tone === "good" && this.#usages.get(task.id)) || { cpu: "", memory: "", cpus: -1, memory_bytes: -1 };
+    return task.is_running ? this.#usages.get(task.id) : undefined;
   }
 
   /** A row by what its address names. */

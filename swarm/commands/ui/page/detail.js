@@ -1,16 +1,20 @@
 // The details of one stack, service, task, node, route, volume or backup, beside the list; on small screens in its place.
 
 import { addressOf, byText } from "./cluster.js";
+import { buildCopyButton, buildStep, listServiceCommands, listStackCommands } from "./commands.js";
 import { age, counted, el, isProblem, shortId, withCommands } from "./dom.js";
 import { read } from "./feed.js";
-import { showOutput } from "./output.js";
-import { formatCertificate, formatLastSuccess, formatReplicas, replicas, serviceState } from "./views.js";
+import { buildIncident, findIncidents } from "./incidents.js";
+import { Logs } from "./output.js";
+import { UsageCharts } from "./usage.js";
+import { formatCertificate, formatLastSuccess, formatReplicas, NODE_USAGE_COLUMNS, replicas, serviceState } from "./views.js";
 
 const TASKS_MAX = 100;
 const WHY_MS = 3000;
 const FAILURE_LINES = 6;
 const EVENTS_MAX = 20;
-const COPIED_MS = 2000;
+/** The logs of a service with more tasks are read only on request, because every one of them would be followed. */
+const FOLLOWED_TASKS_MAX = 30;
 
 const link = (view, row) => el("a", { href: addressOf(view, row) }, row.name);
 const state = (row, text) => el("span", { className: "state", "data-tone": row.tone }, text);
@@ -22,6 +26,10 @@ export class Detail {
   #stop = new AbortController();
   #askedAt = 0;
   #asking = 0;
+  #charts = null;
+  #logs = null;
+  #excerpt = null;
+  #areLogsInterrupted = false;
 
   constructor(host, cluster, view, id, close) {
     Object.assign(this, { cluster, view, id });
@@ -39,6 +47,25 @@ export class Detail {
   close() {
     this.#stop.abort();
     clearTimeout(this.#asking);
+    this.#logs?.stop();
+    this.#excerpt?.stop();
+  }
+
+  /** Stop the logs of a hidden page, since a browser allows a host only six connections. Read them again after that, or after a lost connection. */
+  noteConnection(state) {
+    if (!this.#logs?.isStarted) return;
+    if (state === "paused") this.#logs.stop();
+    if (state === "paused" || state === "reconnecting") this.#areLogsInterrupted = true;
+    else if (state === "live" && this.#areLogsInterrupted) {
+      this.#areLogsInterrupted = false;
+      this.#logs.start();
+    }
+  }
+
+  /** Return the incidents that this panel shows. */
+  listIncidents() {
+    const row = this.cluster.at(this.view, this.id);
+    return row ? findIncidents(this.cluster, [row.id, ...(row.is_group ? row.services.map((service) => service.id) : [])]) : [];
   }
 
   /** Show the present state. Only what has changed is made again. */
@@ -47,6 +74,7 @@ export class Detail {
     if (!row) {
       // Routes load after the view has opened, so the route may not have arrived yet.
       if (this.view === "routes" && !this.cluster.routes.size) return this.#part("head", "", this.cluster.routesNote, () => [el("p", { className: "dim" }, this.cluster.routesNote)]);
+      if (this.#parts.has("incidents")) this.#part("incidents", "", [], () => []);
       this.title.textContent ||= "Not found";
       this.#part("head", "", "gone", () => [el("p", { className: "dim" }, "It is no longer in the cluster.")]);
       return;
@@ -56,37 +84,49 @@ export class Detail {
   }
 
   services(row) {
-    const text = serviceState(row, this.cluster);
+    const text = serviceState(row, this.cluster), incidents = this.listIncidents(), note = incidents.length ? "" : row.note;
     const done = row.update_total ? this.cluster.updated(row) : 0;
-    this.#part("head", "", [text, done, row.update, row.note], () => [
-      el("p", {}, state(row, text)),
+    const tasks = this.cluster.tasksWhere((task) => task.service === row.id);
+    this.#part("head", "", [text, done, row.update, note, replicas(row)], () => [
+      el("p", {}, state(row, text), el("span", { className: "dim aside" }, replicas(row))),
       row.update_total ? el("progress", { max: row.update_total, value: done, "aria-label": "Updated tasks" }) : null,
-      row.update && row.update !== "update completed" ? el("p", { className: "dim" }, row.update) : null,
-      row.note ? el("p", {}, row.note) : null,
+      row.update && row.update !== "update completed" && !incidents.length ? el("p", { className: "dim" }, row.update) : null,
+      note ? buildProblem(note) : null,
     ]);
-    this.#failure(row);
-    this.#why(row);
+    this.#showIncidents(row, incidents);
+    // If a node or a volume is the cause, the service's tasks and the scheduler would only repeat it.
+    const isEffect = incidents.some((incident) => incident.view === "nodes" || incident.view === "volumes");
+    const failed = tasks.filter((task) => task.tone === "bad").sort((a, b) => b.since - a.since);
+    this.#failure(isProblem(row) && !isEffect ? failed[0] : undefined);
+    // An older leader does not say why a task cannot be placed, except in this section.
+    const isWhyFirst = !this.cluster.hasCauses && isProblem(row);
+    if (isWhyFirst) this.#why(row);
+    const count = Math.max(1, row.running, row.desired);
+    this.#showCharts(row, `/usage/services/${encodeURIComponent(row.name)}`, { cpus: row.cpu_limit * count, memory_bytes: row.memory_limit_bytes * count }, "limit");
+    this.#charts.addMarks(failed.map((task) => ({ id: task.id, at: task.since, kind: "failure", text: `${task.name}: ${task.note || task.state}` })));
+    this.#showLogs(row, true, row.desired <= FOLLOWED_TASKS_MAX);
+    this.#listCommands(listServiceCommands(row));
+    this.#tasks(isEffect ? tasks.map((task) => (task.tone === "waiting" ? { ...task, note: "" } : task)) : tasks, "node");
     this.#listVolumes([...this.cluster.volumes.values()].filter((volume) => volume.services.includes(row.name)));
-    this.#tasks(this.cluster.tasksWhere((task) => task.service === row.id), "node");
+    this.#why(row, isEffect);
     this.#facts({
-      Stack: row.stack ? link("stacks", { name: row.stack }) : "", Running: replicas(row), Mode: row.mode, Runs: row.runs, Routes: row.hosts, Ports: row.ports, Revision: row.revision,
+      Stack: row.stack ? link("stacks", { name: row.stack }) : "", Mode: row.mode, Runs: row.runs, Routes: row.hosts, Ports: row.ports, Revision: row.revision,
       Changed: `${age(this.cluster.now, row.changed_at)} ago`, ID: row.id,
     });
-    this.#past(row);
     this.#history(row);
     this.#events(row);
-    this.#output(row, true);
     this.#link(row);
   }
 
   stacks(row) {
     const { now } = this.cluster;
-    this.#part("head", "", [row.state, row.note], () => [row.state ? el("p", {}, state(row, row.state)) : null, row.note ? el("p", { className: "reason" }, row.note) : null]);
+    this.#showHead(row, [row.note]);
     const services = [...row.services].sort((a, b) => byText(a.name, b.name)).map((service) => [service, serviceState(service, this.cluster)]);
     this.#part("services", counted(services.length, "service"), services, () => [el("ul", { className: "tasks" }, ...services.map(([service, text]) =>
       el("li", {}, link("services", service), state(service, text), el("span", { className: "dim" }, replicas(service)))))]);
     this.#part("releases", "Releases", row.releases, () =>
       [row.releases.length ? el("ul", { className: "releases" }, ...row.releases.map(buildReleaseItem)) : el("p", { className: "dim" }, "No release has been recorded.")]);
+    this.#listCommands(listStackCommands(row));
     // The ages change in place, because rebuilding the section every second would clear a text selection.
     for (const time of this.sections.querySelectorAll(".releases time")) {
       const text = `${age(now, Date.parse(time.dateTime) / 1000)} ago`;
@@ -102,21 +142,22 @@ export class Detail {
       Service: service ? link("services", service) : "removed", Node: node ? link("nodes", node) : "not placed",
       For: age(this.cluster.now, row.since), Why: row.why === row.note ? "" : row.why, Runs: row.runs, Ports: row.ports, Revision: row.revision, ID: row.id,
     });
-    this.#output(row, false);
+    this.#showLogs(row, false, true);
   }
 
   nodes(row) {
-    this.#part("head", "", [row.state, row.note], () => [el("p", {}, state(row, row.state)), row.note ? el("p", { className: "reason" }, row.note) : null]);
+    this.#showHead(row, [row.note], row.remarks);
+    const machine = this.cluster.machines.get(row.id) ?? row;
+    this.#showCharts(row, `/usage/nodes/${encodeURIComponent(row.id)}`, { cpus: machine.cpu_capacity, memory_bytes: machine.memory_capacity_bytes }, "capacity");
     this.#facts({
-      Role: row.role, Address: row.address, CPUs: row.cpus || "", Memory: row.memory,
+      Role: row.role, Address: row.address, ...Object.fromEntries(NODE_USAGE_COLUMNS.map((column) => [column.label, column.text(row, this.cluster)])),
       Since: row.since ? `${age(this.cluster.now, row.since)} ago` : "", ID: row.id,
     });
-    this.#past(row);
     this.#tasks(this.cluster.tasksWhere((task) => task.node === row.id && task.is_live), "");
   }
 
   routes(row) {
-    this.#part("head", "", [row.state, row.problems], () => [el("p", {}, state(row, row.state)), ...row.problems.map(buildProblem)]);
+    this.#showHead(row, row.problems);
     this.#facts({
       Address: row.url, Service: link("services", { name: row.service_name }), Target: row.runs, Certificate: formatCertificate(row, this.cluster),
       Requests: row.requests, "Status 5xx": row.errors, "Status 4xx": row.client_errors, Median: row.median, p99: row.p99, "Not counted": row.silent_nodes,
@@ -125,9 +166,9 @@ export class Detail {
   }
 
   volumes(row) {
-    this.#part("head", "", [row.state, row.problems], () => [el("p", {}, state(row, row.state)), ...row.problems.map(buildProblem)]);
+    this.#showHead(row, row.problems);
     this.#facts({
-      Node: row.nodes, Copies: formatReplicas(row, this.cluster), Desired: row.desired_replicas ? `${row.desired_replicas} ${row.desired_replicas === 1 ? "copy" : "copies"}` : "",
+      Node: row.nodes, Size: row.size && `${row.size} (${row.size_source})`, Copies: formatReplicas(row, this.cluster), Desired: row.desired_replicas ? `${row.desired_replicas} ${row.desired_replicas === 1 ? "copy" : "copies"}` : "",
       Driver: row.driver, Created: row.created_at ? `${age(this.cluster.now, row.created_at)} ago` : "",
     });
     const services = row.services.map((name) => this.cluster.at("services", name)).filter(Boolean);
@@ -137,13 +178,47 @@ export class Detail {
   }
 
   backups(row) {
-    this.#part("head", "", [row.state, row.problems], () => [el("p", {}, state(row, row.state)), ...row.problems.map(buildProblem)]);
+    this.#showHead(row, row.problems);
     this.#facts({
       Target: row.target, "Last success": formatLastSuccess(row, this.cluster), Size: row.size,
       "Last check": row.checked_at ? `${age(this.cluster.now, row.checked_at)} ago` : "never", Schedule: row.schedule, Keeps: row.retention,
     });
     this.#listVolumes(row.volumes.map((name) => this.cluster.at("volumes", name)).filter(Boolean));
     this.#link(row);
+  }
+
+  /** Show a row's state and its incidents. `problems` are shown only if it has none, and `remarks` only if it has. */
+  #showHead(row, problems, remarks = []) {
+    const incidents = this.listIncidents(), texts = (incidents.length ? remarks : problems).filter(Boolean);
+    this.#part("head", "", [row.state, row.tone, texts], () => [row.state ? el("p", {}, state(row, row.state)) : null, ...texts.map(buildProblem)]);
+    this.#showIncidents(row, incidents);
+  }
+
+  #showIncidents(row, incidents) {
+    this.#part("incidents", "", incidents, () => incidents.map((incident) => buildIncident(incident, this.cluster, { openId: row.id })));
+  }
+
+  #showCharts(row, path, limits, limitName) {
+    this.#part("usage", "", "", () => {
+      this.#charts = new UsageCharts(this.cluster, path, this.#stop.signal);
+      if (this.view === "services") this.#charts.loadFailures(row.name);
+      return [el("div", { className: "heading" }, el("h3", {}, "Usage"), this.#charts.ranges), this.#charts.body];
+    });
+    this.#charts.show(row.id, limits, limitName);
+  }
+
+  #showLogs(row, hasNames, startsAtOnce) {
+    this.#part("output", "", row.id, () => {
+      this.#logs?.stop();
+      const logs = (this.#logs = new Logs(row.id, { hasNames }));
+      if (startsAtOnce) logs.start();
+      else logs.lines.append(el("button", { type: "button", onclick: () => logs.start() }, "Show logs"));
+      return [el("div", { className: "heading" }, el("h3", {}, "Logs"), logs.filter), logs.lines, logs.status];
+    });
+  }
+
+  #listCommands(commands) {
+    this.#part("commands", "Commands", commands, () => [el("ul", { className: "commands" }, ...commands.map(buildStep))]);
   }
 
   /** Show volumes with their nodes, replicas and backups. */
@@ -167,13 +242,13 @@ export class Detail {
   }
 
   /** What the last failed task of a service in trouble has said. */
-  #failure(row) {
-    const [failed] = isProblem(row) ? this.cluster.tasksWhere((task) => task.service === row.id && task.tone === "bad").sort((a, b) => b.since - a.since) : [];
+  #failure(failed) {
     this.#part("failure", failed ? `${failed.name} ${failed.state}: ${failed.note}` : "", failed?.id ?? null, () => {
+      this.#excerpt?.stop();
       if (!failed) return [];
-      const host = el("div");
-      showOutput(host, failed.id, false, this.#stop.signal, FAILURE_LINES);
-      return [host];
+      this.#excerpt = new Logs(failed.id, { excerptLines: FAILURE_LINES });
+      this.#excerpt.start();
+      return [this.#excerpt.lines];
     });
   }
 
@@ -181,14 +256,6 @@ export class Detail {
     const shown = Object.entries(facts).filter(([, value]) => value !== "" && value !== undefined);
     const known = shown.map(([name, value]) => [name, value.href ?? value, value.textContent]);
     this.#part("facts", "", known, () => [el("dl", {}, ...shown.flatMap(([name, value]) => [el("dt", {}, name), el("dd", {}, value instanceof Node ? value : String(value))]))]);
-  }
-
-  #past(row) {
-    const { past } = this.cluster;
-    this.#part("past", "Last five minutes", past.version, () => {
-      const curves = past.curves(row.id);
-      return curves.length ? curves : [el("p", { className: "dim" }, "Curves begin when the page has been open for ten seconds.")];
-    });
   }
 
   #tasks(tasks, beside) {
@@ -203,8 +270,8 @@ export class Detail {
   }
 
   /** Ask the managers for the reasons, now and when the service has changed, but not all the time. */
-  #why(row) {
-    const known = JSON.stringify([row, this.cluster.tasksWhere((task) => task.service === row.id && task.is_live).map((task) => [task.id, task.state, task.note])]);
+  #why(row, isFolded = false) {
+    const known = JSON.stringify([row, isFolded, this.cluster.tasksWhere((task) => task.service === row.id && task.is_live).map((task) => [task.id, task.state, task.note])]);
     if (known === this.known) return;
     this.known = known;
     clearTimeout(this.#asking);
@@ -212,12 +279,12 @@ export class Detail {
       this.#askedAt = Date.now();
       try {
         const why = await read(`/why/${encodeURIComponent(row.id)}`, this.#stop.signal);
-        this.#part("why", "Why", why, () => reasons(why));
+        this.#part("why", "Placement", [why, isFolded], () => (isFolded ? [el("details", {}, el("summary", {}, "The scheduler's reasoning"), ...reasons(why))] : reasons(why)));
       } catch (error) {
-        if (!this.#stop.signal.aborted) this.#part("why", "Why", error.message, () => [el("p", { className: "dim" }, error.message)]);
+        if (!this.#stop.signal.aborted) this.#part("why", "Placement", error.message, () => [el("p", { className: "dim" }, error.message)]);
       }
     }, Math.max(0, this.#askedAt + WHY_MS - Date.now()));
-    this.#part("why", "Why", "", () => []);
+    this.#part("why", "Placement", "", () => []);
   }
 
   /** Who has changed it and how. The managers are asked once for each revision. */
@@ -227,6 +294,7 @@ export class Detail {
     this.#part("history", "History", [], () => []);
     try {
       const revisions = await read(`/history/${encodeURIComponent(row.id)}`, this.#stop.signal);
+      this.#charts.addMarks(revisions.map(({ number, at, kind, title }) => ({ id: `revision ${number}`, at, kind, text: kind === "restart" ? "restart" : title })));
       this.#part("history", "History", revisions, () => [el("ul", { className: "tasks" }, ...revisions.map(({ number, at, by, note }) =>
         el("li", {}, `Revision ${number}`, el("span", {}, by), el("span", { className: "dim" }, `${age(this.cluster.now, at)} ago`), note ? el("p", { className: "dim" }, note) : null)))]);
     } catch (error) {
@@ -245,25 +313,7 @@ export class Detail {
   /** An address without the key: whoever has this page open, with their own rights, sees the same there. */
   #link(row) {
     const text = `${location.origin}/${addressOf(this.view, row)}`;
-    this.#part("link", "", text, () => {
-      const copy = async ({ target }) => {
-        await navigator.clipboard.writeText(text);
-        target.textContent = "Copied";
-        setTimeout(() => { target.textContent = "Copy link"; }, COPIED_MS);
-      };
-      return [el("button", { type: "button", title: text, onclick: copy }, "Copy link")];
-    });
-  }
-
-  #output(row, hasNames) {
-    if (this.#parts.has("output")) return;
-    this.#part("output", "Output", "", () => {
-      const host = el("div");
-      const begin = () => showOutput(host, row.id, hasNames, this.#stop.signal);
-      if (hasNames) host.append(el("button", { type: "button", onclick: begin }, "Show output"));
-      else begin();
-      return [host];
-    });
+    this.#part("link", "", text, () => [buildCopyButton("Copy link", text)]);
   }
 
   /** A section, made again when `known` has changed. An empty first `known` only keeps its place. */

@@ -33,3 +33,15 @@ export const isProblem = (row) => row.tone === "bad" || row.tone === "waiting";
 
 /** A text whose parts between backticks are commands. */
 export const withCommands = (text) => text.split("`").map((part, at) => (at % 2 ? el("code", {}, part) : part));
+
+/** Format a number of cores as a percentage of one core, as the command line does. */
+export const formatCpu = (cpus) => `${Math.round(100 * cpus)} %`;
+
+/** Format a byte count: `512 MiB`, `1.5 GiB`. */
+export function formatSize(bytes) {
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, bytes)) / 10)), value = bytes / 1024 ** power;
+  return `${Number(value.toFixed(value < 10 ? 1 : 0))} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+/** Format the time of day: `03:12`. */
+export const formatTime = (at) => new Date(at * 1000).toLocaleTimeString("en-GB", { timeStyle: "short" });

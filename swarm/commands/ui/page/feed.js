@@ -33,6 +33,22 @@ async function ask(path, signal) {
 /** One JSON document. */
 export const read = async (path, signal) => (await ask(path, signal)).json();
 
+/** Read a document again and again while the page is visible. Return a function that stops the polling. */
+export function poll(makePath, intervalMs, onDocument, onError) {
+  const stop = new AbortController();
+  let timer = 0;
+  const ask = async () => {
+    await visible();
+    await read(makePath(), stop.signal).then(onDocument, (error) => stop.signal.aborted || onError(error));
+    if (!stop.signal.aborted) timer = setTimeout(ask, intervalMs);
+  };
+  ask();
+  return () => {
+    stop.abort();
+    clearTimeout(timer);
+  };
+}
+
 /** Call `each` with every document of a stream, until it ends. */
 export async function follow(path, signal, each) {
   const reader = (await ask(path, signal)).body.pipeThrough(new TextDecoderStream()).getReader();

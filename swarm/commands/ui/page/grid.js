@@ -6,6 +6,7 @@
 import { el } from "./dom.js";
 
 const SPARE = 6;
+const NEARLY_FULL = 0.9;
 
 export class Grid {
   #rows = [];
@@ -15,10 +16,11 @@ export class Grid {
   #activeId = "";
   #sort;
 
-  /** `text(column, row)` gives a cell; `open(row)` and `sort(key)` are called for the user. */
-  constructor(host, { view, label, columns, text, open, sort }) {
+  /** `text(column, row)` gives a cell, and `share(column, row)` the fill of its meter, if it has one. `open(row)` and `sort(key)` are called for the user. */
+  constructor(host, { view, label, columns, text, share, open, sort }) {
     this.columns = columns;
     this.text = text;
+    this.share = share;
     this.open = open;
     this.head = el("div", { role: "row", className: "row head", "aria-rowindex": 1 });
     this.#sort = new Map();
@@ -128,6 +130,13 @@ export class Grid {
         cell.title = column.title?.(row) ?? text;
       }
       if (column.tone && cell.dataset.tone !== row.tone) cell.dataset.tone = row.tone;
+      const share = this.share(column, row);
+      if (cell.share !== share) {
+        cell.share = share;
+        cell.classList.toggle("meter", share !== undefined);
+        cell.classList.toggle("full", share >= NEARLY_FULL);
+        cell.style.setProperty("--share", `${100 * (share ?? 0)}%`);
+      }
     });
   }
 

@@ -5,24 +5,27 @@
 import { listAttention } from "./attention.js";
 import { addressOf, byText, Cluster } from "./cluster.js";
 import { Detail } from "./detail.js";
-import { el } from "./dom.js";
+import { counted, el } from "./dom.js";
 import { followCluster, takeKey } from "./feed.js";
 import { Grid } from "./grid.js";
-import { Past, PERIOD_MS } from "./past.js";
+import { buildIncident } from "./incidents.js";
 import { pollRoutes } from "./routes.js";
+import { pollMachines, SAMPLE_MS } from "./usage.js";
 import { rowsOf, VIEWS } from "./views.js";
 
 const NAMES = Object.keys(VIEWS);
 const OPTIONAL_VIEWS = ["routes", "volumes", "backups"]; // hidden while they are empty
 const OLDER_LEADER_NOTE = "The leader runs an older version, which does not send volumes or backups to this page. Use swarm volume ls.";
+const POLLERS = { routes: pollRoutes, nodes: pollMachines };
+const INCIDENTS_FOLDED_MAX = 3;
 const find = (selector) => document.querySelector(selector);
 
 const cluster = new Cluster();
-cluster.past = new Past(cluster);
 const sorts = Object.fromEntries(NAMES.map((name) => [name, { key: name === "tasks" ? "name" : "state", down: false }])); // problems first
 sorts.events = { key: "at", down: true };
 const filter = find("#filter input");
-let view = "", grid = null, detail = null, isLoaded = false, isDue = false, stopPolling = null, liveAt = null;
+let view = "", grid = null, detail = null, isLoaded = false, isDue = false, stopPolling = null, liveAt = null, showsAllIncidents = false;
+const toggledIncidents = new Map(); // whether the user has opened or closed an incident, by its key
 
 /** Go to an address within the page, at once. */
 function visit(hash) {
@@ -68,10 +71,11 @@ function go() {
     view = wanted;
     grid?.close();
     stopPolling?.();
-    stopPolling = view === "routes" ? pollRoutes(cluster, draw) : null;
+    stopPolling = POLLERS[view]?.(cluster, draw);
     const { columns, noun } = VIEWS[view];
     const text = (column, row) => column.text(row, cluster) ?? "";
-    grid = new Grid(find("#list"), { view, label: `${noun[0].toUpperCase()}${noun.slice(1)}s`, columns, text, open, sort: sortBy });
+    const share = (column, row) => column.share?.(row, cluster);
+    grid = new Grid(find("#list"), { view, label: `${noun[0].toUpperCase()}${noun.slice(1)}s`, columns, text, share, open, sort: sortBy });
     for (const link of document.querySelectorAll("#views a"))
       if (link.dataset.view === view) link.setAttribute("aria-current", "page");
       else link.removeAttribute("aria-current");
@@ -111,6 +115,7 @@ function summarize() {
     link.hidden = OPTIONAL_VIEWS.includes(name) && !counts[name] && view !== name;
     if (link.firstElementChild.textContent !== count) link.firstElementChild.textContent = count;
   }
+  showIncidents();
   const entries = listAttention(cluster);
   const host = find("#attention"), known = JSON.stringify(entries);
   if (host.dataset.known === known) return;
@@ -127,6 +132,29 @@ function summarize() {
   );
 }
 
+/** List the incidents above the list, except for those that the open panel shows. */
+function showIncidents() {
+  const inPanel = detail?.listIncidents() ?? [], incidents = cluster.incidents.filter((incident) => !inPanel.includes(incident));
+  const host = find("#incidents"), known = JSON.stringify([incidents, Boolean(detail), showsAllIncidents]);
+  if (host.known === known) return;
+  host.known = known;
+  host.hidden = !incidents.length;
+  const shown = showsAllIncidents ? incidents : incidents.slice(0, INCIDENTS_FOLDED_MAX);
+  const cards = shown.map((incident, index) => {
+    // Only the worst error opens by itself. A lasting warning should not push the list down.
+    const isOpen = toggledIncidents.get(incident.key) ?? (!index && !detail && incident.tone === "bad");
+    let wasOpen = isOpen;
+    const ontoggle = ({ target }) => target.open !== wasOpen && toggledIncidents.set(incident.key, (wasOpen = target.open));
+    return buildIncident(incident, cluster, { isOpen, ontoggle });
+  });
+  const showAll = () => {
+    showsAllIncidents = true;
+    showIncidents();
+  };
+  if (shown.length < incidents.length) cards.push(el("button", { type: "button", className: "more", onclick: showAll }, `Show ${counted(incidents.length - shown.length, "more problem")}`));
+  host.replaceChildren(...cards);
+}
+
 /** Draw at the next frame, however many changes come before it. */
 function draw() {
   if (isDue) return;
@@ -141,6 +169,8 @@ function draw() {
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey) return;
   const isTyping = event.target === filter;
+  // The filter of the logs takes every key, except for Escape while it is empty.
+  if (!isTyping && event.target.matches("input") && (event.key !== "Escape" || event.target.value)) return;
   if (event.key === "Escape") {
     if (isTyping && filter.value) filter.value = "";
     else if (detail) back();
@@ -160,7 +190,7 @@ filter.addEventListener("input", show);
 window.addEventListener("hashchange", go);
 setInterval(() => document.hidden || !isLoaded || (grid.draw(), detail?.show()), 1000);
 
-setInterval(() => find("#link").dataset.state === "live" && cluster.past.take(), PERIOD_MS);
+setInterval(() => find("#link").dataset.state === "live" && cluster.recentUsage.take(cluster), SAMPLE_MS);
 
 takeKey();
 go();
@@ -175,6 +205,7 @@ followCluster(
   (state, why) => {
     const link = find("#link");
     if (link.textContent === state && link.title === why) return;
+    detail?.noteConnection(state);
     link.textContent = state;
     link.title = why;
     link.dataset.state = state;

@@ -2,7 +2,7 @@
 //
 // A column's `place` is its place in the two lines that a row has on a phone; columns without one are left out there.
 
-import { age, counted, isProblem, shortId } from "./dom.js";
+import { age, counted, formatCpu, formatSize, isProblem, shortId } from "./dom.js";
 import { groupByStack } from "./stacks.js";
 
 const IMAGE_MAX = 28;
@@ -15,6 +15,35 @@ const since = (key, label, place) => ({
   key, label, place, text: (row, cluster) => age(cluster.now, row[key]), order: (row) => -row[key],
 });
 const plain = (key, label, place) => ({ key, label, place, text: (row) => row[key] });
+
+/** A column of usage. `measure` returns the used amount, or undefined if it is unknown, and the limit, or 0. */
+const usage = (key, label, measure, format) => ({
+  key, label,
+  text: (row, cluster) => format(...measure(row, cluster)),
+  order: (row, cluster) => -(measure(row, cluster)[0] ?? -1),
+  share: (row, cluster) => {
+    const [used, limit] = measure(row, cluster);
+    return used !== undefined && limit ? Math.min(1, used / limit) : undefined;
+  },
+});
+const formatUsed = (format) => (used) => (used === undefined ? "" : format(used));
+/** `1.5 GiB of 4 GiB`, or the capacity alone. */
+const formatAgainstCapacity = (format, formatCapacity = format) => (used, capacity) =>
+  (!capacity ? "" : used === undefined ? formatCapacity(capacity) : `${format(used)} of ${formatCapacity(capacity)}`);
+const measureService = (key, limitKey) => (row, cluster) => {
+  const used = cluster.serviceUsages.get(row.id);
+  return [used?.[key], row[limitKey] * used?.tasks || 0];
+};
+const measureTask = (key) => (row, cluster) => [cluster.usageOf(row)?.[key], 0];
+const measureNode = (key, capacityKey) => (row, cluster) => {
+  const machine = cluster.machines.get(row.id);
+  return [machine?.[key], machine?.[capacityKey] ?? row[capacityKey]];
+};
+export const NODE_USAGE_COLUMNS = [
+  usage("cpu", "CPU", measureNode("cpus", "cpu_capacity"), formatAgainstCapacity((cpus) => cpus.toFixed(1), (cpus) => counted(cpus, "core"))),
+  usage("memory", "Memory", measureNode("memory_bytes", "memory_capacity_bytes"), formatAgainstCapacity(formatSize)),
+  usage("disk", "Disk", measureNode("disk_bytes", "disk_capacity_bytes"), formatAgainstCapacity(formatSize)),
+];
 
 /** `updating 4 of 10` */
 export function serviceState(row, cluster) {
@@ -41,6 +70,8 @@ export const VIEWS = {
       plain("name", "Name", 1),
       state(serviceState),
       { key: "running", label: "Running", place: 4, text: replicas, order: (row) => row.running },
+      usage("cpu", "CPU", measureService("cpus", "cpu_limit"), formatUsed(formatCpu)),
+      usage("memory", "Memory", measureService("memory_bytes", "memory_limit_bytes"), formatUsed(formatSize)),
       { key: "runs", label: "Runs", place: 3, text: (row) => (row.is_group ? row.runs : shortImage(row)), title: (row) => row.runs },
       { key: "ports", label: "Routes and ports", text: (row) => [row.hosts, row.ports].filter(Boolean).join(", ") },
       since("changed_at", "Changed"),
@@ -52,8 +83,8 @@ export const VIEWS = {
       plain("name", "Name", 1),
       state(),
       since("since", "For", 4),
-      { key: "cpu", label: "CPU", text: (row, cluster) => cluster.usageOf(row).cpu, order: (row, cluster) => -cluster.usageOf(row).cpus },
-      { key: "used", label: "Memory", text: (row, cluster) => cluster.usageOf(row).memory, order: (row, cluster) => -cluster.usageOf(row).memory_bytes },
+      usage("cpu", "CPU", measureTask("cpus"), formatUsed(formatCpu)),
+      usage("memory", "Memory", measureTask("memory_bytes"), formatUsed(formatSize)),
       { key: "node", label: "Node", place: 3, text: (row, cluster) => cluster.nodeName(row.node) },
       { key: "id", label: "ID", text: (row) => shortId(row.id), title: (row) => row.id },
       plain("note", "Reason"),
@@ -66,10 +97,9 @@ export const VIEWS = {
       state(),
       plain("role", "Role", 3),
       { key: "tasks", label: "Tasks", place: 4, text: (row) => counted(row.tasks, "task"), order: (row) => row.tasks },
+      ...NODE_USAGE_COLUMNS,
       plain("address", "Address"),
-      { key: "cpus", label: "CPUs", text: (row) => (row.cpus ? String(row.cpus) : ""), order: (row) => row.cpus },
-      plain("memory", "Memory"),
-      plain("note", "Note"),
+      { key: "note", label: "Note", text: (row, cluster) => (cluster.explained.has(row.id) ? row.remarks.join("; ") : row.note) },
     ],
   },
   events: {
@@ -101,10 +131,11 @@ export const VIEWS = {
       plain("name", "Name", 1),
       state(),
       { key: "node", label: "Node", place: 3, text: (row) => row.nodes },
+      { key: "size", label: "Size", text: (row) => row.size, title: (row) => row.size_source, order: (row) => -row.size_bytes },
       { key: "replicas", label: "Copies", place: 4, text: formatReplicas, order: (row) => -(row.replicas[0]?.at ?? 0) },
       { key: "backup", label: "Last backup", text: formatVolumeBackups, order: (row) => -(row.backups[0]?.succeeded_at ?? 0) },
       { key: "services", label: "Services", text: (row) => row.services.join(", ") },
-      plain("note", "Problem"),
+      { key: "note", label: "Problem", text: (row, cluster) => (cluster.explained.has(row.id) ? "" : row.note) },
     ],
   },
   backups: {
