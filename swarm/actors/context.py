@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from swarm.model.store.view import StoreView
     from swarm.plan.journal import Journal
     from swarm.ports.backups.restic import Restic
+    from swarm.ports.log_files import LogFiles
     from swarm.ports.network.host_network import HostNetwork
     from swarm.ports.storage.raft_log.store import LogStore
     from swarm.ports.storage.task_files import TaskFiles
@@ -188,6 +189,10 @@ class NodePorts(Protocol):
 
     def open_task_store(self, state: StateDir) -> TaskStore:
         """Open the store in which the agent persists its tasks."""
+        ...
+
+    def open_log_files(self, state: StateDir) -> LogFiles:
+        """Open the directory in which the agent keeps the output of removed tasks."""
         ...
 
     def open_task_files(self, file: NodeFile, state: StateDir) -> TaskFiles:

@@ -31,7 +31,7 @@ from swarm.wire.messages.drills import FreezeNode
 from swarm.wire.messages.exec import RunExecOnNode
 from swarm.wire.messages.host_checks import CheckPaths, CheckTasks, CreateDirectories
 from swarm.wire.messages.image_uploads import OpenUploadOnNode
-from swarm.wire.messages.node import ReadLogs
+from swarm.wire.messages.node import ListKeptLogs, ReadLogs
 from swarm.wire.messages.traffic import ReadNodeCounters, ReadNodeLog
 from swarm.wire.messages.usage import ReadNodeHistory, ReadNodeSample
 from swarm.wire.messages.volume_moves import MeasureDirectories
@@ -89,6 +89,7 @@ RELAY_RULES: Mapping[type, RelayRule] = {
     CheckTasks: RelayRule(is_idempotent=True),
     CreateDirectories: RelayRule(is_idempotent=True),
     FindProjectOnNode: RelayRule(is_idempotent=True),
+    ListKeptLogs: RelayRule(is_idempotent=True),
     ReadPathOnNode: RelayRule(is_idempotent=True),
     RunStepOnNode: RelayRule(is_idempotent=True),
     ReadNodeSample: RelayRule(is_idempotent=True),

@@ -7,7 +7,7 @@ from enum import IntEnum, StrEnum
 from attrs import field
 
 from swarm.classes import frozen
-from swarm.model.ids import Instant, NodeId, TaskId
+from swarm.model.ids import NEVER, Instant, NodeId, ServiceId, TaskId
 from swarm.model.visibility import Redacted, Shown
 
 
@@ -71,3 +71,29 @@ class TaskLogLine:
         existed when the reader connected.
         """
         return self.ending is LineEnd.PIECE and not self.data
+
+
+@frozen
+class KeptLogFilter:
+    """The selection of tasks whose output a node has kept. One of the first three fields is set."""
+
+    service_ids: tuple[ServiceId, ...] = ()
+    stack: str = ""
+    """The name of a removed stack."""
+    name: str = ""
+    """The name or ID of a removed service, or the label or ID prefix of a task."""
+    run: int = 0
+    since: Instant | None = None
+    until: Instant | None = None
+    tail: int | None = None
+    """The number of lines that the reader wants. Tasks that cannot have any of them may be left out."""
+
+
+@frozen
+class KeptLogList:
+    """The ended tasks whose output a node can provide."""
+
+    tasks: tuple[tuple[TaskId, str, str], ...] = ()
+    """The ID, service name and slot of each task. The slot is empty for a task that is named after its node."""
+    deleted_until: Instant = NEVER
+    """The time up to which some of the requested output was lost for lack of space, or `NEVER`."""

@@ -31,6 +31,7 @@ BUDGETS_WORDS = {
     "reference/conditions": 3200,
     "reference/storage": 3000,
     "reference/members": 1200,
+    "reference/logs": 500,
     "reference/permissions": 1300,
     "reference/faults": 800,
     "reference/guarantees": 2300,

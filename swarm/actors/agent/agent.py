@@ -18,6 +18,7 @@ from attrs import evolve
 from swarm.actors.agent.config import AgentConfig
 from swarm.actors.agent.description import NodeDescriber
 from swarm.actors.agent.image_access import ImageAuthorizer
+from swarm.actors.agent.kept_logs.keeper import LogKeeper
 from swarm.actors.agent.leader_watch import LeaderWatch
 from swarm.actors.agent.leases import LeaseKeeper
 from swarm.actors.agent.messages import (
@@ -50,10 +51,12 @@ from swarm.actors.agent.usage import MeasuredTask, UsageCollector
 from swarm.executors.base import Executor, ExecutorError, Workload
 from swarm.executors.guarded import GuardedExecutor
 from swarm.model.error_causes import ErrorCause
+from swarm.model.features import Feature
 from swarm.model.ids import NodeId, TaskId
 from swarm.model.objects import LeaseTerms
 from swarm.model.specs import NodeDescription
 from swarm.model.states import TaskState
+from swarm.plan.kept_logs import LogOwner, describe_owner
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.task_files import TaskFiles
@@ -122,6 +125,7 @@ class Agent(TaskAccessHandlers):
         self._images = ImageAuthorizer()
         self._strays = StrayReaper(executors)
         self._readers = LogReaders()
+        self._kept_logs = None if config.log_files is None else LogKeeper(config.log_files, clock, self._find_log_owner)
         self._finder = finder
         self._node = node
         self._clock = clock
@@ -156,6 +160,8 @@ class Agent(TaskAccessHandlers):
         await self._tasks.load()
         for executor in self._config.executors.values():
             self.job(executor.run, name=f"executor-{executor.kind}")
+        if self._kept_logs is not None:
+            self.job(self._kept_logs.run, name="kept-logs")
         self.job(self._run_task_scope, name="tasks")
 
     async def on_stop(self) -> None:
@@ -201,6 +207,7 @@ class Agent(TaskAccessHandlers):
             self._config.start_gate,
             shutdown_begun=self._shutdown_begun,
             leader=self._leader,
+            kept_logs=self._kept_logs,
         )
         if self._volumes is not None:
             self._volumes.in_use = partial(self._tasks.list_volumes_in_use, self._volumes.given)
@@ -343,6 +350,15 @@ class Agent(TaskAccessHandlers):
     def _get_lease_terms(self, id: TaskId) -> LeaseTerms | None:
         task = self._tasks.known.get(id)
         return None if task is None else task.stored.task.lease
+
+    def _find_log_owner(self, id: TaskId) -> LogOwner | None:
+        """Describe a task whose output is to be kept. The output of a one-off task lasts as long as its record."""
+        task = self._tasks.known.get(id)
+        if task is None or task.stored.task.one_off is not None or self._leaving:
+            return None
+        if self._config.get_version() < Feature.KEPT_LOGS:  # the older release would never delete the file
+            return None
+        return describe_owner(task.stored.task, task.stored.spec)
 
     def _build_workload(self, stored: StoredTask) -> Workload:
         files_dir = self._files.get_directory(stored.task.id, stored.spec)

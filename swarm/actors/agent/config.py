@@ -14,10 +14,12 @@ from swarm.actors.published_ports.messages import HiddenPortStatus
 from swarm.actors.tunnel.messages import Underlay
 from swarm.classes import frozen
 from swarm.executors.base import Executor, Workload
+from swarm.model.features import VERSION
 from swarm.model.ids import NodeId
 from swarm.model.one_off import OneOffSpec
 from swarm.model.specs import NodeDescription
 from swarm.model.states import TaskOrigin
+from swarm.ports.log_files import LogFiles
 from swarm.ports.network.host_names import ResolveHost, resolve_host
 from swarm.ports.published_ports.data_plane import DataPlane
 from swarm.ports.storage.task_store import StoredTask
@@ -54,6 +56,10 @@ class AgentConfig:
     The `mesh` actor writes the status, and the node's `proxy` actor reads it.
     """
     is_rehearsal: bool = field(default=False, kw_only=True)
+    log_files: LogFiles | None = field(default=None, kw_only=True)
+    """The directory for the output of removed tasks, or None to keep nothing."""
+    get_version: Callable[[], int] = field(default=lambda: VERSION, kw_only=True)
+    """A function that returns the protocol version that the node reports, which a hold lowers."""
 
     def build_workload(self, stored: StoredTask, description: NodeDescription, files_dir: str) -> Workload:
         """Build the workload that the executor receives for a task. `files_dir` holds the task's secrets and configs."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from attrs import evolve
 
 from swarm.actors.agent.config import AgentConfig
+from swarm.actors.agent.kept_logs.keeper import LogKeeper
 from swarm.actors.agent.reporter import GetStatuses
 from swarm.actors.agent.tasks.logs import LogReaders, send_logs
 from swarm.actors.agent.tasks.one_off_session import OneOffSession
@@ -14,9 +15,11 @@ from swarm.executors.base import ExecutorError
 from swarm.executors.exec import SupportsExec
 from swarm.executors.leased import LeasedController
 from swarm.model.ids import TaskId
+from swarm.model.logs import KeptLogList
 from swarm.model.objects import Task
+from swarm.plan.kept_logs import describe_owner
 from swarm.runtime import Actor, ErrorCode, Ref, Request, StreamTurn, SwarmError, Turn, handles
-from swarm.wire.messages.node import ReadLogs, TaskLogLine
+from swarm.wire.messages.node import ListKeptLogs, ReadLogs, TaskLogLine
 
 STATUS_REQUEST_TIMEOUT_S = 10.0
 
@@ -41,12 +44,13 @@ class ListLocalTasks(Request[tuple[tuple[str, Task], ...]]):
 
 
 class TaskAccessHandlers(Actor):
-    """The agent's handlers for `GetExecController`, `GetOneOffSession`, `ListLocalTasks` and `ReadLogs`."""
+    """The agent's handlers for `GetExecController`, `GetOneOffSession`, `ListLocalTasks`, `ListKeptLogs` and `ReadLogs`."""
 
     _config: AgentConfig
     _tasks: AgentTasks
     _reporter: Ref | None
     _readers: LogReaders
+    _kept_logs: LogKeeper | None
 
     @handles(ListLocalTasks)
     def list_local_tasks(self, request: ListLocalTasks, turn: Turn[tuple[tuple[str, Task], ...]]) -> None:
@@ -88,6 +92,19 @@ class TaskAccessHandlers(Actor):
         task = self._tasks.known.get(request.task_id)
         return None if task is None else task.session
 
+    @handles(ListKeptLogs)
+    def list_kept_logs(self, request: ListKeptLogs, turn: Turn[KeptLogList]) -> KeptLogList | None:
+        """Reply with the tasks that have kept output, and those that the managers may forget before it is kept."""
+        if self._kept_logs is None:
+            return KeptLogList()
+        present = [
+            describe_owner(task.stored.task, task.stored.spec)
+            for task in self._tasks.known.values()
+            if task.stored.task.one_off is None and (task.status.state.is_terminal or not task.is_assigned)
+        ]
+        self.answer_in_job(turn, self._kept_logs.list_tasks, present, request.wanted)
+        return None
+
     @handles(ReadLogs)
     def read_logs(self, request: ReadLogs, turn: StreamTurn[TaskLogLine]) -> None:
         """Stream the merged output of the requested tasks until it ends or the reader disconnects."""
@@ -99,5 +116,6 @@ class TaskAccessHandlers(Actor):
             executor = self._config.executors.get(task.stored.spec.task.runtime_kind)
             if executor is not None:
                 tasks[id] = (executor, self._tasks.workload_of(task.stored))
-        job = self.job(send_logs, turn.sink, tasks, request.options, self._config.node_id, self._readers, name="logs")
+        node_id = self._config.node_id
+        job = self.job(send_logs, turn.sink, tasks, request, node_id, self._readers, self._kept_logs, name="logs")
         turn.sink.on_close(job.cancel)

@@ -201,11 +201,12 @@ def build_cluster_routes(cluster: ClusterClient, engine: EngineBackend) -> Itera
     from swarm.actors.engine_api.cluster.csi_volumes import CsiVolumeHandlers
     from swarm.actors.engine_api.cluster.event_stream import stream_events
     from swarm.actors.engine_api.cluster.logs import LogHandlers
-    from swarm.actors.engine_api.cluster.reads import ReadHandlers
+    from swarm.actors.engine_api.cluster.reads import LoggedTasks, ReadHandlers
     from swarm.actors.engine_api.cluster.service_writes import ServiceWriteHandlers
     from swarm.actors.engine_api.cluster.writes import WriteHandlers
 
     writes = ServiceWriteHandlers(cluster, engine), WriteHandlers(cluster), CsiVolumeHandlers(cluster)
-    for group in (ReadHandlers(cluster), *writes, LogHandlers(cluster)):
+    logged = LoggedTasks()
+    for group in (ReadHandlers(cluster, logged), *writes, LogHandlers(cluster, logged)):
         yield from group.routes()
     yield Route("GET", "/events", partial(stream_events, cluster))

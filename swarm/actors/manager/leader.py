@@ -103,7 +103,7 @@ LEADER_ACTORS: tuple[LeaderActorDefinition, ...] = (
     ),
     LeaderActorDefinition(
         "logs",
-        lambda manager, term: LogBroker(manager.store, manager.node),
+        lambda manager, term: LogBroker(manager.store, manager.node, manager.clock.now),
         on_wire=True,
     ),
     LeaderActorDefinition(

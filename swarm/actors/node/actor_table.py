@@ -298,6 +298,8 @@ async def _prepare_agent_actor(dependencies: NodeActorDependencies) -> ActorFact
         start_gate=dependencies.directories,
         hidden_ports=dependencies.hidden_ports,
         is_rehearsal=node.file.is_rehearsal,
+        log_files=node.ports.open_log_files(node.state),
+        get_version=lambda: node.version,
     )
     record = node.ports.open_task_store(node.state)  # shared by every instance of the agent
     files = node.ports.open_task_files(node.file, node.state)

@@ -25,7 +25,7 @@ LOCAL_PORTS = frozenset({
     "make_prune_guard", "has_proxy", "hostname", "get_full_hostname", "detect_advertise_host", "get_interface_address",
     "freeze_processes", "measure_usage", "measure_disks", "measure_memory", "check_machine", "pid",
     "make_host_network", "has_address", "is_machine_stopping",
-    "extend_stop_timeout", "measure_cpu_time", "load_usage", "save_usage",
+    "extend_stop_timeout", "measure_cpu_time", "load_usage", "save_usage", "open_log_files",
     # These reach only the cluster's nodes, and a rehearsal has one. The image mover also reads from registries.
     "open_net", "make_image_mover", "make_tunnel_devices", "resolve_address", "probe_connection", "probe_packet_sizes",
     "probe_gateways", "probe_service",

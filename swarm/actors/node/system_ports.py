@@ -31,6 +31,7 @@ from swarm.ports.clock import Clock, SystemClock
 from swarm.ports.entropy import Entropy, SystemEntropy
 from swarm.ports.ingress.location import find_proxy_directory
 from swarm.ports.ingress.proxy import Proxy
+from swarm.ports.log_files import DiskLogFiles, LogFiles
 from swarm.ports.network.arp import probe_gateways
 from swarm.ports.network.engine_net import dial_engine, dial_plugin, get_engine_group, strip_own_docker_host
 from swarm.ports.network.host_names import get_fqdn, resolve_host
@@ -170,6 +171,10 @@ class SystemPorts:
     def open_task_store(self, state: StateDir) -> TaskStore:
         """Open the SQLite task store in `agent/`."""
         return SqliteTaskStore(state.path("agent"))
+
+    def open_log_files(self, state: StateDir) -> LogFiles:
+        """Open `agent/logs/`. Every version erases `agent/` when its node leaves the cluster."""
+        return DiskLogFiles(state.path("agent") / "logs")
 
     def open_task_files(self, file: NodeFile, state: StateDir) -> TaskFiles:
         """Open the storage for task files, on an in-memory file system if the host has one."""

@@ -104,39 +104,46 @@ def _format_run_note(run: JobRun, node_names: Mapping[str, str]) -> str:
     return f"{run.note} ({run.times} times)" if run.times > 1 else run.note
 
 
-def make_run_filter(context: Context, name_or_id: str, run_number: int) -> Callable[[TaskId], bool]:
-    """Return a function that tells whether a task belongs to a job run. Exit with an error if the run has no output left.
+class RunFilter:
+    """Selects the output of one job run. Older leaders send the logs of all runs, so the client must filter them too."""
 
-    Older leaders send the logs of all runs, so the client must filter them too.
-    """
-    iterations = _fetch_task_iterations(context, name_or_id)
-    if run_number - 1 not in iterations.values():
-        _require_open_run(context, name_or_id, run_number)
+    def __init__(self, context: Context, name_or_id: str, run_number: int) -> None:
+        self._context = context
+        self._number = run_number
+        self._job = context.ask(GetService(name_or_id)).service
+        self._run = next((run for run in self._job.runs if run.number and run.number == run_number), None)
+        self._iterations = self._fetch_task_iterations()
+        self._has_output = False
+        is_open = self._run is not None and self._run.is_open
+        self.is_forgotten = not is_open and run_number - 1 not in self._iterations.values()
+        """Whether the run has no tasks and gets none, so that only the nodes may still have its output."""
+        if run_number < 1:
+            self.require_output()
 
-    def is_in_run(task_id: TaskId) -> bool:
-        if task_id not in iterations:  # the task was created after the last lookup
-            iterations.update(_fetch_task_iterations(context, name_or_id))
-        # A task that has already been deleted again gets the benefit of the doubt.
-        return iterations.setdefault(task_id, run_number - 1) == run_number - 1
+    def admit(self, task_id: TaskId) -> bool:
+        """Return whether a task that has output belongs to the run."""
+        if task_id not in self._iterations:  # the task was created after the last lookup, or has been deleted
+            self._iterations.update(self._fetch_task_iterations())
+        # A leader that sends the output of deleted tasks also knows how to select the run.
+        is_in_run = self._iterations.setdefault(task_id, self._number - 1) == self._number - 1
+        self._has_output |= is_in_run
+        return is_in_run
 
-    return is_in_run
+    def require_output(self) -> None:
+        """Exit with an error if the run has neither tasks nor output."""
+        if self._has_output or not self.is_forgotten:
+            return
+        name, run = self._job.spec.name, self._run
+        hint = f"use `swarm svc runs {name}` to list the recent runs"
+        if run is not None and run.state is RunState.FAILED:
+            command = (
+                f"swarm events --since {int(run.started_at)} --until 0s --filter service={name} --filter action=fail"
+            )
+            hint = f"run `{command}` to see why its tasks failed"
+        elif run is not None:
+            hint = "the run printed nothing, or its output is no longer kept"
+        exit_with_error(f"no tasks or output remain from run {self._number} of {name}", hint=hint)
 
-
-def _fetch_task_iterations(context: Context, name_or_id: str) -> dict[TaskId, int | None]:
-    return {view.task.id: view.task.job_iteration for view in context.ask(ListTasks(service=name_or_id, all=True))}
-
-
-def _require_open_run(context: Context, name_or_id: str, run_number: int) -> None:
-    """Exit with an error unless this run, which has no tasks, is in progress and may still get some."""
-    job = context.ask(GetService(name_or_id)).service
-    name = job.spec.name
-    hint = f"use `swarm svc runs {name}` to list the recent runs"
-    run = next((run for run in job.runs if run.number and run.number == run_number), None)
-    if run is not None and run.is_open:
-        return
-    if run is not None and run.state is RunState.FAILED:
-        command = f"swarm events --since {int(run.started_at)} --until 0s --filter service={name} --filter action=fail"
-        hint = f"the output was deleted with the tasks; run `{command}` to see the last lines of those that failed"
-    elif run is not None:
-        hint = "the output was deleted with the tasks; `swarm cluster update --task-history-limit N` keeps more runs"
-    exit_with_error(f"no tasks remain from run {run_number} of {name_or_id}", hint=hint)
+    def _fetch_task_iterations(self) -> dict[TaskId, int | None]:
+        tasks = self._context.ask(ListTasks(service=self._job.id, all=True))
+        return {view.task.id: view.task.job_iteration for view in tasks}

@@ -18,7 +18,7 @@ from swarm.commands.common.context import Context, ExitCode, exit_with_usage_err
 from swarm.commands.common.output import escape_for_terminal as escape_for_terminal
 from swarm.commands.common.parse import parse_duration_s
 from swarm.commands.common.progress import STREAM_HEALTHY_AFTER_S
-from swarm.commands.services.cron_runs import make_run_filter
+from swarm.commands.services.cron_runs import RunFilter
 from swarm.model.ids import Instant, TaskId
 from swarm.model.logs import LineEnd, Stream
 from swarm.ports.clock import monotonic_seconds, sleep_blocking
@@ -43,36 +43,48 @@ class LogsQuery:
     text: str = ""
     run: int | None = None
     """The number of the job run whose output is shown."""
+    until: str | None = None
 
 
-def show_logs(context: Context, query: LogsQuery, now: float) -> None:
-    """Show the output of a service, a task or a stack. Ctrl-C stops following without an error message."""
-    tail, since = query.tail, query.since
-    if query.raw and context.json:
-        exit_with_usage_error("--raw cannot be used with --format json: remove one of them")
+def _build_request(query: LogsQuery, now: float) -> FollowLogs:
+    """Return the request for a query, or exit with a usage error."""
+    tail = query.tail
+    if query.follow and query.until is not None:
+        exit_with_usage_error("--until cannot be used with --follow: remove one of them")
     if tail != "all" and not tail.isdecimal():
         exit_with_usage_error(f"--tail {tail!r} is not a number or all")
     with report_usage_errors():
-        start = None if since is None else Instant(_parse_since(since, now))
-    lines = None if tail == "all" else int(tail)
-    request = FollowLogs(
+        start, end = (None if it is None else Instant(_parse_since(it, now)) for it in (query.since, query.until))
+    if start is not None and end is not None and end < start:
+        exit_with_usage_error(f"--until {query.until} is earlier than --since {query.since}: swap them")
+    return FollowLogs(
         query.who,
         follow=query.follow,
-        tail=lines,
+        tail=None if tail == "all" else int(tail),
         since=start,
         joined=True,
         is_stack=query.is_stack,
         text=query.text,
         notes_deletions=True,
         run=query.run or 0,
+        until=end,
     )
-    is_in_run = None if query.run is None else make_run_filter(context, query.who, query.run)
+
+
+def show_logs(context: Context, query: LogsQuery, now: float) -> None:
+    """Show the output of a service, a task or a stack. Ctrl-C stops following without an error message."""
+    if query.raw and context.json:
+        exit_with_usage_error("--raw cannot be used with --format json: remove one of them")
+    request = _build_request(query, now)
+    run = None if query.run is None else RunFilter(context, query.who, query.run)
+    if run is not None and run.is_forgotten:  # an older leader would follow the job's later runs forever
+        request = evolve(request, follow=False)
     stamps = TimestampFormatter()
     try:
         for item in map(
             partial(_filter_lines, query.text), follow_logs(context, request, idle=output.exit_if_reader_gone)
         ):
-            if item is None or (is_in_run and item.line is not None and not is_in_run(item.line.task_id)):
+            if item is None or (run and item.line is not None and not run.admit(item.line.task_id)):
                 continue
             if context.json:
                 output.write("".join(format_json_lines(item)))
@@ -86,6 +98,8 @@ def show_logs(context: Context, query: LogsQuery, now: float) -> None:
                 )
             if not output.flush_stdout():
                 return
+        if run is not None and not (query.text or query.since or query.until or request.tail == 0):
+            run.require_output()
     except SwarmError as error:
         fail(error)
     except KeyboardInterrupt:

@@ -60,6 +60,7 @@ Tail = Annotated[
     str, typer.Option("--tail", "-n", help="Number of lines to show from the end of each task's log, or all")
 ]
 Since = Annotated[str | None, typer.Option("--since", help="Show logs since a time: 10m (ago) or an ISO timestamp")]
+Until = Annotated[str | None, typer.Option("--until", help="Show logs up to a time: 10m (ago) or an ISO timestamp")]
 Grep = Annotated[
     str,
     typer.Option("--grep", metavar="TEXT", help="Show only lines that contain this text (applied after --tail)"),

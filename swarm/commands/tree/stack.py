@@ -22,6 +22,7 @@ from swarm.commands.tree.options import (
     Tail,
     Timeout,
     Timestamps,
+    Until,
     Yes,
     YesToLosses,
     build_context,
@@ -210,6 +211,7 @@ def logs(
     follow: Follow = False,
     tail: Tail = "all",
     since: Since = None,
+    until: Until = None,
     grep: Grep = "",
     timestamps: Timestamps = False,
     raw: Raw = False,
@@ -219,7 +221,7 @@ def logs(
     """Fetch the logs of all services in a stack."""
     from swarm.commands.services import logs
 
-    query = logs.LogsQuery(name, follow, tail, since, timestamps, raw, is_stack=True, text=grep)
+    query = logs.LogsQuery(name, follow, tail, since, timestamps, raw, is_stack=True, text=grep, until=until)
     logs.show_logs(build_context(socket, format), query, now())
 
 

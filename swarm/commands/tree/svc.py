@@ -23,6 +23,7 @@ from swarm.commands.tree.options import (
     Strict,
     Tail,
     Timestamps,
+    Until,
     Yes,
     YesToLosses,
     build_context,
@@ -235,6 +236,7 @@ def svc_logs(
     follow: Follow = False,
     tail: Tail = "all",
     since: Since = None,
+    until: Until = None,
     grep: Grep = "",
     timestamps: Timestamps = False,
     raw: Raw = False,
@@ -246,11 +248,13 @@ def svc_logs(
 ) -> None:
     """Fetch the logs of a service or task.
 
+    The output of removed tasks is kept for seven days. For --tail, the removed tasks of a node count as one.
+
     With --format json, a line that is not valid UTF-8 has `encoding` set to base64.
     """
     from swarm.commands.services.logs import LogsQuery, show_logs
 
-    query = LogsQuery(name, follow, tail, since, timestamps, raw, text=grep, run=run)
+    query = LogsQuery(name, follow, tail, since, timestamps, raw, text=grep, until=until, run=run)
     show_logs(build_context(socket, format), query, now())
 
 

@@ -1,17 +1,65 @@
-"""Tells a reader of logs that output was deleted together with old tasks, and where the last lines of failures are. Pure."""
+"""Tells a reader of logs which output is missing, and where the last lines of failures are. Pure."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime
+
 from swarm.model.failures import TaskFailure
-from swarm.model.ids import NEVER, Instant
+from swarm.model.ids import NEVER, Instant, NodeId
+from swarm.model.logs import KeptLogList
 from swarm.model.objects import Service, Task
-from swarm.model.states import TaskOrigin
+from swarm.model.states import NodeState, TaskOrigin
+from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quantities import pluralize
+from swarm.plan.kept_logs import RETENTION_DAYS, RETENTION_S
+
+LISTED_NAMES_MAX = 10
+
+
+def format_names(names: Iterable[str]) -> str:
+    """Return the first few of these names in sorted order, and the number of the others."""
+    ordered = sorted(names)
+    more = f" and {len(ordered) - LISTED_NAMES_MAX} more" if len(ordered) > LISTED_NAMES_MAX else ""
+    return ", ".join(ordered[:LISTED_NAMES_MAX]) + more
+
+
+def describe_missing_kept_output(
+    view: StoreView, replies: Mapping[NodeId, KeptLogList | None], start: float, now: float
+) -> list[str]:
+    """Return notes on the nodes that did not reply, or have lost output of removed tasks that was written after `start`."""
+    start = max(start, now - RETENTION_S)
+    silent = [
+        format_node_name(view, node.id)
+        for node in filter(None, (view.node(id) for id, reply in replies.items() if reply is None))
+        if node.status.state is not NodeState.DOWN or node.status.since >= start
+    ]
+    notes = [f"no reply from {format_names(silent)}: any output of removed tasks there is missing"] if silent else []
+    if losses := {id: reply.deleted_until for id, reply in replies.items() if reply and reply.deleted_until}:
+        until = datetime.fromtimestamp(min(max(losses.values()), now), UTC)
+        notes.append(
+            f"some output of removed tasks from before {until:%Y-%m-%d %H:%M:%S} UTC was dropped on "
+            f"{format_names(format_node_name(view, id) for id in losses)}, usually for lack of space"
+        )
+    return notes
+
+
+def describe_expired_output(
+    services: Iterable[Service], since: Instant | None, until: Instant | None, now: float, *, is_search: bool
+) -> str:
+    """Return a note if a search or a time range reaches back further than nodes keep output, and otherwise an empty string."""
+    horizon = now - RETENTION_S
+    start = until if since is None else since
+    reaches_back = is_search if start is None else start < horizon - 60  # not for `--since 7d`
+    if reaches_back and any(service.created_at < horizon for service in services):
+        return f"the output of removed tasks is kept for only {RETENTION_DAYS} days"
+    return ""
 
 
 def describe_deleted_output(view: StoreView, service: Service, since: Instant | None, *, is_search: bool) -> str:
-    """Return a note if some of the service's output since `since` is gone, and otherwise an empty string.
+    """Return a note if some of the service's output since `since` is gone, and otherwise an empty string. This
+    applies while some node runs a version that keeps no output.
 
     Every service loses old tasks sooner or later. That alone is mentioned only to a reader who searches (`is_search`) or
     asks for a time range. The deletion of a failed task is always mentioned.

@@ -15,6 +15,7 @@
     held-version    the protocol version at which an upgrade holds the node: see `model/holds.py`
     agent/  tasks/  the agent's task records; the executors' files
     agent/usage/    a day of CPU and memory usage, one file per hour: see `plan/usage_log.py`
+    agent/logs/     the output of removed tasks: see `plan/kept_logs.py`
     restic-cache/   restic's cache of encrypted repository metadata
     swarm.sock      the local socket;  swarm.log  the log of a node that runs in the background
 

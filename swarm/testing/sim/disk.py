@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 import trio
 from attrs import define
@@ -18,12 +19,15 @@ from swarm.ports.storage.files import StateDirError
 from swarm.ports.storage.raft_log.store import LogBatch, LogDamaged, LogWriteFailed, RecoveredLog, WriteDoneCallback
 from swarm.runtime.errors import ErrorCode
 from swarm.runtime.step import step
+from swarm.testing.doubles.log_files import MemoryLogFiles
 from swarm.testing.doubles.memory_log import MemoryLogStore
 from swarm.testing.doubles.task_files import MemoryTaskFiles
 from swarm.testing.doubles.task_store import MemoryTaskStore
 from swarm.testing.sim.deterministic import call_process_at
 from swarm.testing.sim.machine import SimMachine
 from swarm.testing.sim.net import DaemonIncarnation, make_revocable_method
+
+T = TypeVar("T")
 
 
 @define(eq=False)
@@ -141,6 +145,21 @@ class SimTaskStore:
 
     async def aclose(self) -> None:
         """Do nothing; the records are kept for the next incarnation."""
+
+
+class SimLogFiles(MemoryLogFiles):
+    """A simulated `ports.log_files.LogFiles` for one daemon incarnation."""
+
+    def __init__(self, machine: SimMachine, life: DaemonIncarnation) -> None:
+        super().__init__(machine.kept_logs)
+        self._machine = machine
+        self._life = life
+
+    async def run(self, function: Callable[[], T]) -> T:
+        await trio.lowlevel.checkpoint()
+        await self._life.check()
+        self.other_bytes = self.capacity_bytes if self._machine.is_full else 0
+        return function()
 
 
 class SimTaskFiles:

@@ -107,6 +107,8 @@ class SimMachine:
     files: dict[str, bytes] = field(factory=dict)
     log: MemoryLogStore = field(factory=MemoryLogStore)
     task_record: MemoryTaskStore = field(factory=MemoryTaskStore)
+    kept_logs: dict[str, bytes] = field(factory=dict, kw_only=True)
+    """The files with the output of removed tasks."""
     plane: MemoryDataPlane = field(factory=MemoryDataPlane)
     runs: int = 0
     tunnels: MemoryTunnels | None = None
@@ -213,6 +215,7 @@ class SimMachine:
             self.log.is_erased = True
         elif name == "agent":
             self.task_record = MemoryTaskStore()
+            self.kept_logs.clear()
         self.fill_disk(full=full)
 
 

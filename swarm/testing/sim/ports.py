@@ -27,6 +27,7 @@ from swarm.ports.backups.restic import Restic
 from swarm.ports.clock import Clock
 from swarm.ports.entropy import Entropy, SeededEntropy
 from swarm.ports.ingress.proxy import Proxy
+from swarm.ports.log_files import LogFiles
 from swarm.ports.network.internet import Internet
 from swarm.ports.network.pings import NO_ANSWER_MESSAGE
 from swarm.ports.published_ports.data_plane import DataPlane
@@ -46,7 +47,7 @@ from swarm.testing.doubles.proxy import MemoryProxy
 from swarm.testing.doubles.restic import MemoryRestic
 from swarm.testing.sim.deterministic import CURRENT_PROCESS, continue_process, stop_process
 from swarm.testing.sim.dialling import SimNet
-from swarm.testing.sim.disk import SimFiles, SimLog, SimTaskFiles, SimTaskStore
+from swarm.testing.sim.disk import SimFiles, SimLog, SimLogFiles, SimTaskFiles, SimTaskStore
 from swarm.testing.sim.docker_socket import SimDockerSocket
 from swarm.testing.sim.executor import SimBalancingExecutor, SimExecutor, SimNetworkedExecutor, SimSharingExecutor
 from swarm.testing.sim.images import SharingExecutor
@@ -160,6 +161,9 @@ class SimPorts:
 
     def open_task_store(self, state: StateDir) -> TaskStore:
         return SimTaskStore(self.machine, self.life)
+
+    def open_log_files(self, state: StateDir) -> LogFiles:
+        return SimLogFiles(self.machine, self.life)
 
     def open_task_files(self, file: NodeFile, state: StateDir) -> TaskFiles:
         return SimTaskFiles(self.machine, self.life)

@@ -10,7 +10,8 @@ from __future__ import annotations
 from attrs import field
 
 from swarm.classes import frozen
-from swarm.model.features import ungated
+from swarm.model.features import Feature, ungated
+from swarm.model.features import since as since_feature
 from swarm.model.ids import ClusterId, Instant, NodeId, RevisionNumber, ServiceId, TaskId, Version
 from swarm.model.logs import Stream, TaskLogLine
 from swarm.model.objects import Cluster, Node, Revision, Service, Task, TaskAddress
@@ -524,6 +525,8 @@ class FollowLogs(Subscribe[LogItem]):
     text: str = ""
     """The text that a line must contain to be included. Older nodes send all lines, so the reader filters again."""
     notes_deletions: bool = False
-    """Whether to begin with a note if some of the requested output was deleted together with old tasks."""
+    """Whether to begin with a note if some of the requested output has been deleted, or its service has."""
     run: int = 0
     """The number of the job run to include, or 0. It overrides `task_ids`. Older leaders ignore both."""
+    until: Instant | None = field(default=None, metadata=since_feature(Feature.KEPT_LOGS))
+    """The time of the last line to include. It is applied before `tail`, and cannot be combined with `follow`."""

@@ -7,9 +7,9 @@ from __future__ import annotations
 from attrs import field
 
 from swarm.classes import frozen
-from swarm.model.features import ungated
+from swarm.model.features import Feature, class_since, ungated
 from swarm.model.ids import Instant, NodeId, TaskId
-from swarm.model.logs import LogOptions
+from swarm.model.logs import KeptLogFilter, KeptLogList, LogOptions
 from swarm.model.logs import TaskLogLine as TaskLogLine
 from swarm.model.users import UserRole
 from swarm.model.visibility import Redacted, Shown
@@ -147,7 +147,17 @@ class LeaveCluster(Subscribe[LeaveProgress]):
 @wire_message("agent.logs", to="agent", at=At.NODE, roles=MANAGERS, lane=Lane.BULK)
 @frozen
 class ReadLogs(Subscribe[TaskLogLine]):
-    """Stream the logs of these tasks on this node. Unknown tasks are ignored."""
+    """Stream the logs of these tasks on this node, including the kept output of removed ones. Unknown tasks are ignored."""
 
     task_ids: tuple[TaskId, ...]
     options: LogOptions
+    until: Instant | None = field(default=None, metadata=ungated("the leader filters the lines again"))
+
+
+@wire_message("agent.list_kept_logs", to="agent", at=At.NODE, roles=MANAGERS, lane=Lane.BULK)
+@class_since(Feature.KEPT_LOGS)
+@frozen
+class ListKeptLogs(Request[KeptLogList]):
+    """List the ended tasks whose output `ReadLogs` can read on this node."""
+
+    wanted: KeptLogFilter

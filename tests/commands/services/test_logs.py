@@ -18,8 +18,10 @@ from swarm.commands.services.logs import (
 )
 from swarm.executors.base import LineEnd, Stream
 from swarm.model.ids import Instant, NodeId, TaskId
-from swarm.wire.messages.control import LogItem
+from swarm.wire.codec import get_declaration
+from swarm.wire.messages.control import FollowLogs, LogItem
 from swarm.wire.messages.node import TaskLogLine
+from swarm.wire.registry import get_wire_tag
 
 
 def item(data: bytes, ending: LineEnd = LineEnd.NEWLINE) -> LogItem:
@@ -72,3 +74,8 @@ def test_sorting_by_time_keeps_the_lines_of_a_task_in_order() -> None:
     text = b"".join(format_log_item(item(data), wanted, stamps) for data in (b"c\nb", b"a"))
     lines = text.splitlines()
     assert [line[-1:] for line in sorted(lines)] == [b"c", b"b", b"a"]
+
+
+def test_until_has_a_tag_that_an_older_leader_rejects() -> None:
+    plain, until = FollowLogs("web", since=Instant(1.0)), FollowLogs("web", until=Instant(1.0))
+    assert [get_wire_tag(get_declaration(it), it) == "control.logs" for it in (plain, until)] == [True, False]

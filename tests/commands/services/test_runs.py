@@ -60,9 +60,12 @@ def test_run_filter_accepts_tasks_that_the_run_gets_later(capsys: pytest.Capture
         return ServiceView(job, 0, 0) if isinstance(request, GetService) else tasks
 
     context = cast("Context", SimpleNamespace(ask=ask))
-    is_in_run = cron_runs.make_run_filter(context, "web", 3)
+    is_in_run = cron_runs.RunFilter(context, "web", 3).admit
     iterations.update(retry=2, later=3)
     assert [is_in_run(TaskId(id)) for id in iterations] == [False, True, False]
+    kept = cron_runs.RunFilter(context, "web", 1)
+    assert kept.is_forgotten and kept.admit(TaskId("deleted"))
+    kept.require_output()
     with pytest.raises(SystemExit):
-        cron_runs.make_run_filter(context, "web", 1)
+        cron_runs.RunFilter(context, "web", 1).require_output()
     assert "swarm events --since" in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""Merges the output of several local tasks into one stream, and counts each task's log readers.
+"""Merges the output of several local tasks, present or removed, into one stream, and counts each task's log readers.
 
 Existing lines are sent in timestamp order, and new lines as they arrive. A task is removed only after its readers have
 received its last lines.
@@ -8,19 +8,24 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 
 import trio
+from attrs import evolve, field
 
+from swarm.actors.agent.kept_logs.keeper import LogKeeper
+from swarm.actors.agent.kept_logs.reader import KeptOutputReader
 from swarm.classes import frozen
-from swarm.executors.base import Executor, ExecutorError, LineEnd, LogOptions, Stream, Workload
+from swarm.executors.base import Controller, Executor, ExecutorError, LineEnd, LogLine, LogOptions, Stream, Workload
 from swarm.executors.guarded import make_bug_error
+from swarm.executors.lines import take_last_lines
 from swarm.executors.log_merge import LogMerger, LogMergeSource
-from swarm.model.ids import Instant, NodeId, TaskId
+from swarm.model.ids import NEVER, Instant, NodeId, TaskId
+from swarm.plan.kept_logs import KeptFile
 from swarm.runtime import ErrorCode, Sink, SwarmError
 from swarm.wire.log_lines import filter_lines
-from swarm.wire.messages.node import TaskLogLine
+from swarm.wire.messages.node import ReadLogs, TaskLogLine
 
 log = logging.getLogger("swarm.logs")
 
@@ -28,6 +33,10 @@ DRAIN_TIMEOUT_S = 2.0
 """Seconds that log readers have to receive a task's last output before the task is removed. A reader that takes longer
 misses the last lines.
 """
+STREAM_SKEW_S = 1.0
+"""Seconds by which an executor may return stdout and stderr out of order."""
+TAIL_TRIM_ITEMS = 64
+"""The number of items beyond twice the tail at which the older ones are dropped."""
 
 
 class LogReaders:
@@ -60,26 +69,34 @@ class LogReaders:
 async def send_logs(
     sink: Sink[TaskLogLine],
     tasks: Mapping[TaskId, tuple[Executor, Workload]],
-    options: LogOptions,
+    request: ReadLogs,
     node_id: NodeId,
     readers: LogReaders,
+    keeper: LogKeeper | None = None,
 ) -> None:
-    """Send the tasks' output to `sink` until all of it has ended, then close the stream.
+    """Send the requested output to `sink` until all of it has ended, then close the stream. `tasks` are the requested
+    tasks that are still on this node.
 
     Run this as a job, and cancel the job when the reader disconnects. If some output cannot be read, everything
     readable is sent first, and then the stream fails with the reasons.
     """
     reasons: set[str] = set()
-    order = LogMerger(len(tasks))
+    options = request.options
+    kept = [] if keeper is None else await keeper.find_files(request.task_ids)
+    kept_until = {file.owner.task_id: file.end for file in kept}
+    order = LogMerger(len(tasks) + bool(kept))
+    forwarders = (_LogForwarder(sink, source, node_id, request, reasons) for source in order.sources)
     async with trio.open_nursery() as nursery:
         if options.follow:
             nursery.start_soon(order.expire_idle_sources)
-        if options.follow and options.joined and tasks:
-            nursery.start_soon(_send_caught_up_marker, sink, order, next(iter(tasks)), node_id)
-        for source, (id, (executor, workload)) in zip(order.sources, tasks.items(), strict=True):
-            nursery.start_soon(
-                _TaskLogForwarder(sink, source, id, node_id, readers).send, executor, workload, options, reasons
-            )
+        if options.follow and options.joined and order.sources:
+            nursery.start_soon(_send_caught_up_marker, sink, order, request.task_ids[0], node_id)
+        for id, (executor, workload) in tasks.items():
+            # Between the copy and the removal, the executor has the same lines as the file.
+            since = max(options.since or NEVER, kept_until[id]) if id in kept_until else options.since
+            nursery.start_soon(next(forwarders).send_task_output, executor, workload, since, readers)
+        if keeper is not None and kept:
+            nursery.start_soon(next(forwarders).send_kept_output, keeper, kept)
     if reasons:
         sink.fail(SwarmError(ErrorCode.PRECONDITION, "; ".join(sorted(reasons))))
     else:
@@ -93,43 +110,80 @@ async def _send_caught_up_marker(sink: Sink[TaskLogLine], merger: LogMerger, id:
 
 
 @frozen
-class _TaskLogForwarder:
-    """The forwarder that copies one task's output into the merged stream."""
+class _LogForwarder:
+    """The forwarder that copies one source of output into the merged stream."""
 
     sink: Sink[TaskLogLine]
     source: LogMergeSource
-    id: TaskId
     node_id: NodeId
-    readers: LogReaders
+    request: ReadLogs
+    errors: set[str]
+    """The reasons why output could not be read, which all forwarders of a stream share."""
+    _continued: set[tuple[TaskId, Stream]] = field(factory=set, init=False)
+    """The outputs whose last item was a piece of a long line."""
 
-    async def send(self, executor: Executor, workload: Workload, options: LogOptions, errors: set[str]) -> None:
-        """Send all of the task's output. If the output cannot be read, add the error message to `errors`."""
+    async def send_kept_output(self, keeper: LogKeeper, kept: Sequence[KeptFile]) -> None:
+        """Send the output in these files."""
+        reader = KeptOutputReader(keeper.files, kept, self.request.options, self.request.until)
+        with suppress(trio.BrokenResourceError):  # The reader has disconnected.
+            while (batch := await keeper.files.run(reader.read_batch)) is not None:
+                for id, line in batch:
+                    await self._send_line(id, line)
+        keeper.forget(reader.missing)
+        self.errors.update(reader.problems)
+        self.source.mark_live()
+
+    async def send_task_output(
+        self, executor: Executor, workload: Workload, since: Instant | None, readers: LogReaders
+    ) -> None:
+        """Send the output that the executor has for a task."""
+        id, options = workload.task_id, evolve(self.request.options, since=since)
         try:
-            with self.readers.track_reader(self.id):
-                await self._send(executor, workload, options)
+            with readers.track_reader(id):
+                await self._send_lines(id, executor.controller(workload), options)
         except trio.BrokenResourceError:
             return  # The reader has disconnected.
         except ExecutorError as error:
-            log.info("cannot read the output of task %s: %s", self.id, error)
-            errors.add(str(error))
+            log.info("cannot read the output of task %s: %s", id, error)
+            self.errors.add(str(error))
         except Exception as bug:  # Contain executor bugs here, as `executors/guarded.py` does.
-            log.error("cannot read the output of task %s", self.id, exc_info=bug)
-            errors.add(str(make_bug_error(executor.kind, bug)))
+            log.error("cannot read the output of task %s", id, exc_info=bug)
+            self.errors.add(str(make_bug_error(executor.kind, bug)))
         finally:
             self.source.mark_live()
 
-    async def _send(self, executor: Executor, workload: Workload, options: LogOptions) -> None:
-        is_continuation = False
-        async for line in executor.controller(workload).logs(options):
-            is_piece = line.ending is LineEnd.PIECE
-            if is_piece and not line.data:
-                self.source.mark_live()
-                continue
-            # A long line arrives in pieces. The reader joins them, so it has to apply the text filter itself.
-            data = line.data if is_piece or is_continuation or line.gap else filter_lines(line.data, options.text)
-            is_continuation = is_piece
-            if data is None:
-                continue
+    async def _send_lines(self, id: TaskId, controller: Controller, options: LogOptions) -> None:
+        if (until := self.request.until) is None:
+            async for line in controller.logs(options):
+                await self._send_line(id, line)
+            return
+        # Executors know only the tail of the whole log, so the last lines before `until` are collected here.
+        last: list[LogLine] = []
+        async for line in controller.logs(evolve(options, tail=None)):
+            if line.at > until + STREAM_SKEW_S:
+                break
+            if line.at <= until and options.tail is None:
+                await self._send_line(id, line)
+            elif line.at <= until and options.tail is not None and options.tail > 0:
+                last.append(line)
+                if len(last) % (2 * options.tail + TAIL_TRIM_ITEMS) == 0:
+                    last = take_last_lines(last, options.tail)
+        for line in take_last_lines(last, options.tail or 0):
+            await self._send_line(id, line)
+
+    async def _send_line(self, id: TaskId, line: LogLine) -> None:
+        is_piece, output = line.ending is LineEnd.PIECE, (id, line.stream)
+        if is_piece and not line.data:
+            self.source.mark_live()
+            return
+        # A long line arrives in pieces. The reader joins them, so it has to apply the text filter itself.
+        is_filtered = not (is_piece or output in self._continued or line.gap)
+        data = filter_lines(line.data, self.request.options.text) if is_filtered else line.data
+        if is_piece:
+            self._continued.add(output)
+        else:
+            self._continued.discard(output)
+        if data is not None:
             await self.source.wait_for_turn(line.at)
-            await self.sink.send(TaskLogLine(self.id, self.node_id, line.stream, line.at, data, line.ending, line.gap))
+            await self.sink.send(TaskLogLine(id, self.node_id, line.stream, line.at, data, line.ending, line.gap))
             self.source.mark_sent()

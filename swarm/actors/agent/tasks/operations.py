@@ -14,6 +14,7 @@ from typing import TypeAlias
 import trio
 from attrs import evolve, field
 
+from swarm.actors.agent.kept_logs.keeper import LogKeeper
 from swarm.actors.agent.leader_watch import LeaderWatch
 from swarm.actors.agent.reporter import AwaitReports
 from swarm.actors.agent.tasks.csi_mounts import CsiMounter
@@ -109,6 +110,7 @@ class SupervisorDependencies:
     shutdown_begun: trio.Event = field(factory=trio.Event, kw_only=True)
     """An event that is set when the machine begins to shut down. No task starts after that."""
     leader: LeaderWatch = field(factory=LeaderWatch, kw_only=True)
+    kept_logs: LogKeeper | None = field(default=None, kw_only=True)
 
 
 class TaskOperations:
@@ -238,6 +240,8 @@ class TaskOperations:
             raise
         except ExecutorError as error:
             log.warning("killing task %s, which cannot be stopped gracefully: %s", self._workload.task_id, error)
+        if self._ports.kept_logs is not None:
+            await self._ports.kept_logs.keep(self._workload.task_id, controller)
         await self._ports.readers.wait_for_readers(self._workload.task_id)
         await controller.remove()
 

@@ -4,6 +4,8 @@ There is one reader job per node and subscription. It forwards lines only as fas
 nothing is buffered beyond the stream windows. Existing lines are sent in timestamp order (`time_order`), and later
 lines as they arrive. If a node is unreachable, the subscriber gets a notice and the logs from the other nodes. In
 follow mode, the node's logs resume after the last line sent once the node is back.
+
+The output of tasks that the store has forgotten comes through one more reader for each node that has kept some (`kept.py`).
 """
 
 from __future__ import annotations
@@ -18,10 +20,12 @@ from typing import TypeAlias
 import trio
 from attrs import define, evolve, field
 
+from swarm.actors.control.logs.kept import list_kept_logs
 from swarm.actors.control.requests import READ_TIMEOUT_S
 from swarm.actors.control.slices import run_in_slices
 from swarm.actors.control.views import build_task_view
 from swarm.actors.node_calls import (
+    CONCURRENT_NODES_MAX,
     NodeLinks,
     NodeNotConnected,
     stream_node,
@@ -32,13 +36,21 @@ from swarm.executors import log_merge
 from swarm.executors.base import LineEnd, LogOptions, Stream
 from swarm.executors.log_merge import LogMerger, LogMergeSource
 from swarm.model.changes import Kind
-from swarm.model.ids import SHORT_ID_LENGTH, Instant, NodeId, ServiceId, TaskId
+from swarm.model.features import Feature
+from swarm.model.ids import NEVER, SHORT_ID_LENGTH, Instant, NodeId, ServiceId, TaskId
 from swarm.model.labels import STACK_LABEL
-from swarm.model.objects import Task
+from swarm.model.logs import KeptLogFilter
+from swarm.model.objects import Service, Task
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
-from swarm.plan.failures.missing_logs import describe_deleted_output, suggest_recorded_output
+from swarm.plan.failures.missing_logs import (
+    describe_deleted_output,
+    describe_expired_output,
+    describe_missing_kept_output,
+    format_names,
+    suggest_recorded_output,
+)
 from swarm.plan.progress.progress import ITEMS_PER_SLICE, list_tasks_in_slices
 from swarm.plan.requests.lookup import find_service, find_task
 from swarm.plan.services.run_records import has_run_ended
@@ -60,6 +72,8 @@ RESUME_DELAY_S = 1.0
 RESUME_DELAY_MAX_S = 16.0
 DELETION_NOTES_MAX = 5
 """The maximum number of a stack's services for which a reader is told that output was deleted."""
+FOLLOWED_KEPT_LINES_MAX = 1000
+"""The number of lines of removed tasks, per node, with which a follower begins unless it asks for others."""
 _RESUMABLE_CODES = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.ACTOR_DIED})
 """Error codes meaning that the node is unreachable or its daemon has stopped, although its tasks may still be logging."""
 
@@ -84,6 +98,8 @@ class _LogTarget:
     """The tasks of the service to which the subscription is restricted. Empty for all."""
     run: int = 0
     """The number of the job run to which the subscription is restricted, or 0."""
+    not_found: SwarmError | None = None
+    """If the store has nothing by the requested name, the error for the case that no node has kept anything either."""
     asked: set[TaskId] = field(factory=set)
     over: trio.Event = field(factory=trio.Event)
     """An event that is set when the log readers should stop waiting for unreachable nodes to return."""
@@ -120,12 +136,31 @@ class _LogTarget:
             return has_run_ended(job, self.run)
         return next(self._iter_service_ids(view), None) is None
 
-    def describe_deleted_output(self, view: StoreView, request: FollowLogs) -> list[str]:
+    def list_services(self, view: StoreView) -> list[Service]:
+        return list(filter(None, map(view.service, self._iter_service_ids(view))))
+
+    def build_kept_filter(self, view: StoreView, request: FollowLogs) -> KeptLogFilter | None:
+        """Return the filter for the subscription's removed tasks, or None if it covers only tasks in the store.
+
+        A service that exists is selected by its ID, so it never shows the output of an earlier one with the same name.
+        """
+        if self.task_id is not None or self.only or (request.tail == 0 and self.not_found is None):
+            return None
+        tail = FOLLOWED_KEPT_LINES_MAX if request.tail is None and _wants_only_recent(request) else request.tail
+        wanted = KeptLogFilter(run=request.run, since=request.since, until=request.until, tail=tail)
+        if self.not_found is None:
+            return evolve(wanted, service_ids=tuple(self._iter_service_ids(view)))
+        return evolve(wanted, stack=request.who) if request.is_stack else evolve(wanted, name=request.who)
+
+    def describe_deleted_output(self, view: StoreView, request: FollowLogs, now: float) -> list[str]:
         """Return a note for each service that has lost some of the requested output."""
         is_search = bool(request.text)
         if self.only or self.run or (request.tail is not None and request.since is None and not is_search):
             return []
-        services = filter(None, map(view.service, self._iter_service_ids(view)))
+        services = self.list_services(view)
+        if all(node.description.version >= Feature.KEPT_LOGS for node in view.nodes() if node.description.hostname):
+            note = describe_expired_output(services, request.since, request.until, now, is_search=is_search)
+            return [note] if note else []
         notes = (describe_deleted_output(view, service, request.since, is_search=is_search) for service in services)
         return list(islice(filter(None, notes), DELETION_NOTES_MAX))
 
@@ -136,11 +171,22 @@ class _LogTarget:
             yield self.service_id
 
 
+@define
+class _KeptOutput:
+    """The ended tasks that the nodes have listed for a subscription."""
+
+    tail: int | None = None
+    """The number of lines to read from all removed tasks of a node together, or None for all lines."""
+    notes: list[str] = field(factory=list)
+    names: dict[NodeId, dict[TaskId, str]] = field(factory=dict)
+
+
 class LogBroker(Actor):
     """The actor that serves `FollowLogs` subscriptions."""
 
-    def __init__(self, store: Ref, links: NodeLinks) -> None:
+    def __init__(self, store: Ref, links: NodeLinks, get_time: Callable[[], float] = lambda: NEVER) -> None:
         self._store = store
+        self._get_time = get_time
         self._links = links
 
     @handles(FollowLogs)
@@ -153,17 +199,49 @@ class LogBroker(Actor):
         try:
             view = await self._store.ask(ReadBarrier(), timeout_s=READ_TIMEOUT_S)
             target = _resolve_target(view, request)
+            tasks = await target.list_tasks(view)
+            _check_until(view, request, tasks)
+            kept = await self._find_kept_output(view, tasks, target, request)
         except SwarmError as error:
             sink.fail(error)
             return
-        for note in target.describe_deleted_output(view, request) if request.notes_deletions else ():
+        notes = target.describe_deleted_output(view, request, self._get_time()) if request.notes_deletions else []
+        for note in (*notes, *kept.notes):
             await _send_log_item(sink, LogItem(note=note))
         async with trio.open_nursery() as nursery:
-            await self._start_readers(nursery, view, await target.list_tasks(view), target, request, sink)
-            if request.follow:
+            await self._start_readers(nursery, view, tasks, target, request, sink, kept)
+            if request.follow and target.not_found is None:
                 await self._follow_new_tasks(nursery, target, request, sink)
             target.over.set()
         sink.close()
+
+    async def _find_kept_output(
+        self, view: StoreView, tasks: Collection[Task], target: _LogTarget, request: FollowLogs
+    ) -> _KeptOutput:
+        """Ask the nodes for the subscription's ended tasks. Raises NOT_FOUND if nobody knows the requested name."""
+        wanted = target.build_kept_filter(view, request)
+        if wanted is None:
+            return _KeptOutput()
+        nodes, is_brief = list(view.nodes()), bool(tasks) and _wants_only_recent(request)
+        if is_brief:  # the live views send such requests all the time, so their cost must not grow with the cluster
+            hosts = {task.node_id for task in tasks}
+            nodes = sorted(nodes, key=lambda node: node.id not in hosts)[:CONCURRENT_NODES_MAX]
+        replies = await list_kept_logs(self._links, nodes, wanted)
+        created_at = min((service.created_at for service in target.list_services(view)), default=NEVER)
+        notes = describe_missing_kept_output(view, replies, max(created_at, request.since or NEVER), self._get_time())
+        kept = _KeptOutput(wanted.tail, [] if is_brief else notes)
+        for node_id, reply in replies.items():
+            if reply is not None and reply.tasks:
+                node = format_node_name(view, node_id)
+                kept.names[node_id] = {id: f"{service}.{slot or node}.{id[:8]}" for id, service, slot in reply.tasks}
+                await trio.lowlevel.checkpoint()
+        if target.not_found is not None and not kept.names:
+            raise SwarmError(
+                target.not_found.code, "; ".join([target.not_found.text, *notes]), target.not_found.details
+            )
+        if target.not_found is not None and request.notes_deletions:
+            kept.notes.append(f"{target.not_found.text}; showing the output that the nodes have kept")
+        return kept
 
     async def _follow_new_tasks(
         self, nursery: trio.Nursery, target: _LogTarget, request: FollowLogs, sink: Sink[LogItem]
@@ -179,7 +257,7 @@ class LogBroker(Actor):
                     view = (await store_changes.receive()).view
                     tasks = await target.list_tasks(view)
                     while True:
-                        await self._start_readers(nursery, view, tasks, target, request, sink)
+                        await self._start_readers(nursery, view, tasks, target, request, sink, _KeptOutput())
                         if target.is_finished(view):
                             return
                         committed = await store_changes.receive()
@@ -201,25 +279,27 @@ class LogBroker(Actor):
         target: _LogTarget,
         request: FollowLogs,
         sink: Sink[LogItem],
+        kept: _KeptOutput,
     ) -> None:
         names: dict[NodeId, dict[TaskId, str]] = {}
-        node_names: dict[NodeId, str] = {}
         for number, task in enumerate(tasks, 1):
             if target.is_new(view, task):
                 target.asked.add(task.id)
                 names.setdefault(task.node_id, {})[task.id] = f"{build_task_view(view, task).name}.{task.id[:8]}"
-                node_names[task.node_id] = format_node_name(view, task.node_id)
             if number % ITEMS_PER_SLICE == 0:
                 await trio.lowlevel.checkpoint()
-        order = LogMerger(len(names), MERGE_TIMEOUT_S)
-        if names and request.follow:
+        reads = [(node_id, own, request) for node_id, own in names.items()]
+        for node_id, own in kept.names.items():
+            if removed := {id: name for id, name in own.items() if id not in target.asked}:
+                target.asked.update(removed)
+                reads.append((node_id, removed, evolve(request, follow=False, tail=kept.tail)))
+        order = LogMerger(len(reads), MERGE_TIMEOUT_S)
+        if reads and request.follow:
             nursery.start_soon(order.expire_idle_sources)
-        for source, node_id in zip(order.sources, names, strict=True):
+        for source, (node_id, own, own_request) in zip(order.sources, reads, strict=True):
             read_logs = partial(self._read_logs, view, node_id)
-            is_gone = view.node(node_id) is None
-            reader = _NodeLogReader(
-                read_logs, node_names[node_id], is_gone, names[node_id], request, sink, target.over, source
-            )
+            where, is_gone = format_node_name(view, node_id), view.node(node_id) is None
+            reader = _NodeLogReader(read_logs, where, is_gone, own, own_request, sink, target.over, source)
             nursery.start_soon(reader.run)
 
     async def _read_logs(self, view: StoreView, node_id: NodeId, request: ReadLogs, consume: _LineConsumer) -> None:
@@ -309,13 +389,15 @@ class _NodeLogReader:
             has_received = True
             if line.is_backlog_end:
                 self.source.mark_live()
+            elif self.request.until is not None and line.at > self.request.until:
+                return  # an older node or relay ignores `until`
             elif (new := _strip_sent_lines(line, before)) is not None:
                 await self.source.wait_for_turn(line.at)
                 await self._forward_line(new, options)
                 self.source.mark_sent()
 
         try:
-            await self.read_logs(ReadLogs(tuple(names), options), consume)
+            await self.read_logs(ReadLogs(tuple(names), options, self.request.until), consume)
         except SwarmError as error:
             if isinstance(error, NodeNotConnected) or (error.code is ErrorCode.UNAVAILABLE and not has_received):
                 return f"node {self.where} is not connected: the output of {_format_task_names(names)} is missing"
@@ -369,11 +451,8 @@ def _resolve_target(view: StoreView, request: FollowLogs) -> _LogTarget:
     if request.is_stack:
         target = _LogTarget(None, None, name_or_id)
         if target.is_finished(view):
-            raise SwarmError(
-                ErrorCode.NOT_FOUND,
-                f"there is no stack {name_or_id!r}",
-                {"hint": "run `swarm stack ls` to list the stacks"},
-            )
+            details = {"hint": "run `swarm stack ls` to list the stacks"}
+            target.not_found = SwarmError(ErrorCode.NOT_FOUND, f"there is no stack {name_or_id!r}", details)
         return target
     try:
         only = frozenset(() if request.run else request.task_ids)
@@ -387,12 +466,34 @@ def _resolve_target(view: StoreView, request: FollowLogs) -> _LogTarget:
         if not_a_task.code is not ErrorCode.NOT_FOUND:
             raise
         hint = suggest_recorded_output(view, name_or_id)
+        text, details = f"there is no service or task {name_or_id!r}", {"hint": hint} if hint else not_a_task.details
+        return _LogTarget(None, None, not_found=SwarmError(ErrorCode.NOT_FOUND, text, details))
+
+
+def _wants_only_recent(request: FollowLogs) -> bool:
+    """Return True if the request is for the end of the output, and not for a time range, a text or a job run."""
+    is_search = request.since is not None or request.until is not None or request.text or request.run
+    return (request.follow or request.tail is not None) and not is_search
+
+
+def _check_until(view: StoreView, request: FollowLogs, tasks: Collection[Task]) -> None:
+    """Raise an error if the request has an `until` that cannot be applied."""
+    if request.until is None:
+        return
+    if request.follow:
+        raise SwarmError(ErrorCode.INVALID, "logs cannot be followed up to a given time")
+    if request.tail is None:
+        return
+    # An older node, or one behind an older relay, would send the tail of the whole log.
+    nodes = filter(None, map(view.node, {task.node_id for task in tasks}))
+    older = {format_node_name(view, node.id) for node in nodes if node.description.version < Feature.KEPT_LOGS}
+    if older := older.union(view.versions.list_older_managers(Feature.KEPT_LOGS)):
         raise SwarmError(
-            ErrorCode.NOT_FOUND,
-            f"there is no service or task {name_or_id!r}",
-            {"hint": hint} if hint else not_a_task.details,
-        ) from None
+            ErrorCode.PRECONDITION,
+            f"--until cannot be combined with --tail while node {min(older)} runs an older version",
+            {"hint": "use --since instead of --tail, or finish the upgrade"},
+        )
 
 
 def _format_task_names(names: dict[TaskId, str]) -> str:
-    return ", ".join(sorted(names.values()))
+    return format_names(names.values())

@@ -12,7 +12,8 @@ import trio
 from attrs import evolve
 
 from swarm.actors.engine_api.cluster.answers import is_flag_set, parse_time_parameter
-from swarm.actors.engine_api.cluster.reads import ClusterHandlers
+from swarm.actors.engine_api.cluster.client import ClusterClient
+from swarm.actors.engine_api.cluster.reads import ClusterHandlers, LoggedTasks
 from swarm.classes import frozen
 from swarm.docker_api.times import format_api_timestamp
 from swarm.executors.base import LineEnd, Stream
@@ -49,6 +50,10 @@ class _LogOutputFormat:
 
 
 class LogHandlers(ClusterHandlers):
+    def __init__(self, cluster: ClusterClient, logged: LoggedTasks) -> None:
+        super().__init__(cluster)
+        self._logged = logged
+
     def routes(self) -> Iterable[Route]:
         yield Route("GET", "/services/{id}/logs", self.get_service_logs)
         yield Route("GET", "/tasks/{id}/logs", self.get_task_logs)
@@ -105,6 +110,8 @@ class LogHandlers(ClusterHandlers):
                 async with self._cluster.stream(log_request) as items:
                     async for item in items:
                         attempts = 0
+                        if (line := item.line) is not None:
+                            self._logged.add(line.task_id, log_format.service_id, line.node_id, item.task_name)
                         for assembled in pieces.assemble(item):
                             yield _encode_item(assembled, sent_lines, log_request, log_format)
                 for rest in pieces.flush_partial_lines(*pieces.held):

@@ -5,6 +5,7 @@ Each handler starts from a linearizable view, so a client always reads its own w
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterable
 from functools import partial
 from typing import Any
@@ -39,6 +40,7 @@ from swarm.docker_api.tasks import encode_task, format_docker_task_name
 from swarm.http.routes import Route
 from swarm.http.values import HandlerResult, HttpRequest, json_response
 from swarm.model.canonical_form import can_keep_tasks
+from swarm.model.ids import TaskId
 from swarm.model.ingress.label import add_routes_label
 from swarm.model.objects import Network, Service, Task
 from swarm.model.states import FileKind, Membership, TaskState
@@ -55,6 +57,9 @@ presented to Docker clients as having the `container` runtime.
 TASK_STATES_BY_NAME = {state.name.lower(): state for state in TaskState}
 MEMBERSHIPS_BY_NAME = {membership.name.lower(): membership for membership in Membership}
 
+LOGGED_TASKS_MAX = 10_000
+"""The number of tasks that `LoggedTasks` remembers. It must exceed the lines that fit in the buffers of a connection."""
+
 
 class ClusterHandlers:
     """The base class of all groups of cluster request handlers. The write handlers derive from it too, because they
@@ -68,9 +73,43 @@ class ClusterHandlers:
         return make_object_index(await self._cluster.view())
 
 
+class LoggedTasks:
+    """The tasks whose output was most recently sent to a client.
+
+    `docker service logs` inspects the task of each line, and stops at the first one that does not exist. So a removed task
+    whose output is kept must still be found.
+    """
+
+    def __init__(self) -> None:
+        self._tasks: OrderedDict[str, tuple[str, str, str]] = OrderedDict()
+
+    def add(self, task_id: str, service_id: str, node_id: str, label: str) -> None:
+        """Remember a task, given its label in the logs, such as `web.1.ID`."""
+        self._tasks[task_id] = service_id, node_id, label
+        self._tasks.move_to_end(task_id)
+        if len(self._tasks) > LOGGED_TASKS_MAX:
+            self._tasks.popitem(last=False)
+
+    def render(self, task_id: str) -> dict[str, object] | None:
+        """Return the little that is known about a task as JSON, or None if the task is not remembered."""
+        if task_id not in self._tasks:
+            return None
+        service_id, node_id, label = self._tasks[task_id]
+        slot = label.partition(".")[2].rpartition(".")[0]
+        return {
+            "ID": task_id,
+            "ServiceID": service_id,
+            "NodeID": node_id,
+            "Slot": int(slot) if slot.isdecimal() else 0,
+            "Status": {"State": "remove"},
+            "DesiredState": "remove",
+        }
+
+
 class ReadHandlers(ClusterHandlers):
-    def __init__(self, cluster: ClusterClient) -> None:
+    def __init__(self, cluster: ClusterClient, logged: LoggedTasks) -> None:
         super().__init__(cluster)
+        self._logged = logged
         self._json_cache = SpecJsonCache()
         self._service_list_cache: ListResponseCache[Service] = ListResponseCache()
 
@@ -158,10 +197,10 @@ class ReadHandlers(ClusterHandlers):
         return make_list_response(tasks, lambda task: encode_task(directory, self._json_cache, task))
 
     async def inspect_task(self, request: HttpRequest) -> HandlerResult:
-        directory = await self._load_index()
-        return make_raw_json_response(
-            encode_task(directory, self._json_cache, directory.find_task(request.parameters["id"]))
-        )
+        directory, id = await self._load_index(), request.parameters["id"]
+        if directory.view.task(TaskId(id)) is None and (removed := self._logged.render(id)) is not None:
+            return json_response(removed)
+        return make_raw_json_response(encode_task(directory, self._json_cache, directory.find_task(id)))
 
     # --- nodes and the cluster -------------------------------------------------------------------------------------
     async def list_nodes(self, request: HttpRequest) -> HandlerResult:

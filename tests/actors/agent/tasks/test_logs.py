@@ -49,7 +49,7 @@ class Reader(Actor):
             id: (Outputs(), Workload(id, ServiceId("s"), RevisionNumber(1), Slot(1), NODE, "host", spec))
             for id in request.task_ids
         }
-        self.job(send_logs, turn.sink, tasks, request.options, NODE, LogReaders())
+        self.job(send_logs, turn.sink, tasks, request, NODE, LogReaders())
 
 
 @pytest.mark.parametrize(

@@ -45,7 +45,7 @@ def test_first_cause_survives_pruning_removal_and_a_restart_of_all_managers() ->
         await trio.sleep(12)
         assert world.checkers.store.task(TaskId(live[0].id)) is None
         async with world.stream("m1", FollowLogs("web", text="disk", notes_deletions=True), to="logs") as lines:
-            assert "swarm events --since" in (await lines.receive()).note
+            assert [item.line and item.line.data async for item in lines] == [b"disk full"]
         await world.ask("m1", RemoveService("web"))
         for name in world.nodes:
             await world.crash(name)

@@ -1,0 +1,1 @@
+"""Keeps the output of removed tasks in compressed files, and reads it back. See `docs/design/logs.md`."""
