@@ -32,7 +32,7 @@ def test_exit_code_reflects_findings_and_each_finding_has_a_remedy() -> None:
             "suggestion for the cluster: with 2 managers, the cluster tolerates no more failures than with 1"
             in done.stdout
         )
-        assert "\n    swarm node promote w1\n" in done.stdout
+        assert "\n     swarm node promote w1\n" in done.stdout
         assert "3 nodes examined" in done.stderr
 
         assert cluster.attempt("doctor", "--node", "nobody", node="m1").returncode == 1
@@ -43,6 +43,5 @@ def test_exit_code_reflects_findings_and_each_finding_has_a_remedy() -> None:
         wait_until(lambda: not cluster.json("status", node="m1")["leader"], "m1 no longer leads")
         done = cluster.attempt("doctor", node="m1")
         assert done.returncode == 1
-        assert (
-            "m2: there is no leader until 2 of 2 managers are reachable, and this manager is unreachable" in done.stdout
-        )
+        assert done.stdout.startswith("the cluster: there is no leader until 2 of 2 managers are reachable")
+        assert "manager m2: unreachable" in done.stdout

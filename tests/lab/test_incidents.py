@@ -45,6 +45,8 @@ class Operator:
 
     def __init__(self, shop: Shop, messages: list[dict[str, Any]]) -> None:
         self.shop, self.lab, self.messages = shop, shop.lab, messages
+        self.others: list[dict[str, Any]] = []
+        """The further causes in the last diagnosis, without suggestions and the alerts of earlier incidents."""
 
     def diagnose(self, kind: str) -> list[str]:
         """Wait until the doctor finds this kind of problem. Check that it comes first, and return its commands."""
@@ -61,7 +63,9 @@ class Operator:
         first = report.stdout.split("\n\n")[0].splitlines()
         assert report.returncode == 1 and findings[0]["key"].startswith(kind), report.stdout
         assert len(first) <= INCIDENT_LINES_MAX and findings[0]["text"].partition(":")[0] in first[0], report.stdout
-        self.others = [it for it in findings[1:] if not (it["cause"] or it["is_suggestion"] or "alert" in it["text"])]
+        self.others = [
+            it for it in findings[1:] if not (it["cause"] or it["is_suggestion"] or it["text"].startswith("alert "))
+        ]
         return [line.strip() for line in first if line.startswith(" " * 5)]
 
     def type(self, command: str) -> str:
@@ -121,6 +125,8 @@ def run_chat(shop: Shop) -> Iterator[list[dict[str, Any]]]:
 @pytest.fixture(scope="module")
 def operator() -> Iterator[Operator]:
     with open_shop("incidents", SwarmWithBucket, 3) as shop, run_chat(shop) as messages:
+        # The visitors upload nothing, and the doctor would report an empty backup.
+        shop.system.run("swarm exec shop_web -- sh -c 'echo apples >uploads/photo'; swarm volume backup shop_uploads")
         yield Operator(shop, messages)
 
 
@@ -243,6 +249,7 @@ def test_deleted_volume(operator: Operator) -> None:
         operator.type(command)
     assert operator.others == []
     operator.wait_for_site()
+    assert "apples" in operator.type("swarm exec shop_web -- cat uploads/photo")
 
 
 def test_lost_server_with_only_a_backup(operator: Operator) -> None:

@@ -6,8 +6,9 @@ import json
 
 import pytest
 import trio
+from attrs import evolve
 
-from swarm.model.specs import ContainerSpec, Dependency, ServiceSpec, TaskSpec
+from swarm.model.specs import ContainerSpec, Mount, ServiceSpec, TaskSpec
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.grouping import EFFECT_HOLD_S
 from swarm.wire.messages.alerts import AddWebhook
@@ -61,7 +62,8 @@ def test_lost_server_is_one_chat_message_and_later_effects_are_not_lost(loses_le
         messages, world = await add_receivers(it), it.world
         await world.crash(it.host, power=True)
         await trio.sleep(45)
-        worker = ServiceSpec("worker", TaskSpec(ContainerSpec("busybox")), after=(Dependency("db"),))
+        container = ContainerSpec("busybox", mounts=(Mount("/data", "data", read_only=True),))
+        worker = ServiceSpec("worker", TaskSpec(container))
         await world.ask("m1", CreateService(worker))
         if loses_leader:
             await world.crash(leader := get_leader_name(world))
@@ -70,10 +72,15 @@ def test_lost_server_is_one_chat_message_and_later_effects_are_not_lost(loses_le
         (message,) = messages["chat"]
         assert list_entries([message]) == [("firing", "node-down", it.host), ("firing", "service-down", "db")]
         assert message["message"].count("FIRING") == 1 and f"swarm node fence {it.host} --restore" in message["message"]
+        assert "\u200b" not in message["text"], "the commands can be pasted"
         assert ("firing", "service-down", "worker") in list_entries(messages["program"])
         if not loses_leader:
             await trio.sleep(EFFECT_HOLD_S)
             assert list_entries(messages["chat"]) == list_entries(messages["program"]) and len(messages["chat"]) == 2
+        else:
+            await world.ask("m1", CreateService(evolve(worker, name="late")))
+            await trio.sleep(90)
+            assert list_entries(messages["chat"])[-1] == ("firing", "service-down", "late"), "a later outage is news"
         messages["chat"].clear()
         world.start(it.host)
         await trio.sleep(300)

@@ -34,10 +34,16 @@ def load_servers(context: Context) -> dict[str, Destination | None]:
         is_login = context.socket.startswith(CONTEXT_SCHEME)
         if not is_login:
             servers[status.hostname] = None
-        names = build_node_names(it.node for it in context.ask_or_raise(ListNodes(stale=True), LOOKUP_TIMEOUT_S))
+        nodes = [it.node for it in context.ask_or_raise(ListNodes(stale=True), LOOKUP_TIMEOUT_S)]
+        names = build_node_names(nodes)
         name = user_logins.load_login(context.socket.removeprefix(CONTEXT_SCHEME)).name if is_login else LOCAL_CONTEXT
         recorded = ssh_records.load_record(name, status.cluster_id).nodes
-        servers = {names[id]: recorded[id] for id in names if id in recorded}
+        # Such a name is not the server's own: it is shared with another node, or would lead to this machine.
+        unnamed = (
+            it for it in nodes if names[it.id] != it.description.hostname or names[it.id].startswith("localhost")
+        )
+        servers = {names[it.id]: Destination(it.status.address, "root") for it in unnamed if it.status.address}
+        servers |= {names[id]: recorded[id] for id in names if id in recorded}
         if not is_login:
             servers[names.get(status.node_id, status.hostname)] = None
     return servers

@@ -12,7 +12,7 @@ from shlex import quote
 from typing import Generic, Protocol, TypeVar
 
 from swarm.classes import frozen
-from swarm.model.reports.conditions import Effect, Level, Step
+from swarm.model.reports.conditions import Effect, Level, Step, SubjectType
 from swarm.model.ssh import Destination
 
 INCIDENT_LINES_MAX = 12
@@ -53,7 +53,7 @@ class Incident(Generic[R]):
 
 
 def group_by_cause(reports: Iterable[R]) -> list[Incident[R]]:
-    """Return the incidents, most severe first, and among equals those with the most effects.
+    """Return the incidents, most severe first. Among equals, backups come last, and many effects before few.
 
     Each report is in exactly one incident. A report whose cause is missing or has a cause of its own is an incident by
     itself, because the objects are evaluated at slightly different times.
@@ -65,7 +65,12 @@ def group_by_cause(reports: Iterable[R]) -> list[Incident[R]]:
         if report.cause in positions:
             groups[positions[report.cause]].append(report)
     incidents = [Incident(ordered[index], tuple(effects)) for index, effects in groups.items()]
-    return sorted(incidents, key=lambda it: (min(map(_get_rank, (it.cause, *it.effects))), -len(it.effects)))
+    return sorted(incidents, key=_get_order)
+
+
+def _get_order(incident: Incident[R]) -> tuple[int, bool, int]:
+    is_backup = incident.cause.effect is not None and incident.cause.effect.noun == SubjectType.BACKUP
+    return min(map(_get_rank, (incident.cause, *incident.effects))), is_backup, -len(incident.effects)
 
 
 def _get_rank(report: Report) -> int:
@@ -108,7 +113,9 @@ def format_step_command(step: Step, servers: Mapping[str, Destination | None] = 
     port = f"-p {server.port} " if server.port else ""
     # A node chooses its own name, and `ssh` may pass a host name to a shell.
     host = "".join(char if char.isalnum() or char in "._-:+" else "_" for char in server.host)
-    return f"ssh -t {port}{quote(f'{server.user}@{host}' if server.user else host)} {quote(command)}"
+    # `USER@HOST` would not survive a chat message, in which each `@` is escaped.
+    user = f"-l {quote(server.user)} " if server.user else ""
+    return f"ssh -t {port}{user}{quote(host.lstrip('-') or '_')} {quote(command)}"
 
 
 def format_details(

@@ -18,6 +18,8 @@ OUTAGE_KINDS = frozenset({AlertKind.SERVICE_DOWN.value, MAJORITY_LOST})
 """The alerts that mean that a service does not work at all."""
 EFFECT_HOLD_S = 3600.0
 """Seconds for which a further alert of a known incident waits for the next message."""
+OUTAGE_SPREAD_S = 300.0
+"""Seconds after a reported outage in which those of its dependents are no news. Any other outage is sent at once."""
 RESOLUTION_HOLD_S = 120.0
 """Seconds for which a resolution waits for the other alerts of its incident. A node is ready before its services are."""
 
@@ -47,5 +49,5 @@ def _find_due_time(transition: AlertTransition, firing: Iterable[Alert], webhook
         return NEVER
     if alert.fired_number <= webhook.cursor:
         return Instant(transition.at + RESOLUTION_HOLD_S)
-    is_first_outage = alert.kind in OUTAGE_KINDS and not any(it.kind in OUTAGE_KINDS for it in known)
-    return NEVER if is_first_outage else Instant(transition.at + EFFECT_HOLD_S)
+    follows_outage = any(it.kind in OUTAGE_KINDS and alert.fired_at - it.fired_at <= OUTAGE_SPREAD_S for it in known)
+    return NEVER if alert.kind in OUTAGE_KINDS and not follows_outage else Instant(transition.at + EFFECT_HOLD_S)

@@ -127,6 +127,9 @@ def _suspect_missing_tasks(view: StoreView, service: Service, problem: Problem, 
     spec, tasks = service.spec, _list_last_placed_tasks(view, service)
     names = sorted({name for task in tasks for name in expand_volume_names(spec, service.id, task.slot)})
     homes = [id for volume in filter(None, map(view.volumes.get_by_name, names)) for id in volume.nodes]
+    # A lost node does not explain why the tasks crash on the other nodes.
+    if any(it.restarts and not any(_suspect_nodes(view, [it.node_id], spec.task.runtime_kind)) for it in tasks):
+        yield ConditionKey("tasks-failing", service.id)
     yield from _suspect_nodes(view, [*homes, *(task.node_id for task in tasks), *problem.nodes], spec.task.runtime_kind)
     yield from (ConditionKey(kind, name) for name in names for kind in ("volume-blocked", "volume-lost"))
     yield from (ConditionKey("plugin-failed", name) for name in find_csi_mounts(spec))
@@ -147,6 +150,8 @@ def _suspect_failing_tasks(view: StoreView, service: Service, problem: Problem, 
         yield ConditionKey("release-failed", stack)
     for needed in filter(None, (view.get_service_by_name(it.service) for it in service.spec.after if not is_killed)):
         yield from (ConditionKey(kind, needed.id) for kind in ("service-down", "majority-lost"))
+        # A database with a full disk keeps running, and fails its clients' writes.
+        yield from _suspect_disks(view.node(task.node_id) for task in _list_last_placed_tasks(view, needed))
 
 
 def _runs_failed_release(view: StoreView, service: Service, stack: str) -> bool:
@@ -161,6 +166,12 @@ def _runs_failed_release(view: StoreView, service: Service, stack: str) -> bool:
         and revision is not None
         and (release.is_running or revision.created_at <= release.finished_at)
     )
+
+
+def _suspect_paused_update(view: StoreView, service: Service, problem: Problem, now: Instant) -> Iterator[ConditionKey]:
+    """Yield the release, whose steps undo the update. Repairing any other cause would leave the update paused."""
+    if _runs_failed_release(view, service, stack := service.spec.labels.get(STACK_LABEL, "")):
+        yield ConditionKey("release-failed", stack)
 
 
 def _suspect_outage(view: StoreView, service: Service, problem: Problem, now: Instant) -> Iterator[ConditionKey]:
@@ -183,9 +194,10 @@ def _suspect_backup_path(
 _SUSPECTS: dict[str, Callable[[StoreView, Any, Problem, Instant], Iterable[ConditionKey]]] = {
     kind: find_suspects
     for find_suspects, kinds in (
-        (_suspect_missing_tasks, "service-down tasks-missing tasks-slow volume-wait fence-needed update-paused"),
+        (_suspect_missing_tasks, "service-down tasks-missing tasks-slow volume-wait fence-needed"),
         (_suspect_missing_tasks, "members-unready majority-lost run-failed run-missed job-failed"),
         (_suspect_failing_tasks, "tasks-failing tasks-unhealthy"),
+        (_suspect_paused_update, "update-paused"),
         (_suspect_outage, "route-failed"),
         (_suspect_volume_nodes, "volume-lost move-failed copy-failed copies-missing copy-overdue"),
         (_suspect_backup_path, "backup-failed backup-overdue backup-check-failed backup-maintenance-failed"),

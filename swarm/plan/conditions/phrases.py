@@ -30,7 +30,8 @@ def truncate_node_text(text: str) -> str:
 def format_disk_usage_command(path: str) -> str:
     """Return the command that shows the free space and the largest files and directories of the disk that holds a path."""
     word = quote_for_shell(path)
-    return f'df -h {word}; du -axh "$(df --output=target {word} | tail -1)" | sort -h | tail'
+    # The path may be a bind mount of a part of the disk, so look for the disk's first mount.
+    return f'df -h {word}; du -axh "$(findmnt -nfo TARGET $(findmnt -nfo MAJ:MIN -T {word}))" | sort -h | tail'
 
 
 def quote_for_shell(text: str) -> str:

@@ -23,13 +23,15 @@ from swarm.model.text.quantities import format_span
 from swarm.model.volumes.local import Volume
 from swarm.plan.backups.health import BackupHealth
 from swarm.plan.conditions.backups import list_failing_repositories
+from swarm.plan.conditions.disks import is_full
 from swarm.plan.conditions.failures import is_failing_for_memory
-from swarm.plan.conditions.nodes import is_absence_planned, list_failed_runtimes
+from swarm.plan.conditions.nodes import PLANNED_ABSENCE_GRACE_S, is_absence_planned, list_failed_runtimes
 from swarm.plan.conditions.phrases import START_COMMAND, UNLOCK_COMMAND, format_disk_usage_command, quote_for_shell
 from swarm.plan.conditions.stacks import find_failed_release
 from swarm.plan.formatting import format_list
 from swarm.plan.nodes.fencing import is_fenced
 from swarm.plan.nodes.leases import needs_fencing
+from swarm.plan.volumes.members import describe_other_copies
 from swarm.plan.volumes.recovery_sources import find_recovery_source, list_recovery_sources
 
 RECENT_CHANGE_S = 86_400.0
@@ -50,7 +52,10 @@ def convert_remedy(remedy: str, on: str = "") -> tuple[Step, ...]:
 # --- nodes ---------------------------------------------------------------------------------------------------------
 def _advise_on_lost_node(view: StoreView, node: Node, now: Instant) -> Iterator[Step]:
     name = format_node_name(view, node.id)
-    word, is_planned = quote_for_shell(name), is_absence_planned(node)
+    word, is_planned = (
+        quote_for_shell(name),
+        is_absence_planned(node) and now - node.status.since < PLANNED_ABSENCE_GRACE_S,
+    )
     is_locked = node.role is Role.MANAGER and view.cluster is not None and view.cluster.settings.autolock
     text = "Wait for the reboot, or power the server on" if is_planned else "Power the server on, or repair its network"
     command = f"{START_COMMAND}; {UNLOCK_COMMAND}" if is_locked else START_COMMAND
@@ -66,11 +71,21 @@ def _advise_on_lost_node(view: StoreView, node: Node, now: Instant) -> Iterator[
             loss = f"This loses the newer writes to {_list_sources([*restored, *failed_over], now)}"
         command = f"swarm node fence {word}" + (" --restore" if restored else "")
         yield Step(f"If you cannot wait, make sure that it is powered off, and continue without it. {loss}:", command)
+    if obstacle := next((it.obstacle for it in sources if it.obstacle), ""):
+        yield Step(f"A fence does not bring back all of its data: {obstacle}.")
     if not is_planned:
+        yield Step(_describe_removal(view, sources), f"swarm node rm --force {word}")
+
+
+def _describe_removal(view: StoreView, sources: Sequence[RecoverySource]) -> str:
+    text = "If it is gone for good, remove it, which gives up its disk"
+    if newest := [it.volume for it in sources if it.kind is not RecoveryKind.MEMBERS]:
         sole = [it.volume for it in sources if it.kind is RecoveryKind.NONE]
-        loss = f"its disk, with the only data of {format_list(sole, LISTED_VOLUMES_MAX)}" if sole else "its disk"
-        text = f"If it is gone for good, remove it, which gives up {loss}. `swarm node add` then adds a new server:"
-        yield Step(text, f"swarm node rm --force {word}")
+        text += f", with the {'only' if sole else 'newest'} data of {format_list(sole or newest, LISTED_VOLUMES_MAX)}"
+    members = (view.volumes.get_by_name(it.volume) for it in sources if it.kind is RecoveryKind.MEMBERS)
+    if (volume := next(filter(None, members), None)) is not None:
+        text += f"; {describe_other_copies(view, volume)}"
+    return f"{text}. `swarm node add` then adds a new server:"
 
 
 def _list_sources(sources: Sequence[RecoverySource], now: Instant) -> str:
@@ -93,7 +108,7 @@ def _advise_on_runtime(view: StoreView, node: Node, now: Instant) -> Iterator[St
 
 
 def _advise_on_disk(view: StoreView, node: Node, now: Instant) -> Iterator[Step]:
-    name, path = format_node_name(view, node.id), node.description.low_disks[0].path
+    name, path = format_node_name(view, node.id), max(node.description.low_disks, key=is_full).path
     yield Step("See what takes the space, and delete what you do not need:", format_disk_usage_command(path), name)
     yield Step("Remove the images that no service or rollback needs, which loses nothing:", "swarm image prune")
     if len(view.nodes()) > 1:
@@ -144,16 +159,17 @@ def _advise_on_paused_update(view: StoreView, service: Service, now: Instant) ->
 
 
 def _offer_rollback(view: StoreView, service: Service, now: Instant) -> Iterator[Step]:
-    """Yield the step that undoes the service's last change, if that is recent and was no rollback itself."""
-    revision = view.revision(service.id, service.revision)
-    if revision is None or now - revision.created_at > RECENT_CHANGE_S or not service.previous:
+    """Yield the step that returns to the service's previous tasks, if those were replaced recently and not by a rollback."""
+    target = None if service.previous is None else view.revision(service.id, service.previous)
+    if target is None or target.spec.task == service.spec.task:
         return
-    text = f"If its change of {format_span(now - revision.created_at)} ago is at fault, undo that. The data stays as it is:"
+    # Scaling adds revisions, but a rollback passes over them.
+    changed_at = min(it.created_at for it in view.revisions_of(service.id) if it.number > target.number)
     releases = view.stacks.list_releases(service.spec.labels.get(STACK_LABEL, ""))
-    last = releases[-1] if releases else None
-    if last is not None and last.is_restoring and last.created_at <= revision.created_at <= last.finished_at:
-        return
-    if service.update_status is None or service.update_status.state < UpdateState.ROLLBACK_STARTED:
+    is_rollback = any(it.is_restoring and it.created_at <= changed_at <= (it.finished_at or now) for it in releases)
+    is_rollback |= service.update_status is not None and service.update_status.state >= UpdateState.ROLLBACK_STARTED
+    if now - changed_at <= RECENT_CHANGE_S and not is_rollback:
+        text = f"If its change of {format_span(now - changed_at)} ago is at fault, undo that. The data stays as it is:"
         yield Step(text, f"swarm svc rollback {quote_for_shell(service.spec.name)}")
 
 
@@ -182,7 +198,7 @@ def _advise_on_volume(view: StoreView, volume: Volume, now: Instant) -> Iterator
     is_gone = volume.copies.recovery is None and not any(not it.is_empty for it in volume.directories)
     if is_gone and volume.homes:
         source = find_recovery_source(view, volume, volume.homes[0].node_id, now)
-        if source.kind is RecoveryKind.BACKUP:
+        if source.kind is RecoveryKind.BACKUP and not any(it.at > source.at for it in volume.copies.kept):
             text = f"Restore its {describe_recovery_source(source, now)}, which loses the writes since then:"
             yield Step(text, f"swarm volume restore {word}")
 

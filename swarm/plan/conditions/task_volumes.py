@@ -20,6 +20,7 @@ from swarm.plan.conditions.phrases import truncate_node_text
 from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, condition
 from swarm.plan.conditions.subjects import SERVICE
 from swarm.plan.conditions.volumes import find_plugin_problem
+from swarm.plan.progress.counts import count_service_tasks
 from swarm.plan.scheduler.by_tie import fits_on_node
 from swarm.plan.scheduler.by_volume import group_by_affinity
 from swarm.plan.scheduler.filters import Filter
@@ -230,4 +231,5 @@ def _describe_wait(view: StoreView, service: Service, spec: ServiceSpec, task: T
         f"{truncate_node_text(reason)}"
     )
     may_pass = not (advice or silent) and now - task.created_at < VOLUME_WAIT_GRACE_S
-    return Problem(Level.NOTICE if may_pass else Level.ERROR, "waiting for a volume", text, nodes=nodes)
+    effect = "a task is waiting for a volume" if count_service_tasks(view, service).running else "down"
+    return Problem(Level.NOTICE if may_pass else Level.ERROR, "waiting for a volume", text, nodes=nodes, effect=effect)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from swarm.classes import frozen
 from swarm.model.kernel_settings import REPORTABLE_SETTING_PATTERN
 from swarm.model.text.quantities import format_size
-from swarm.plan.conditions.disks import lacks_inodes, lacks_space
+from swarm.plan.conditions.disks import is_full, lacks_inodes, lacks_space
 from swarm.plan.conditions.phrases import DISK_LOAD_COMMAND, RESTART_COMMAND, format_disk_usage_command, quote_for_shell
 from swarm.plan.doctor.facts import Check, Finding, KernelTable, KernelTableName, MachineFacts
 
@@ -94,7 +94,9 @@ def check_host(facts: MachineFacts, node: str, *, is_manager: bool, uses_network
         )
     elif lacks_space(facts.disk):
         free_text = f"{format_size(facts.free_bytes)} of {format_size(facts.size_bytes)} free"
-        yield make_finding(Check.DISK_ROOM, f"{disk} is almost full: {free_text}", largest)
+        yield make_finding(
+            Check.DISK_ROOM, f"{disk} is {'' if is_full(facts.disk) else 'almost '}full: {free_text}", largest
+        )
     if lacks_inodes(facts.disk):
         text = f"{disk} is running out of inodes: it can hold only {facts.free_files:,} more files"
         yield make_finding(Check.DISK_FILES, text, f"df -i {path}")

@@ -24,7 +24,7 @@ def test_incidents_are_sent_when_an_update_with_conditions_is_complete() -> None
     assert rows.apply(evolve(NODE_LOSS, conditions=NODE_LOSS.conditions[:2], more=True)).incidents is None
     (incident,) = rows.apply(ClusterChanges(conditions=NODE_LOSS.conditions[2:])).incidents or ()
     assert (incident.text, incident.rows) == (CAUSE, ("w1", "id-shop_db", "storage:pgdata"))
-    assert [step.command for step in incident.steps] == ["ssh -t anna@10.0.0.2 'sudo swarm up'", FENCE]
+    assert [step.command for step in incident.steps] == ["ssh -t -l anna 10.0.0.2 'sudo swarm up'", FENCE]
     assert rows.apply(ClusterChanges()).incidents is None
     assert rows.apply(HEALTHY).incidents == [], "a new leader's snapshot replaces the old conditions"
 

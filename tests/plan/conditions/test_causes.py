@@ -12,9 +12,10 @@ from typer.main import get_command
 
 from swarm.cli import app
 from swarm.model.backups.operations import OperationKind
+from swarm.model.changes import Update
 from swarm.model.reports.conditions import Condition, Effect, Level, Step
 from swarm.model.reports.incidents import INCIDENT_LINES_MAX, format_details, format_step_command, group_by_cause
-from swarm.model.specs import Dependency, DiskSpace
+from swarm.model.specs import Dependency, DiskSpace, Global
 from swarm.model.ssh import Destination
 from swarm.model.states import NodeState, TaskState
 from swarm.plan.alerts.planner import PLANNED_OUTAGE_GRACE_S
@@ -66,7 +67,7 @@ def test_lost_node_explains_its_volume_its_service_and_a_dependent() -> None:
     ((cause, effects),) = summarize(world).items()
     assert cause == "node-down w1" and effects >= {"volume-lost data", "service-down db", "tasks-failing worker"}
     start, fence, remove = group_by_cause(list_conditions(world))[0].cause.steps
-    assert format_step_command(start).startswith("ssh -t root@w1 'systemctl start swarm")
+    assert format_step_command(start).startswith("ssh -t -l root w1 'systemctl start swarm")
     assert (fence.command, remove.command) == ("swarm node fence w1 --restore", "swarm node rm --force w1")
     assert "data (backup in offsite, 9 minutes old)" in fence.text
 
@@ -117,7 +118,7 @@ def test_stopped_engine_explains_its_services_only_on_a_node_that_needs_it() -> 
     world.report(world.running("db")[0].id, TaskState.FAILED)
     world.pass_time(90)
     assert summarize(world).keys() == {"runtime-down w1"} and "service-down db" in summarize(world)["runtime-down w1"]
-    assert list_commands(world)[-1] == "ssh -t root@w1 'systemctl restart docker'"
+    assert list_commands(world)[-1] == "ssh -t -l root w1 'systemctl restart docker'"
 
 
 def test_target_explains_several_failures_until_a_backup_succeeds() -> None:
@@ -143,6 +144,54 @@ def test_planned_shutdown_delays_the_alerts_of_its_services_by_a_limited_time(aw
     world.set_node("w1", state=NodeState.READY)
     world.pass_time(600)
     assert [it.kind for it in world.store.alerts.all()] == ["service-down"] * (away_s > PLANNED_OUTAGE_GRACE_S)
+
+
+def test_lost_node_does_not_explain_a_global_service_that_crashes_on_the_others() -> None:
+    world = IncidentWorld()
+    world.create(spec("agent", mode=Global()))
+    world.run()
+    world.set_node("w2", state=NodeState.DOWN)
+    world.pass_time(3000)
+    world.declare(spec("agent", version="broken", mode=Global()))
+    world.pass_time(90)
+    assert not any(
+        it.endswith(" agent") and it.startswith(("service-down", "update")) for it in summarize(world)["node-down w2"]
+    )
+    assert "service-down agent" in summarize(world)["tasks-failing agent"]
+
+
+@pytest.mark.parametrize("age_h", [1, 25])
+def test_rollback_is_offered_by_the_age_of_the_change_that_it_undoes(age_h: int) -> None:
+    world = IncidentWorld()
+    world.deploy("2")
+    world.pass_time(age_h * 3600)
+    previous = world.service().previous
+    world.scale(3)
+    world.commit(Update(evolve(world.service(), previous=previous)))  # as the autoscaler leaves it
+    world.pass_time(300)
+    texts = [it.text for it in steps.list_steps(world.store, "tasks-failing", world.service(), world.now)]
+    assert [it for it in texts if "undo" in it and "65 minutes" in it] == texts[1:] and len(texts) == 1 + (age_h == 1)
+
+
+def test_server_that_stays_off_after_a_clean_shutdown_gets_every_step() -> None:
+    world = IncidentWorld()
+    world.describe_nodes("w1", is_shutting_down=True)
+    world.set_node("w1", state=NodeState.DOWN)
+    world.pass_time(60)
+    assert not any("node rm" in it for it in list_commands(world))
+    world.pass_time(7200)
+    assert "node rm" in list_commands(world)[-1]
+
+
+def test_newer_copy_on_a_second_lost_node_is_named_instead_of_a_restore() -> None:
+    world = IncidentWorld()
+    world.complete(world.start())
+    world.pass_time(3600)
+    world.copy_volume(0)
+    for name in ("w1", "w2"):
+        world.set_node(name, state=NodeState.DOWN)
+    _, obstacle, remove = steps.list_steps(world.store, "node-down", world.store.node("w1"), world.now)
+    assert "is on w2, which is down" in obstacle.text and "the newest data of data" in remove.text
 
 
 def parse_command(words: list[str]) -> None:
@@ -197,8 +246,8 @@ def test_many_effects_fit_beside_three_steps() -> None:
     [
         (None, "a; b", ["a;", "b"]),
         (Destination("alias"), "a; b", ["ssh", "-t", "alias", "a; b"]),
-        (Destination("::1", "alice", 2222), "a b", ["ssh", "-t", "-p", "2222", "alice@::1", "sudo a b"]),
-        (Destination("h", "alice"), "a; b", ["ssh", "-t", "alice@h", "sudo sh -c 'a; b'"]),
+        (Destination("::1", "alice", 2222), "a b", ["ssh", "-t", "-p", "2222", "-l", "alice", "::1", "sudo a b"]),
+        (Destination("h", "alice"), "a; b", ["ssh", "-t", "-l", "alice", "h", "sudo sh -c 'a; b'"]),
     ],
 )
 def test_command_for_a_node_runs_there_as_root(server, command: str, words: list[str]) -> None:
@@ -208,6 +257,5 @@ def test_command_for_a_node_runs_there_as_root(server, command: str, words: list
 @given(st.text(min_size=1))
 def test_name_of_a_node_cannot_add_an_option_or_a_command(name: str) -> None:
     *start, host, command = shlex.split(format_step_command(Step("", "true", name)))
-    assert (
-        (start, command) == (["ssh", "-t"], "true") and host.startswith("root@") and not set(host) & set("$`;|& \n'\"(")
-    )
+    assert (start, command) == (["ssh", "-t", "-l", "root"], "true")
+    assert not host.startswith("-") and not set(host) & set("$`;|& \n'\"(")
