@@ -75,11 +75,11 @@ class TaskLogLine:
 
 @frozen
 class KeptLogFilter:
-    """The selection of tasks whose output a node has kept. One of the first three fields is set."""
+    """The selection of tasks whose output a node has kept. It has `name`, or else `service_ids`, `stack` or both."""
 
     service_ids: tuple[ServiceId, ...] = ()
     stack: str = ""
-    """The name of a removed stack."""
+    """The name of a stack, whose removed services are selected too."""
     name: str = ""
     """The name or ID of a removed service, or the label or ID prefix of a task."""
     run: int = 0
@@ -87,6 +87,8 @@ class KeptLogFilter:
     until: Instant | None = None
     tail: int | None = None
     """The number of lines that the reader wants. Tasks that cannot have any of them may be left out."""
+    reused_names: tuple[str, ...] = ()
+    """The names of the stack's current services. `stack` does not select earlier services with these names."""
 
 
 @frozen

@@ -13,7 +13,7 @@ from operator import attrgetter
 from attrs import evolve
 
 from swarm.classes import frozen
-from swarm.model.ids import NEVER, Instant, ServiceId, TaskId
+from swarm.model.ids import NEVER, SHORT_ID_LENGTH, Instant, ServiceId, TaskId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.logs import KeptLogFilter, KeptLogList
 from swarm.model.objects import Task
@@ -122,10 +122,14 @@ def list_kept_logs(files: Iterable[KeptFile], present: Iterable[LogOwner], wante
 def _is_wanted(owner: LogOwner, wanted: KeptLogFilter) -> bool:
     if wanted.run and owner.run != wanted.run:
         return False
-    if wanted.service_ids:
-        return owner.service_id in wanted.service_ids
+    if owner.service_id in wanted.service_ids:
+        return True
     if wanted.stack:
-        return owner.stack == wanted.stack
+        return owner.stack == wanted.stack and owner.service_name not in wanted.reused_names
+    if not wanted.name:
+        return False
+    if len(wanted.name) >= SHORT_ID_LENGTH and owner.service_id.startswith(wanted.name):
+        return True
     if wanted.name == owner.service_id or wanted.name.casefold() == owner.service_name.casefold():
         return True
     # Logs label a task as `web.1.ID`, with a prefix of its ID. The hostname in place of a slot may contain dots.

@@ -83,6 +83,12 @@ def test_selection_by_service_stack_task_run_and_time() -> None:
     assert select(name="") == select(name="00") == select(name="db.1.00000002") == select(stack="other") == []
 
 
+def test_service_is_found_by_the_id_prefix_that_listings_show() -> None:
+    files = [make_file("with-a-long-name", 1, 300)]
+    id = files[0].owner.service_id
+    assert [len(list_kept_logs(files, [], KeptLogFilter(name=id[:size])).tasks) for size in (3, 12)] == [0, 1]
+
+
 def test_reader_is_told_when_a_range_exceeds_the_retention() -> None:
     def is_told(age_s: float, since_s: float | None, is_search: bool = False) -> bool:
         service = Service(ServiceId("s"), SPEC, created_at=Instant(NOW - age_s))

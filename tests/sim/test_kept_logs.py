@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 import pytest
 import trio
 from attrs import evolve
 
+from swarm.actors.control.logs import broker, kept
 from swarm.model.labels import STACK_LABEL
-from swarm.runtime.errors import SwarmError
+from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.testing.executor import TaskScript
 from swarm.testing.holds import hold_machine
 from swarm.testing.world import World
@@ -37,7 +39,7 @@ async def deploy(world: World, releases: range, replicas: int = 1) -> None:
 
 
 async def read_items(world: World, who: str = "web", **options: Any) -> list[LogItem]:
-    request = FollowLogs(who, notes_deletions=True, **options)
+    request = evolve(FollowLogs(who, notes_deletions=True), **options)
     async with world.stream(find_live_manager(world), request, to="logs") as items:
         return [item async for item in items]
 
@@ -110,6 +112,48 @@ def test_removed_service_is_readable_until_its_name_is_reused() -> None:
     assert_no_violations("removed", story)
 
 
+def test_stack_includes_a_service_that_was_removed_from_it() -> None:
+    async def story(world: World) -> None:
+        await world.boot(1, 0)
+        await create_web(world)
+        for name, word, stack in (("api", "1", "shop"), ("other", "2", "blog")):
+            spec = evolve(make_web_spec(1, word), name=name, labels={STACK_LABEL: stack})
+            await world.ask("m1", CreateService(spec))
+            await world.converge(60, stays_s=1)
+            await world.ask("m1", RemoveService(name))
+        await trio.sleep(10)
+        assert await read(world, "shop", is_stack=True) == [0, 1]
+
+    assert_no_violations("pruned", story)
+
+
+def test_tail_asks_few_nodes_and_hardly_waits_for_a_hung_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    asked: list[str] = []
+
+    async def hang(links: object, id: str, request: object, timeout_s: float) -> None:
+        asked.append(id)
+        await trio.sleep(timeout_s)
+        raise SwarmError(ErrorCode.UNAVAILABLE, "no reply")
+
+    async def story(world: World) -> None:
+        await world.boot(1, 2)
+        await create_web(world)
+        await world.ask("m1", CreateService(evolve(make_web_spec(0), name="idle")))
+        monkeypatch.setattr(kept, "ask_node", hang)
+        monkeypatch.setattr(broker, "CONCURRENT_NODES_MAX", 2)
+        with trio.fail_after(1):  # simulated time
+            assert await read(world, tail=5) == [0]
+        for name in ("idle", "typo"):
+            asked.clear()
+            with suppress(SwarmError):
+                await read(world, name, tail=5)
+            assert len(asked) == 2
+        with pytest.raises(SwarmError, match="only 2 of 3 nodes"):
+            await read(world, "typo", tail=5)
+
+    assert_no_violations("brief", story)
+
+
 def test_down_node_is_named_and_keeps_what_was_removed_meanwhile_until_it_leaves() -> None:
     async def story(world: World) -> None:
         await world.boot(1, 1)
@@ -120,7 +164,8 @@ def test_down_node_is_named_and_keeps_what_was_removed_meanwhile_until_it_leaves
             await update_web_service(world, make_web_spec(2, str(release)))
             await trio.sleep(10)
         found = await read(world, text="0")
-        assert found[0] == "no reply from w1: any output of removed tasks there is missing"
+        assert found[0] == "cannot check whether w1 kept any output of removed tasks: no reply"
+        assert await read(world, text="0", notes_deletions=False) == found[1:], "as the Docker API asks"
         world.start("w1")
         await world.converge(60)
         assert await read(world, text="0") == [0] * (found.count(0) + 1)

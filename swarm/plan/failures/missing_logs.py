@@ -35,7 +35,9 @@ def describe_missing_kept_output(
         for node in filter(None, (view.node(id) for id, reply in replies.items() if reply is None))
         if node.status.state is not NodeState.DOWN or node.status.since >= start
     ]
-    notes = [f"no reply from {format_names(silent)}: any output of removed tasks there is missing"] if silent else []
+    notes = []
+    if silent:
+        notes.append(f"cannot check whether {format_names(silent)} kept any output of removed tasks: no reply")
     if losses := {id: reply.deleted_until for id, reply in replies.items() if reply and reply.deleted_until}:
         until = datetime.fromtimestamp(min(max(losses.values()), now), UTC)
         notes.append(

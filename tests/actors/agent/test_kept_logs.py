@@ -209,6 +209,33 @@ async def test_damaged_block_is_reported_and_the_rest_is_read() -> None:
         assert await read(logs) == [], "a file that was deleted by hand is reported once"
 
 
+def test_every_flipped_bit_in_a_header_is_reported() -> None:
+    files = MemoryLogFiles()
+    file = store_file(files, TASK, make_lines(100), 10)
+    intact = files.content[file.name]
+    for bit in range(8 * blocks.HEADER_BYTES):
+        damaged = bytearray(intact)
+        damaged[bit // 8] ^= 1 << bit % 8
+        files.content[file.name] = bytes(damaged)
+        reader = KeptOutputReader(files, [file], LogOptions(), None)
+        list(iter_lines(reader))
+        assert reader.problems, bit
+
+
+async def test_paused_reader_is_told_when_the_task_is_removed(autojump_clock: Any) -> None:
+    readers, lines, errors = LogReaders(), make_lines(10), list[Any]()
+    output: Any = SimpleNamespace(logs=lambda options: Output(lines))
+    tasks: Any = {TASK: (SimpleNamespace(controller=lambda workload: output), SimpleNamespace(task_id=TASK))}
+
+    async def remove_task(line: TaskLogLine) -> None:
+        await readers.wait_for_readers(TASK)
+        del lines[1:]
+
+    sink: Any = SimpleNamespace(send=remove_task, close=lambda: None, fail=errors.append)
+    await send_logs(sink, tasks, ReadLogs((TASK,), LogOptions()), NodeId("n"), readers)
+    assert ["was removed" in error.text for error in errors] == [True]
+
+
 async def test_until_is_applied_before_the_tail_of_a_present_task() -> None:
     lines = make_lines(1000)
     assert await read(None, Output(lines), lines[700].at) == lines[:701]
@@ -260,6 +287,30 @@ async def test_output_that_cannot_be_read_in_full_keeps_its_start_and_end(autoju
         assert await read(logs) == [*lines[:3000], evolve(lines[8000], gap=keeper.GAP_MESSAGE), *lines[8001:]]
 
 
+@pytest.mark.parametrize(("total", "copied", "resumed"), [(9000, 3000, 8000), (10, 5, 5)])
+async def test_last_lines_are_kept_once_if_all_have_one_timestamp(
+    autojump_clock: Any, total: int, copied: int, resumed: int
+) -> None:
+    lines = [evolve(line, at=Instant(NOW - 5)) for line in make_lines(total)]
+
+    def open_logs(options: LogOptions) -> Output:
+        return Output(lines, breaks_at=None if options.tail else copied).logs(options)
+
+    async with open_keeper(MemoryLogFiles()) as logs:
+        await logs.keep(TASK, SimpleNamespace(logs=open_logs))
+        first = evolve(lines[resumed], gap=keeper.GAP_MESSAGE)
+        assert await read(logs) == [*lines[:copied], first, *lines[resumed + 1 :]]
+
+
+async def test_long_last_lines_lose_the_oldest(autojump_clock: Any) -> None:
+    lines = [evolve(line, data=random.Random(line.data).randbytes(1500).hex().encode()) for line in make_lines(2100)]
+    async with open_keeper(MemoryLogFiles()) as logs:
+        await logs.keep(TASK, Output(lines, breaks_at=1001))
+        first, *rest = (await read(logs))[1001:]
+    assert first.gap and rest == lines[-len(rest) :]
+    assert 0.9 < sum(len(line.data) for line in rest) / keeper.LAST_LINES_BYTES_MAX < 1
+
+
 async def test_one_task_takes_only_part_of_the_budget(autojump_clock: Any) -> None:
     files, lines = MemoryLogFiles(capacity_bytes=4 << 20), make_lines(50_000)
     async with open_keeper(files) as logs:
@@ -277,7 +328,9 @@ async def test_unreadable_output_delays_removals_only_briefly(autojump_clock: An
                 for number in range(50):
                     nursery.start_soon(logs.keep, f"t{number}", Output(make_lines(1), breaks_at=0, error=error))
         await trio.sleep(60)
-    assert not files.content
+    assert list_suffixes(files.content) == ([] if error else ["deleted"]), (
+        "a timeout is a loss that readers are told of"
+    )
 
 
 async def test_hung_disk_blocks_neither_removal_nor_present_output(autojump_clock: Any) -> None:

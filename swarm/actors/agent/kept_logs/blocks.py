@@ -8,8 +8,8 @@ container runtime interface, with two more tags:
     2027-01-05T11:00:28.125000Z stderr E the end of the output, which has no newline
     2027-01-05T11:00:28.126000Z stdout G the reason for a gap before the next line
 
-The extra field of each gzip header (RFC 1952) holds the block's size, time range and line counts. A reader skips blocks
-by their headers, and has one block of a file in memory at a time.
+The extra field of each gzip header (RFC 1952) holds the block's size, time range and line counts, and a checksum of them.
+A reader skips blocks by their headers, and has one block of a file in memory at a time.
 """
 
 from __future__ import annotations
@@ -30,8 +30,9 @@ BLOCK_BYTES = 64 << 10
 """The size of the text at which a block is full. Larger blocks would hardly compress better."""
 LINE_PREFIX_BYTES = 37
 _FIELDS = struct.Struct("<IddII")
-_HEADER_START = b"\x1f\x8b\x08\x04\0\0\0\0\0\x03" + struct.pack("<H2sH", _FIELDS.size + 4, b"Sw", _FIELDS.size)
-HEADER_BYTES = len(_HEADER_START) + _FIELDS.size
+_EXTRA_BYTES = _FIELDS.size + 4
+_HEADER_START = b"\x1f\x8b\x08\x04\0\0\0\0\0\x03" + struct.pack("<H2sH", _EXTRA_BYTES + 4, b"Sw", _EXTRA_BYTES)
+HEADER_BYTES = len(_HEADER_START) + _EXTRA_BYTES
 _TAGS = {LineEnd.NEWLINE: b"F", LineEnd.PIECE: b"P", LineEnd.NOTHING: b"E"}
 _ENDINGS = {tag: ending for ending, tag in _TAGS.items()}
 _GAP_TAG = b"G"
@@ -64,13 +65,18 @@ def encode_block(items: Sequence[LogLine]) -> bytes:
     body = zlib.compress(text, wbits=-zlib.MAX_WBITS) + struct.pack("<II", zlib.crc32(text), len(text))
     times = [item.at for item in items]
     counts = [sum(count_line_ends(item) for item in items if item.stream is stream) for stream in Stream]
-    return _HEADER_START + _FIELDS.pack(HEADER_BYTES + len(body), min(times), max(times), *counts) + body
+    return _encode_header(_FIELDS.pack(HEADER_BYTES + len(body), min(times), max(times), *counts)) + body
+
+
+def _encode_header(fields: bytes) -> bytes:
+    return _HEADER_START + fields + struct.pack("<I", zlib.crc32(fields))
 
 
 def parse_header(data: bytes, offset: int) -> BlockHeader:
     """Parse the `HEADER_BYTES` at `offset` of a file. Raises `ValueError` if they are not a header."""
-    if len(data) == HEADER_BYTES and data.startswith(_HEADER_START):
-        header = BlockHeader(offset, *_FIELDS.unpack_from(data, len(_HEADER_START)))
+    fields = data[len(_HEADER_START) :][: _FIELDS.size]
+    if len(data) == HEADER_BYTES and data == _encode_header(fields):
+        header = BlockHeader(offset, *_FIELDS.unpack(fields))
         if header.size_bytes > HEADER_BYTES:
             return header
     raise ValueError("the file is damaged")

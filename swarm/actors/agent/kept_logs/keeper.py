@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import math
+from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import partial
@@ -20,6 +21,7 @@ from attrs import evolve
 
 from swarm.actors.agent.kept_logs import blocks
 from swarm.executors.base import Controller, ExecutorError, LogLine, LogOptions
+from swarm.executors.lines import count_line_ends, split_log_lines
 from swarm.model.ids import Instant, TaskId
 from swarm.model.logs import KeptLogFilter, KeptLogList
 from swarm.plan import kept_logs
@@ -114,7 +116,9 @@ class LogKeeper:
         has_end = await self._copy_in_turn(controller, options, writer, deadline, size_bytes_max)
         has_end = has_end or await writer.copy_last_lines(controller, options)
         await writer.flush()
-        if writer.size_bytes and not has_end:  # with nothing at all, the log driver is probably unreadable
+        # An error before the first line probably means that the log driver is unreadable, which is not a loss.
+        if not has_end and (writer.size_bytes or writer.has_timed_out):
+            log.warning("cannot keep all output of task %s: reading it failed or took too long", owner.task_id)
             self._mark_deleted(owner)
         if writer.size_bytes:
             file = kept_logs.describe_file(owner, writer.first_at, writer.last_at, writer.size_bytes)
@@ -182,36 +186,76 @@ class LogKeeper:
         return FULL_DISK_INTERVAL_S if is_full and retained != stored_markers else TIDY_INTERVAL_S
 
 
+class _LastLines:
+    """The newest `LAST_LINES_BYTES_MAX` of a task's last lines. The copy so far ends with `copied_lines` lines that have
+    the timestamp `copied_at`.
+    """
+
+    def __init__(self, copied_at: float, copied_lines: int) -> None:
+        self._copied_at = copied_at
+        self._copied_lines = copied_lines
+        self._lines: deque[LogLine] = deque()
+        self._size_bytes = 0
+        self._read_lines = 0
+        self._has_older = False
+        self._dropped_at_copied = 0
+
+    def add(self, item: LogLine) -> None:
+        self._read_lines += count_line_ends(item)
+        if item.at < self._copied_at:
+            self._has_older = True
+            return
+        for line in split_log_lines([item]):
+            self._lines.append(line)
+            self._size_bytes += blocks.estimate_text_bytes(line)
+        while self._size_bytes > LAST_LINES_BYTES_MAX and len(self._lines) > 1:
+            oldest = self._lines.popleft()
+            self._size_bytes -= blocks.estimate_text_bytes(oldest)
+            self._dropped_at_copied += oldest.at == self._copied_at
+
+    def list_new_lines(self, *, has_end: bool) -> list[LogLine]:
+        """Return the lines that have not been copied. `has_end` says whether the read was complete.
+
+        If the read began among the lines with the timestamp `copied_at`, the overlap is unknown. All of them are then
+        returned, because a repeated line is better than a lost one.
+        """
+        is_overlap_known = self._has_older or (has_end and self._read_lines < LAST_LINES)
+        repeated = max(0, self._copied_lines - self._dropped_at_copied) if is_overlap_known else 0
+        return list(self._lines)[repeated:]
+
+
 class _FileWriter:
     """The writer of one temporary file."""
 
     def __init__(self, files: LogFiles, name: str) -> None:
         self.name = name
         self.is_started = False
+        self.has_timed_out = False
         self.size_bytes = 0
         self.first_at, self.last_at = math.inf, -math.inf
         self._files = files
         self._pending: list[LogLine] = []
         self._pending_bytes = 0
-        self._gap = ""
+        self._lines_at_last = 0
+        """The number of lines and pieces that have the timestamp `last_at`."""
 
     async def copy(self, controller: Controller, options: LogOptions, deadline: float, size_bytes_max: float) -> bool:
         """Copy output until it ends, or a limit is reached. Return True if it has ended."""
-        after, items = self.last_at, None
+        items = None
         while self.size_bytes < size_bytes_max:
             # The deadline must not interrupt a write, which would continue in its thread.
             with trio.move_on_at(deadline) as reading:
                 try:
                     items = items or aiter(controller.logs(options))
                     while self._pending_bytes < blocks.BLOCK_BYTES:
-                        if (item := await anext(items)).at > after:
-                            self._add_item(item)
+                        self._add_item(await anext(items))
                 except StopAsyncIteration:
                     return True
                 except ExecutorError as error:
                     log.debug("cannot read the output for %s: %s", self.name, error)
                     return False
             if reading.cancelled_caught:
+                self.has_timed_out = True
                 return False
             await self.flush()
         return False
@@ -219,15 +263,26 @@ class _FileWriter:
     async def copy_last_lines(self, controller: Controller, options: LogOptions) -> bool:
         """Add the end of the output, which matters most, after a gap. Return True if that succeeded."""
         await self.flush()
-        self._gap = GAP_MESSAGE
-        deadline = trio.current_time() + LAST_LINES_TIMEOUT_S
-        size_bytes_max = self.size_bytes + LAST_LINES_BYTES_MAX
-        return await self.copy(controller, evolve(options, tail=LAST_LINES), deadline, size_bytes_max)
+        last, has_end = _LastLines(self.last_at, self._lines_at_last), False
+        with trio.move_on_after(LAST_LINES_TIMEOUT_S) as reading, suppress(ExecutorError):
+            async for item in controller.logs(evolve(options, tail=LAST_LINES)):
+                last.add(item)
+            has_end = True
+        self.has_timed_out |= reading.cancelled_caught
+        for number, line in enumerate(last.list_new_lines(has_end=has_end)):
+            self._add_item(line if number else evolve(line, gap=GAP_MESSAGE))
+            if self._pending_bytes >= blocks.BLOCK_BYTES:
+                await self.flush()
+        return has_end
 
     def _add_item(self, item: LogLine) -> None:
-        self._pending.append(evolve(item, gap=self._gap) if self._gap else item)
+        self._pending.append(item)
         self._pending_bytes += blocks.estimate_text_bytes(item)
-        self.first_at, self.last_at, self._gap = min(self.first_at, item.at), max(self.last_at, item.at), ""
+        if item.at > self.last_at:
+            self.last_at, self._lines_at_last = item.at, 0
+        if item.at == self.last_at:
+            self._lines_at_last += item.data.count(b"\n") + 1
+        self.first_at = min(self.first_at, item.at)
 
     async def flush(self) -> None:
         """Compress and write the pending items."""

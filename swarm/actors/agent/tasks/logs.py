@@ -31,7 +31,7 @@ log = logging.getLogger("swarm.logs")
 
 DRAIN_TIMEOUT_S = 2.0
 """Seconds that log readers have to receive a task's last output before the task is removed. A reader that takes longer
-misses the last lines.
+is told that it may have missed some.
 """
 STREAM_SKEW_S = 1.0
 """Seconds by which an executor may return stdout and stderr out of order."""
@@ -43,6 +43,8 @@ class LogReaders:
     """The number of active log readers for each of this node's tasks."""
 
     def __init__(self) -> None:
+        self.overtaken: set[TaskId] = set()
+        """The tasks whose removal has continued although they still have readers."""
         self._reading: Counter[TaskId] = Counter()
         self._reader_left = trio.Event()
 
@@ -56,6 +58,7 @@ class LogReaders:
             self._reading[id] -= 1
             if not self._reading[id]:
                 del self._reading[id]
+                self.overtaken.discard(id)
                 self._reader_left.set()
                 self._reader_left = trio.Event()
 
@@ -64,6 +67,8 @@ class LogReaders:
         with trio.move_on_after(DRAIN_TIMEOUT_S):
             while id in self._reading:
                 await self._reader_left.wait()
+        if id in self._reading:
+            self.overtaken.add(id)
 
 
 async def send_logs(
@@ -141,6 +146,10 @@ class _LogForwarder:
         try:
             with readers.track_reader(id):
                 await self._send_lines(id, executor.controller(workload), options)
+                if id in readers.overtaken:
+                    self.errors.add(
+                        f"task {id[:8]} was removed during the read; read the logs again for its last lines"
+                    )
         except trio.BrokenResourceError:
             return  # The reader has disconnected.
         except ExecutorError as error:

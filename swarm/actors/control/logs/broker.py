@@ -148,9 +148,11 @@ class _LogTarget:
             return None
         tail = FOLLOWED_KEPT_LINES_MAX if request.tail is None and _wants_only_recent(request) else request.tail
         wanted = KeptLogFilter(run=request.run, since=request.since, until=request.until, tail=tail)
-        if self.not_found is None:
-            return evolve(wanted, service_ids=tuple(self._iter_service_ids(view)))
-        return evolve(wanted, stack=request.who) if request.is_stack else evolve(wanted, name=request.who)
+        services = self.list_services(view)
+        wanted = evolve(wanted, service_ids=tuple(service.id for service in services))
+        if self.stack:
+            return evolve(wanted, stack=self.stack, reused_names=tuple(service.spec.name for service in services))
+        return wanted if self.not_found is None else evolve(wanted, name=request.who)
 
     def describe_deleted_output(self, view: StoreView, request: FollowLogs, now: float) -> list[str]:
         """Return a note for each service that has lost some of the requested output."""
@@ -222,14 +224,18 @@ class LogBroker(Actor):
         wanted = target.build_kept_filter(view, request)
         if wanted is None:
             return _KeptOutput()
-        nodes, is_brief = list(view.nodes()), bool(tasks) and _wants_only_recent(request)
+        nodes, is_brief = list(view.nodes()), _wants_only_recent(request)
         if is_brief:  # the live views send such requests all the time, so their cost must not grow with the cluster
             hosts = {task.node_id for task in tasks}
-            nodes = sorted(nodes, key=lambda node: node.id not in hosts)[:CONCURRENT_NODES_MAX]
-        replies = await list_kept_logs(self._links, nodes, wanted)
-        created_at = min((service.created_at for service in target.list_services(view)), default=NEVER)
+            nodes.sort(key=lambda node: (node.status.state is not NodeState.READY, node.id not in hosts))
+        asked = nodes[:CONCURRENT_NODES_MAX] if is_brief else nodes
+        replies = await list_kept_logs(self._links, asked, wanted, is_brief=is_brief)
+        services = [] if target.stack else target.list_services(view)  # a stack may be older than its services
+        created_at = min((service.created_at for service in services), default=NEVER)
         notes = describe_missing_kept_output(view, replies, max(created_at, request.since or NEVER), self._get_time())
-        kept = _KeptOutput(wanted.tail, [] if is_brief else notes)
+        if len(asked) < len(nodes):
+            notes.append(f"only {len(asked)} of {len(nodes)} nodes were asked for removed tasks; --since asks all")
+        kept = _KeptOutput(wanted.tail, notes if request.notes_deletions and not (is_brief and tasks) else [])
         for node_id, reply in replies.items():
             if reply is not None and reply.tasks:
                 node = format_node_name(view, node_id)

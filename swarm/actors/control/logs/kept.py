@@ -22,15 +22,17 @@ from swarm.wire.messages.node import ListKeptLogs
 
 NODE_TIMEOUT_S = 3.0
 TOTAL_TIMEOUT_S = 15.0
+BRIEF_TIMEOUT_S = 0.5
+"""The total for a request for only the last lines, which a hung node must not hold up."""
 
 
 async def list_kept_logs(
-    links: NodeLinks, nodes: Collection[Node], wanted: KeptLogFilter
+    links: NodeLinks, nodes: Collection[Node], wanted: KeptLogFilter, *, is_brief: bool
 ) -> dict[NodeId, KeptLogList | None]:
-    """Return the reply of each of these nodes that keeps output, or None for one that is down or does not reply."""
+    """Return the reply of each of these nodes that keeps output, or None for one that is not ready or does not reply."""
     keepers = [node for node in nodes if node.description.version >= Feature.KEPT_LOGS]
     replies: dict[NodeId, KeptLogList | None] = {node.id: None for node in keepers}
-    pending = (node.id for node in keepers if node.status.state is not NodeState.DOWN)
+    pending = (node.id for node in keepers if node.status.state is NodeState.READY)
 
     async def ask_next_nodes() -> None:
         for id in pending:
@@ -38,7 +40,7 @@ async def list_kept_logs(
                 reply = await ask_node(links, id, ListKeptLogs(wanted), timeout_s=NODE_TIMEOUT_S)
                 replies[id] = reply
 
-    with trio.move_on_after(TOTAL_TIMEOUT_S):
+    with trio.move_on_after(BRIEF_TIMEOUT_S if is_brief else TOTAL_TIMEOUT_S):
         async with trio.open_nursery() as nursery:
             for _ in range(min(len(keepers), CONCURRENT_NODES_MAX)):
                 nursery.start_soon(ask_next_nodes)
