@@ -10,12 +10,14 @@ import select
 import signal
 import subprocess
 import termios
+import time
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 
 import pytest
 
-from swarm.testing.daemons import LocalCluster, local_cluster
+from swarm.testing.daemons import LocalCluster, local_cluster, wait_until
 from tests.integration.services import run_in_background
 
 pytestmark = pytest.mark.integration
@@ -47,6 +49,13 @@ def test_swarm_ui_link_serves_the_cluster_until_the_command_exits(cluster: Local
         assert (service["name"], service["running"]) == ("web", 1)
         assert next(line["text"] for line in lines("/output/web")) == "hello"
         assert [group["names"] for group in next(lines("/why/web"))["groups"]] == [["web.1"]]  # type: ignore[attr-defined]
+        assert next(line["text"] for line in lines("/output/web?text=ell")) == "hello"
+        wait_until(lambda: next(lines("/usage/nodes")), "the node has taken a sample")
+        wait_until(lambda: next(lines("/usage/services/web?since=0"))["samples"], "the service has a history")
+        assert not next(lines(f"/failures/web?since=0&until={time.time() + WAIT_S * 10}"))
+        with pytest.raises(urllib.error.HTTPError, match="400") as refusal:
+            next(lines("/usage/services/web?since=nan"))
+        refusal.value.close()
         ui.terminate()  # not SIGINT: a shell's background jobs, possibly including this test, ignore it
         assert ui.wait(WAIT_S) == -signal.SIGTERM
 

@@ -38,8 +38,9 @@ def build_machine_document(usage: NodeUsage) -> dict[str, Any]:
 
 def build_series_document(history: UsageHistory, series: Sequence[UsageSeries]) -> dict[str, Any]:
     """Return the samples of `series`, which has at most one entry, and a note if the history of some nodes is missing."""
+    first_at = history.start + history.step_s / 2  # a sample stands for the middle of its step
     samples = [
-        {"at": history.start + index * history.step_s, "cpus": round(cpus or 0.0, 4), "memory_bytes": memory_bytes}
+        {"at": first_at + index * history.step_s, "cpus": round(cpus or 0.0, 4), "memory_bytes": memory_bytes}
         for it in series[:1]
         for index, (cpus, memory_bytes) in enumerate(zip(it.cpus, it.memory_bytes, strict=True))
         if memory_bytes is not None

@@ -154,7 +154,9 @@ class FakeShopDaemon:
                 return evolve(restart, restart=RestartDetails()), evolve(first, release=7)
             case ListNodes():
                 return HEALTHY.nodes
-        return ServiceExplanation(DB, (SlotExplanation(TASKS[2], placed=False, text=f"waits: {CAUSE}"),))
+        return ServiceExplanation(
+            DB, (SlotExplanation(TASKS[2], placed=False, text=f"waits: {CAUSE}", advice="add a node"),)
+        )
 
     @asynccontextmanager
     async def stream(self, request: object) -> AsyncIterator[AsyncIterator[Any]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from itertools import product
 
 import pytest
 from attrs import evolve
@@ -50,7 +51,7 @@ async def test_healthy_service_shows_usage_charts_and_logs() -> None:
         await page.resize(1280, 720)
         await wait_for_texts(page, ".space .memory", "180 MiB", "60 MiB", "120 MiB")
         await page.press("3")
-        await wait_for_texts(page, ".space .memory", "1 GiB of 4 GiB", "4 GiB")
+        await wait_for_texts(page, ".space .memory", "1 GiB of 4 GiB", "4 GiB total")
         await wait_for_texts(page, ".space .full", "38 GiB of 40 GiB")
         await wait_for_texts(page, ".space .address", "10.0.0.1", "10.0.0.2")
 
@@ -110,9 +111,16 @@ async def test_lost_node_is_stated_once_with_commands_to_copy() -> None:
         waiting = evolve(health, conditions=(evolve(health.conditions[0], label="down, waiting for a volume"),))
         await daemon.change(evolve(NODE_LOSS, services=(evolve(DB, running=0),), conditions=(waiting,)))
         await wait_for_texts(page, ".chosen .state", "down, waiting for a volume")
-        assert await page.run(
-            "[...document.querySelectorAll('.state')].every((it) => it.scrollWidth <= it.clientWidth)"
-        )
+        for width, address in product((800, 1120, 1280), ("services", "services/shop_db")):
+            await page.resize(width, 800)
+            await page.run(f"location.hash = '#{address}'")
+            await page.until(f"document.querySelector('#detail').hidden === {json.dumps('/' not in address)}")
+            cells = "[...document.querySelectorAll('.space .state, .space .row')]"
+            assert await page.run(f"{cells}.every((it) => it.scrollWidth <= it.clientWidth)"), (width, address)
+
+        own = evolve(health, conditions=(evolve(health.conditions[0], cause=""),))
+        await daemon.change(evolve(NODE_LOSS, conditions=(own,)))
+        await wait_for_texts(page, "[data-part=advice]", "To place it: add a node")
 
         await daemon.change(RECOVERY)
         await page.until("!document.querySelector('.incident')")
@@ -131,4 +139,4 @@ async def test_older_leader_has_no_history_and_no_causes() -> None:
         await page.until("document.querySelector('[data-part=why]')?.innerText.includes('w1 has been down')")
         assert (await list_sections(page))[:3] == ["head", "why", "usage"]
         await page.run("location.hash = '#nodes'")
-        await wait_for_texts(page, ".space .memory", "4 GiB", "4 GiB")
+        await wait_for_texts(page, ".space .memory", "4 GiB total", "4 GiB total")

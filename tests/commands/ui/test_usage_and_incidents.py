@@ -51,7 +51,7 @@ def test_series_omits_unmeasured_steps_and_names_missing_nodes() -> None:
     series = UsageSeries("web", (0.5, None, 0.0), (7, None, 0))
     history = UsageHistory(Instant(600), 120, missing_nodes=(MissingNode(NodeId("n"), "w1", MissingReason.DOWN),))
     document = build_series_document(history, [series])
-    assert [tuple(sample.values()) for sample in document["samples"]] == [(600, 0.5, 7), (840, 0.0, 0)]
+    assert [tuple(sample.values()) for sample in document["samples"]] == [(660, 0.5, 7), (900, 0.0, 0)]
     assert "w1" in document["note"]
 
 

@@ -2,7 +2,7 @@
 
 import { addressOf, byText } from "./cluster.js";
 import { buildCopyButton, buildStep, listServiceCommands, listStackCommands } from "./commands.js";
-import { age, counted, el, isProblem, shortId, withCommands } from "./dom.js";
+import { age, counted, el, formatSize, isProblem, shortId, withCommands } from "./dom.js";
 import { read } from "./feed.js";
 import { buildIncident, findIncidents } from "./incidents.js";
 import { Logs } from "./output.js";
@@ -26,6 +26,7 @@ export class Detail {
   #stop = new AbortController();
   #askedAt = 0;
   #asking = 0;
+  #advice = [];
   #charts = null;
   #logs = null;
   #excerpt = null;
@@ -94,10 +95,11 @@ export class Detail {
       note ? buildProblem(note) : null,
     ]);
     this.#showIncidents(row, incidents);
-    // If a node or a volume is the cause, the service's tasks and the scheduler would only repeat it.
+    // If a node or a volume is the cause, its steps replace the scheduler's advice, and the last crash is unrelated.
     const isEffect = incidents.some((incident) => incident.view === "nodes" || incident.view === "volumes");
     const failed = tasks.filter((task) => task.tone === "bad").sort((a, b) => b.since - a.since);
     this.#failure(isProblem(row) && !isEffect ? failed[0] : undefined);
+    this.#showAdvice(incidents.length && !isEffect ? this.#advice : []);
     // An older leader does not say why a task cannot be placed, except in this section.
     const isWhyFirst = !this.cluster.hasCauses && isProblem(row);
     if (isWhyFirst) this.#why(row);
@@ -106,9 +108,10 @@ export class Detail {
     this.#charts.addMarks(failed.map((task) => ({ id: task.id, at: task.since, kind: "failure", text: `${task.name}: ${task.note || task.state}` })));
     this.#showLogs(row, true, row.desired <= FOLLOWED_TASKS_MAX);
     this.#listCommands(listServiceCommands(row));
-    this.#tasks(isEffect ? tasks.map((task) => (task.tone === "waiting" ? { ...task, note: "" } : task)) : tasks, "node");
+    const isRepeated = (task) => task.tone === "waiting" && (isEffect || incidents.some((incident) => incident.text.includes(task.note)));
+    this.#tasks(tasks.map((task) => (isRepeated(task) ? { ...task, note: "" } : task)), (task) => this.cluster.nodeName(task.node));
     this.#listVolumes([...this.cluster.volumes.values()].filter((volume) => volume.services.includes(row.name)));
-    this.#why(row, isEffect);
+    this.#why(row, incidents.length > 0);
     this.#facts({
       Stack: row.stack ? link("stacks", { name: row.stack }) : "", Mode: row.mode, Runs: row.runs, Routes: row.hosts, Ports: row.ports, Revision: row.revision,
       Changed: `${age(this.cluster.now, row.changed_at)} ago`, ID: row.id,
@@ -153,7 +156,8 @@ export class Detail {
       Role: row.role, Address: row.address, ...Object.fromEntries(NODE_USAGE_COLUMNS.map((column) => [column.label, column.text(row, this.cluster)])),
       Since: row.since ? `${age(this.cluster.now, row.since)} ago` : "", ID: row.id,
     });
-    this.#tasks(this.cluster.tasksWhere((task) => task.node === row.id && task.is_live), "");
+    const formatMemory = (task) => (this.cluster.usageOf(task) ? formatSize(this.cluster.usageOf(task).memory_bytes) : "");
+    this.#tasks(this.cluster.tasksWhere((task) => task.node === row.id && task.is_live), formatMemory);
   }
 
   routes(row) {
@@ -196,6 +200,11 @@ export class Detail {
 
   #showIncidents(row, incidents) {
     this.#part("incidents", "", incidents, () => incidents.map((incident) => buildIncident(incident, this.cluster, { openId: row.id })));
+  }
+
+  /** Show the scheduler's advice beneath the incident, since its reasoning is folded. */
+  #showAdvice(advice) {
+    this.#part("advice", "", advice, () => advice.map((text) => el("p", { className: "advice" }, "To place it: ", ...withCommands(text))));
   }
 
   #showCharts(row, path, limits, limitName) {
@@ -258,12 +267,12 @@ export class Detail {
     this.#part("facts", "", known, () => [el("dl", {}, ...shown.flatMap(([name, value]) => [el("dt", {}, name), el("dd", {}, value instanceof Node ? value : String(value))]))]);
   }
 
-  #tasks(tasks, beside) {
+  #tasks(tasks, describe) {
     const shown = tasks.slice(0, TASKS_MAX);
-    const rows = shown.map((task) => [task.id, task.name, task.state, task.tone, beside ? this.cluster.nodeName(task.node) : "", task.note, age(this.cluster.now, task.since)]);
+    const rows = shown.map((task) => [task.id, task.name, task.state, task.tone, describe(task), task.note, age(this.cluster.now, task.since)]);
     this.#part("tasks", counted(tasks.length, "task"), [tasks.length, rows], () => [
-      el("ul", { className: "tasks timed" }, ...rows.map(([id, name, text, tone, node, note, duration]) =>
-        el("li", {}, el("a", { href: `#tasks/${id}` }, name), state({ tone }, text), el("span", { className: "dim" }, duration), el("span", { className: "dim" }, node),
+      el("ul", { className: "tasks timed" }, ...rows.map(([id, name, text, tone, fact, note, duration]) =>
+        el("li", {}, el("a", { href: `#tasks/${id}` }, name), state({ tone }, text), el("span", { className: "dim" }, duration), el("span", { className: "dim" }, fact),
           el("span", { className: "dim" }, shortId(id)), note ? el("p", { className: "dim" }, note) : null))),
       tasks.length > TASKS_MAX ? el("p", { className: "dim" }, `and ${counted(tasks.length - TASKS_MAX, "more task")}`.replace("more tasks", "more")) : null,
     ]);
@@ -279,6 +288,7 @@ export class Detail {
       this.#askedAt = Date.now();
       try {
         const why = await read(`/why/${encodeURIComponent(row.id)}`, this.#stop.signal);
+        this.#advice = [...new Set(why.groups.filter((group) => !group.is_placed && group.advice).map((group) => group.advice))];
         this.#part("why", "Placement", [why, isFolded], () => (isFolded ? [el("details", {}, el("summary", {}, "The scheduler's reasoning"), ...reasons(why))] : reasons(why)));
       } catch (error) {
         if (!this.#stop.signal.aborted) this.#part("why", "Placement", error.message, () => [el("p", { className: "dim" }, error.message)]);

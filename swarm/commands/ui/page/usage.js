@@ -84,7 +84,8 @@ export class UsageCharts {
     chosenRange = name;
     for (const button of this.ranges.children) button.setAttribute("aria-pressed", button.textContent === name);
     const update = (history) => {
-      this.#history = history;
+      // The middle of the current step may not have come yet.
+      this.#history = { ...history, samples: history.samples.map((sample) => ({ ...sample, at: Math.min(sample.at, this.cluster.now) })) };
       this.#known = "";
       this.#draw();
     };

@@ -27,9 +27,9 @@ const usage = (key, label, measure, format) => ({
   },
 });
 const formatUsed = (format) => (used) => (used === undefined ? "" : format(used));
-/** `1.5 GiB of 4 GiB`, or the capacity alone. */
+/** `1.5 GiB of 4 GiB`, or `4 GiB total`. */
 const formatAgainstCapacity = (format, formatCapacity = format) => (used, capacity) =>
-  (!capacity ? "" : used === undefined ? formatCapacity(capacity) : `${format(used)} of ${formatCapacity(capacity)}`);
+  (!capacity ? "" : used === undefined ? `${formatCapacity(capacity)} total` : `${format(used)} of ${formatCapacity(capacity)}`);
 const measureService = (key, limitKey) => (row, cluster) => {
   const used = cluster.serviceUsages.get(row.id);
   return [used?.[key], row[limitKey] * used?.tasks || 0];
