@@ -307,5 +307,6 @@ def test_every_command_with_a_timeout_is_covered_and_can_detach():
     # An import cannot detach, because the command itself undoes it. tests/sim/test_compose_import.py interrupts it.
     del waiting["import compose"]
     del waiting["node reboot"]  # The client drives it too. tests/commands/servers/test_reboot.py interrupts it.
+    del waiting["node fence"]  # It waits only with --restore. tests/sim/test_fence_restores.py interrupts that.
     assert not [name for name in waiting if not any(line.startswith(name) for line in WAITS)]
     assert not [name for name, flags in waiting.items() if not {"-d", "--detach"} <= flags]

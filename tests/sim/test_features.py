@@ -29,7 +29,8 @@ from tests.sim.storm.storm import Storm
 WRITES: Final = frozenset("""
     alerts.add_webhook alerts.remove_webhooks
     backups.add_target backups.back_up_volume backups.remove_target backups.set_policy backups.start_operations
-    backups.update_target restores.cancel restores.confirm restores.start verifications.cancel verifications.start
+    backups.update_target restores.cancel restores.confirm restores.start restores.start_fenced
+    verifications.cancel verifications.start
     certificates.remove certificates.renew certificates.set
     ca.join control.cluster.update control.node.fence control.node.remove control.node.rotate_keys control.node.update
     control.run.start control.service.create control.service.remove control.service.rollback control.service.update
@@ -54,10 +55,10 @@ READS: Final = frozenset("""
     examiner.examine examiner.waits_for_key files.get files.list files.read images.list images.lookup images.origin images.resolve
     images.inspect_registry images.find_newer
     networks.get networks.list node.status people.list people.whoami rebalancer.plan root.get root.progress scaling.usage
-    people.token.exchange routes.list routes.progress traffic.get traffic.logs traffic.outcomes
+    people.token.exchange routes.list routes.progress traffic.get traffic.logs traffic.outcomes usage.history usage.latest
     token.list volumes.get volumes.list volumes.list_directories agent.check_leave audit.read
     stacks.check_copy stacks.history stacks.locate_paths stacks.paths stacks.progress stacks.upload
-    volumes.list_anonymous losses.node_update losses.promotion
+    volumes.list_anonymous losses.node_update losses.promotion what_if.node_volumes
     losses.cluster_retention losses.node_removal losses.service_removal losses.service_rollback losses.volume_retention
 """.split())  # noqa: SIM905  # fmt: skip
 NOT_COMMANDS: Final[Mapping[str, str]] = {

@@ -110,6 +110,26 @@ def test_interrupted_command_is_continued_across_a_change_of_leader() -> None:
     run_scenario(story, managers=3)
 
 
+def test_restore_does_not_outlive_the_return_of_its_node() -> None:
+    async def story(it: Scenario) -> None:
+        await switch_off(it)
+        target = it.world.backup_storage.get_target(URL)
+        target.delay_s = 900.0
+        await fence(it, "--restore --detach")
+        await trio.sleep(20)
+        target.delay_s = 0.0
+        it.world.start(it.host)
+        await trio.sleep(90)
+        it.volumes.rules.write(*it.volumes.rules.list_writers())
+        await switch_off(it)
+        await fence(it, "")
+        await trio.sleep(900)
+        (restore,) = list_restores(it)
+        assert "has returned" in restore.error and not list_written(it)
+
+    run_scenario(story)
+
+
 def test_node_that_was_lost_during_a_backup_is_restored() -> None:
     async def story(it: Scenario) -> None:
         await request_backup(it.world)

@@ -163,7 +163,8 @@ def test_advice_after_the_loss_of_two_disks_works(choice, is_removed) -> None:
         if choice == "promote":
             assert "swarm volume export" in why, "the empty members could overwrite the survivor"
             for slot in lost:
-                cluster.run(find_command(why, f"volume promote shop_data-{slot}").replace("NODE", f"new{slot} --yes"))
+                # The advice names one node, and says to give each member its own.
+                cluster.run(re.sub(r"new\d", f"new{slot} --yes", find_command(why, f"volume promote shop_data-{slot}")))
             cluster.set_behind(3, False)
             cluster.sleep(30)
             assert cluster.list_ready_slots() == [1, 2, 3] and cluster.list_tasks()[3].id == survivor

@@ -294,7 +294,7 @@ def test_nothing_starts_empty_without_a_majority() -> None:
             assert "abandons the data" in cluster.run(f"node rm --force {host} --yes")
         cluster.sleep(600)
         why = cluster.run("svc why shop_db")
-        assert len(cluster.list_tasks()) == 1 and "NODE --empty" in why and "swarm volume restore" in why
+        assert len(cluster.list_tasks()) == 1 and " --empty`" in why and "swarm volume restore" in why
 
     run_on_members(operate, managers=1, workers=2)
 

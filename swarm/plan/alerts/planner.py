@@ -31,6 +31,7 @@ from swarm.plan.base import Plan
 from swarm.plan.conditions.catalog import ObjectKey, evaluate_alert, get_rule, list_alert_kinds, list_objects
 from swarm.plan.conditions.causes import CauseFinder, ConditionKey, Explanation
 from swarm.plan.conditions.changes import SCOPE_PREFIX, expand_scope, list_affected_objects
+from swarm.plan.conditions.failures import TASKS_FAILING
 from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, Rule
 from swarm.plan.conditions.services import TASKS_UNHEALTHY
 from swarm.plan.conditions.subjects import format_object_name
@@ -110,6 +111,12 @@ class AlertsPlanner:
             key = f"{AlertKind.SERVICE_DOWN}/{object.service_id}"
             if _is_unhealthy(event.before) != _is_unhealthy(event.after):
                 return key, f"{TASKS_UNHEALTHY}/{object.service_id}"
+            # A restart in place makes no failure record, which would mark the service.
+            if (
+                isinstance(event.before, Task)
+                and event.before.status.in_place_restarts != object.status.in_place_restarts
+            ):
+                return key, f"{TASKS_FAILING}/{object.service_id}"
             # An evaluation sorts the service's slots, which is too costly for each step of a large rolling update.
             if object.job_iteration is not None or memory.running_task_ids.get(key, object.id) != object.id:
                 return ()

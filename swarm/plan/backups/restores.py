@@ -211,7 +211,9 @@ def _describe_newer_source(view: StoreView, operation: BackupOperation, now: Ins
     """Return why a restore that a fence has started is no longer the best that is left, or an empty string."""
     if not operation.fenced_node:
         return ""
-    if (node := view.node(operation.fenced_node)) is not None and not is_fenced(node):
+    # A node that went down again was back in between, and may have newer data.
+    node = view.node(operation.fenced_node)
+    if node is not None and (not is_fenced(node) or node.status.since > operation.created_at):
         return f"node {format_node_name(view, node.id)} has returned"
     for volume in filter(None, map(view.volumes.get_by_name, list_replaced_volumes(view, operation))):
         source = find_recovery_source(view, volume, operation.fenced_node, now)

@@ -108,8 +108,8 @@ def assess_object(view: StoreView, key: ObjectKey, now: Instant, kind: str = "")
 
 
 def sort_conditions(conditions: Iterable[Condition]) -> tuple[Condition, ...]:
-    """Return the conditions, most severe first."""
-    return tuple(sorted(conditions, key=lambda it: _LEVEL_ORDER[it.level]))
+    """Return the conditions, most severe first, and then by kind. The order of declaration depends on the imports."""
+    return tuple(sorted(conditions, key=lambda it: (_LEVEL_ORDER[it.level], it.kind)))
 
 
 def _describe_problem(view: StoreView, rule: Rule, name: str, problem: Problem, *, is_firing: bool) -> Condition:

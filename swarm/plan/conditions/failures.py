@@ -42,6 +42,8 @@ EXACT_COUNT_MAX = 4
 """The number of failures up to which the store has them all. Of more, it may keep only some."""
 SETTLE_S = 120.0
 """Seconds after a deploy or an outage in which tasks may still fail because what they need is starting."""
+ASSUMED_ABSENCE_S = 300.0
+"""Seconds before a node's last change of state in which it may have been away. A reboot takes less."""
 CRASH_LOOP_GRACE_S = 180.0
 """Seconds after which a fast crash loop raises the alert, even if the store keeps too few of its failures for a series."""
 
@@ -157,12 +159,12 @@ def _list_disturbances(view: StoreView, service: Service) -> Iterator[tuple[floa
     Few services declare what they depend on, so any node and any service of the same stack counts.
     """
     for node in view.nodes():
-        # The store has only a node's latest change. There may have been others, so all earlier failures are excused.
+        # The store has only a node's latest change, so the length of a past absence is a guess.
         since = node.status.since
         if node.status.state.is_unreachable:
-            yield -math.inf, since + PLANNED_ABSENCE_GRACE_S
+            yield since - ASSUMED_ABSENCE_S, since + PLANNED_ABSENCE_GRACE_S
         elif since - node.created_at > SETTLE_S:  # it has returned, rather than joined
-            yield -math.inf, since + SETTLE_S
+            yield since - ASSUMED_ABSENCE_S, since + SETTLE_S
     peers = view.stacks.list_services(service.spec.labels.get(STACK_LABEL, "")) or [service]
     for peer in peers:
         yield from ((it.created_at, it.created_at + SETTLE_S) for it in view.revisions_of(peer.id))
@@ -172,9 +174,12 @@ def _list_disturbances(view: StoreView, service: Service) -> Iterator[tuple[floa
         is_open = is_paused or update.state in ACTIVE_UPDATE_STATES
         yield update.started_at, math.inf if is_open else update.completed_at + SETTLE_S
     ids = {peer.id for peer in peers}
+    needed = {service.spec.name, *(it.service for it in service.spec.after)}
     for alert in view.alerts.all():
         if alert.kind == AlertKind.SERVICE_DOWN and alert.object_id in ids:
-            yield alert.fired_at - SETTLE_S, math.inf if alert.is_firing else alert.resolved_at
+            # A service that stays down must not silence those that are not known to need it.
+            limit = math.inf if alert.name in needed else alert.fired_at + PLANNED_ABSENCE_GRACE_S
+            yield alert.fired_at - SETTLE_S, limit if alert.is_firing else min(limit, alert.resolved_at)
 
 
 def _describe_failures(service: Service, series: Sequence[Failure], grace_s: float) -> Problem:

@@ -118,9 +118,9 @@ def deploy_db(world: World) -> None:
 
 
 def reboot_node(world: World) -> None:
-    world.set_node("c", state=NodeState.DOWN)
+    name = lose_node(world)
     world.pass_time(60)
-    world.set_node("c", state=NodeState.READY)
+    world.set_node(name, state=NodeState.READY)
 
 
 def break_db(world: World) -> None:
@@ -129,8 +129,13 @@ def break_db(world: World) -> None:
         world.declare(in_stack(spec("db", version="broken")))
 
 
-def lose_node(world: World) -> None:
-    world.set_node("c", state=NodeState.DOWN)
+def lose_node(world: World) -> str:
+    """Lose another node without tasks each time, as in a rolling reboot."""
+    world.add_node(name := f"c{len(world.store.nodes())}")
+    world.full.add(name)
+    world.pass_time(2 * failures.SETTLE_S)
+    world.set_node(name, state=NodeState.DOWN)
+    return name
 
 
 @pytest.mark.parametrize("disturb", [deploy_db, reboot_node, break_db, lose_node])
@@ -151,6 +156,25 @@ def test_node_that_stays_down_does_not_silence_the_alert() -> None:
     assert list_states(world) == []
     crash(world, 3, 120)
     assert list_states(world) == [True]
+
+
+def test_service_that_stays_down_does_not_silence_the_rest_of_its_stack() -> None:
+    world = make_world()
+    world.broken.add("broken")
+    world.create(in_stack(spec("mailer", version="broken")))
+    world.pass_time(1000)
+    crash(world, times=4, every_s=400, exit_code=1)
+    assert world.store.alerts.get_firing("tasks-failing", world.service().id)
+
+
+def test_brief_losses_of_another_node_do_not_erase_earlier_failures() -> None:
+    world = make_world()
+    for _ in range(3):
+        crash(world, times=2, every_s=600, exit_code=1)
+        for state in (NodeState.DOWN, NodeState.READY):
+            world.set_node("c", state=state)
+            world.pass_time(5)
+    assert world.store.alerts.get_firing("tasks-failing", world.service().id)
 
 
 def test_alert_outlasts_scaling_a_reboot_and_a_new_leader_but_not_an_update() -> None:

@@ -37,6 +37,7 @@ from swarm.wire.messages.volume_restores import (
     CancelRestore,
     CancelVerification,
     ConfirmRestore,
+    RestoreFencedVolume,
     RestoreVolume,
     VerifyBackup,
 )
@@ -109,8 +110,12 @@ class VolumeBackups(Feature):
             *[self.back_up_volume] * 4, *[self.restore_volume] * 3, self.restore_as_copy, self.cancel_operation,
             self.set_backup_policy, self.maintain_target, self.update_target, self.use_spare_target,
             *[self._passwords.change_password] * 2,
-            *[self.verify_backup] * 2,
+            *[self.verify_backup] * 2, self.restore_fenced_volume,
         )  # fmt: skip
+
+    async def restore_fenced_volume(self) -> None:
+        """Repeat the request of `node fence --restore` for any node. It must be refused unless the node is still fenced."""
+        await self.story.ask(RestoreFencedVolume(self.pick_node().id, self._volumes.pick_volume().name))
 
     async def set_backup_policy(self) -> None:
         name = self._volumes.pick_volume().name
