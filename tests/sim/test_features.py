@@ -67,9 +67,10 @@ NOT_COMMANDS: Final[Mapping[str, str]] = {
 }
 SUBSETS: Final = (
     ALL, "volumes,copies", "images,schedules,fencing", "users,releases", "volume-backups", "alerts,certificates,one-off",
+    "inspection",
 )  # fmt: skip
 """The feature sets that the seeds cycle through. A small subset reaches its rare commands sooner."""
-SEEDS: Final = [str(number) for number in range(1, 41)]
+SEEDS: Final = [str(number) for number in range(1, 71)]
 """The seeds to run. The test stops once all writes were sent; the rest are a margin, since any product change alters
 the scenarios.
 """

@@ -47,7 +47,7 @@ def test_doctor_and_why_state_a_lost_server_once_and_their_command_brings_the_se
         assert code == 1 and "1 finding" in report and first.startswith(f"{it.host}: ")
         assert first.index("start swarm") < first.index(fence) < first.index("node rm")
         _, why = await run(it, "svc why db")
-        assert why.count(" is down") == 1 and "lost" not in why and fence in why
+        assert why.count(" is down") == 1 and why.count("lost") == 1 and fence in why
         _, alerts = await run(it, "alert status")
         assert alerts.splitlines()[2].startswith("  service-down")
         assert (await run(it, f"{fence.removeprefix('swarm ')} --yes"))[0] == 0 and list_written(it) == ["data"]

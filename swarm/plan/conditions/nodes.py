@@ -12,6 +12,7 @@ from swarm.model.states import NodeState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.route_checks import get_ingress_settings
 from swarm.model.store.view import StoreView
+from swarm.model.text.quantities import format_span
 from swarm.plan.conditions.disks import describe_low_disk, is_full
 from swarm.plan.conditions.phrases import (
     LOG_COMMAND,
@@ -35,6 +36,7 @@ PLANNED_ABSENCE_GRACE_S = 900.0
 """Seconds for which a node may be away after an announced reboot or shutdown. `swarm node reboot` waits as long by default."""
 REBOOT_GRACE_S = 3600.0
 """Seconds for which a node may be marked for a reboot. By default, `swarm node reboot` gives up well before that."""
+STALE_MESSAGE_S = 60.0
 DISK_GRACE_S = 60.0
 INGRESS_GRACE_S = 60.0
 """Seconds for which an ingress node may fail to serve routes before the alert fires. Restarting its proxy or upgrading
@@ -55,7 +57,9 @@ def assess_reachability(view: StoreView, node: Node, now: Instant) -> Evaluation
     text = f"node {format_node_name(view, node.id)} is {state}"
     if is_absence_planned(node):
         text, grace_s = f"{text} after a planned shutdown", PLANNED_ABSENCE_GRACE_S
-    text = append_reason(text, status.message)
+    # The message says how long the node had been silent when it was marked, which misleads later.
+    is_old = status.since and now - status.since >= STALE_MESSAGE_S and status.message
+    text = append_reason(text, f"it was lost {format_span(now - status.since)} ago" if is_old else status.message)
     return Problem(level, state, text, f"swarm status || {START_COMMAND}", grace_s=grace_s, since=status.since)
 
 

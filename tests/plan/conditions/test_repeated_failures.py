@@ -199,6 +199,8 @@ def test_restarts_in_place_count(skew_s: int) -> None:
         restarts = plan_in_place_restart(ended, world.service().spec, ())
         status = evolve(task.status, at=at, applied_at=world.now, in_place_restarts=restarts)
         world.commit(Advance(task.id, status=status))
+    world.run()
+    assert world.store.alerts.get_firing("tasks-failing", task.service_id)
     assert "3 failures in 4 minutes" in evaluate_alert(world.store, "tasks-failing", task.service_id, world.now).text
     assert not hasattr(evaluate_alert(world.store, "tasks-failing", task.service_id, world.now + 721), "text")
 
