@@ -21,7 +21,9 @@ from swarm.model.disk_usage import DiskUsage
 from swarm.model.ids import NEVER, Instant
 from swarm.model.volumes.contents import DirectoryContent
 from swarm.plan.volumes.disk_room import DiskState
+from swarm.ports.volumes.procedures import get_marker_name
 from swarm.ports.volumes.storage import (
+    COPY_NOTE,
     DATA,
     REPLACED,
     REPLICA_PREFIX,
@@ -163,10 +165,12 @@ class VolumeDisk:
         ]
 
     def iter_complete_directories(self) -> Iterator[SimDirectory]:
-        """Yield the directories from which data can be recovered. Directories in the trash and unfinished transfers are
-        skipped.
+        """Yield the directories from which data can be recovered. Directories in the trash, unfinished transfers and the
+        temporary copies of a verification are skipped.
         """
         for folder in self._folders.values():
+            if COPY_NOTE in folder.notes and get_marker_name(DATA) not in folder.notes:
+                continue
             for name, tree in folder.trees.items():
                 if name in (DATA, REPLACED) or name.startswith(REPLICA_PREFIX):
                     yield tree
