@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import struct
+from collections.abc import Sequence
 from enum import StrEnum
+from math import isfinite, nan
+
+from attrs import field
 
 from swarm.classes import frozen
 from swarm.model.ids import Instant, NodeId, TaskId
@@ -111,16 +116,39 @@ class ClusterUsage:
     missing_nodes: Shown[tuple[MissingNode, ...]] = ()
 
 
+def _pack_values(values: bytes | Sequence[float | None]) -> bytes:
+    """Return the values as little-endian 32-bit floats, with NaN for None. Bytes are already packed."""
+    if isinstance(values, bytes):
+        return values
+    return struct.pack(f"<{len(values)}f", *[nan if value is None else value for value in values])
+
+
+def _unpack_values(packed: bytes) -> tuple[float, ...]:
+    return struct.unpack_from(f"<{len(packed) // 4}f", packed)
+
+
 @frozen
 class UsageSeries:
-    """The usage of a service or a node in consecutive steps. A value is None if nothing was measured in its step."""
+    """The usage of a service or a node in consecutive steps. A value is None if nothing was measured in its step.
+
+    The constructor packs the values, because a day of them as objects would take nine times the memory. The properties
+    unpack them on every access.
+    """
 
     name: Shown[str]
     """The name of the service, which may have been removed since, or of the node."""
-    cpus: Shown[tuple[float | None, ...]] = ()
-    """The average number of cores used in each step."""
-    memory_bytes: Shown[tuple[int | None, ...]] = ()
-    """The highest sample in each step."""
+    packed_cpus: Shown[bytes] = field(default=b"", converter=_pack_values)
+    packed_memory: Shown[bytes] = field(default=b"", converter=_pack_values)
+
+    @property
+    def cpus(self) -> tuple[float | None, ...]:
+        """The average number of cores used in each step."""
+        return tuple([round(value, 4) if isfinite(value) else None for value in _unpack_values(self.packed_cpus)])
+
+    @property
+    def memory_bytes(self) -> tuple[int | None, ...]:
+        """The highest sample in each step, to seven digits."""
+        return tuple([int(value) if isfinite(value) else None for value in _unpack_values(self.packed_memory)])
 
 
 @frozen

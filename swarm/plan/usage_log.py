@@ -98,9 +98,9 @@ class UsageLog:
         for step in range(steps.count):
             measured = [minute for minute in range(step * width, (step + 1) * width) if not isnan(machine_cpus[minute])]
             if present := [minute for minute in measured if not isnan(cpus[minute])]:
-                averages[step] = round(sum([cpus[minute] for minute in present]) / len(measured), 4)
+                averages[step] = sum([cpus[minute] for minute in present]) / len(measured)
                 peaks[step] = int(max([memory[minute] for minute in present]))
-        return None if peaks.count(None) == steps.count else UsageSeries(name, tuple(averages), tuple(peaks))
+        return None if peaks.count(None) == steps.count else UsageSeries(name, averages, peaks)
 
     def encode_slot(self, slot: int) -> bytes:
         """Return the content of a slot's file. zlib provides the checksum."""

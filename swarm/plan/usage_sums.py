@@ -25,7 +25,7 @@ from swarm.model.usage import (
 Number = TypeVar("Number", int, float)
 
 POINTS_PER_REQUEST_MAX = 150_000
-"""The number of points that all nodes together should send for one request: a day of about 100 series, or 2 MB."""
+"""The number of points that all nodes together should send for one request: a day of about 100 series, or 1.2 MB."""
 VALUE_MAX = 1 << 50
 """The highest value that a node may report. The sum over thousands of nodes still fits in 64 bits."""
 

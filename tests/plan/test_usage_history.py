@@ -135,7 +135,14 @@ def test_sum_has_a_gap_only_where_both_series_have_one() -> None:
     assert add_series(first, second) == UsageSeries("a", (None, 0, 0, 3), (None, 0, 0, 3))
 
 
-@pytest.mark.parametrize(("value", "is_valid"), [(0.0, True), (2.5, True), (-1.0, False), (nan, False), (inf, False)])
+@pytest.mark.parametrize("value", [nan, inf])
+def test_value_that_is_not_finite_never_reaches_a_sum(value: float) -> None:
+    series = UsageSeries("a", (value,), (value,))
+    assert series.cpus == series.memory_bytes == (None,)
+    assert not is_valid_sample(NodeSample(IDLE, (make_usage("a", value),)))
+
+
+@pytest.mark.parametrize(("value", "is_valid"), [(0.0, True), (2.5, True), (-1.0, False), (1e30, False)])
 def test_implausible_value_invalidates_a_reply(value: float, is_valid: bool) -> None:
     history = NodeHistory(services=(UsageSeries("a", (value,), (None,)),))
     assert is_valid_sample(NodeSample(IDLE, (make_usage("a", value),))) == is_valid

@@ -40,6 +40,7 @@ from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import Service
 from swarm.model.specs import ContainerSpec, ImagePlatforms, Replicated, ReplicatedJob, ServiceSpec, TaskSpec
 from swarm.model.store.store import Store
+from swarm.model.usage import UsageSeries
 from swarm.plan.drills import DrillReport
 from swarm.plan.images.registry_credentials import REGISTRY_HOST_LABEL as REGISTRY_LABEL
 from swarm.plan.replay import DecisionComparison
@@ -225,6 +226,7 @@ VALUES: dict[str, dict[Any, Any]] = {
     "stack export": {
         (Service, "spec"): ServiceSpec("x_x", TaskSpec(ContainerSpec("x")), labels={STACK_LABEL: NAME}),
     },
+    "stats": {(UsageSeries, "packed_cpus"): bytes(4), (UsageSeries, "packed_memory"): bytes(4)},
     "svc runs": {(ServiceSpec, "mode"): ReplicatedJob()},
     "recover": {(RecoveryItem, "state"): RecoveryState.RESTORED},
     "svc restart": {GetService: [_PLAIN_SERVICE] * 2},
