@@ -115,7 +115,8 @@ def recover_volumes(
     if not wait.detach:
         _wait_for_services(context, node, {*missing, *(it.source.volume for it in remaining if it.advice)}, wait, hint)
     if missing:
-        exit_with_error(f"{name} is fenced, but {', '.join(missing)} could not be replaced", hint=hint * bool(failed))
+        retry = f"once that is resolved, {hint}"
+        exit_with_error(f"{name} is fenced, but {', '.join(missing)} could not be replaced", hint=retry)
 
 
 def _start_restore(

@@ -238,3 +238,9 @@ def test_public_host_or_upgraded_leader_needs_no_warning(line, change, leader_ve
     daemon = make_rollback_daemon(change, leader_version, **rules)
     assert "revoked" not in run(line, daemon, "n\n")[1]
     assert daemon.is_changed
+
+
+def test_fence_restores_nothing_through_a_leader_that_cannot_list_the_backups(run):
+    daemon = Daemon(None, ErrorCode.INVALID)
+    code, text = run("node fence x --restore --yes", daemon, None)
+    assert code == 1 and "swarm volume restore NAME" in text

@@ -22,7 +22,7 @@ class Story(Guide):
     def wait_for_output(self) -> None:
         self.reader.repeats_next_block = True
 
-    @occurs(5)
+    @occurs(4)
     def confirm(self) -> None:
         self.reader.answers = ["y"]
 
