@@ -388,7 +388,13 @@ class Volumes(Feature):
 
     async def _fence(self, world: World) -> None:
         """Power off and fence a machine that has volume data, and restart it later."""
-        if (node := self._pick_holder()) is None:
+        # A random holder seldom has a volume that only a backup can replace.
+        backed_up = [
+            node
+            for node in world.nodes.values()
+            if node.is_up and any(it.is_restorable for it in list_recovery_sources(self.store, node.node_id, NEVER))
+        ]
+        if (node := self.draw.pick(backed_up) if backed_up and self.draw.one_in(2) else self._pick_holder()) is None:
             return
         id = NodeId(node.node_id)
         await world.crash(node.name, power=True)
