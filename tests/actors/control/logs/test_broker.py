@@ -15,8 +15,10 @@ from swarm.actors.store.messages import ReadBarrier
 from swarm.executors.base import Stream
 from swarm.model.changes import Advance, Change, Create, Delete, Kind, Update
 from swarm.model.cron.runs import JobRun, RunState
+from swarm.model.features import VERSION
 from swarm.model.ids import Instant, NodeId, RevisionNumber, ServiceId, Slot, TaskId, Version
 from swarm.model.labels import STACK_LABEL
+from swarm.model.logs import KeptLogList
 from swarm.model.objects import Node, NodeStatus, Revision, Service, Task, TaskStatus
 from swarm.model.specs import NodeDescription, ProcessSpec, ServiceSpec, TaskSpec
 from swarm.model.states import NodeState, TaskState
@@ -26,11 +28,11 @@ from swarm.runtime.errors import ActorDied, ErrorCode, SwarmError
 from swarm.runtime.local import LocalRef
 from swarm.runtime.ref import Ref
 from swarm.runtime.scope import Scope, open_scope
-from swarm.runtime.turn import StreamTurn
+from swarm.runtime.turn import StreamTurn, Turn
 from swarm.testing.doubles.local_store import CommitExternalTransaction, LocalStoreActor
 from swarm.wire.errors import to_peer_error
 from swarm.wire.messages.control import FollowLogs, LogItem
-from swarm.wire.messages.node import ReadLogs, TaskLogLine
+from swarm.wire.messages.node import ListKeptLogs, ReadLogs, TaskLogLine
 from swarm.wire.messages.relays import RelayLogs
 from tests.actors.test_node_calls import FakeLinks
 
@@ -445,3 +447,41 @@ async def test_following_a_run_includes_later_tasks_and_ends_with_the_run(
                 assert "web.5.t5" in (await inlet.receive()).note
                 await commit(RunState.FAILED)
                 assert [item async for item in inlet] == []
+
+
+class KeepingAgent(Actor):
+    """A fake agent that stands for many nodes. The first one that is asked hangs, and the second has 300 removed tasks."""
+
+    def __init__(self) -> None:
+        self.listings = 0
+        self.reads: list[ReadLogs] = []
+
+    @handles(ListKeptLogs)
+    def list_kept_logs(self, request: ListKeptLogs, turn: Turn[KeptLogList]) -> KeptLogList:
+        self.listings += 1
+        if self.listings == 1:
+            self.answer_in_job(turn, trio.sleep_forever)
+        return KeptLogList(tuple((TaskId(f"old{n}"), "web", "1") for n in range(300 if self.listings == 2 else 0)))
+
+    @handles(ReadLogs)
+    def read(self, request: ReadLogs, turn: StreamTurn[TaskLogLine]) -> None:
+        self.reads.append(request)
+        turn.sink.close()
+
+
+@pytest.mark.parametrize(("tail", "listings", "silent"), [(None, 1000, 1), (20, 48, 0)])
+async def test_large_cluster_gets_one_question_per_node_and_streams_only_where_output_is(
+    autojump_clock: trio.testing.MockClock, tail: int | None, listings: int, silent: int
+) -> None:
+    """A tail asks 50 nodes, of which the two with the service's tasks are too old to keep output."""
+    agents: dict[NodeId, Ref] = {}
+    agent = KeepingAgent()
+    async with open_scope("node") as scope, open_broker_and_store(agents=agents) as (ref, store, _):
+        ids = [NodeId(f"n{number}") for number in range(1000)]
+        agents.update(dict.fromkeys(ids, await scope.start("agent", lambda: agent)))
+        nodes = tuple(Create(Node(id, description=NodeDescription(hostname=id, version=VERSION))) for id in ids)
+        assert await store.ask(CommitExternalTransaction(nodes), timeout_s=5) is None
+        async with ref.stream(FollowLogs("web", tail=tail), window=16) as inlet:
+            notes = [item.note async for item in inlet]
+    assert (agent.listings, sum("no reply from" in note for note in notes)) == (listings, silent)
+    assert [(len(read.task_ids), read.options.tail) for read in agent.reads] == [(300, tail)]
