@@ -96,7 +96,7 @@ def compute_repair(ctx: ServiceContext, slot: Slot) -> SlotRepair:
     usable = [task for task in active if task not in moving]
     if wanted := next((task for task in moving if ctx.is_clean(task) and task.is_up), None):
         # After a rollback, the moving task's replacement is outdated. Stop it before another replacement is created.
-        starting = [task for task in usable if task.origin in _MOVE_ORIGINS and not task.is_up]
+        starting = [task for task in usable if _is_move_replacement(ctx, task) and not task.is_up]
         stop_other_tasks(wanted, [task for task in starting if not ctx.is_clean(task)], work)
         if work.changes:
             return work
@@ -118,6 +118,13 @@ def compute_repair(ctx: ServiceContext, slot: Slot) -> SlotRepair:
                 )
             )
     return work
+
+
+def _is_move_replacement(ctx: ServiceContext, task: Task) -> bool:
+    """Return True if a task in the slot of a moving task is its replacement, or a restart of that replacement. A site's
+    old version is restarted for another reason: to serve until the new one is ready.
+    """
+    return task.origin in _MOVE_ORIGINS or (task.origin is TaskOrigin.RESTART and not is_last_good_version(ctx, task))
 
 
 def is_slot_settled(ctx: ServiceContext, tasks: Iterable[Task]) -> bool:

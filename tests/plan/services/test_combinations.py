@@ -18,6 +18,7 @@ from swarm.model.states import (
     FailureAction,
     NodeState,
     RestartCondition,
+    TaskOrigin,
     TaskState,
     UpdateOrder,
     UpdateState,
@@ -349,6 +350,28 @@ def test_rollback_during_a_drain_stops_the_outdated_replacement_before_it_starts
     world.roll_back()
     world.pass_time(1)
     assert not world.task(outdated.id).is_live and [task.node_id for task in world.running()] == ["a"]
+    world.stubborn.clear()
+    world.pass_time(60)
+    assert [(task.node_id, world.program(task)) for task in world.running()] == [("b", "1")]
+
+
+def test_rollback_during_a_drain_also_stops_a_replacement_that_was_restarted() -> None:
+    world = make_running_world(1, "a")
+    world.set_node("a", availability=Availability.DRAIN)
+    world.add_node("b")
+    world.hanging = {"2"}
+    world.declare(spec(version="2"))
+    world.run()
+    (failed,) = [task for task in world.live() if task.node_id == "b"]
+    world.report(failed.id, TaskState.FAILED)
+    world.pass_time(10)
+    (outdated,) = [task for task in world.live() if task.node_id == "b"]
+    assert (outdated.origin, outdated.desired) == (TaskOrigin.RESTART, TaskState.RUNNING)
+    world.stubborn = {outdated.id}
+    world.roll_back()
+    world.pass_time(1)
+    assert not world.task(outdated.id).is_live
+    assert [task.node_id for task in world.live() if task.desired is TaskState.RUNNING] == ["a"]
     world.stubborn.clear()
     world.pass_time(60)
     assert [(task.node_id, world.program(task)) for task in world.running()] == [("b", "1")]
