@@ -33,8 +33,8 @@ from swarm.model.specs import (
     TaskSpec,
     UpdateConfig,
 )
-from swarm.model.stacks import FailurePolicy, Release, StackDeclaration, StackFile
-from swarm.model.states import FailureAction, FileKind, RestartCondition, UpdateOrder
+from swarm.model.stacks import FailurePolicy, Release, ReleasePhase, ReleaseResult, StackDeclaration, StackFile
+from swarm.model.states import FailureAction, FileKind, NodeState, RestartCondition, UpdateOrder
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.message import Request
 from swarm.testing.executor import TaskScript
@@ -58,6 +58,9 @@ BROKEN = "broken"
 """The word in a command that makes the task fail, until the faults end."""
 END_S = 240.0
 """Seconds within which a release must end once the faults have ended."""
+LAST_DEPLOY_ATTEMPTS = 3
+RECONNECT_S = 5.0
+"""Seconds that the nodes get to reconnect before the last deploy is repeated."""
 BOOKKEEPING = frozenset({Kind.AUDIT, Kind.STACK, Kind.RELEASE, Kind.STACK_PART, Kind.STACK_PATHS})
 """The kinds of objects that a deploy request itself writes, and that do not affect its steps."""
 
@@ -104,8 +107,25 @@ class Releases(Feature):
         """Deploy a version that works, as an operator would after a failed release."""
         await self._wait_for_release()
         request = _build_deploy(self.draw_declaration(may_break=False))
-        await self.story.retry(partial(self._deploy_or_recreate, request))
-        await self._wait_for_release()
+        for _ in range(LAST_DEPLOY_ATTEMPTS):
+            await self.story.retry(partial(self._deploy_or_recreate, request))
+            await self._wait_for_release()
+            if not self._has_failed_while_node_was_away():
+                return
+            self.world.checkers.probe("last deploy repeated")
+            await trio.sleep(RECONNECT_S)
+
+    def _has_failed_while_node_was_away(self) -> bool:
+        """Return True if the last release failed before it changed anything, and a node is or was just away. Healing
+        itself disconnects nodes for a moment, as when it replaces the root certificate.
+        """
+        release = self.store.stacks.get_latest_release(STACK)
+        if release is None or (release.phase, release.result) != (ReleasePhase.PREPARE, ReleaseResult.FAILED):
+            return False
+        return any(
+            node.status.state is not NodeState.READY or node.status.since >= release.created_at
+            for node in self.store.nodes()
+        )
 
     async def _deploy_or_recreate(self, request: DeployStack) -> None:
         """Deploy, and remove the services that cannot be updated, as when they have different rules for one host."""
