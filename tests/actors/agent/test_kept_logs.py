@@ -368,3 +368,11 @@ async def test_files_give_way_on_a_full_disk_and_expire(autojump_clock: Any) -> 
         assert await read(logs)
         await trio.sleep(200)
         assert list_suffixes(files.content) == ["deleted"]
+
+
+async def test_kept_task_that_vanishes_during_a_read_causes_no_error(autojump_clock: Any) -> None:
+    """Regression test: reading right after `svc rm` reported that there was no such container."""
+    lines = make_lines(3)
+    async with open_keeper(MemoryLogFiles()) as logs:
+        await logs.keep(TASK, Output(lines))
+        assert await read(logs, Output(lines, breaks_at=0, error=ExecutorError("No such container"))) == lines

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 
 import trio
 from attrs import evolve, field
@@ -97,9 +97,11 @@ async def send_logs(
         if options.follow and options.joined and order.sources:
             nursery.start_soon(_send_caught_up_marker, sink, order, request.task_ids[0], node_id)
         for id, (executor, workload) in tasks.items():
-            # Between the copy and the removal, the executor has the same lines as the file.
-            since = max(options.since or NEVER, kept_until[id]) if id in kept_until else options.since
-            nursery.start_soon(next(forwarders).send_task_output, executor, workload, since, readers)
+            # The reader counts from the same step that found the files, or a whole copy could go unnoticed in between.
+            tracking = ExitStack()
+            tracking.enter_context(readers.track_reader(id))
+            send = next(forwarders).send_task_output
+            nursery.start_soon(send, executor, workload, kept_until.get(id), readers, tracking)
         if keeper is not None and kept:
             nursery.start_soon(next(forwarders).send_kept_output, keeper, kept)
     if reasons:
@@ -139,12 +141,19 @@ class _LogForwarder:
         self.source.mark_live()
 
     async def send_task_output(
-        self, executor: Executor, workload: Workload, since: Instant | None, readers: LogReaders
+        self,
+        executor: Executor,
+        workload: Workload,
+        kept_until: Instant | None,
+        readers: LogReaders,
+        tracking: ExitStack,
     ) -> None:
-        """Send the output that the executor has for a task."""
-        id, options = workload.task_id, evolve(self.request.options, since=since)
+        """Send the output that the executor has for a task after `kept_until`, the end of its file. Then close `tracking`."""
+        id, options = workload.task_id, self.request.options
+        if kept_until is not None:  # between the copy and the removal, the executor has the same lines as the file
+            options = evolve(options, since=max(options.since or NEVER, kept_until))
         try:
-            with readers.track_reader(id):
+            with tracking:
                 await self._send_lines(id, executor.controller(workload), options)
                 if id in readers.overtaken:
                     self.errors.add(
@@ -154,7 +163,8 @@ class _LogForwarder:
             return  # The reader has disconnected.
         except ExecutorError as error:
             log.info("cannot read the output of task %s: %s", id, error)
-            self.errors.add(str(error))
+            if kept_until is None:  # otherwise the task is being removed, and its file has the output
+                self.errors.add(str(error))
         except Exception as bug:  # Contain executor bugs here, as `executors/guarded.py` does.
             log.error("cannot read the output of task %s", id, exc_info=bug)
             self.errors.add(str(make_bug_error(executor.kind, bug)))

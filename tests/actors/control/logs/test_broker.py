@@ -469,19 +469,19 @@ class KeepingAgent(Actor):
         turn.sink.close()
 
 
-@pytest.mark.parametrize(("tail", "listings", "silent"), [(None, 1000, 1), (20, 48, 0)])
+@pytest.mark.parametrize(("tail", "listings", "silent"), [(None, 1000, 1), (20, 50, 0)])
 async def test_large_cluster_gets_one_question_per_node_and_streams_only_where_output_is(
     autojump_clock: trio.testing.MockClock, tail: int | None, listings: int, silent: int
 ) -> None:
-    """A tail asks 50 nodes, of which the two with the service's tasks are too old to keep output."""
     agents: dict[NodeId, Ref] = {}
     agent = KeepingAgent()
     async with open_scope("node") as scope, open_broker_and_store(agents=agents) as (ref, store, _):
         ids = [NodeId(f"n{number}") for number in range(1000)]
         agents.update(dict.fromkeys(ids, await scope.start("agent", lambda: agent)))
-        nodes = tuple(Create(Node(id, description=NodeDescription(hostname=id, version=VERSION))) for id in ids)
+        ready, description = NodeStatus(NodeState.READY), NodeDescription(version=VERSION)
+        nodes = tuple(Create(Node(id, description=evolve(description, hostname=id), status=ready)) for id in ids)
         assert await store.ask(CommitExternalTransaction(nodes), timeout_s=5) is None
-        async with ref.stream(FollowLogs("web", tail=tail), window=16) as inlet:
+        async with ref.stream(FollowLogs("web", tail=tail, notes_deletions=True), window=16) as inlet:
             notes = [item.note async for item in inlet]
-    assert (agent.listings, sum("no reply from" in note for note in notes)) == (listings, silent)
+    assert (agent.listings, sum("no reply" in note for note in notes)) == (listings, silent)
     assert [(len(read.task_ids), read.options.tail) for read in agent.reads] == [(300, tail)]
