@@ -122,6 +122,12 @@ def _list_last_placed_tasks(view: StoreView, service: Service) -> list[Task]:
     return list(last.values())
 
 
+def list_node_suspects(view: StoreView, service: Service) -> Iterator[ConditionKey]:
+    """Yield what keeps the nodes of a service's tasks from working, even if the tasks still count as running."""
+    ids = (task.node_id for task in _list_last_placed_tasks(view, service))
+    return _suspect_nodes(view, ids, service.spec.task.runtime_kind)
+
+
 def _suspect_missing_tasks(view: StoreView, service: Service, problem: Problem, now: Instant) -> Iterator[ConditionKey]:
     """Yield the suspects of a service that lacks working tasks: its nodes, its volumes, and then its programs."""
     spec, tasks = service.spec, _list_last_placed_tasks(view, service)

@@ -9,7 +9,7 @@ from attrs import evolve
 from swarm.model.ids import Instant
 from swarm.model.reports.conditions import Level
 from swarm.model.store.view import StoreView
-from swarm.plan.conditions.causes import CauseFinder, ConditionKey
+from swarm.plan.conditions.causes import CauseFinder, ConditionKey, list_node_suspects
 from swarm.plan.conditions.disks import is_full
 from swarm.plan.conditions.steps import list_steps
 from swarm.plan.doctor.facts import Check, Finding
@@ -49,7 +49,7 @@ def _list_suspects(view: StoreView, finding: Finding, nodes: Mapping[str, Examin
         suspects += [ConditionKey("disk-low", node.id)] if any(map(is_full, node.description.low_disks)) else []
         suspects.append(ConditionKey("runtime-down", node.id))
     if service := view.get_service_by_name(finding.service):
-        suspects.append(ConditionKey("service-down", service.id))
+        suspects += [ConditionKey("service-down", service.id), *list_node_suspects(view, service)]
     return suspects
 
 

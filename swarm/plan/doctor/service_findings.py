@@ -123,7 +123,8 @@ def check_services(
             services = format_list([name.name for name, _ in broken])
             text = f"containers on this node cannot reach {services} by name: {truncate_node_text(broken[0][1])}"
             remedy = "iptables -I INPUT -i swarm-+ -p udp --dport 53 -j ACCEPT\niptables -L INPUT -nv"
-            yield Finding(Check.NAME, text, remedy, node, on=node)
+            effect = Effect("node", node, f"cannot reach {services}")
+            yield Finding(Check.NAME, text, remedy, node, on=node, effect=effect, service=broken[0][0].name)
         for image, error in zip(probe.images, probe.facts.images, strict=False):
             if error:
                 text = f"this node cannot pull the image {image} from its registry: {truncate_node_text(error)}"
@@ -226,7 +227,9 @@ def _check_published_ports(
                 f"{len(failed)} of {count} connections to port {number} of {port.service} failed, which "
                 f"suggests a problem with one of its tasks: {truncate_node_text(failed[0])}"
             )
-            yield Finding(Check.PUBLISHED_PORT, text, f"swarm svc ps {quote_for_shell(port.service)}")
+            yield Finding(
+                Check.PUBLISHED_PORT, text, f"swarm svc ps {quote_for_shell(port.service)}", service=port.service
+            )
     for entry, closed_ports in closed.items():
         text = f"published ports do not respond through this node: {format_list([*map(str, sorted(closed_ports))])}"
         remedy = "iptables -L -nv; nft list ruleset; swarm status"
@@ -243,6 +246,7 @@ def _describe_unreachable_port(port: ProbedPort, errors: Sequence[str]) -> Findi
     service, text = quote_for_shell(port.service), f"port {port.published} of {port.service}"
     if any(CONNECTION_REFUSED_TEXT in error for error in errors):
         text += f" refuses connections on all nodes: the service is not listening on port {port.target}"
-        return Finding(Check.PUBLISHED_PORT, text, f"swarm svc logs {service} --tail 20; swarm svc inspect {service}")
+        remedy = f"swarm svc logs {service} --tail 20; swarm svc inspect {service}"
+        return Finding(Check.PUBLISHED_PORT, text, remedy, service=port.service)
     text += " does not respond on any node; a firewall may be blocking the nodes on purpose"
     return Finding(Check.PUBLISHED_PORT, text, f"swarm svc why {service}", is_suggestion=True)

@@ -23,6 +23,8 @@ from swarm.plan.conditions import causes, steps
 from swarm.plan.conditions.catalog import assess_object, list_objects
 from swarm.plan.conditions.disks import is_full, select_low_disks
 from swarm.plan.conditions.rules import RULES
+from swarm.plan.doctor.causes import link_findings
+from swarm.plan.doctor.facts import Finding
 from tests.plan.conditions.incidents import GIB, INCIDENTS, IncidentWorld
 from tests.plan.world import spec
 
@@ -119,6 +121,14 @@ def test_stopped_engine_explains_its_services_only_on_a_node_that_needs_it() -> 
     world.pass_time(90)
     assert summarize(world).keys() == {"runtime-down w1"} and "service-down db" in summarize(world)["runtime-down w1"]
     assert list_commands(world)[-1] == "ssh -t -l root w1 'systemctl restart docker'"
+
+
+def test_failed_probe_of_a_service_is_an_effect_of_its_engine_before_its_task_has_ended() -> None:
+    world = IncidentWorld()
+    probe = Finding("name", "containers on this node cannot reach db by name", "iptables", "w2", service="db")
+    assert link_findings(world.store, [probe], [], world.now) == [probe]
+    world.describe_nodes("w1", stalled=("docker",))
+    assert [it.cause for it in link_findings(world.store, [probe], [], world.now)] == ["runtime-down/w1"]
 
 
 def test_target_explains_several_failures_until_a_backup_succeeds() -> None:
