@@ -23,13 +23,15 @@ OPTIONAL_NEEDS = {
     "rollout": ("own-engine",),
 }
 """Optional host requirements that let these benchmarks take additional measurements."""
+MARKS = {"usage": (pytest.mark.lab,)}
+
+
+def list_marks(name: str) -> list[pytest.MarkDecorator]:
+    return [pytest.mark.needs(*OPTIONAL_NEEDS.get(name, ()), optional=True), *MARKS.get(name, ())]
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize(
-    "name",
-    [pytest.param(name, marks=pytest.mark.needs(*OPTIONAL_NEEDS.get(name, ()), optional=True)) for name in NAMES],
-)
+@pytest.mark.parametrize("name", [pytest.param(name, marks=list_marks(name)) for name in NAMES])
 def test_benchmark_runs(name: str) -> None:
     run = subprocess.run(
         [sys.executable, "-m", "benchmarks", name],
