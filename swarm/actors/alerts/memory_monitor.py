@@ -11,7 +11,7 @@ import trio
 from attrs import define
 
 from swarm.model.specs import MemorySpace
-from swarm.plan.conditions.memory import select_low_memory
+from swarm.plan.conditions.low_memory import select_low_memory
 from swarm.runtime.actor import Actor
 
 MEMORY_CHECK_INTERVAL_S = 20.0

@@ -234,7 +234,7 @@ class NodeDescription:
     is_shutting_down: Shown[bool] = field(default=False, metadata=ungated("without it, `node-down` fires sooner"))
     """Whether the node's machine has begun an orderly shutdown. The node's next registration clears it."""
     low_memory: Shown[MemorySpace | None] = field(default=None, metadata=ungated("without it, no shortage is reported"))
-    """The memory as measured when it became scarce (see `plan/conditions/memory.py`), or None if there is enough."""
+    """The memory as measured when it became scarce (see `plan/conditions/low_memory.py`), or None if there is enough."""
 
     @property
     def program_version(self) -> int:

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.model.specs import MemorySpace
-from swarm.plan.conditions.memory import select_low_memory
+from swarm.plan.conditions.low_memory import select_low_memory
 from swarm.ports.system.available_memory import measure_memory, read_memory
 from swarm.ports.system.machine import describe_host
 
