@@ -82,6 +82,11 @@ class Alert:
         return f"{self.kind}/{self.object_id}"
 
     @property
+    def incident(self) -> str:
+        """The key of the condition that has caused the alert, which may be its own."""
+        return self.cause or self.key
+
+    @property
     def is_firing(self) -> bool:
         return not self.resolved_number
 

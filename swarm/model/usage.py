@@ -137,8 +137,8 @@ class UsageSeries:
 
     name: Shown[str]
     """The name of the service, which may have been removed since, or of the node."""
-    packed_cpus: Shown[bytes] = field(default=b"", converter=_pack_values)
-    packed_memory: Shown[bytes] = field(default=b"", converter=_pack_values)
+    packed_cpus: Shown[bytes] = field(default=b"", converter=_pack_values, repr=False)
+    packed_memory: Shown[bytes] = field(default=b"", converter=_pack_values, repr=False)
 
     @property
     def cpus(self) -> tuple[float | None, ...]:

@@ -24,20 +24,15 @@ RESOLUTION_HOLD_S = 120.0
 """Seconds for which a resolution waits for the other alerts of its incident. A node is ready before its services are."""
 
 
-def get_incident(alert: Alert) -> str:
-    """Return the key of the condition that has caused the alert, which may be its own."""
-    return alert.cause or alert.key
-
-
 def find_delivery_time(view: StoreView, webhook: Webhook) -> Instant:
     """Return the time at which the webhook's pending transitions must be sent. It is NEVER if none may wait."""
     if not webhook.holds_effects or webhook.restored_on:
         return NEVER
     firing: dict[str, list[Alert]] = {}
     for alert in view.alerts.list_firing():
-        firing.setdefault(get_incident(alert), []).append(alert)
+        firing.setdefault(alert.incident, []).append(alert)
     pending = list_undelivered(view, webhook)
-    times = (_find_due_time(it, firing.get(get_incident(it.alert), ()), webhook) for it in pending)
+    times = (_find_due_time(it, firing.get(it.alert.incident, ()), webhook) for it in pending)
     return min(times, default=NEVER)
 
 

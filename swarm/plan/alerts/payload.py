@@ -17,7 +17,6 @@ from swarm.model.ids import SHORT_ID_LENGTH
 from swarm.model.reports.conditions import Condition, Effect, Level
 from swarm.model.reports.incidents import format_details
 from swarm.plan.alerts.delivery import AlertBatch
-from swarm.plan.alerts.grouping import get_incident
 from swarm.plan.alerts.transitions import AlertTransition
 
 MESSAGE_BYTES_MAX = 1_700
@@ -84,8 +83,8 @@ def _format_lines(transitions: Sequence[AlertTransition], conditions: Mapping[st
     """Return an entry per incident or resolution while the message is short enough, and a line that counts the rest."""
     groups: dict[object, list[AlertTransition]] = {}
     for each in transitions:
-        is_grouped = each.is_firing and each.alert.is_firing and get_incident(each.alert) in conditions
-        groups.setdefault(get_incident(each.alert) if is_grouped else each.number, []).append(each)
+        is_grouped = each.is_firing and each.alert.is_firing and each.alert.incident in conditions
+        groups.setdefault(each.alert.incident if is_grouped else each.number, []).append(each)
     entries: list[str] = []
     size_bytes, omitted = 0, len(transitions)
     has_one_incident = sum(group[0].is_firing for group in groups.values()) == 1
