@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
+import subprocess
+from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -45,3 +49,21 @@ def test_exit_code_reflects_findings_and_each_finding_has_a_remedy() -> None:
         assert done.returncode == 1
         assert done.stdout.startswith("the cluster: there is no leader until 2 of 2 managers are reachable")
         assert "manager m2: unreachable" in done.stdout
+
+
+def test_lost_quorum_is_diagnosed_through_a_login(tmp_path: Path) -> None:
+    with local_cluster() as cluster:
+        cluster.start("m1", "manager")
+        token, _, *login = cluster.run("user", "add", "vera", "--role", "viewer", node="m1").splitlines()[-1].split()
+        env = {name: value for name, value in os.environ.items() if not name.startswith("SWARM_")}
+        env |= {"HOME": str(tmp_path), "XDG_CONFIG_HOME": "", "XDG_STATE_HOME": str(tmp_path)}
+        run = partial(subprocess.run, capture_output=True, text=True, timeout=120)
+        run(cluster.build_command(*login), env=env | {"SWARM_TOKEN": token.partition("=")[2]}, check=True)
+        cluster.start("m2", "manager")
+        wait_until(lambda: "with 2 managers" in cluster.attempt("doctor", node="m2").stdout, "m2 is a manager")
+        wait_until(lambda: not any(it["learner"] for it in cluster.json("status", node="m1")["members"]), "m2 votes")
+        cluster.kill("m2")
+        wait_until(lambda: not cluster.json("status", node="m1")["leader"], "m1 no longer leads")
+        done = run(cluster.build_command("doctor"), env=env)
+        assert done.returncode == 1 and "manager m2: unreachable" in done.stdout, done.stderr
+        assert "ssh -t -l root m1 'swarm stop && swarm up --force-new-cluster --detach'" in done.stdout

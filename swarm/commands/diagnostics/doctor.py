@@ -26,7 +26,7 @@ from swarm.model.text.quantities import pluralize
 from swarm.plan.conditions.catalog import describe_alert
 from swarm.plan.conditions.phrases import RESTART_COMMAND
 from swarm.plan.conditions.steps import convert_remedy
-from swarm.plan.doctor.facts import Check, Finding, TimedNodeFacts
+from swarm.plan.doctor.facts import Check, ExaminationFailure, Finding, TimedNodeFacts
 from swarm.plan.doctor.leaderless import UnreachableManager, diagnose_without_leader
 from swarm.plan.doctor.node_findings import ExaminedNode, NodeBaseline
 from swarm.plan.doctor.pairs import ALL_PAIRS_NODES_MAX
@@ -51,7 +51,7 @@ def run_doctor(context: Context, node: str, all_pairs: bool, images: bool = Fals
         local_result = None if node or not is_unreachable(error) else _examine_without_leader(context)
         if local_result is None:
             fail(error)
-        output.note(f"no leader is reachable, so only this manager was examined: {error.text}")
+        output.note(f"no leader is reachable, so only one manager was asked: {error.text}")
         result = local_result
     if not node:
         result = evolve(result, findings=_correct_older_leader_findings(context, result.findings))
@@ -135,22 +135,31 @@ def _examine_without_leader(context: Context) -> ExaminationProgress | None:
             return None
         views = context.ask_or_raise(ListNodes(stale=True), LOCAL_DAEMON_TIMEOUT_S)
         cluster = context.ask_or_raise(GetCluster(stale=True), LOCAL_DAEMON_TIMEOUT_S)
-        asked_at = Instant(wall_seconds())
-        facts = context.ask_or_raise(ExamineNode(), LOCAL_DAEMON_TIMEOUT_S)
     except SwarmError:
         return None
-    now = Instant(wall_seconds())
+    answer = _examine_manager(context)
+    locked = answer.facts.locked if isinstance(answer, TimedNodeFacts) else ()
     names = build_node_names(view.node for view in views)
     me = next((view.node for view in views if view.node.id == status.node_id), Node(status.node_id, role=Role.MANAGER))
     voters = [member for member in status.members if not member.learner]
     lost = [
-        UnreachableManager(names.get(voter.node_id, voter.address), voter.problem, voter.node_id in facts.locked)
+        UnreachableManager(names.get(voter.node_id, voter.address), voter.problem, voter.node_id in locked)
         for voter in voters
         if not voter.reachable
     ]
-    norm = NodeBaseline(facts.release, now, is_locked=cluster.settings.autolock)
-    examined = ExaminedNode(me, status.hostname, TimedNodeFacts(facts, asked_at, now))
+    norm = NodeBaseline(status.version, Instant(wall_seconds()), is_locked=cluster.settings.autolock)
+    examined = ExaminedNode(me, status.hostname, answer)
     return ExaminationProgress(1, 1, tuple(diagnose_without_leader(examined, lost, len(voters), norm)), is_done=True)
+
+
+def _examine_manager(context: Context) -> TimedNodeFacts | ExaminationFailure:
+    """Return the measurements of the manager that answers. It refuses them to a login."""
+    asked_at = Instant(wall_seconds())
+    try:
+        facts = context.ask_or_raise(ExamineNode(), LOCAL_DAEMON_TIMEOUT_S)
+    except SwarmError as error:
+        return ExaminationFailure(error.text)
+    return TimedNodeFacts(facts, asked_at, Instant(wall_seconds()))
 
 
 def _group_findings(findings: Iterable[Finding]) -> list[list[Incident[Finding]]]:

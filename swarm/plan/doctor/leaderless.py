@@ -9,7 +9,7 @@ from swarm.model.released_facts import is_no_leader_note
 from swarm.model.reports.conditions import Effect, Level, Step
 from swarm.plan.alerts.no_leader import NO_LEADER_KIND
 from swarm.plan.conditions.phrases import LOCKED_MESSAGE, START_COMMAND, UNLOCK_COMMAND
-from swarm.plan.doctor.facts import Check, Finding
+from swarm.plan.doctor.facts import Check, Finding, TimedNodeFacts
 from swarm.plan.doctor.node_findings import ExaminedNode, NodeBaseline, check_node
 
 STARTED_MANAGERS_MAX = 4
@@ -53,7 +53,7 @@ def diagnose_without_leader(
     if not unreachable_managers:
         text = "there is no leader, but all managers are reachable: an election is in progress"
         yield Finding(Check.MANAGERS, text, "swarm status", on=local_node.name)
-    for finding in check_node(local_node, baseline):
+    for finding in check_node(local_node, baseline) if isinstance(local_node.answer, TimedNodeFacts) else ():
         # This node is waiting for a leader too, and the steps replace its note about that.
         if finding.check != Check.STATE and not (lost and is_no_leader_note(finding.text)):
             yield finding
