@@ -6,6 +6,7 @@ import pytest
 import trio
 from attrs import evolve
 
+from swarm.actors.agent.description import DESCRIPTION_REFRESH_INTERVAL_S
 from swarm.actors.images.node_images import NodeImages
 from swarm.model.ids import RevisionNumber
 from swarm.model.specs import PulledImage
@@ -90,6 +91,7 @@ def test_pulled_images_are_listed_pruned_and_removed(monkeypatch: pytest.MonkeyP
         world.executors = make_sharing_executors(world)
         await world.boot(managers=1, workers=0)
         await world.converge(within_s=30, stays_s=5)
+        await trio.sleep(DESCRIPTION_REFRESH_INTERVAL_S)  # The patched description requests no refresh.
         [view] = await world.ask("m1", ListImages(), to="images")
         assert (view.name, view.nodes, view.is_pulled) == (pulled.name, ("m1",), True)
         for request in (PruneImages(plan_only=True), PruneImages(), RemoveImages((pulled.name,))):

@@ -17,6 +17,7 @@ from swarm.model.specs import IngressSettings, Route, RouteProtocol
 from swarm.model.states import NodeState, TaskState
 from swarm.model.store.view import StoreView
 from swarm.plan.alerts.planner import AlertsPlanner
+from swarm.plan.doctor.condition_findings import drop_repeated
 from swarm.plan.doctor.facts import Finding
 from swarm.plan.doctor.route_findings import check_routes
 from swarm.plan.ingress.progress import RouteWait
@@ -91,14 +92,8 @@ class RouteWorld(World):
         return run_to_completion(self.make_assessor().assess_services(services or list_routed_services(self.store)))
 
     def list_findings(self) -> list[Finding]:
-        return list(
-            dict.fromkeys(
-                [
-                    *list_findings(self, "ingress", "route"),
-                    *check_routes(self.make_assessor().health, self.list_routes()),
-                ]
-            )
-        )
+        routes = check_routes(self.make_assessor().health, self.list_routes())
+        return drop_repeated([*list_findings(self, "ingress", "route"), *routes])
 
     def watch_routes(self, patience_s: float = 30.0) -> Iterator[RouteProgress]:
         """Yield the progress of the routes of `shop` once a second, until the wait is over."""
