@@ -11,9 +11,11 @@ from attrs import evolve
 from swarm.model.specs import ContainerSpec, Mount, ServiceSpec, TaskSpec
 from swarm.plan.alerts.delivery import WebhookResponse
 from swarm.plan.alerts.grouping import EFFECT_HOLD_S
+from swarm.plan.conditions.steps import list_steps
+from swarm.testing.world import World
 from swarm.wire.messages.alerts import AddWebhook
 from swarm.wire.messages.control import CreateService
-from tests.sim.scenario_helpers import get_leader_name
+from tests.sim.scenario_helpers import assert_no_violations, get_leader_name
 from tests.sim.test_fence_restores import list_written, run, run_scenario
 from tests.sim.test_volume_restores import Scenario
 
@@ -87,3 +89,27 @@ def test_lost_server_is_one_chat_message_and_later_effects_are_not_lost(loses_le
         assert len(messages["chat"]) == 1 and not world.checkers.store.alerts.list_firing()
 
     run_scenario(story, managers=3 if loses_leader else 1)
+
+
+def test_managers_that_a_forced_cluster_has_left_behind_are_not_to_be_started() -> None:
+    async def story(world: World) -> None:
+        await world.boot(managers=3, workers=0)
+        await world.converge(60)
+        await world.crash("m2", power=True)
+        await trio.sleep(30)
+        assert [it.on for it in list_node_steps(world, "m2") if it.on] == ["m2"]
+        await world.crash("m3", power=True)
+        await world.crash("m1")
+        world.start("m1", force_new_cluster=True)
+        await trio.sleep(60)
+        for name in ("m2", "m3"):
+            warning, remove = list_node_steps(world, name)
+            assert "old disk" in warning.text and not warning.command and "node rm" in remove.command
+
+    def list_node_steps(world: World, name: str) -> tuple:
+        store = world.checkers.store
+        return list_steps(
+            store, "node-down", store.node(world.nodes[name].node_id), world.nodes["m1"].machine.clock.now()
+        )
+
+    assert_no_violations("1", story)

@@ -59,7 +59,10 @@ def _advise_on_lost_node(view: StoreView, node: Node, now: Instant) -> Iterator[
     is_locked = node.role is Role.MANAGER and view.cluster is not None and view.cluster.settings.autolock
     text = "Wait for the reboot, or power the server on" if is_planned else "Power the server on, or repair its network"
     command = f"{START_COMMAND}; {UNLOCK_COMMAND}" if is_locked else START_COMMAND
-    yield Step(f"{text}, which loses nothing. If it runs, start its daemon:", command, name)
+    if node.role is Role.MANAGER and node.manager is None and node.status.state is NodeState.DOWN:
+        yield Step("It is no longer a Raft member. Do not start it with its old disk, or there can be two clusters.")
+    else:
+        yield Step(f"{text}, which loses nothing. If it runs, start its daemon:", command, name)
     if node.status.state is not NodeState.DOWN:
         return
     sources = list_recovery_sources(view, node.id, now)
