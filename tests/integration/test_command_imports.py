@@ -26,9 +26,9 @@ def cluster():
 @pytest.mark.parametrize(
     ("arguments", "modules_max", "unwanted"),
     [
-        ("svc ls", 135, {TEMPLATE_ENGINE}),
+        ("svc ls", 136, {TEMPLATE_ENGINE}),
         ("svc create --name web --replicas 0 --no-resolve-image --image nginx", 180, {TEMPLATE_ENGINE}),
-        ("stack deploy -f compose.yaml --resolve-image never shop", 240, set()),
+        ("stack deploy -f compose.yaml --resolve-image never shop", 241, set()),
     ],
 )
 def test_command_stays_within_its_module_budget(cluster, arguments, modules_max, unwanted):

@@ -135,7 +135,8 @@ def test_stack_rule_renamed_stack_and_aborted_move(image_builder: Callable[[Any]
         cluster.run("stop", node="w")
         assert "was aborted: node w is down" in operator.run("volume move old_data w", code=1)
         assert "Aborted move" in operator.run("volume inspect old_data")
-        assert "volume old_data failed to move to w" in operator.run("doctor", code=1)
+        assert "  - volume old_data: move failed" in operator.run("doctor", code=1)
+        assert "volume old_data failed to move to w" in operator.run("doctor --format json", code=1)
         assert "old_data abort:" in operator.run("events --since 1h --until 0s --filter action=abort")
 
         operator.run("stack rm old")
