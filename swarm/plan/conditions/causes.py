@@ -50,7 +50,7 @@ class ConditionKey(NamedTuple):
 
 @frozen
 class Explanation:
-    """The result of following a condition's causes."""
+    """The root cause of a condition, and whether a planned reboot or shutdown is involved."""
 
     root: ConditionKey | None = None
     """The last cause that is worth reporting, or None if the condition is its own cause."""
@@ -59,7 +59,7 @@ class Explanation:
 
 
 class CauseFinder:
-    """Follows causes at one point in time. It caches its results, so create a new one for each state of the store."""
+    """Finds the root causes of conditions. It caches its results, so create a new one for each state of the store."""
 
     def __init__(self, view: StoreView, now: Instant) -> None:
         self._view, self._now = view, now

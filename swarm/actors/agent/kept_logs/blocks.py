@@ -91,7 +91,7 @@ def decompress_block(data: bytes) -> bytes:
 
 
 def has_only_full_lines(text: bytes) -> bool:
-    """Return True if a block's text certainly has no piece of a long line and no gap."""
+    """Return True if every record of a block is a complete log line. False means that some may be partial lines or gaps."""
     return b" P " not in text and b" G " not in text
 
 

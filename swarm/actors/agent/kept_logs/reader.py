@@ -27,7 +27,7 @@ _SKIPPED_BLOCK = LogLine(Stream.STDOUT, b"", Instant(-math.inf), LineEnd.PIECE)
 
 
 class KeptOutputReader:
-    """One pass over some files. `options.tail` applies to all of them together, and `options.follow` is ignored."""
+    """A single read of removed tasks' log files. `options.tail` covers them all, and `options.follow` is ignored."""
 
     def __init__(self, files: LogFiles, kept: Sequence[KeptFile], options: LogOptions, until: Instant | None) -> None:
         self.problems: set[str] = set()
