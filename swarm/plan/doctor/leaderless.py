@@ -68,4 +68,5 @@ def _list_steps(survivor: str, lost: Sequence[str], start: str, *, is_locked: bo
     )
     text += ". Save the key that is printed first, and unlock the manager with it:" if is_locked else ":"
     command = ("swarm unlock-key && " if is_locked else "") + "swarm stop && swarm up --force-new-cluster --detach"
-    return (*starts, Step(text, command, survivor))
+    warning = Step("Do not reboot the servers that still run: their containers would not start without a leader.")
+    return (warning, *starts, Step(text, command, survivor))

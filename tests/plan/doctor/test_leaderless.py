@@ -23,10 +23,12 @@ def test_unreachable_managers_are_reported_with_a_start_command() -> None:
     cause, *found = diagnose_without_leader(ME, lost, 3, NORM)
     assert [one.cause for one in found] == [cause.key] * 2
     assert [(step.on, "--force-new-cluster" in step.command) for step in cause.steps] == [
+        ("", False),
         ("m2", False),
         ("m3", False),
         ("m1", True),
     ]
+    assert cause.steps[0].text.startswith("Do not reboot")
     assert [(one.check, one.on, one.remedy) for one in found] == [
         (Check.MANAGERS, "m2", "swarm status || systemctl start swarm || swarm up --detach"),
         (Check.MANAGERS, "m3", "swarm status || systemctl start swarm || swarm up --detach"),
