@@ -183,17 +183,32 @@ def test_leak(operator: Operator) -> None:
 
 
 @pytest.mark.soak
+def test_leak_is_rolled_back(operator: Operator) -> None:
+    with release_files(operator.shop, {"gunicorn.conf.py": LEAK, "compose.override.yaml": LEAK_LIMIT}):
+        operator.shop.system.deploy()
+        *_, roll_back = operator.diagnose("tasks-failing")
+        operator.type(roll_back)
+        operator.wait_for_site()
+        assert "gunicorn.conf.py" not in operator.type("swarm exec shop_web -- ls")
+
+
+@pytest.mark.soak
 def test_full_disk(operator: Operator) -> None:
-    node = operator.find_server("db")
+    shop, node = operator.shop, operator.find_server("db")
     node.attempt(f"fallocate -l 9G {DISK}/filler; dd if=/dev/zero of={DISK}/rest bs=4k count=50000")
     try:
-        with operator.shop.run_traffic():
-            find_files, prune, *_ = operator.diagnose("disk-low")
+        with shop.run_traffic():
+            find_files, prune, drain = operator.diagnose("disk-low")
             assert "filler" in operator.type(find_files)
             operator.type(prune)
+            operator.type(drain)
+        operator.wait_for_site()
+        assert operator.find_server("db") != node
     finally:
         node.run(f"rm -f {DISK}/filler {DISK}/rest")
-    operator.wait_for_site()
+        operator.type(f"swarm node activate {node.name}")
+    saved = {order.item for order in shop.ledger.list_confirmed()}
+    assert saved <= {item for (item,) in shop.query("select item from shop_order")}
 
 
 def test_stopped_engine(operator: Operator) -> None:
@@ -290,4 +305,8 @@ def test_lost_quorum(operator: Operator) -> None:
     for _ in lost:
         for fence in (it for it in operator.diagnose("node-down") if " fence " in it):
             operator.type(fence)
+    operator.wait_for_site()
+    for _ in range(2):
+        operator.type(operator.diagnose("node-down")[-1])
+    assert "Down" not in operator.type("swarm node ls")
     operator.wait_for_site()
