@@ -83,7 +83,7 @@ class Alert:
 
     @property
     def incident(self) -> str:
-        """The key of the condition that has caused the alert, which may be its own."""
+        """The key of the alert's root cause, or the alert's own key if it has no cause."""
         return self.cause or self.key
 
     @property
@@ -119,7 +119,7 @@ class Webhook:
     restored_on: str = ""
     """The host on which the cluster was restored from a backup, until the receiver has been notified of the restore."""
     holds_effects: bool = field(default=False, metadata=since(Feature.ALERT_CAUSES))
-    """Whether the later alerts of an incident that the receiver knows of wait for the next message."""
+    """Whether further alerts of an incident that was already reported are delayed, to be sent with the next message."""
 
     @property
     def id(self) -> str:

@@ -219,7 +219,7 @@ class Feature(IntEnum):
     check whether one is ready.
     """
     KEPT_LOGS = 14
-    """Nodes keep the output of removed tasks, and read logs up to a given time. An older node knows neither."""
+    """Nodes keep the output of removed tasks, and read logs up to a given time. An older node supports neither."""
     USAGE_HISTORY = 14
     """Nodes keep a day of their resource usage. An older node does not know the request."""
     EARLY_WARNINGS = 14

@@ -17,7 +17,7 @@ class InPlaceRestarts:
     delay_s: Shown[float] = 0.0
     """The delay before the latest restart."""
     failed_at: Shown[tuple[Instant, ...]] = ()
-    """The times of the latest failures that used an attempt, by the node's clock."""
+    """The times of the latest failures that counted as restart attempts, by the node's clock."""
     running_at: Shown[Instant] = NEVER
     """The time at which the latest restart succeeded, by the node's clock, or `NEVER` if it has not."""
     was_stable: Shown[bool] = False

@@ -75,7 +75,7 @@ class TaskLogLine:
 
 @frozen
 class KeptLogFilter:
-    """The selection of tasks whose output a node has kept. It has `name`, or else `service_ids`, `stack` or both."""
+    """A filter for the tasks whose output a node has kept. Set either `name`, or one or both of `service_ids` and `stack`."""
 
     service_ids: tuple[ServiceId, ...] = ()
     stack: str = ""
@@ -86,7 +86,7 @@ class KeptLogFilter:
     since: Instant | None = None
     until: Instant | None = None
     tail: int | None = None
-    """The number of lines that the reader wants. Tasks that cannot have any of them may be left out."""
+    """The number of last lines requested. Tasks whose output is too old to be among them may be omitted."""
     reused_names: tuple[str, ...] = ()
     """The names of the stack's current services. `stack` does not select earlier services with these names."""
 
@@ -98,4 +98,4 @@ class KeptLogList:
     tasks: tuple[tuple[TaskId, str, str], ...] = ()
     """The ID, service name and slot of each task. The slot is empty for a task that is named after its node."""
     deleted_until: Instant = NEVER
-    """The time up to which some of the requested output was lost for lack of space, or `NEVER`."""
+    """The time up to which some of the requested output was lost, usually for lack of space, or `NEVER`."""

@@ -21,7 +21,9 @@ HISTORY_STEP_S = 60
 HISTORY_SAMPLE_INTERVAL_S = 10.0
 """Seconds between the samples from which a node computes each step."""
 SERVICES_MAX = 200
-"""The number of services that a node records in one hour or reports in one reply. A day of that many takes 3 MB."""
+"""The maximum number of services that a node records in one hour or reports in one reply. At this limit, a day of
+history takes 3 MB.
+"""
 
 
 @frozen(weakref_slot=False)
@@ -100,7 +102,7 @@ class MissingReason(StrEnum):
 
 @frozen(weakref_slot=False)
 class MissingNode:
-    """A node whose usage is missing from a reply, also from the sums of its services."""
+    """A node whose usage is wholly or partly missing from a reply, including from the per-service sums."""
 
     node_id: Shown[NodeId]
     name: Shown[str]
@@ -147,7 +149,7 @@ class UsageSeries:
 
     @property
     def memory_bytes(self) -> tuple[int | None, ...]:
-        """The highest sample in each step, to seven digits."""
+        """The highest memory sample in each step, accurate to about seven significant digits."""
         return tuple([int(value) if isfinite(value) else None for value in _unpack_values(self.packed_memory)])
 
 
@@ -183,7 +185,9 @@ class NodeHistory:
 
 @frozen
 class StepRange:
-    """`count` consecutive steps. `start` is in seconds since the Unix epoch. It and `step_s` are whole minutes."""
+    """A range of `count` consecutive steps. `start` is in seconds since the Unix epoch. Both `start` and `step_s` are
+    multiples of 60.
+    """
 
     start: int
     step_s: int

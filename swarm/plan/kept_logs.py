@@ -25,7 +25,7 @@ RETENTION_S = RETENTION_DAYS * 86400.0
 BUDGET_BYTES_MAX = 1 << 30
 BUDGET_DISK_RATIO_MAX = 0.05
 FILES_MAX = 10_000
-"""The number of files that fit in the budget, however small they are. It bounds the catalog and the replies."""
+"""The maximum number of files, however small they are. It limits the size of the catalog and of the replies."""
 TASK_BUDGET_RATIO_MAX = 1 / 8
 """The part of the budget that one task's output may take."""
 LABEL_ID_LENGTH = 8
@@ -38,7 +38,7 @@ _FILE_NAME_PATTERN = re.compile(
 
 @frozen
 class LogOwner:
-    """The facts by which a task's output is selected and labeled after the managers have forgotten the task."""
+    """The task attributes that select and label its output after the task has been deleted from the store."""
 
     task_id: TaskId
     service_id: ServiceId
@@ -59,7 +59,9 @@ class KeptFile:
     end_ms: int
     size_bytes: int = 0
     is_deleted: bool = False
-    """Whether this is an empty marker, which says that the service's output up to `end_ms` was deleted to save space."""
+    """Whether this is an empty marker file, which records that some of the service's output up to `end_ms` was deleted
+    to save space or could not be copied.
+    """
 
     @property
     def start(self) -> Instant:
@@ -108,7 +110,7 @@ def parse_file_name(name: str, size_bytes: int) -> KeptFile | None:
 
 # --- selection ---------------------------------------------------------------------------------------------------------
 def list_kept_logs(files: Iterable[KeptFile], present: Iterable[LogOwner], wanted: KeptLogFilter) -> KeptLogList:
-    """Return the wanted tasks among those that have files, and those that have ended but are still `present`."""
+    """Return the tasks that match `wanted`, among those that have files and the ended tasks in `present`."""
     matches = [file for file in files if file.end > (wanted.since or NEVER) and _is_wanted(file.owner, wanted)]
     deleted_until = max((file.end for file in matches if file.is_deleted), default=NEVER)
     matches = [file for file in matches if not file.is_deleted and (wanted.until is None or file.start <= wanted.until)]
@@ -151,15 +153,15 @@ def select_retained_files(
 ) -> set[KeptFile]:
     """Return the files that should exist, including a marker for each service that loses output before it expires.
 
-    Over the budget, the service that uses the most space loses its oldest file. So a service never loses anything
-    while it uses no more than an equal share. On a full disk, half of the space is given up; the caller repeats that
-    for as long as the disk is full.
+    While the files exceed the budget, the service that uses the most space loses its oldest file. A service that uses
+    no more than an equal share therefore loses nothing. If the disk is full, the files are reduced to half of their
+    total size, and the caller repeats the call until the disk is no longer full.
     """
     current = sorted(
         (file for file in files if file.end > now - RETENTION_S), key=lambda file: (-file.end_ms, file.name)
     )
     charge_min = max(1, budget_bytes // FILES_MAX)
-    # Shares go by name, so that removing and creating a service does not earn it another share.
+    # Group by service name, so that removing and recreating a service does not give it a second share.
     services: dict[str, list[KeptFile]] = {}
     for file in current:
         if not file.is_deleted:

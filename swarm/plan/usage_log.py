@@ -1,7 +1,7 @@
 """Keeps one node's CPU and memory usage for a day, with one value per minute. Pure.
 
-The log is a ring of hours, each of which is stored as one small file. An hour is dropped only when a later one needs its
-slot, so a clock that is wrong for a while costs only the hours that were recorded with it.
+The log is a ring buffer with one slot per hour, and each slot is stored as one small file. An hour is dropped only when
+another hour needs its slot, so a temporarily wrong clock affects only the slots that were written in that time.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class _Hour:
     number: int
     """The number of hours since the Unix epoch."""
     series: dict[str, array[float]] = field(factory=dict)
-    """For each name, the cores of the 60 minutes, followed by their bytes of memory. NaN stands for no sample."""
+    """For each name, 60 per-minute CPU values in cores, followed by 60 memory values in bytes. NaN means no sample."""
     is_partial: bool = False
 
 
@@ -53,7 +53,11 @@ class UsageLog:
         self._cpu_sums: dict[str, float] = {}
 
     def record(self, now: float, machine: MachineUsage, services: Sequence[ServiceUsage]) -> int:
-        """Add a sample, and return the slot that has changed. If the hour has no room for all services, the first win."""
+        """Add a sample, and return the slot that has changed.
+
+        Once an hour has `SERVICES_MAX` services, further ones are not recorded, so `services` should list the most
+        important first.
+        """
         minute = int(now // HISTORY_STEP_S)
         if minute != self._minute:
             self._minute, self._sample_count, self._cpu_sums = minute, 0, {}
@@ -70,7 +74,7 @@ class UsageLog:
             if not values[MINUTES_PER_HOUR + index] >= usage.memory_bytes:  # the comparison is false for NaN
                 values[MINUTES_PER_HOUR + index] = usage.memory_bytes
             self._cpu_sums[usage.name] = self._cpu_sums.get(usage.name, 0.0) + usage.cpus
-        # A service counts as idle in the samples that lack it, so that one that moves is not counted on both nodes.
+        # A service counts as idle in samples that omit it, so a service that moves is not counted on both nodes.
         for name, total in self._cpu_sums.items():
             hour.series[name][index] = total / self._sample_count
         return number % SLOT_COUNT

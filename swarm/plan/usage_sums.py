@@ -90,7 +90,7 @@ def choose_steps(since: float, until: float | None, step_s: int, series_count: i
 
 
 def is_valid_sample(sample: NodeSample) -> bool:
-    """Return True if a node's sample is within its bounds. One node must not be able to spoil the sums of the others."""
+    """Return True if a node's sample is within bounds. A bad value from one node must not corrupt the cluster's sums."""
     cores = [sample.machine.cpus, sample.machine.cpu_capacity]
     cores += [value for service in sample.services for value in (service.cpus, service.cpu_limit)]
     sizes = [value for service in sample.services for value in (service.memory_bytes, service.memory_limit_bytes)]

@@ -18,7 +18,7 @@ from swarm.ports.volumes.disk_reserve import measure_disk
 T = TypeVar("T")
 
 THREADS_MAX = 2
-"""The number of threads that work on the files. They compete with the event loop for the interpreter."""
+"""The maximum number of threads that work on the files. It is low because they compete with the event loop for the GIL."""
 
 
 class LogFiles(Protocol):
@@ -41,7 +41,7 @@ class LogFiles(Protocol):
         ...
 
     def commit(self, name: str, final_name: str) -> None:
-        """Make a file durable under its final name. After a crash, that name has either all of the content or no file."""
+        """Sync a file and rename it atomically. After a crash, `final_name` is either complete or absent."""
         ...
 
     def remove(self, name: str) -> None:
@@ -54,7 +54,7 @@ class LogFiles(Protocol):
 
 
 class DiskLogFiles:
-    """`LogFiles` in a directory that is created for the first file. Its parent must exist."""
+    """`LogFiles` in a directory that is created when the first file is written. Its parent must exist."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory

@@ -352,7 +352,10 @@ class Agent(TaskAccessHandlers):
         return None if task is None else task.stored.task.lease
 
     def _find_log_owner(self, id: TaskId) -> LogOwner | None:
-        """Describe a task whose output is to be kept. The output of a one-off task lasts as long as its record."""
+        """Return the `LogOwner` of a task, or None if its output should not be kept.
+
+        The output of a one-off task is not kept, because it is deleted together with the task's record.
+        """
         task = self._tasks.known.get(id)
         if task is None or task.stored.task.one_off is not None or self._leaving:
             return None

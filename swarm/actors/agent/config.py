@@ -59,7 +59,9 @@ class AgentConfig:
     log_files: LogFiles | None = field(default=None, kw_only=True)
     """The directory for the output of removed tasks, or None to keep nothing."""
     get_version: Callable[[], int] = field(default=lambda: VERSION, kw_only=True)
-    """A function that returns the protocol version that the node reports, which a hold lowers."""
+    """A function that returns the protocol version that the node reports. During an upgrade hold, it is the previous
+    version.
+    """
 
     def build_workload(self, stored: StoredTask, description: NodeDescription, files_dir: str) -> Workload:
         """Build the workload that the executor receives for a task. `files_dir` holds the task's secrets and configs."""

@@ -94,7 +94,11 @@ class TaskAccessHandlers(Actor):
 
     @handles(ListKeptLogs)
     def list_kept_logs(self, request: ListKeptLogs, turn: Turn[KeptLogList]) -> KeptLogList | None:
-        """Reply with the tasks that have kept output, and those that the managers may forget before it is kept."""
+        """Reply with the tasks that have kept output, and with the ended or unassigned tasks that are still on this
+        node.
+
+        The managers may delete such a task from the store before this node has copied its output.
+        """
         if self._kept_logs is None:
             return KeptLogList()
         present = [

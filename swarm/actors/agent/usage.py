@@ -55,7 +55,10 @@ class MeasuredTask:
 
 
 class CpuMeter:
-    """Converts the CPU time of tasks into the number of cores in use. A young task is averaged over `window_min_s`."""
+    """Converts the CPU time of tasks into the number of cores in use.
+
+    A task's first measurement is averaged over its lifetime, or over `window_min_s` if that is longer.
+    """
 
     def __init__(self, window_min_s: float = 0.0) -> None:
         self._window_min_s = window_min_s
@@ -176,7 +179,7 @@ class UsageCollector:
 
     async def measure_services(self) -> MeasuredServices:
         """Return the usage of each service since the last call."""
-        # A task that is not healthy yet may already be the one that uses the memory.
+        # Include starting tasks, because a task can use much memory before it becomes healthy.
         tasks = [task for task in self._tasks() if task.status.state in (TaskState.STARTING, TaskState.RUNNING)]
         measurements: dict[TaskId, TaskResourceUsage] = {}
         is_partial = False

@@ -31,7 +31,7 @@ log = logging.getLogger("swarm.agent")
 FIRST_SAMPLE_DELAY_S = 1.0
 """Seconds over which the first sample measures the machine's CPU usage."""
 MEASURE_TIMEOUT_S = 5.0
-"""Seconds that the agent has to measure the services. After that, the sample has only the machine."""
+"""The timeout in seconds for measuring the services. If it expires, the sample has only the machine's usage."""
 
 
 class UsageRecorder(Actor):

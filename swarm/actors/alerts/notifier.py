@@ -186,7 +186,7 @@ class AlertNotifier(OperatorApiActor):
 
 
 def _find_conditions(view: StoreView, batch: delivery.AlertBatch, now: Instant) -> dict[str, Condition]:
-    """Return the `conditions` argument of `build_alert_request`."""
+    """Return the current conditions of the batch's firing alerts and of their causes, by key, with redacted texts."""
     keys = {key for it in batch.transitions if it.is_firing for key in (it.alert.key, it.alert.cause)}
     found = filter(None, (find_condition(view, key, now) for key in sorted(keys)))
     return {it.key: evolve(it, text=make_public_text(view, ConditionKey.parse(it.key).id, it.text)) for it in found}

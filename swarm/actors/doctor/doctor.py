@@ -269,7 +269,7 @@ def list_condition_findings(
         for health in objects:
             findings += convert_conditions(health, examined_nodes.get(NodeId(health.id)))
         yield
-    return drop_repeated(findings)  # a backup that has failed and is overdue has one description
+    return drop_repeated(findings)  # a failed and overdue backup has two conditions with the same text
 
 
 async def _drop_lingering_networks(view: StoreView, examined_nodes: Sequence[ExaminedNode]) -> list[ExaminedNode]:

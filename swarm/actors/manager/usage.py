@@ -45,7 +45,7 @@ LATEST_TIMEOUT_S = 3.0
 HISTORY_TIMEOUT_S = 6.0
 """Seconds after which the nodes that have not sent their history are reported as missing."""
 SHARED_REPLY_AGE_S = 2.0
-"""Seconds for which clients share the latest usage, so that the nodes' work does not grow with their number."""
+"""Seconds for which the latest usage is cached, so that more clients do not cause more requests to the nodes."""
 
 
 class UsageReader(Actor):
@@ -135,7 +135,7 @@ class UsageReader(Actor):
     ) -> tuple[MissingNode, ...]:
         """Pass the reply of each node to `add_reply`. Return the nodes that sent nothing or only a part, sorted by name.
 
-        A node counts as silent if `add_reply` raises `SwarmError`.
+        If `add_reply` raises `SwarmError`, the node is reported as not having replied.
         """
         view = self._manager.view()
         reasons = {node.id: reason for node in nodes if (reason := find_reason_not_to_ask(node))}
@@ -146,7 +146,7 @@ class UsageReader(Actor):
                 reasons[id] = MissingReason.PARTIAL
 
         requests = {node.id: request for node in nodes if node.id not in reasons}
-        # Half the time for each attempt leaves time to go around a manager that hangs.
+        # Each attempt gets half of the timeout, which leaves time to retry through another manager if one hangs.
         silent = await ask_nodes(self._manager, requests, receive, timeout_s=timeout_s / 2, total_timeout_s=timeout_s)
         reasons |= dict.fromkeys(silent, MissingReason.NO_REPLY)
         missing = [MissingNode(id, format_node_name(view, id), reason) for id, reason in reasons.items()]

@@ -352,7 +352,10 @@ class SystemPorts:
         return await threads.run_sync(state.load_usage, slots, abandon_on_cancel=True)
 
     async def save_usage(self, state: StateDir, slot: int, data: bytes) -> None:
-        """Write in a thread. An abandoned write could recreate the directory after the node has left and erased it."""
+        """Write the slot in a thread, and wait for it even if canceled.
+
+        An abandoned write could recreate the directory after the node has left the cluster and erased it.
+        """
         await threads.run_sync(state.save_usage, slot, data)
 
     async def measure_disks(self, state: StateDir, directories: Sequence[str]) -> Sequence[DiskSpace]:

@@ -1,7 +1,7 @@
 """Implements the part of `swarm node fence` that concerns the node's volumes.
 
-The leader decides what may be restored, and its restores are in the store. So the command can be interrupted at any
-point, and a second run joins whatever the first has started.
+The leader decides what may be restored, and records each restore in the store. The command can therefore be interrupted
+at any point, and a second run waits for the restores that the first one started.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def _describe_outcome(source: RecoverySource, restores: bool) -> str:
 
 
 def print_next_steps(name: str, volumes: Sequence[AffectedVolume]) -> None:
-    """Tell the operator how to bring back the volumes that a fence alone does not."""
+    """Print how to recover the volumes that fencing alone does not recover."""
     _warn_about_older_copies(volumes)
     _print_advice(volumes)
     if restorable := [it.source.volume for it in volumes if it.source.is_restorable]:
@@ -90,13 +90,13 @@ def recover_volumes(
 ) -> None:
     """Restore a fenced node's volumes that have no copy, and wait until the services of all replaced volumes are ready.
 
-    A volume that cannot be replaced does not hold back the others, but makes the command fail in the end.
+    If a volume cannot be replaced, the others are still recovered, and the command then exits with an error.
     """
     hint = f"run `swarm node fence {name} --restore` again to continue"
     _warn_about_older_copies(volumes)
     restores: dict[str, RestoreView] = {}
     failed: list[str] = []
-    # Only what the operator has been shown is restored. All downloads start before the first is followed.
+    # Restore only the volumes that were listed to the operator. Start all downloads before waiting for any.
     for volume in (it.source.volume for it in volumes if it.source.is_restorable):
         result = _start_restore(context, RestoreFencedVolume(node.id, volume), wait, hint)
         if result.error is not None and result.error.code is ErrorCode.PRECONDITION:
@@ -159,6 +159,9 @@ def _wait_for_services(context: Context, node: Node, missing: Collection[str], w
 
 
 def _was_on_node(view: VolumeView, node: Node) -> bool:
-    """Return whether the node has or had the volume's primary directory. Its last report outlasts the replacement."""
+    """Return whether the node has or had the volume's primary directory.
+
+    The node's last directory report remains in the store after the volume has been replaced.
+    """
     reported = (it for it in view.volume.directories if it.node_id == node.id)
     return node.id in view.volume.nodes or any(it.marker.role is DirectoryRole.PRIMARY for it in reported)

@@ -1,4 +1,4 @@
-"""Finds out how this machine reaches the nodes, so that the commands of steps run as they are printed."""
+"""Looks up the nodes' SSH destinations, so that the commands printed for a `Step` can be run from this machine."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ LOOKUP_TIMEOUT_S = 5.0
 
 
 def find_servers(context: Context, steps: Iterable[Step]) -> dict[str, Destination | None]:
-    """Return the `servers` argument of `format_step_command` for these steps. This needs no leader, and cannot fail.
+    """Return the result of `load_servers`, or an empty mapping if none of the steps runs on a node.
 
-    A node that this machine has not set up is reached by its name.
+    This needs no leader, and ignores failed requests. A node that is not in the result is reached by its name.
     """
     return load_servers(context) if any(step.on for step in steps) else {}
 
 
 def load_servers(context: Context) -> dict[str, Destination | None]:
-    """Return the `servers` argument of `format_step_command` for any step."""
+    """Return the known SSH destinations by node name, for `format_step_command`. The value is None for this machine."""
     servers: dict[str, Destination | None] = {}
     with suppress(SwarmError):
         status = context.ask_or_raise(GetNodeStatus(), LOOKUP_TIMEOUT_S)
@@ -38,7 +38,7 @@ def load_servers(context: Context) -> dict[str, Destination | None]:
         names = build_node_names(nodes)
         name = user_logins.load_login(context.socket.removeprefix(CONTEXT_SCHEME)).name if is_login else LOCAL_CONTEXT
         recorded = ssh_records.load_record(name, status.cluster_id).nodes
-        # Such a name is not the server's own: it is shared with another node, or would lead to this machine.
+        # Use the address if SSH cannot use the node's name: several nodes share the hostname, or it is `localhost`.
         unnamed = (
             it for it in nodes if names[it.id] != it.description.hostname or names[it.id].startswith("localhost")
         )

@@ -75,7 +75,7 @@ def list_alerts(context: Context, includes_resolved: bool, now: float) -> None:
 
 
 def _build_alert_rows(now: float, alerts: Iterable[Alert]) -> Iterator[tuple[str, ...]]:
-    """Yield a row for each alert. Those that a firing alert explains are indented beneath it."""
+    """Yield a row for each alert. An alert that is caused by another firing alert is indented beneath it."""
     alerts = list(alerts)
     effects: dict[str, list[Alert]] = {it.key: [] for it in alerts if it.is_firing and not it.cause}
     for alert in alerts:

@@ -153,7 +153,10 @@ def _examine_without_leader(context: Context) -> ExaminationProgress | None:
 
 
 def _examine_manager(context: Context) -> TimedNodeFacts | ExaminationFailure:
-    """Return the measurements of the manager that answers. It refuses them to a login."""
+    """Run the checks on the connected manager and return its measurements, or the failure.
+
+    The manager denies this request to a user who is connected through a login.
+    """
     asked_at = Instant(wall_seconds())
     try:
         facts = context.ask_or_raise(ExamineNode(), LOCAL_DAEMON_TIMEOUT_S)
@@ -163,7 +166,7 @@ def _examine_manager(context: Context) -> TimedNodeFacts | ExaminationFailure:
 
 
 def _group_findings(findings: Iterable[Finding]) -> list[list[Incident[Finding]]]:
-    """Return the incidents in the order of the report, with suggestions last. Those that differ only by node share a list."""
+    """Return the incidents in report order, with suggestions last. Incidents that differ only by node are grouped."""
     groups: dict[tuple[str, str, object], list[Incident[Finding]]] = {}
     for incident in sorted(group_by_cause(findings), key=_is_suggestion):
         cause = incident.cause
@@ -186,7 +189,7 @@ def _format_findings(findings: Sequence[Finding], servers: Mapping[str, Destinat
     for index, same in enumerate(_group_findings(findings)):
         same.sort(key=lambda it: it.cause.node)
         first, *others = [it.cause for it in same]
-        # The text of a condition names its object.
+        # A condition's text already names its object, so it needs no node prefix.
         place = "" if first.effect and not first.service else _format_node_names([it.cause.node for it in same])
         title = " for ".join(filter(None, ("suggestion" if _is_suggestion(same[0]) else "", place)))
         steps = _list_steps(first)

@@ -99,7 +99,10 @@ def show_stats(
 
 
 def _resolve_services(context: Context, services: Iterable[str]) -> dict[str, SwarmError | None]:
-    """Return the services' names, each with the error if it does not exist. A removed service still has a history."""
+    """Map each service's name to None, or to the NOT_FOUND error if the service does not exist.
+
+    The error is not raised here, because a removed service may still have a usage history.
+    """
     names: dict[str, SwarmError | None] = {}
     for who in services:
         try:
@@ -114,7 +117,7 @@ def _resolve_services(context: Context, services: Iterable[str]) -> dict[str, Sw
 def _check_replies(
     wanted: dict[str, SwarmError | None], measured: Collection[str], missing_nodes: Iterable[MissingNode]
 ) -> None:
-    """Say what the output lacks. Exit if a wanted service neither exists nor was measured."""
+    """Warn about missing nodes and services. Exit if a requested service neither exists nor was measured."""
     output.warn(f"node {output.sanitize(node.name)} {MISSING_TEXTS[node.reason]}" for node in missing_nodes)
     for name, error in wanted.items():
         if name not in measured:

@@ -116,7 +116,7 @@ class RunFilter:
         self._has_output = False
         is_open = self._run is not None and self._run.is_open
         self.is_forgotten = not is_open and run_number - 1 not in self._iterations.values()
-        """Whether the run has no tasks and gets none, so that only the nodes may still have its output."""
+        """Whether the run is not open and has no tasks in the store. Any remaining output is in the nodes' kept logs."""
         if run_number < 1:
             self.require_output()
 
@@ -124,7 +124,7 @@ class RunFilter:
         """Return whether a task that has output belongs to the run."""
         if task_id not in self._iterations:  # the task was created after the last lookup, or has been deleted
             self._iterations.update(self._fetch_task_iterations())
-        # A leader that sends the output of deleted tasks also knows how to select the run.
+        # Accept a task that is not in the store: a leader that sends its output has already filtered by run.
         is_in_run = self._iterations.setdefault(task_id, self._number - 1) == self._number - 1
         self._has_output |= is_in_run
         return is_in_run

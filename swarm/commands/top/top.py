@@ -155,7 +155,7 @@ class _TopApp:
         yield ""
         try:
             link = await daemon.get_link()
-            # If a node or a volume is the cause, the scheduler would only repeat it.
+            # If a node or a volume is the cause, the scheduler's explanation would only repeat the incident.
             if kind is TopList.SERVICES and not any(it.view in ("nodes", "volumes") for it in incidents):
                 explanation = await link.ask(ExplainService(row.id), timeout_s=DAEMON_REQUEST_TIMEOUT_S)
                 for line in _format_placement_reasons(group_explanations(explanation)):

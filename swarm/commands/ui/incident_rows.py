@@ -36,7 +36,7 @@ class IncidentRow:
     """The description of the cause."""
     tone: Tone
     view: str
-    """The name of the page's view that has the cause's object, or empty if none has."""
+    """The name of the view that lists the cause's object, or empty if there is no such view."""
     rows: tuple[str, ...]
     """The row IDs of the objects concerned, beginning with that of the cause."""
     effects: tuple[str, ...]
@@ -48,7 +48,7 @@ class IncidentRow:
 
 
 def build_incident_rows(health_by_row: Mapping[str, ObjectHealth], servers: Servers) -> list[IncidentRow]:
-    """Return the incidents, worst first. The conditions of an older leader have no keys, and form none."""
+    """Return the incidents, most severe first. Conditions without a key, which an older leader sends, are ignored."""
     found = [(it, id) for id, health in health_by_row.items() for it in health.conditions if it.key and is_problem(it)]
     row_ids = {condition.key: id for condition, id in found}
     return [

@@ -173,7 +173,7 @@ class AlertRow:
     """The name of the page's tab that lists the object that the alert is about."""
     subject: str
     row: str = ""
-    """The ID by which an incident refers to the object."""
+    """The object's row ID, as it appears in `IncidentRow.rows`."""
 
 
 DisplayRow: TypeAlias = ServiceRow | ReleaseRow | TaskRow | NodeRow | EventRow | AlertRow

@@ -245,8 +245,9 @@ def build_history_document(revisions: Iterable[Revision], names: Mapping[NodeId,
 
 
 def build_log_document(item: LogItem, text: str = "") -> dict[str, Any] | None:
-    """Convert a line of output, or a note, to a JSON object for the page. Return None for a line without `text`, which
-    only older nodes send.
+    """Convert a line of output, or a note, to a JSON object for the page.
+
+    Return None if the line does not contain `text`. Only older nodes, which do not filter, send such lines.
     """
     line = item.line
     if line is None:

@@ -21,7 +21,7 @@ def build_task_usage_document(usage: TaskUsage) -> dict[str, Any]:
 
 
 def build_machine_document(usage: NodeUsage) -> dict[str, Any]:
-    """Return the usage and the capacity of a node. Its fullest disk stands for all."""
+    """Return the usage and the capacity of a node. Only its fullest disk is included."""
     machine = usage.machine
     document = {
         "id": usage.node_id,

@@ -39,7 +39,7 @@ _INACTIVE_FILE_KEYS = ("inactive_file", "total_inactive_file")
 @define
 class _Container:
     groups: TaskCgroups
-    """The container's cgroups. There are no directories if this process cannot see them."""
+    """The container's cgroups. `directories` is empty if they are not visible to this process."""
     process: ProcessId | None
     read_at: float
 

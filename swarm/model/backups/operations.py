@@ -113,8 +113,8 @@ class BackupOperation:
     member_volumes: Shown[tuple[str, ...]] = field(default=(), metadata=since(Feature.MEMBERS))
     """The `Backup.member_volumes` of the snapshot that a started backup writes, or that a restore reads."""
     fenced_node: Shown[NodeId] = field(default=NO_NODE, metadata=ungated("an older leader checks it like any restore"))
-    """For a restore that `swarm node fence --restore` has started, the fenced node. The restore is abandoned if newer
-    data appears before its swap.
+    """The fenced node, if `swarm node fence --restore` started this restore. The restore is abandoned if newer data
+    appears before the volumes are swapped.
     """
 
     @property

@@ -119,11 +119,12 @@ class Step:
     """One thing that an operator can do about a condition."""
 
     text: Redacted[str]
-    """A sentence that says what the step does and what it loses. Empty if the command speaks for itself."""
+    """A sentence that says what the step does and what data it loses. Empty if the command needs no explanation."""
     command: Redacted[str] = ""
     """One shell command, or empty."""
     on: Shown[str] = ""
-    """The name of the node on which the command runs as root, or empty if it runs wherever there is a login.
+    """The name of the node on which to run the command as root, or empty if any machine that is logged in to the
+    cluster can run it. `incidents.format_step_command` wraps the command in `ssh` where necessary.
 
     `incidents.format_step_command` makes it a command for a workstation.
     """
@@ -159,7 +160,7 @@ class Condition:
     key: Shown[str] = field(default="", metadata=ungated("each condition is then displayed by itself"))
     """The kind and the object's ID, as in `node-down/ID`."""
     cause: Shown[str] = field(default="", metadata=ungated("each condition is then displayed by itself"))
-    """The key of the condition that explains this one and has no cause itself, or empty."""
+    """The key of this condition's root cause, or empty if no other condition explains it."""
     effect: Shown[Effect | None] = field(default=None, metadata=ungated("`text` says the same"))
     steps: Shown[tuple[Step, ...]] = field(default=(), metadata=ungated("`remedy` is then the only advice"))
     """What to do, safest first."""

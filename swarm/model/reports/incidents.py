@@ -1,4 +1,4 @@
-"""Groups conditions by their cause, and words the result for everything that displays it. Pure.
+"""Groups conditions by their cause, and formats the result for display. Pure.
 
 An *incident* is a condition that nothing else explains, together with the conditions that it causes. The leader finds
 the causes (`plan/conditions/causes.py`), and clients only group by them.
@@ -16,7 +16,7 @@ from swarm.model.reports.conditions import Effect, Level, Step, SubjectType
 from swarm.model.ssh import Destination
 
 INCIDENT_LINES_MAX = 12
-"""The number of lines in which a cause, its effects and three steps fit."""
+"""The target length of an incident in lines. It has room for a cause, its effects and three steps."""
 NAMES_PER_EFFECT_MAX = 6
 _LEVEL_ORDER: dict[str, int] = {level: index for index, level in enumerate(Level)}
 
@@ -53,7 +53,8 @@ class Incident(Generic[R]):
 
 
 def group_by_cause(reports: Iterable[R]) -> list[Incident[R]]:
-    """Return the incidents, most severe first. Among equals, backups come last, and many effects before few.
+    """Return the incidents, most severe first. Within a level, backups come last, and incidents with more effects come
+    first.
 
     Each report is in exactly one incident. A report whose cause is missing or has a cause of its own is an incident by
     itself, because the objects are evaluated at slightly different times.

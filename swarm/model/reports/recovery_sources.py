@@ -20,7 +20,7 @@ class RecoveryKind(StrEnum):
     BACKUP = "backup"
     """`swarm node fence --restore` restores a backup."""
     OTHER_DATA = "other-data"
-    """Other nodes have data that a restore would replace: further primaries, or members that are no majority."""
+    """Other nodes have data that a restore would replace: other primaries, or members without a ready majority."""
     NONE = "none"
 
 
@@ -37,9 +37,11 @@ class RecoverySource:
     backup: Shown[str] = ""
     """For BACKUP, the `Backup.id`."""
     obstacle: Redacted[str] = ""
-    """The reason why a fence does not use the copy or the backup, followed by the operator's choices. Usually empty."""
+    """The reason why fencing the node does not use the copy or the backup, followed by the operator's options. Empty if
+    there is no obstacle.
+    """
     newer_backup_at: Shown[Instant] = NEVER
-    """For COPY, the time of the newest backup if the copy is older. A fence fails over to the copy all the same."""
+    """For COPY, the time of the newest backup if it is newer than the copy. Fencing still fails over to the copy."""
 
     @property
     def is_restorable(self) -> bool:

@@ -1,6 +1,6 @@
-"""Decides how long a webhook's alerts may wait for each other, so that one incident is one message. Pure.
+"""Decides how long to delay a webhook's alerts, so that one incident is reported in one message. Pure.
 
-Every transition is still delivered, in order. A transition that may wait is sent with the next one that may not.
+Every transition is still delivered, in order. As soon as one is due, the delayed ones are sent with it.
 """
 
 from __future__ import annotations
@@ -17,15 +17,19 @@ from swarm.plan.conditions.members import MAJORITY_LOST
 OUTAGE_KINDS = frozenset({AlertKind.SERVICE_DOWN.value, MAJORITY_LOST})
 """The alerts that mean that a service does not work at all."""
 EFFECT_HOLD_S = 3600.0
-"""Seconds for which a further alert of a known incident waits for the next message."""
+"""The longest delay in seconds for a further alert of an incident that was already reported."""
 OUTAGE_SPREAD_S = 300.0
-"""Seconds after a reported outage in which those of its dependents are no news. Any other outage is sent at once."""
+"""Seconds after a reported outage during which further outages of the same incident may be delayed. Any other outage is
+sent at once.
+"""
 RESOLUTION_HOLD_S = 120.0
-"""Seconds for which a resolution waits for the other alerts of its incident. A node is ready before its services are."""
+"""Seconds for which a resolution is delayed so that the incident's other alerts can resolve too. A node becomes ready
+before its services do.
+"""
 
 
 def find_delivery_time(view: StoreView, webhook: Webhook) -> Instant:
-    """Return the time at which the webhook's pending transitions must be sent. It is NEVER if none may wait."""
+    """Return the time at which the webhook's pending transitions are due. `NEVER`, which is in the past, means at once."""
     if not webhook.holds_effects or webhook.restored_on:
         return NEVER
     firing: dict[str, list[Alert]] = {}
@@ -39,7 +43,7 @@ def find_delivery_time(view: StoreView, webhook: Webhook) -> Instant:
 def _find_due_time(transition: AlertTransition, firing: Iterable[Alert], webhook: Webhook) -> Instant:
     """Return the time until which a transition may wait. `firing` holds the firing alerts of its incident."""
     alert, known = transition.alert, [it for it in firing if it.fired_number <= webhook.cursor]
-    # What did not fit into the last request follows at once.
+    # Do not delay a new incident, or a transition that did not fit into the last request.
     if not known or transition.at < webhook.delivered_at:
         return NEVER
     if alert.fired_number <= webhook.cursor:

@@ -48,8 +48,8 @@ class WebhookRequest:
 def build_alert_request(cluster_id: str, batch: AlertBatch, conditions: Mapping[str, Condition] = {}) -> WebhookRequest:
     """Return the request that delivers a batch of transitions, or that announces a restore.
 
-    `conditions` has the current conditions of the firing alerts and of their causes by key, with texts that may leave
-    the cluster.
+    `conditions` has the current conditions of the firing alerts and of their causes, by key. Their texts must already
+    be redacted, because they are sent outside the cluster.
     """
     if batch.restored_on:
         line = (
@@ -80,7 +80,7 @@ def escape_chat_text(text: str) -> str:
 
 
 def _format_lines(transitions: Sequence[AlertTransition], conditions: Mapping[str, Condition]) -> list[str]:
-    """Return an entry per incident or resolution while the message is short enough, and a line that counts the rest."""
+    """Return an entry for each incident or resolution that fits in the message, and a line that counts the omitted alerts."""
     groups: dict[object, list[AlertTransition]] = {}
     for each in transitions:
         is_grouped = each.is_firing and each.alert.is_firing and each.alert.incident in conditions

@@ -52,11 +52,11 @@ TAKEOVER_DELAY_S = 10.0
 the nodes have found the leader.
 """
 PLANNED_OUTAGE_GRACE_S = 300.0
-"""The least grace period of a problem that a planned reboot or shutdown explains. It covers the services' start."""
+"""The minimum grace period of a problem caused by a planned reboot or shutdown. It gives the services time to start."""
 JOIN_WINDOW_S = 5.0
-"""Seconds after a node's alert has fired in which the outages that it explains fire too, without their grace period."""
+"""For this many seconds after a node's alert fires, the outages that it causes fire without a grace period."""
 _OUTAGES_KEY = f"outages/{SCOPE_PREFIX}"
-"""The key that stands for all outages whose grace period is running."""
+"""A dirty key that expands to the keys of all outage conditions that have a running timer."""
 
 
 @define
@@ -67,7 +67,7 @@ class _Timers:
     revision: int = 0
     healthy_since: Instant | None = None
     is_planned: bool = False
-    """Whether a planned absence has explained the problem at some time."""
+    """Whether a planned reboot or shutdown has been a cause of the problem at any time."""
 
 
 @define
@@ -111,7 +111,7 @@ class AlertsPlanner:
             key = f"{AlertKind.SERVICE_DOWN}/{object.service_id}"
             if _is_unhealthy(event.before) != _is_unhealthy(event.after):
                 return key, f"{TASKS_UNHEALTHY}/{object.service_id}"
-            # A restart in place makes no failure record, which would mark the service.
+            # A restart in place creates no failure record, so nothing else marks `tasks-failing` as dirty.
             if (
                 isinstance(event.before, Task)
                 and event.before.status.in_place_restarts != object.status.in_place_restarts
@@ -221,7 +221,7 @@ def _fire_alert(
 
 
 def make_public_text(view: StoreView, object_id: str, text: str) -> str:
-    """Return a condition's text as it may leave the cluster, which it does without passing the filter for users' replies."""
+    """Redact a condition's text for use outside the cluster. Alerts bypass the redaction that is applied to users' replies."""
     probes = filter(None, (task.status.failed_probe for task in view.tasks_of_service(ServiceId(object_id))))
     return sanitize_alert_text(redact_mount_passwords(omit_probe_output(text, probes)))
 

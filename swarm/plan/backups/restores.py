@@ -208,10 +208,13 @@ def _find_obstacle(view: StoreView, operation: BackupOperation) -> str:
 
 
 def _describe_newer_source(view: StoreView, operation: BackupOperation, now: Instant) -> str:
-    """Return why a restore that a fence has started is no longer the best that is left, or an empty string."""
+    """Return why a restore started by `swarm node fence --restore` must be abandoned, or an empty string.
+
+    It is abandoned if the node has returned, or if the backup is no longer the volume's best recovery source.
+    """
     if not operation.fenced_node:
         return ""
-    # A node that went down again was back in between, and may have newer data.
+    # If the node's state changed after the restore began, the node was up in between and may have newer data.
     node = view.node(operation.fenced_node)
     if node is not None and (not is_fenced(node) or node.status.since > operation.created_at):
         return f"node {format_node_name(view, node.id)} has returned"

@@ -25,11 +25,13 @@ TOKEN_EXPIRING = "token-expiring"
 DAY_S = 86_400.0
 TOKEN_WARNING_S = 14 * DAY_S
 TOKEN_WARNING_RATIO_MAX = 1 / 3
-"""The largest part of a token's lifetime during which it is reported."""
+"""The maximum fraction of a token's lifetime during which its coming expiry is reported."""
 TOKEN_LIFETIME_MIN_S = 7 * DAY_S
 """The lifetime up to which a token counts as temporary, and is meant to expire."""
 EXPIRED_TOKEN_REPORT_S = 7 * DAY_S
-"""Seconds for which an expired token is still reported. Resolving the alert at the expiry would look like a repair."""
+"""Seconds for which an expired token is still reported. If the alert resolved at the expiry, the problem would appear
+to be fixed.
+"""
 
 
 @condition("excess-privileges", SERVICE, Check.ACCESS)
@@ -138,7 +140,8 @@ def _get_warning_time(token: AccessToken) -> Instant:
 def _is_relied_on(token: AccessToken, user: User, now: Instant) -> bool:
     """Return True if something may break when the token expires, or has recently broken.
 
-    A token is replaced once a later one for the same purpose is in use, and it has not been used since that was created.
+    A token counts as replaced if another token with the same description expires later, has been used, and was created
+    after this token's last use.
     """
     is_temporary = round(token.expires_at - token.created_at) <= TOKEN_LIFETIME_MIN_S
     if is_temporary or not token.last_used_at or now >= token.expires_at + EXPIRED_TOKEN_REPORT_S:

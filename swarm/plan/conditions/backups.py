@@ -66,12 +66,15 @@ def assess_target(view: StoreView, health: BackupHealth, now: Instant) -> Iterat
 
 
 def get_target_object_id(target: str) -> str:
-    """Return the ID of the backups under which the conditions of a whole target are reported."""
+    """Return the object ID under which the conditions of a whole target are reported: that of its cluster state repository."""
     return build_repository_id(target, CLUSTER_REPOSITORY)
 
 
 def list_failing_repositories(view: StoreView, target_name: str) -> list[BackupRepository]:
-    """Return a target's repositories whose last backup has failed, is retried, and is not explained by a lost node."""
+    """Return a target's repositories whose last backup failed and will be retried.
+
+    A repository is omitted if one of its volumes is on a node that is not ready, which would explain the failure.
+    """
     target = view.backups.get_target(target_name)
     if target is None or target.is_read_only:
         return []

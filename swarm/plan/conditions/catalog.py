@@ -108,7 +108,7 @@ def assess_object(view: StoreView, key: ObjectKey, now: Instant, kind: str = "")
 
 
 def sort_conditions(conditions: Iterable[Condition]) -> tuple[Condition, ...]:
-    """Return the conditions, most severe first, and then by kind. The order of declaration depends on the imports."""
+    """Return the conditions sorted by severity and then by kind, so that the result does not depend on the import order."""
     return tuple(sorted(conditions, key=lambda it: (_LEVEL_ORDER[it.level], it.kind)))
 
 

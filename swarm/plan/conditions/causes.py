@@ -1,8 +1,8 @@
 """Finds the condition that explains another one, so that an incident is reported once. Pure.
 
-A condition has *suspects*: the conditions of the objects on which it depends right now, such as the node of a task that
-does not run. The first suspect that holds explains it, and may have a cause of its own. Only facts in the store name a
-suspect; that two problems began together does not.
+A condition's *suspects* are its possible causes: the conditions of the objects on which it currently depends, such as
+the node of a task that is not running. The first suspect that has a problem is the cause, and may have a cause of its
+own. Suspects come only from dependencies recorded in the store, never from two problems having begun at the same time.
 
     node-down <- volume-lost <- service-down of db <- service-down of a worker that waits for db
 """
@@ -53,7 +53,7 @@ class Explanation:
     """The root cause of a condition, and whether a planned reboot or shutdown is involved."""
 
     root: ConditionKey | None = None
-    """The last cause that is worth reporting, or None if the condition is its own cause."""
+    """The last condition in the chain of causes that is not pending, or None if there is none."""
     is_planned: bool = False
     """Whether the condition depends on a node that is away for a planned reboot or shutdown."""
 
@@ -78,7 +78,8 @@ class CauseFinder:
                 return Explanation(root, is_planned)
             key, problem = suspect, found
             seen.add(key)
-            # A pending condition is not displayed, but it leads on: a service that waits for its volume is pending.
+            # A pending condition is not displayed, so it cannot be the root, but its own cause can. For example, a
+            # service that waits for its volume is pending.
             if problem.level is not Level.PENDING:
                 root = key
 
@@ -97,7 +98,7 @@ class CauseFinder:
 
 
 def _suspect_nodes(view: StoreView, ids: Iterable[NodeId], runtime: str = "docker") -> Iterator[ConditionKey]:
-    """Yield what keeps these nodes from doing their work, if anything does."""
+    """Yield the conditions that may keep these nodes from working: `node-down`, `disk-low` and `runtime-down`."""
     nodes = list(filter(None, map(view.node, dict.fromkeys(ids))))
     for node in nodes:
         if node.status.state is not NodeState.READY or is_absence_planned(node):
@@ -109,12 +110,12 @@ def _suspect_nodes(view: StoreView, ids: Iterable[NodeId], runtime: str = "docke
 
 
 def _suspect_disks(nodes: Iterable[Node | None]) -> Iterator[ConditionKey]:
-    """Yield the nodes' full disks. One that is only nearly full has broken nothing yet."""
+    """Yield `disk-low` for each node with a full disk. A disk that is only nearly full causes no failures."""
     return (ConditionKey("disk-low", it.id) for it in nodes if it and any(map(is_full, it.description.low_disks)))
 
 
 def _list_last_placed_tasks(view: StoreView, service: Service) -> list[Task]:
-    """Return for each slot its newest task, or the one before if the newest has found no node."""
+    """Return each slot's newest task that was assigned to a node, or an unassigned task if the slot has no other."""
     last: dict[object, Task] = {}
     for task in view.tasks_of_service(service.id):
         if task.desired is not TaskState.REMOVE and (task.node_id or task.slot not in last):
@@ -123,13 +124,13 @@ def _list_last_placed_tasks(view: StoreView, service: Service) -> list[Task]:
 
 
 def list_node_suspects(view: StoreView, service: Service) -> Iterator[ConditionKey]:
-    """Yield what keeps the nodes of a service's tasks from working, even if the tasks still count as running."""
+    """Yield the suspects among the nodes of a service's tasks, even if the tasks are still reported as running."""
     ids = (task.node_id for task in _list_last_placed_tasks(view, service))
     return _suspect_nodes(view, ids, service.spec.task.runtime_kind)
 
 
 def _suspect_missing_tasks(view: StoreView, service: Service, problem: Problem, now: Instant) -> Iterator[ConditionKey]:
-    """Yield the suspects of a service that lacks working tasks: its nodes, its volumes, and then its programs."""
+    """Yield the suspects of a service that lacks working tasks: its nodes, its volumes, and then its tasks' own failures."""
     spec, tasks = service.spec, _list_last_placed_tasks(view, service)
     names = sorted({name for task in tasks for name in expand_volume_names(spec, service.id, task.slot)})
     homes = [id for volume in filter(None, map(view.volumes.get_by_name, names)) for id in volume.nodes]
@@ -161,7 +162,7 @@ def _suspect_failing_tasks(view: StoreView, service: Service, problem: Problem, 
 
 
 def _runs_failed_release(view: StoreView, service: Service, stack: str) -> bool:
-    """Return True if the stack's last release has failed at this service, and has left it as it failed."""
+    """Return True if the stack's last release failed at this service, and the service still runs the failed revision."""
     release = find_failed_release(view, stack) if stack else None
     if release is None or release.failed_service != service.spec.name or release.result is ReleaseResult.ROLLED_BACK:
         return False
@@ -175,7 +176,10 @@ def _runs_failed_release(view: StoreView, service: Service, stack: str) -> bool:
 
 
 def _suspect_paused_update(view: StoreView, service: Service, problem: Problem, now: Instant) -> Iterator[ConditionKey]:
-    """Yield the release, whose steps undo the update. Repairing any other cause would leave the update paused."""
+    """Yield `release-failed` if the paused update belongs to a failed release, whose steps undo the update.
+
+    There are no other suspects, because fixing any other cause would leave the update paused.
+    """
     if _runs_failed_release(view, service, stack := service.spec.labels.get(STACK_LABEL, "")):
         yield ConditionKey("release-failed", stack)
 

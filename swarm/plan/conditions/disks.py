@@ -17,11 +17,13 @@ FREE_BYTES_SUFFICIENT = 10 << 30
 """The free space at which a disk is never nearly full, however large it is."""
 FREE_INODE_RATIO_MIN = 0.05
 FULL_BYTES, FULL_RATIO, FULL_INODES = 64 << 20, 0.01, 100
-"""A disk is full with less free space than both of these limits, or with fewer free inodes."""
+"""A disk is full if its free space is below both `FULL_BYTES` and `FULL_RATIO` of its size, or if its free inodes are
+below both `FULL_INODES` and `FULL_RATIO` of all inodes.
+"""
 RECOVERY_FACTOR = 1.25
 """The factor by which a nearly full disk must exceed the thresholds to recover, so that it does not flap around them."""
 FULL_RECOVERY_FACTOR = 4.0
-"""The same factor for a full disk, on which a few deleted files make a large difference."""
+"""The equivalent of `RECOVERY_FACTOR` for a full disk. It is larger, because deleting a few files crosses the threshold."""
 
 
 def select_low_disks(measured: Iterable[DiskSpace], reported: Iterable[DiskSpace]) -> tuple[DiskSpace, ...]:

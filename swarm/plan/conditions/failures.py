@@ -1,11 +1,11 @@
 """Declares the condition of a service whose tasks keep failing. Pure.
 
-Failures that follow each other within an hour form a *series*. Those within one minute count as one *round*, so neither
-many replicas that fail together nor a few quick restarts are a repetition. The third round raises the alert, which lasts
-until the series ends: when the service has been quiet for much longer than usual, or when its tasks are updated.
+Failures that are at most an hour apart form a *series*. Failures within one minute count as one *round*, so that many
+replicas failing together, or a few quick restarts, count only once. The third round raises the alert, which lasts until
+the series ends: when no task has failed for much longer than the usual interval, or when the tasks are updated.
 
-Failures that a deploy, an absent node or another alert explains raise no alert. A kill for lack of memory always counts,
-because none of those would say that the service needs more memory.
+Failures that are explained by a deploy, an absent node or another alert raise no alert. An out-of-memory kill always
+counts, because nothing else would tell the operator that the service needs more memory.
 """
 
 from __future__ import annotations
@@ -37,13 +37,13 @@ ROUNDS_TO_ALERT = 3
 SERIES_GAP_MAX_S = 3600.0
 QUIET_MIN_S = 600.0
 QUIET_FACTOR = 6
-"""The multiple of a series' usual pause for which a service must be quiet before its alert is resolved."""
+"""The alert is resolved once no task has failed for this many times the median interval between rounds."""
 EXACT_COUNT_MAX = 4
-"""The number of failures up to which the store has them all. Of more, it may keep only some."""
+"""The largest failure count that is known to be exact. Beyond it, the store may not have kept every failure."""
 SETTLE_S = 120.0
-"""Seconds after a deploy or an outage in which tasks may still fail because what they need is starting."""
+"""Seconds after a deploy or an outage during which tasks may still fail because their dependencies are starting."""
 ASSUMED_ABSENCE_S = 300.0
-"""Seconds before a node's last change of state in which it may have been away. A reboot takes less."""
+"""Seconds for which a node is assumed to have been absent before its last state change. A reboot takes less time."""
 CRASH_LOOP_GRACE_S = 180.0
 """Seconds after which a fast crash loop raises the alert, even if the store keeps too few of its failures for a series."""
 
@@ -71,7 +71,7 @@ def assess_failures(view: StoreView, service: Service, now: Instant) -> Evaluati
         if now - recent[-1].at <= _compute_quiet_period_s(list_rounds(recent)):
             return _describe_failures(service, recent, grace_s=0.0)
         return Healthy("the service's tasks no longer fail")
-    # The unexplained failures are a repetition.
+    # The failures without a known cause span enough rounds to raise the alert.
     periods = list(_list_disturbances(view, service))
     unexplained = [it for it in recent if it.is_out_of_memory or not any(a <= it.at <= b for a, b in periods)]
     if len(list_rounds(series := select_series(unexplained, now))) >= ROUNDS_TO_ALERT:
@@ -124,9 +124,9 @@ def _compute_quiet_period_s(rounds: Sequence[Instant]) -> float:
 
 
 def _list_recent_failures(view: StoreView, service: Service, now: Instant) -> Sequence[Failure]:
-    """Return the current series of failures of the tasks that run what the service declares, oldest first.
+    """Return the current series of failures, oldest first. Only tasks with the service's current task spec count.
 
-    The records outlive their tasks, but arrive late and are rate-limited, so the stored tasks are read too.
+    Failure records outlive their tasks, but arrive late and are rate-limited, so the stored tasks are read too.
     """
     found: dict[str, tuple[RevisionNumber, Failure]] = {
         it.id: (it.revision, Failure(it.at, it.exit_code, it.is_out_of_memory))
@@ -177,7 +177,7 @@ def _list_disturbances(view: StoreView, service: Service) -> Iterator[tuple[floa
     needed = {service.spec.name, *(it.service for it in service.spec.after)}
     for alert in view.alerts.all():
         if alert.kind == AlertKind.SERVICE_DOWN and alert.object_id in ids:
-            # A service that stays down must not silence those that are not known to need it.
+            # If a service stays down, it suppresses alerts indefinitely only for itself and its declared dependents.
             limit = math.inf if alert.name in needed else alert.fired_at + PLANNED_ABSENCE_GRACE_S
             yield alert.fired_at - SETTLE_S, limit if alert.is_firing else min(limit, alert.resolved_at)
 

@@ -9,9 +9,11 @@ from swarm.model.specs import MemorySpace
 
 AVAILABLE_RATIO_MIN = 0.1
 AVAILABLE_BYTES_SUFFICIENT = 1 << 30
-"""The available memory at which a node is never short of it, however large the node is."""
+"""A node with at least this much available memory is never reported, however large its total memory is."""
 RECOVERY_FACTOR = 1.5
-"""The factor by which a node must exceed the threshold to recover. Memory use varies more than a disk's."""
+"""The factor by which available memory must exceed the threshold for a node to recover. It is larger than the factor
+for disks, because memory usage fluctuates more.
+"""
 
 
 def select_low_memory(measured: MemorySpace | None, reported: MemorySpace | None) -> MemorySpace | None:

@@ -13,9 +13,13 @@ from swarm.plan.conditions.rules import Evaluation, Healthy, Problem, condition
 from swarm.plan.conditions.subjects import NODE
 
 MEMORY_GRACE_S = 120.0
-"""Seconds for which a node must be short of memory. An update that runs old and new tasks together takes less."""
+"""Seconds for which a node must be short of memory before the alert fires. An update that runs old and new tasks
+together takes less time.
+"""
 MEMORY_HOLD_S = 300.0
-"""Seconds for which a node must have enough memory again. Killing a task that leaks frees memory only for a while."""
+"""Seconds for which a node must have enough memory before the alert is resolved. Killing a task that leaks memory helps
+only temporarily.
+"""
 
 
 @condition("memory-low", NODE, Check.MEMORY, alert=Feature.EARLY_WARNINGS)

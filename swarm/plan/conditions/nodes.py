@@ -57,7 +57,7 @@ def assess_reachability(view: StoreView, node: Node, now: Instant) -> Evaluation
     text = f"node {format_node_name(view, node.id)} is {state}"
     if is_absence_planned(node):
         text, grace_s = f"{text} after a planned shutdown", PLANNED_ABSENCE_GRACE_S
-    # The message says how long the node had been silent when it was marked, which misleads later.
+    # The status message says how long the node had been silent when its state changed, so it becomes outdated.
     is_old = status.since and now - status.since >= STALE_MESSAGE_S and status.message
     text = append_reason(text, f"it was lost {format_span(now - status.since)} ago" if is_old else status.message)
     return Problem(level, state, text, f"swarm status || {START_COMMAND}", grace_s=grace_s, since=status.since)
@@ -80,7 +80,9 @@ def assess_runtimes(view: StoreView, node: Node, now: Instant) -> Iterator[Probl
 
 
 def list_failed_runtimes(view: StoreView, node: Node) -> list[str]:
-    """Return the runtimes that a reachable node needs and that do not respond. A host without an engine needs none."""
+    """Return the unresponsive runtimes that the node's tasks use. The list is empty if the node is unreachable or
+    shutting down.
+    """
     failed = (*node.description.silent, *node.description.stalled)
     if not failed or node.status.state.is_unreachable or node.description.is_shutting_down:
         return []

@@ -44,7 +44,7 @@ class Problem:
     since: Instant | None = None
     """The start of the problem as estimated from the store, or None. A new leader counts the grace period from it."""
     effect: str = ""
-    """The state that is displayed beneath the problem's cause. The default is the label."""
+    """The `Effect.state` to display when this problem is listed beneath its cause. If empty, the label is used."""
 
 
 @frozen

@@ -1,7 +1,8 @@
 """Decides what an operator should do about a condition. Pure.
 
-The steps come safest first, and each says what it loses. They are alternatives: the first that helps is the last. Every
-command is complete, and has no placeholder. A condition without an entry here has its remedy as its only step.
+The steps are ordered safest first, and each says what data it loses. They are alternatives: the operator stops after
+the first one that helps. Commands contain no placeholders. For a condition that is not in `_STEPS`, the steps are the
+lines of its remedy.
 """
 
 from __future__ import annotations
@@ -40,12 +41,12 @@ LISTED_VOLUMES_MAX = 4
 
 
 def list_steps(view: StoreView, kind: str, object: object, now: Instant) -> tuple[Step, ...]:
-    """Return the steps for a condition of this kind that the object has, or none if the remedy says it all."""
+    """Return the steps for the object's condition of this kind, or an empty tuple if the kind has only a remedy."""
     return tuple(_STEPS[kind](view, object, now)) if kind in _STEPS else ()
 
 
 def convert_remedy(remedy: str, on: str = "") -> tuple[Step, ...]:
-    """Return a step for each line of a remedy that is run on the node `on`, or anywhere if that is empty."""
+    """Return a step for each line of a remedy. `on` is the node on which to run the commands, or empty for any machine."""
     return tuple([Step("", line, on) for line in remedy.splitlines()])
 
 
@@ -162,7 +163,7 @@ def _advise_on_paused_update(view: StoreView, service: Service, now: Instant) ->
 
 
 def _offer_rollback(view: StoreView, service: Service, now: Instant) -> Iterator[Step]:
-    """Yield the step that returns to the service's previous tasks, if those were replaced recently and not by a rollback."""
+    """Yield a rollback step if the service's task spec changed recently, unless that change was itself a rollback."""
     target = None if service.previous is None else view.revision(service.id, service.previous)
     if target is None or target.spec.task == service.spec.task:
         return

@@ -22,9 +22,10 @@ _RUNTIME_EFFECTS = frozenset({Check.RUNTIME, Check.NOTE, Check.OFFER, Check.NAME
 def link_findings(
     view: StoreView, findings: Iterable[Finding], examined_nodes: Sequence[ExaminedNode], now: Instant
 ) -> list[Finding]:
-    """Return the findings, with the causes of those that probes have found.
+    """Return the findings, with `cause` set on each probe result that a condition explains.
 
-    A probe's finding that has the key of a condition stands for that condition, and gets its level and steps.
+    A probe result that already has a condition's key reports that same condition, so it gets the condition's level and
+    steps instead.
     """
     causes, nodes = CauseFinder(view, now), {it.name: it for it in examined_nodes}
     linked = []

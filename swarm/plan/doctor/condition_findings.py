@@ -46,7 +46,7 @@ def _is_found_by_examination(condition: Condition, examined: ExaminedNode) -> bo
 
 
 def drop_repeated(findings: Sequence[Finding]) -> list[Finding]:
-    """Return the first finding with each description."""
+    """Return the findings without duplicates, which have the same node, text and remedy. The first one is kept."""
     first: dict[tuple[str, ...], Finding] = {}
     for finding in findings:
         first.setdefault((finding.node, finding.text, finding.remedy), finding)

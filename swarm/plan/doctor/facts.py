@@ -44,7 +44,7 @@ class Finding:
     effect: Shown[Effect | None] = field(default=None, metadata=ungated("`text` says the same"))
     steps: Shown[tuple[Step, ...]] = field(default=(), metadata=ungated("`remedy` is then the only advice"))
     service: Shown[str] = field(default="", metadata=ungated("`text` names it"))
-    """The name of the service whose tasks a probe has found not to work, or empty."""
+    """The name of the service whose tasks failed a probe, or empty."""
 
 
 @frozen

@@ -72,7 +72,7 @@ class ExaminedNode:
     ) -> Finding:
         """Return a finding for this node, with a remedy to be run on the node itself.
 
-        `kind` is the node's condition that the finding stands for, if any.
+        `kind` is the kind of the node condition that reports the same problem, if there is one.
         """
         key = f"{kind}/{self.node.id}" if kind else ""
         return Finding(check, text, remedy, self.name, on=self.name, is_suggestion=is_suggestion, key=key)

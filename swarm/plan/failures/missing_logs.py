@@ -28,7 +28,7 @@ def format_names(names: Iterable[str]) -> str:
 def describe_missing_kept_output(
     view: StoreView, replies: Mapping[NodeId, KeptLogList | None], start: float, now: float
 ) -> list[str]:
-    """Return notes on the nodes that did not reply, or have lost output of removed tasks that was written after `start`."""
+    """Return notes about the nodes that did not reply, and those that lost kept output written after `start`."""
     start = max(start, now - RETENTION_S)
     silent = [
         format_node_name(view, node.id)
@@ -53,7 +53,7 @@ def describe_expired_output(
     """Return a note if a search or a time range reaches back further than nodes keep output, and otherwise an empty string."""
     horizon = now - RETENTION_S
     start = until if since is None else since
-    reaches_back = is_search if start is None else start < horizon - 60  # not for `--since 7d`
+    reaches_back = is_search if start is None else start < horizon - 60  # the margin exempts `--since 7d`
     if reaches_back and any(service.created_at < horizon for service in services):
         return f"the output of removed tasks is kept for only {RETENTION_DAYS} days"
     return ""

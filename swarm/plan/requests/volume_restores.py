@@ -127,8 +127,9 @@ def start_fenced_restore(
 ) -> tuple[str, Transaction]:
     """Return the ID of the restore that replaces a volume of a fenced node, and the transaction that creates it.
 
-    The request may be repeated: it joins a confirmed restore of the volume. The ID is empty if the volume has left the
-    node, or fails over to a copy. Raises PRECONDITION if the backup may not be the newest data.
+    The request is idempotent: if a confirmed restore of the volume is in progress, its ID is returned. The ID is empty
+    if the volume is no longer on the node, or fails over to a copy. Raises PRECONDITION if the backup might not be the
+    newest data.
     """
     node = find_node(view, who)
     if not is_fenced(node):

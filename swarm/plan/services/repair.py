@@ -121,8 +121,9 @@ def compute_repair(ctx: ServiceContext, slot: Slot) -> SlotRepair:
 
 
 def _is_move_replacement(ctx: ServiceContext, task: Task) -> bool:
-    """Return True if a task in the slot of a moving task is its replacement, or a restart of that replacement. A site's
-    old version is restarted for another reason: to serve until the new one is ready.
+    """Return True if a task in the slot of a moving task is its replacement, or a restart of that replacement.
+
+    A restart of the last good version does not count. Its purpose is to keep serving until the new version is ready.
     """
     return task.origin in _MOVE_ORIGINS or (task.origin is TaskOrigin.RESTART and not is_last_good_version(ctx, task))
 

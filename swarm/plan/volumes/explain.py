@@ -149,7 +149,7 @@ def _is_confirmed_restore(operation: BackupOperation) -> bool:
 
 
 def _add_failover_state(view: StoreView, volume: Volume, node: Node | None, loss: VolumeLoss) -> VolumeLoss:
-    """Return the loss of a volume that has a copy, with what its failover waits for."""
+    """Return `loss`, for a volume that has a copy, updated with the reason why the failover has not happened yet."""
     if volume.homes[0].is_given_up if node is None else is_fenced(node):
         return VolumeLoss(loss.text, "")
     if node is None:

@@ -60,7 +60,7 @@ def get_recorded_lineage(view: StoreView, backup: Backup, name: str) -> str:
 
 
 def has_other_lineage(view: StoreView, backup: Backup, name: str) -> bool:
-    """Return whether the volume has data, and the backup holds other data under its name."""
+    """Return whether the volume has data, and the backup holds data of a different lineage under the volume's name."""
     volume, recorded = view.volumes.get_by_name(name), get_recorded_lineage(view, backup, name)
     if volume is None or not volume.homes:
         return False

@@ -1,13 +1,14 @@
 """Decides what can replace the data of a node that is lost, or might be. Pure.
 
-`swarm node fence`, `node rm`, `what-if` and all advice use this one answer. The first source that applies is chosen:
+`swarm node fence`, `node rm`, `what-if` and all advice texts use this module. It chooses the first source that applies:
 
 1. A majority of members, which loses nothing.
 2. A copy of all volumes that are used together, on a node that is not down. A fence fails over to it.
 3. Data that is in use on other nodes, such as that of a surviving member. It is never restored over.
 4. The newest undamaged backup of the volume's current data.
 
-A backup is restored without further questions only if the cluster knows of nothing newer. Otherwise it has an obstacle.
+A backup is restored automatically only if the cluster knows of no newer data. Otherwise, `RecoverySource.obstacle`
+gives the reason.
 """
 
 from __future__ import annotations
@@ -37,7 +38,9 @@ from swarm.plan.volumes.uncovered import find_relocation_obstacle
 from swarm.plan.volumes.usage import find_used_group, has_data
 
 SAME_TIME_S = 1.0
-"""Seconds by which a copy and a backup may differ and still be of one snapshot, as when the copy was uploaded."""
+"""The largest difference in seconds at which a copy and a backup count as the same snapshot, as when the backup was
+made from the copy.
+"""
 
 
 def list_recovery_sources(view: StoreView, node_id: NodeId, now: Instant) -> tuple[RecoverySource, ...]:
@@ -91,7 +94,9 @@ def _format_nodes(view: StoreView, nodes: Iterable[Node]) -> str:
 
 
 def _find_copy(view: StoreView, group: Sequence[Volume], node_id: NodeId) -> VolumeReplica | None:
-    """Return the copy to which the group fails over, or None. A node that has yet to reach a new leader still counts."""
+    """Return the copy to which the group fails over, or None. A copy counts even if its node is still reconnecting to a
+    new leader.
+    """
     if any(volume.nodes != [node_id] for volume in group):
         return None
     nodes = ((copy, view.node(copy.node_id)) for copy in find_common_replicas(group))
@@ -119,7 +124,9 @@ def _find_backup(view: StoreView, name: str, now: Instant | None) -> Backup | No
 def _describe_newer_data(
     view: StoreView, group: Sequence[Volume], holders: Sequence[Node], backup: Backup, node_id: NodeId
 ) -> Iterator[str]:
-    """Yield the data that is newer than the backup, and that a restore would pass over or contradict."""
+    """Yield a description of each piece of data that is newer than the backup, and that a restore would ignore or
+    conflict with.
+    """
     for node in holders:
         name = format_node_name(view, node.id)
         yield f"{name}, which is down, has newer data; bring it back, or fence it too"

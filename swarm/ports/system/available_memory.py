@@ -22,7 +22,9 @@ def measure_memory() -> MemorySpace | None:
 
 
 def read_memory(proc: str, groups: Iterable[str]) -> MemorySpace:
-    """Read the host's memory, and lower it to what the cgroup directories `groups` allow, as the node's capacity is."""
+    """Read the host's memory, capped by the limits of the cgroup directories `groups`. The node's capacity is capped
+    likewise.
+    """
     host = _read_counters(f"{proc}/meminfo")
     size_bytes, available_bytes = host["MemTotal:"] << 10, host["MemAvailable:"] << 10
     # ZFS gives its cache back on demand, but the kernel does not count it as available.

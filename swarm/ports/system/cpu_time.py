@@ -7,7 +7,7 @@ from swarm.ports.storage import disk
 from swarm.ports.system.task_usage import CLOCK_TICKS_PER_S
 
 _BUSY_FIELDS = (1, 2, 3, 6, 7)
-"""The positions of user, nice, system, irq and softirq in the first line of /proc/stat. Guests are part of user."""
+"""The positions of user, nice, system, irq and softirq in the first line of /proc/stat. User time includes guest time."""
 
 
 @frozen

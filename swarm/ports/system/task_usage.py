@@ -36,7 +36,8 @@ finds the inactive page cache in `memory.stat`.
 def find_container_cgroups(cgroup_paths: str, container_id: str, root: str = "/sys/fs/cgroup") -> TaskCgroups:
     """Return the cgroups that account for a container, given /proc/PID/cgroup of one of its processes.
 
-    There are none unless all are visible here. The process may have moved into a child, as systemd in a container does.
+    The result has no directories unless all of them are visible to this process. If the container's process has moved
+    to a child cgroup, as systemd does, the container's own cgroup is still returned.
     """
     hierarchies: dict[str, str] = {}
     for line in cgroup_paths.splitlines():

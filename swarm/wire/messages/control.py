@@ -99,7 +99,9 @@ class SlotExplanation:
     requirements are listed first.
     """
     is_volume_lost: Shown[bool] = field(default=False, metadata=ungated("`text` says the same"))
-    """Whether the node of the task's volumes is down, and that node's steps are all the advice that there is."""
+    """Whether the task's volumes are on nodes that are down, and `swarm node fence --restore` can recover them all. The
+    client then shows the node's steps instead of `advice`.
+    """
 
 
 @frozen
@@ -114,7 +116,9 @@ class ServiceExplanation:
     """The most recent autoscaling steps of the service, newest first."""
     routes: Shown[tuple[RouteStatus, ...]] = ()
     conditions: Shown[tuple[Condition, ...]] = field(default=(), metadata=ungated("`notes` has their texts"))
-    """The conditions of the service and its volumes, and their causes. `notes` repeats the texts of the former."""
+    """The conditions of the service and its volumes, and their causes. `notes` repeats the texts of the service's and
+    volumes' own conditions for older clients.
+    """
 
 
 @frozen
@@ -525,7 +529,7 @@ class FollowLogs(Subscribe[LogItem]):
     text: str = ""
     """The text that a line must contain to be included. Older nodes send all lines, so the reader filters again."""
     notes_deletions: bool = False
-    """Whether to begin with a note if some of the requested output has been deleted, or its service has."""
+    """Whether to begin with a note if some of the requested output has been deleted, or if the service has been removed."""
     run: int = 0
     """The number of the job run to include, or 0. It overrides `task_ids`. Older leaders ignore both."""
     until: Instant | None = field(default=None, metadata=since_feature(Feature.KEPT_LOGS))

@@ -41,7 +41,7 @@ _STREAMS = {stream.encode(): stream for stream in Stream}
 
 @frozen
 class BlockHeader:
-    """The description of a block, and its place in its file."""
+    """A block's position in its file, time range and line counts."""
 
     offset: int
     size_bytes: int

@@ -1,8 +1,9 @@
 """Copies a task's output to a file just before the task is removed, and deletes files by age and size.
 
-Keeping is best effort: whatever goes wrong, the removal continues within `KEEP_TIMEOUT_S`. A file gets its name only when
-it is complete, and before the executor deletes the original. After a crash the removal is repeated, and copies only what
-is newer than the task's last file. Readers apply the same rule, so they see each line once.
+The copy is best effort: whatever goes wrong, the removal continues within `KEEP_TIMEOUT_S`. A file is renamed to its
+final name once it is complete, before the executor deletes the original output. After a crash the removal is repeated,
+and copies only the lines that are newer than the task's last file. Readers skip the executor's older lines in the same
+way, so they see each line once.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from swarm.ports.log_files import LogFiles
 log = logging.getLogger("swarm.logs")
 
 COPY_TIMEOUT_S = 15.0
-"""Seconds for copying all of a task's output. After that, only its last lines are added."""
+"""The time limit in seconds for copying a task's output. If it expires, the copy skips to the last lines."""
 LAST_LINES = 1000
 LAST_LINES_BYTES_MAX = 1 << 20
 LAST_LINES_TIMEOUT_S = 3.0
@@ -68,7 +69,7 @@ class LogKeeper:
 
     # --- reading ---------------------------------------------------------------------------------------------------
     async def list_tasks(self, present: Iterable[LogOwner], wanted: KeptLogFilter) -> KeptLogList:
-        """Return the wanted tasks among those with kept output and those in `present`."""
+        """Return the tasks that match `wanted`, among those with kept output and those in `present`."""
         await self._loaded.wait()
         return await self.files.run(partial(kept_logs.list_kept_logs, tuple(self._kept), present, wanted))
 
@@ -81,7 +82,7 @@ class LogKeeper:
         return sorted(found, key=lambda file: (file.end_ms, file.owner.task_id))
 
     def forget(self, missing: Collection[KeptFile]) -> None:
-        """Drop files from the catalog that an administrator has deleted."""
+        """Remove files from the catalog after they were found to be missing from the disk."""
         self._kept.difference_update(missing)
 
     # --- keeping ---------------------------------------------------------------------------------------------------
@@ -187,8 +188,10 @@ class LogKeeper:
 
 
 class _LastLines:
-    """The newest `LAST_LINES_BYTES_MAX` of a task's last lines. The copy so far ends with `copied_lines` lines that have
-    the timestamp `copied_at`.
+    """A buffer for a task's last lines, which drops the oldest ones when it exceeds `LAST_LINES_BYTES_MAX`.
+
+    `copied_at` is the last timestamp that was already copied, and `copied_lines` is the number of copied lines with
+    that timestamp.
     """
 
     def __init__(self, copied_at: float, copied_lines: int) -> None:
@@ -261,7 +264,9 @@ class _FileWriter:
         return False
 
     async def copy_last_lines(self, controller: Controller, options: LogOptions) -> bool:
-        """Add the end of the output, which matters most, after a gap. Return True if that succeeded."""
+        """Append the task's last lines after an incomplete copy, preceded by a gap marker. Return True if they were
+        read to the end.
+        """
         await self.flush()
         last, has_end = _LastLines(self.last_at, self._lines_at_last), False
         with trio.move_on_after(LAST_LINES_TIMEOUT_S) as reading, suppress(ExecutorError):

@@ -23,11 +23,13 @@ from swarm.ports.log_files import LogFiles
 
 TaskItem: TypeAlias = tuple[TaskId, LogLine]
 _SKIPPED_BLOCK = LogLine(Stream.STDOUT, b"", Instant(-math.inf), LineEnd.PIECE)
-"""An item that stands for work without output, so that a batch also ends while nothing matches."""
+"""A placeholder for work that produced no output. It lets `read_batch` return regularly even if no line matches."""
 
 
 class KeptOutputReader:
-    """A single read of removed tasks' log files. `options.tail` covers them all, and `options.follow` is ignored."""
+    """A single read of removed tasks' log files. `options.tail` applies to their combined output, and `options.follow`
+    is ignored.
+    """
 
     def __init__(self, files: LogFiles, kept: Sequence[KeptFile], options: LogOptions, until: Instant | None) -> None:
         self.problems: set[str] = set()
@@ -77,7 +79,10 @@ class KeptOutputReader:
                 excess -= count
 
     def _find_tail_start(self, tail: int) -> float:
-        """Return a time after which there are at least `tail` lines, or all lines, and few more. Reads only headers."""
+        """Return the time from which to read in order to get the last `tail` lines.
+
+        Only block headers are read, so the range may include some earlier lines too.
+        """
         newest: list[tuple[float, int]] = []
         lines = 0
         for file in sorted(self._list_files(), key=attrgetter("end_ms"), reverse=True):

@@ -36,7 +36,7 @@ is told that it may have missed some.
 STREAM_SKEW_S = 1.0
 """Seconds by which an executor may return stdout and stderr out of order."""
 TAIL_TRIM_ITEMS = 64
-"""The number of items beyond twice the tail at which the older ones are dropped."""
+"""The buffer for a tail is trimmed when it holds twice the requested number of lines plus this many items."""
 
 
 class LogReaders:
@@ -44,7 +44,7 @@ class LogReaders:
 
     def __init__(self) -> None:
         self.overtaken: set[TaskId] = set()
-        """The tasks whose removal has continued although they still have readers."""
+        """The tasks that still had log readers when `DRAIN_TIMEOUT_S` expired and their removal went ahead."""
         self._reading: Counter[TaskId] = Counter()
         self._reader_left = trio.Event()
 
@@ -97,7 +97,8 @@ async def send_logs(
         if options.follow and options.joined and order.sources:
             nursery.start_soon(_send_caught_up_marker, sink, order, request.task_ids[0], node_id)
         for id, (executor, workload) in tasks.items():
-            # The reader counts from the same step that found the files, or a whole copy could go unnoticed in between.
+            # Register the reader before the next checkpoint. Otherwise the task could be copied and removed after
+            # `find_files` returned, and its output would be missed.
             tracking = ExitStack()
             tracking.enter_context(readers.track_reader(id))
             send = next(forwarders).send_task_output
@@ -127,7 +128,7 @@ class _LogForwarder:
     errors: set[str]
     """The reasons why output could not be read, which all forwarders of a stream share."""
     _continued: set[tuple[TaskId, Stream]] = field(factory=set, init=False)
-    """The outputs whose last item was a piece of a long line."""
+    """The task ID and stream of each long line that has been sent only in part."""
 
     async def send_kept_output(self, keeper: LogKeeper, kept: Sequence[KeptFile]) -> None:
         """Send the output in these files."""
@@ -148,7 +149,10 @@ class _LogForwarder:
         readers: LogReaders,
         tracking: ExitStack,
     ) -> None:
-        """Send the output that the executor has for a task after `kept_until`, the end of its file. Then close `tracking`."""
+        """Send a task's output from its executor, and then close `tracking`.
+
+        `kept_until` is the end time of the task's kept output, if it has any. Earlier lines are skipped.
+        """
         id, options = workload.task_id, self.request.options
         if kept_until is not None:  # between the copy and the removal, the executor has the same lines as the file
             options = evolve(options, since=max(options.since or NEVER, kept_until))

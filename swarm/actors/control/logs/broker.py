@@ -5,7 +5,8 @@ nothing is buffered beyond the stream windows. Existing lines are sent in timest
 lines as they arrive. If a node is unreachable, the subscriber gets a notice and the logs from the other nodes. In
 follow mode, the node's logs resume after the last line sent once the node is back.
 
-The output of tasks that the store has forgotten comes through one more reader for each node that has kept some (`kept.py`).
+The output of tasks that were deleted from the store is read by one additional reader for each node that has kept some
+(`kept.py`).
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ RESUME_DELAY_MAX_S = 16.0
 DELETION_NOTES_MAX = 5
 """The maximum number of a stack's services for which a reader is told that output was deleted."""
 FOLLOWED_KEPT_LINES_MAX = 1000
-"""The number of lines of removed tasks, per node, with which a follower begins unless it asks for others."""
+"""The default number of lines of removed tasks that each node sends at the start of a subscription in follow mode."""
 _RESUMABLE_CODES = frozenset({ErrorCode.UNAVAILABLE, ErrorCode.ACTOR_DIED})
 """Error codes meaning that the node is unreachable or its daemon has stopped, although its tasks may still be logging."""
 
@@ -99,7 +100,7 @@ class _LogTarget:
     run: int = 0
     """The number of the job run to which the subscription is restricted, or 0."""
     not_found: SwarmError | None = None
-    """If the store has nothing by the requested name, the error for the case that no node has kept anything either."""
+    """The error to raise if no node has kept output under the requested name. None if the store knows the name."""
     asked: set[TaskId] = field(factory=set)
     over: trio.Event = field(factory=trio.Event)
     """An event that is set when the log readers should stop waiting for unreachable nodes to return."""
@@ -220,7 +221,10 @@ class LogBroker(Actor):
     async def _find_kept_output(
         self, view: StoreView, tasks: Collection[Task], target: _LogTarget, request: FollowLogs
     ) -> _KeptOutput:
-        """Ask the nodes for the subscription's ended tasks. Raises NOT_FOUND if nobody knows the requested name."""
+        """Ask the nodes for the subscription's ended tasks.
+
+        Raises NOT_FOUND if neither the store nor any node knows the requested name.
+        """
         wanted = target.build_kept_filter(view, request)
         if wanted is None:
             return _KeptOutput()

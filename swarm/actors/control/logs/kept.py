@@ -23,13 +23,15 @@ from swarm.wire.messages.node import ListKeptLogs
 NODE_TIMEOUT_S = 3.0
 TOTAL_TIMEOUT_S = 15.0
 BRIEF_TIMEOUT_S = 0.5
-"""The total for a request for only the last lines, which a hung node must not hold up."""
+"""The total timeout in seconds if only the last lines are requested. A hung node must not delay such a request."""
 
 
 async def list_kept_logs(
     links: NodeLinks, nodes: Collection[Node], wanted: KeptLogFilter, *, is_brief: bool
 ) -> dict[NodeId, KeptLogList | None]:
-    """Return the reply of each of these nodes that keeps output, or None for one that is not ready or does not reply."""
+    """Return the reply of each node whose version supports kept output. It is None if the node is not ready or does not
+    reply.
+    """
     keepers = [node for node in nodes if node.description.version >= Feature.KEPT_LOGS]
     replies: dict[NodeId, KeptLogList | None] = {node.id: None for node in keepers}
     pending = (node.id for node in keepers if node.status.state is NodeState.READY)

@@ -101,7 +101,10 @@ def _list_conditions(view: StoreView, service: Service, tasks: Iterable[Task], n
 def _add_causes(
     view: StoreView, service: Service, conditions: Sequence[Condition], now: Instant
 ) -> tuple[Condition, ...]:
-    """Return the conditions that are worth showing, and their causes in other objects. The routes speak for themselves."""
+    """Return the conditions to display, preceded by their causes in other objects.
+
+    Pending conditions and route failures are omitted unless they have a cause. Routes are reported separately.
+    """
     shown = [it for it in conditions if it.cause or (it.level != Level.PENDING and it.kind != ROUTE_FAILED)]
     causes = sorted({it.cause for it in shown} - {it.key for it in shown})
     own_command = SERVICE.command.format(quote_for_shell(service.spec.name))
@@ -198,7 +201,9 @@ def _explain_slot(
 
 
 def _is_covered_by_fence(view: StoreView, spec: ServiceSpec, task: Task, now: Instant) -> bool:
-    """Return True if the task's volumes are on nodes that are down, and a fence can use a copy or a backup of each."""
+    """Return True if all of the task's volumes are on nodes that are down, and `swarm node fence --restore` can recover
+    each from a copy or a backup.
+    """
     volumes = filter(None, map(view.volumes.get_by_name, expand_volume_names(spec, task.service_id, task.slot)))
     homes = [(volume, view.node(id)) for volume in volumes for id in volume.nodes]
     sources = [

@@ -91,7 +91,7 @@ class LoggedTasks:
             self._tasks.popitem(last=False)
 
     def render(self, task_id: str) -> dict[str, object] | None:
-        """Return the little that is known about a task as JSON, or None if the task is not remembered."""
+        """Return a minimal Engine API task object, or None if the task is not remembered."""
         if task_id not in self._tasks:
             return None
         service_id, node_id, label = self._tasks[task_id]

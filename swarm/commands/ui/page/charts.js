@@ -5,7 +5,7 @@ import { el, formatCpu, formatSize, formatTime } from "./dom.js";
 export const RANGES = { "10 min": 600, "1 h": 3600, "6 h": 21600, "24 h": 86400 };
 export const MARK_LABELS = { release: "release", restart: "restart", failure: "failed task" };
 const WIDTH = 1000, HEIGHT = 100;
-/** Samples that are more steps apart are not connected, because nothing was measured between them. */
+/** Samples more than this many steps apart are not connected, because nothing was measured between them. */
 const GAP_STEPS = 2.5;
 const HEADROOM = 1.15;
 const METRICS = {

@@ -4,7 +4,7 @@ import { el, withCommands } from "./dom.js";
 
 const COPIED_MS = 2000;
 
-/** Return a word as a POSIX shell must receive it. */
+/** Quote a word for a POSIX shell. */
 const quote = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'"'"'`)}'`);
 const makeStep = (text, ...words) => ({ text, command: ["swarm", ...words].map(quote).join(" ") });
 

@@ -13,7 +13,7 @@ const TASKS_MAX = 100;
 const WHY_MS = 3000;
 const FAILURE_LINES = 6;
 const EVENTS_MAX = 20;
-/** The logs of a service with more tasks are read only on request, because every one of them would be followed. */
+/** If a service has more tasks than this, its logs are read only on request, because every task would be followed. */
 const FOLLOWED_TASKS_MAX = 30;
 
 const link = (view, row) => el("a", { href: addressOf(view, row) }, row.name);
@@ -52,7 +52,7 @@ export class Detail {
     this.#excerpt?.stop();
   }
 
-  /** Stop the logs of a hidden page, since a browser allows a host only six connections. Read them again after that, or after a lost connection. */
+  /** Stop the logs while the page is hidden, since a browser allows only six connections per host. Restart them once the connection is live again. */
   noteConnection(state) {
     if (!this.#logs?.isStarted) return;
     if (state === "paused") this.#logs.stop();
@@ -191,7 +191,7 @@ export class Detail {
     this.#link(row);
   }
 
-  /** Show a row's state and its incidents. `problems` are shown only if it has none, and `remarks` only if it has. */
+  /** Show a row's state and its incidents, with `remarks` if it has incidents and with `problems` otherwise. */
   #showHead(row, problems, remarks = []) {
     const incidents = this.listIncidents(), texts = (incidents.length ? remarks : problems).filter(Boolean);
     this.#part("head", "", [row.state, row.tone, texts], () => [row.state ? el("p", {}, state(row, row.state)) : null, ...texts.map(buildProblem)]);
@@ -202,7 +202,7 @@ export class Detail {
     this.#part("incidents", "", incidents, () => incidents.map((incident) => buildIncident(incident, this.cluster, { openId: row.id })));
   }
 
-  /** Show the scheduler's advice beneath the incident, since its reasoning is folded. */
+  /** Show the scheduler's advice beneath the incident, because the section with its full explanation is collapsed. */
   #showAdvice(advice) {
     this.#part("advice", "", advice, () => advice.map((text) => el("p", { className: "advice" }, "To place it: ", ...withCommands(text))));
   }

@@ -169,7 +169,7 @@ function draw() {
 document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey) return;
   const isTyping = event.target === filter;
-  // The filter of the logs takes every key, except for Escape while it is empty.
+  // Shortcuts are disabled while the log filter has the focus, except for Escape when the filter is empty.
   if (!isTyping && event.target.matches("input") && (event.key !== "Escape" || event.target.value)) return;
   if (event.key === "Escape") {
     if (isTyping && filter.value) filter.value = "";

@@ -5,7 +5,7 @@ import { follow } from "./feed.js";
 
 const LINES_MAX = 1000;
 const TAIL_LINES = 200;
-/** A filter with more matches is limited to the last lines of each task, so that one letter does not transfer a week of logs. */
+/** If a filter matches more lines than this, only each task's last lines are searched, so that a one-letter filter does not transfer a week of logs. */
 const MATCHES_MAX = 5000;
 const BROAD_FILTER_TAIL_LINES = 2000;
 const TYPING_MS = 400;
@@ -18,7 +18,7 @@ export class Logs {
   #drawing = 0;
   #typing = 0;
 
-  /** `hasNames` is set if several tasks write. An excerpt shows only that many lines, and has no filter. */
+  /** `hasNames` labels each line with its task. A nonzero `excerptLines` shows only that many lines, and hides the filter. */
   constructor(id, { hasNames = false, excerptLines = 0 } = {}) {
     Object.assign(this, { id, hasNames, excerptLines });
     this.lines = el("div", { className: excerptLines ? "output" : "output tall", role: "log", tabIndex: 0, "aria-label": "Logs" });
@@ -77,7 +77,7 @@ export class Logs {
     if (item.text === undefined) return el("p", { className: "dim" }, item.error ?? item.note);
     const date = new Date(item.at * 1000), isToday = date.toDateString() === new Date().toDateString();
     const time = `${isToday ? "" : `${date.toLocaleDateString("en-GB", { day: "numeric", month: "short" })} `}${date.toLocaleTimeString("en-GB")}`;
-    // A task's name is SERVICE.SLOT.ID, of which the panel's title has the first part.
+    // A task's name is SERVICE.SLOT.ID. Show only the slot, because the panel's title already names the service.
     const prefix = this.hasNames ? `${time} .${item.task.split(".").at(-2) ?? ""} ` : `${time} `;
     const text = item.text.replace(COLORS, ""), wanted = this.filter.value;
     const parts = wanted ? text.split(wanted).flatMap((part, at) => (at ? [el("mark", {}, wanted), part] : [part])) : [text];

@@ -1,7 +1,7 @@
 // Used CPU, memory and disk: the latest values of the nodes, and the charts of a service or a node.
 //
-// The nodes keep a day of history. The samples that this page has seen itself continue it up to the present, and replace it if the leader
-// is too old to have any.
+// The nodes keep a day of history. The page appends the samples that it has collected since, and uses only those if the leader
+// is too old to provide a history.
 
 import { buildCharts, RANGES } from "./charts.js";
 import { el } from "./dom.js";
@@ -72,7 +72,7 @@ export class UsageCharts {
     for (const mark of marks) this.#marks.set(mark.id, mark);
   }
 
-  /** Mark a service's failures of the last day, most of whose tasks are gone. */
+  /** Mark a service's failures of the last day. They are read from the events, because most of the failed tasks have been deleted. */
   async loadFailures(name) {
     const { now } = this.cluster, query = new URLSearchParams({ since: Math.max(0, now - RANGES["24 h"]), until: now });
     // The charts are useful without the marks, and the page already reports a lost connection.
