@@ -2,8 +2,8 @@
 
 Two lab machines run this checkout with the sites of `_idle_services.py`. On one, the `node-usage` actor is removed. The
 other starts with a full day of history. Both are measured during the same interval: CPU time, and resident memory at its
-end. Memory is measured again after three runs of `swarm stats --since 24h`. The daemon's figures include its helper
-processes and HAProxy.
+end. Memory is measured again after three runs of `swarm stats --since 24h`. The daemon's CPU time includes its helper
+processes and HAProxy. Its memory does not, because helpers come and go, and only the daemon holds the history.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ def read_cpu_s(node: Node) -> tuple[float, float]:
 
 
 def read_resident_mb(node: Node) -> float:
-    return sum(it.resident_mb for it in list_own_processes(node))
+    return list_own_processes(node)[0].resident_mb
 
 
 def run() -> dict[str, list[float]]:
