@@ -38,7 +38,7 @@ def diagnose_without_leader(
     start = f"{START_COMMAND}; {UNLOCK_COMMAND}" if baseline.is_locked else START_COMMAND
     if lost:
         text = f"{no_leader_text}, so nothing can be changed or moved"
-        steps = _list_steps(local_node.name, lost, start, is_locked=baseline.is_locked)
+        steps = tuple(_list_steps(local_node.name, unreachable_managers, voter_count, start, baseline))
         yield Finding(Check.MANAGERS, text, start, on=lost[0], level=Level.ERROR, key=NO_LEADER_KIND, steps=steps)
     for manager in unreachable_managers:
         name = manager.name
@@ -59,14 +59,24 @@ def diagnose_without_leader(
             yield finding
 
 
-def _list_steps(survivor: str, lost: Sequence[str], start: str, *, is_locked: bool) -> tuple[Step, ...]:
-    text = "Power the managers on, or repair their network, which loses nothing. If they run, start their daemons:"
-    starts = [Step("" if index else text, start, name) for index, name in enumerate(lost[:STARTED_MANAGERS_MAX])]
+def _list_steps(
+    survivor: str, unreachable: Sequence[UnreachableManager], voter_count: int, start: str, baseline: NodeBaseline
+) -> Iterator[Step]:
+    yield Step("Do not reboot the servers that still run: their containers would not start without a leader.")
+    unlock_text = "Unlock the managers that are waiting for their key, which loses nothing:"
+    start_text = (
+        "Power the managers on, or repair their network, which loses nothing. If they run, start their daemons:"
+    )
+    shown = sorted(unreachable, key=lambda it: not it.waits_for_key)[:STARTED_MANAGERS_MAX]
+    for is_waiting, text, command in ((True, unlock_text, UNLOCK_COMMAND), (False, start_text, start)):
+        names = [it.name for it in shown if it.waits_for_key == is_waiting]
+        yield from (Step("" if index else text, command, name) for index, name in enumerate(names))
+    if voter_count - sum(not it.waits_for_key for it in unreachable) > voter_count // 2:
+        return  # The managers that still exist are a quorum.
     text = (
         f"Only if they are powered off for good, continue with {survivor} alone, and run `swarm doctor` again. This loses "
         "the changes that only they had. Never start them with their old disks, or there can be two clusters"
     )
-    text += ". Save the key that is printed first, and unlock the manager with it:" if is_locked else ":"
-    command = ("swarm unlock-key && " if is_locked else "") + "swarm stop && swarm up --force-new-cluster --detach"
-    warning = Step("Do not reboot the servers that still run: their containers would not start without a leader.")
-    return (warning, *starts, Step(text, command, survivor))
+    text += ". Save the key that is printed first, and unlock the manager with it:" if baseline.is_locked else ":"
+    command = "swarm stop && swarm up --force-new-cluster --detach"
+    yield Step(text, f"swarm unlock-key && {command}" if baseline.is_locked else command, survivor)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from attrs import evolve
 
 from swarm.model.ids import Instant, NodeId
@@ -51,3 +52,12 @@ def test_full_local_disk_is_reported_when_there_is_no_leader() -> None:
     full = evolve(FACTS, machine=MachineFacts(disk_problem="No space left on device"))
     found = diagnose_without_leader(evolve(ME, answer=TimedNodeFacts(full, NOW, NOW)), [], 1, NORM)
     assert [one.check for one in found] == [Check.MANAGERS, Check.DISK_ROOM]
+
+
+@pytest.mark.parametrize(("lost_count", "is_forced"), [(2, False), (3, True)])
+def test_cluster_is_not_forced_if_unlocking_restores_the_quorum(lost_count: int, is_forced: bool) -> None:
+    others = [UnreachableManager(f"m{it + 2}", "refused", waits_for_key=it >= lost_count) for it in range(4)]
+    cause, *_ = diagnose_without_leader(ME, others, 5, evolve(NORM, is_locked=True))
+    commands = [(step.on, step.command) for step in cause.steps if step.command]
+    assert commands[0] == (f"m{lost_count + 2}", "swarm unlock")
+    assert any("--force-new-cluster" in command for _, command in commands) == is_forced
