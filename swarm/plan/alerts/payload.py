@@ -85,10 +85,11 @@ def _format_lines(transitions: Sequence[AlertTransition], conditions: Mapping[st
     for each in transitions:
         is_grouped = each.is_firing and each.alert.is_firing and each.alert.incident in conditions
         groups.setdefault(each.alert.incident if is_grouped else each.number, []).append(each)
-    entries: list[str] = []
+    entries: dict[object, str] = {}
     size_bytes, omitted = 0, len(transitions)
     has_one_incident = sum(group[0].is_firing for group in groups.values()) == 1
-    for key, group in list(groups.items())[:MESSAGE_LINES_MAX]:
+    # Alerts that still fire get the space first, but the message keeps the order of the transitions.
+    for key, group in sorted(groups.items(), key=lambda it: not it[1][0].alert.is_firing)[:MESSAGE_LINES_MAX]:
         forms = [f"{'FIRING' if group[0].is_firing else 'RESOLVED'} {group[0].text}"]
         if isinstance(key, str):
             forms = [
@@ -98,11 +99,12 @@ def _format_lines(transitions: Sequence[AlertTransition], conditions: Mapping[st
         entry = next((form for form in forms if size_bytes + sizes[form] <= MESSAGE_BYTES_MAX), None)
         if entry is None:
             break
-        entries.append(entry)
+        entries[key] = entry
         size_bytes, omitted = size_bytes + sizes[entry], omitted - len(group)
+    lines = [entries[key] for key in groups if key in entries]
     if omitted:
-        entries.append(f"... and {omitted} more. Run: swarm alert status --all")
-    return entries
+        lines.append(f"... and {omitted} more. Run: swarm alert status --all")
+    return lines
 
 
 def _format_incident(

@@ -219,3 +219,9 @@ def test_webhooks_get_free_names_up_to_the_limit() -> None:
         build_webhook(store, "", URL, NOW)
     with pytest.raises(SwarmError, match="there is no webhook ops"):
         find_webhooks(store, ["ops"])
+
+
+def test_resolved_alerts_do_not_push_a_firing_one_out_of_the_message() -> None:
+    store = make_store(*(make_alert(it, it + 1) for it in range(1, 13, 2)), evolve(make_alert(13), text="db is down"))
+    lines = json.loads(build_alert_request("cluster", select_batch(store, WEBHOOK)).body)["message"].splitlines()
+    assert lines[-2:] == ["FIRING db is down", "... and 3 more. Run: swarm alert status --all"]
