@@ -67,8 +67,8 @@ class Alert:
     """A number that distinguishes occurrences of the problem. An occurrence with another number replaces the alert, so
     that each one is reported.
 
-    It is the number of the failed release, the number of the reason why backups are at risk, or the time at which data
-    was left behind. For other alerts it is 0.
+    It is the number of the failed release, the number of the reason why backups are at risk, the time at which data
+    was left behind or a token's warning began, or 1 for a full disk. For other alerts it is 0.
     """
     version: Shown[Version] = Version(0)
     subject: Shown[str] = field(default="", metadata=since(Feature.CONDITIONS))

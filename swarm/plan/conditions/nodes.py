@@ -115,12 +115,13 @@ def assess_disks(view: StoreView, node: Node, now: Instant) -> Evaluation:
     if not disks:
         return Healthy("the disk has enough free space again", RECOVERY_HOLD_S)
     details = truncate_node_text("; ".join(map(describe_low_disk, disks)))
-    state = "full" if any(map(is_full, disks)) else "nearly full"
+    has_full = any(map(is_full, disks))
+    state, level = ("full", Level.ERROR) if has_full else ("nearly full", Level.WARNING)
     text = f"a disk of node {format_node_name(view, node.id)} is {state}: {details}"
     path = quote_for_shell(disks[0].path)
+    remedy = f"df -h {path}; df -i {path}"
     # The report has no timestamp, so a new leader assumes that the grace period is over.
-    level = Level.ERROR if any(map(is_full, disks)) else Level.WARNING
-    return Problem(level, f"disk {state}", text, f"df -h {path}; df -i {path}", grace_s=DISK_GRACE_S, since=NEVER)
+    return Problem(level, f"disk {state}", text, remedy, grace_s=DISK_GRACE_S, since=NEVER, occurrence=int(has_full))
 
 
 @condition("ingress-down", NODE, Check.INGRESS, alert=Feature.ALERTS)

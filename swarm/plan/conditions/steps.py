@@ -33,6 +33,7 @@ from swarm.plan.formatting import format_list
 from swarm.plan.nodes.fencing import is_fenced
 from swarm.plan.nodes.leases import needs_fencing
 from swarm.plan.volumes.members import describe_other_copies
+from swarm.plan.volumes.readiness import check_restore_verification
 from swarm.plan.volumes.recovery_sources import find_recovery_source, list_recovery_sources
 
 RECENT_CHANGE_S = 86_400.0
@@ -61,7 +62,10 @@ def _advise_on_lost_node(view: StoreView, node: Node, now: Instant) -> Iterator[
     text = "Wait for the reboot, or power the server on" if is_planned else "Power the server on, or repair its network"
     command = f"{START_COMMAND}; {UNLOCK_COMMAND}" if is_locked else START_COMMAND
     if node.role is Role.MANAGER and node.manager is None and node.status.state is NodeState.DOWN:
-        yield Step("It is no longer a Raft member. Do not start it with its old disk, or there can be two clusters.")
+        yield Step(
+            "It is not a Raft member. If `--force-new-cluster` left it out, do not start it with its old disk, or there "
+            "can be two clusters. If it was only just promoted or joined, power it on, which loses nothing."
+        )
     else:
         yield Step(f"{text}, which loses nothing. If it runs, start its daemon:", command, name)
     if node.status.state is not NodeState.DOWN:
@@ -199,8 +203,13 @@ def _advise_on_release(view: StoreView, stack: Stack, now: Instant) -> Iterator[
 def _advise_on_volume(view: StoreView, volume: Volume, now: Instant) -> Iterator[Step]:
     word = quote_for_shell(volume.name)
     yield Step("See which data the nodes still have:", f"swarm volume inspect {word}")
-    is_gone = volume.copies.recovery is None and not any(not it.is_empty for it in volume.directories)
-    if is_gone and volume.homes:
+    if unconfirmed := check_restore_verification(view, volume):
+        # After a cluster restore, no directories are known until the nodes have reported.
+        if not unconfirmed.remedy:
+            yield Step("Wait for the nodes' reports, which loses nothing.")
+            return
+        yield Step("If the servers with its data still exist, start or rejoin them, which loses nothing.")
+    if volume.copies.recovery is None and volume.homes and all(it.is_empty for it in volume.directories):
         source = find_recovery_source(view, volume, volume.homes[0].node_id, now)
         if source.kind is RecoveryKind.BACKUP and not any(it.at > source.at for it in volume.copies.kept):
             text = f"Restore its {describe_recovery_source(source, now)}, which loses the writes since then:"

@@ -11,13 +11,15 @@ from hypothesis import strategies as st
 from typer.main import get_command
 
 from swarm.cli import app
+from swarm.model.alerts import Webhook
 from swarm.model.backups.operations import OperationKind
 from swarm.model.changes import Update
 from swarm.model.reports.conditions import Condition, Effect, Level, Step
 from swarm.model.reports.incidents import INCIDENT_LINES_MAX, format_details, format_step_command, group_by_cause
 from swarm.model.specs import Dependency, DiskSpace, Global
 from swarm.model.ssh import Destination
-from swarm.model.states import NodeState, TaskState
+from swarm.model.states import NodeState, Role, TaskState
+from swarm.plan.alerts.grouping import find_delivery_time
 from swarm.plan.alerts.planner import PLANNED_OUTAGE_GRACE_S
 from swarm.plan.conditions import causes, steps
 from swarm.plan.conditions.catalog import assess_object, list_objects
@@ -25,6 +27,7 @@ from swarm.plan.conditions.disks import is_full, select_low_disks
 from swarm.plan.conditions.rules import RULES
 from swarm.plan.doctor.causes import link_findings
 from swarm.plan.doctor.facts import Finding
+from swarm.plan.volumes.restore import mark_restored_volumes_unverified
 from tests.plan.conditions.incidents import GIB, INCIDENTS, IncidentWorld
 from tests.plan.world import spec
 
@@ -202,6 +205,35 @@ def test_newer_copy_on_a_second_lost_node_is_named_instead_of_a_restore() -> Non
         world.set_node(name, state=NodeState.DOWN)
     _, obstacle, remove = steps.list_steps(world.store, "node-down", world.store.node("w1"), world.now)
     assert "is on w2, which is down" in obstacle.text and "the newest data of data" in remove.text
+
+
+def test_volume_that_is_unconfirmed_after_a_cluster_restore_waits_for_its_node() -> None:
+    world = IncidentWorld()
+    world.complete(world.start())
+    world.commit(*mark_restored_volumes_unverified(world.store))
+    assert [*filter(None, list_commands(world))] == ["swarm volume inspect data"]
+    world.set_node("w1", state=NodeState.DOWN)
+    volume = world.store.volumes.get_by_name("data")
+    _, rejoin, restore = steps.list_steps(world.store, "volume-blocked", volume, world.now)
+    assert "loses nothing" in rejoin.text and restore.command == "swarm volume restore data"
+
+
+def test_worker_that_was_promoted_while_it_was_down_can_be_powered_on() -> None:
+    world = IncidentWorld()
+    world.set_node("w1", state=NodeState.DOWN)
+    node = evolve(world.store.node("w1"), role=Role.MANAGER)
+    assert "loses nothing" in steps.list_steps(world.store, "node-down", node, world.now)[0].text
+
+
+def test_disk_that_becomes_full_is_announced_at_once() -> None:
+    world = IncidentWorld()
+    world.describe_nodes("w1", low_disks=(DiskSpace("/data", 100 * GIB, 5 * GIB),))
+    world.pass_time(120)
+    webhook = Webhook("chat", "", cursor=world.store.alerts.last_number, delivered_at=world.now, holds_effects=True)
+    world.describe_nodes("w1", low_disks=(DiskSpace("/data", 100 * GIB, 0),))
+    world.pass_time(1)
+    assert [it.text for it in world.store.alerts.list_firing() if " is full" in it.text]
+    assert find_delivery_time(world.store, webhook) <= world.now
 
 
 def parse_command(words: list[str]) -> None:
