@@ -38,6 +38,8 @@ REBOOT_GRACE_S = 3600.0
 """Seconds for which a node may be marked for a reboot. By default, `swarm node reboot` gives up well before that."""
 STALE_MESSAGE_S = 60.0
 DISK_GRACE_S = 60.0
+FULL_DISK_HOLD_S = 3600.0
+"""Seconds before a full disk's alert may be replaced by that of a nearly full disk, so that the two do not alternate."""
 INGRESS_GRACE_S = 60.0
 """Seconds for which an ingress node may fail to serve routes before the alert fires. Restarting its proxy or upgrading
 its daemon takes less time.
@@ -120,8 +122,11 @@ def assess_disks(view: StoreView, node: Node, now: Instant) -> Evaluation:
     text = f"a disk of node {format_node_name(view, node.id)} is {state}: {details}"
     path = quote_for_shell(disks[0].path)
     remedy = f"df -h {path}; df -i {path}"
+    alert = view.alerts.get_firing("disk-low", node.id)
+    was_full = alert is not None and alert.occurrence > 0 and now - alert.fired_at < FULL_DISK_HOLD_S
+    occurrence, grace_s = int(has_full or was_full), DISK_GRACE_S if alert is None else 0.0
     # The report has no timestamp, so a new leader assumes that the grace period is over.
-    return Problem(level, f"disk {state}", text, remedy, grace_s=DISK_GRACE_S, since=NEVER, occurrence=int(has_full))
+    return Problem(level, f"disk {state}", text, remedy, grace_s=grace_s, since=NEVER, occurrence=occurrence)
 
 
 @condition("ingress-down", NODE, Check.INGRESS, alert=Feature.ALERTS)

@@ -208,7 +208,7 @@ def _advise_on_volume(view: StoreView, volume: Volume, now: Instant) -> Iterator
         if not unconfirmed.remedy:
             yield Step("Wait for the nodes' reports, which loses nothing.")
             return
-        yield Step("If the servers with its data still exist, start or rejoin them, which loses nothing.")
+        yield Step("If its data still exists, rejoin its node or repair its directory, which loses nothing.")
     if volume.copies.recovery is None and volume.homes and all(it.is_empty for it in volume.directories):
         source = find_recovery_source(view, volume, volume.homes[0].node_id, now)
         if source.kind is RecoveryKind.BACKUP and not any(it.at > source.at for it in volume.copies.kept):

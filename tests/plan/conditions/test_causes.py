@@ -19,6 +19,7 @@ from swarm.model.reports.incidents import INCIDENT_LINES_MAX, format_details, fo
 from swarm.model.specs import Dependency, DiskSpace, Global
 from swarm.model.ssh import Destination
 from swarm.model.states import NodeState, Role, TaskState
+from swarm.plan.alerts.delivery import list_undelivered
 from swarm.plan.alerts.grouping import find_delivery_time
 from swarm.plan.alerts.planner import PLANNED_OUTAGE_GRACE_S
 from swarm.plan.conditions import causes, steps
@@ -225,15 +226,33 @@ def test_worker_that_was_promoted_while_it_was_down_can_be_powered_on() -> None:
     assert "loses nothing" in steps.list_steps(world.store, "node-down", node, world.now)[0].text
 
 
-def test_disk_that_becomes_full_is_announced_at_once() -> None:
+def report_free_space(world, free_bytes: int, seconds: float) -> None:
+    world.describe_nodes("w1", low_disks=(DiskSpace("/data", 100 * GIB, free_bytes),))
+    world.pass_time(seconds)
+
+
+@pytest.mark.parametrize("was_healthy", [False, True])
+def test_disk_that_becomes_full_is_announced_at_once(was_healthy: bool) -> None:
     world = IncidentWorld()
-    world.describe_nodes("w1", low_disks=(DiskSpace("/data", 100 * GIB, 5 * GIB),))
-    world.pass_time(120)
+    report_free_space(world, 5 * GIB, 120)
     webhook = Webhook("chat", "", cursor=world.store.alerts.last_number, delivered_at=world.now, holds_effects=True)
-    world.describe_nodes("w1", low_disks=(DiskSpace("/data", 100 * GIB, 0),))
-    world.pass_time(1)
-    assert [it.text for it in world.store.alerts.list_firing() if " is full" in it.text]
+    if was_healthy:
+        world.describe_nodes("w1", low_disks=())
+        world.pass_time(20)
+    report_free_space(world, 0, 1)
+    assert any(it.is_firing and " is full" in it.text for it in list_undelivered(world.store, webhook))
     assert find_delivery_time(world.store, webhook) <= world.now
+
+
+def test_disk_that_keeps_filling_up_is_announced_once_an_hour() -> None:
+    world = IncidentWorld()
+    report_free_space(world, 5 * GIB, 120)
+    for free_bytes in (0, GIB) * 5:
+        report_free_space(world, free_bytes, 20)
+    world.pass_time(3700)
+    report_free_space(world, 0, 1)
+    alerts = sorted(world.store.alerts.all(), key=lambda it: it.fired_number)
+    assert [" is full" in it.text for it in alerts if it.kind == "disk-low"] == [False, True, False, True]
 
 
 def parse_command(words: list[str]) -> None:
