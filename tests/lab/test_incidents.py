@@ -22,7 +22,7 @@ from swarm.testing.daemons import wait_until
 from tests.lab.machines import Node
 from tests.lab.shop import DISK, NEEDS, RECOVERY_S, Shop, open_shop
 from tests.lab.ssh.terminal import Terminal
-from tests.lab.systems import CommandFailed, Role, SwarmWithBucket, read_instructions
+from tests.lab.systems import CommandFailed, SwarmWithBucket, read_instructions
 from tests.ports.backups.s3 import S3_PORT
 
 pytestmark = [pytest.mark.lab, pytest.mark.needs(*NEEDS, "seaweedfs")]
@@ -273,7 +273,7 @@ def test_lost_server_with_only_a_backup(operator: Operator) -> None:
     saved = {order.item for order in shop.ledger.list_confirmed()}
     wait_until(lambda: not operator.list_firing(), "the earlier alerts are resolved", RECOVERY_S)
     time.sleep(15)  # Their last message may be on its way.
-    node = shop.system.get_server(Role.DATABASE)
+    node = operator.find_server("db")
     operator.messages.clear()
     operator.lab.power_off(node.name)
     wait_until(lambda: operator.messages, "the alert arrives")
