@@ -48,6 +48,10 @@ OPERATORS = Difference(
     "An unquoted `&&`, `;`, `|` or `>` in a `command` is passed to the program as text, with a warning. Docker Compose "
     "truncates the command there"
 )
+PROFILES = Difference(
+    "A file without an enabled service is refused, and the values of disabled services are not checked",
+    ours="the file has no services, except",
+)
 DIFFERENCES = (
     NUMBERS,
     OPERATORS,
@@ -61,15 +65,15 @@ DIFFERENCES = (
     ),
     Difference("`pids_limit` can be combined with other `deploy.resources.limits`", theirs="can't set distinct values"),
     Difference("If two tmpfs mounts have the same target, the later one wins", theirs="already mounted as"),
-    Difference(
-        "A file is refused if all of its services belong to profiles and none of these profiles is enabled",
-        ours="the file has no services, except",
-    ),
+    PROFILES,
     Difference(
         "A line without a variable name in an env file is refused",
         ours="env:.* (expected|must have the form) NAME=VALUE",
     ),
-    Difference("An unknown volume option is refused instead of ignored", ours="option .* is not supported here"),
+    Difference(
+        "An unknown volume option, or `replicas` with a global mode, is refused instead of ignored",
+        ours="option .* is not supported here|cannot be used with mode global",
+    ),
     Difference(
         "A `net.*` sysctl on the host network is refused when the file is read, instead of when the container starts",
         ours="sysctl 'net[.].* cannot be set for a container on the host network",
@@ -78,7 +82,7 @@ DIFFERENCES = (
 """All intentional differences. Any other difference is a bug."""
 
 
-def parse_with_swarm(case: Case) -> Stack | ComposeError:
+def parse_with_swarm(case: Case, **variables: str) -> Stack | ComposeError:
     """Parse the case with swarm and return the stack or the error."""
     sources = [ComposeFile(name, case.files[name], DIRECTORY) for name in case.named]
 
@@ -89,7 +93,7 @@ def parse_with_swarm(case: Case) -> Stack | ComposeError:
         return case.files[name].encode()
 
     try:
-        return read_stack(NAME, sources, ENVIRONMENT, read)
+        return read_stack(NAME, sources, {**ENVIRONMENT, **variables}, read)
     except ComposeError as error:
         return error
 
@@ -104,6 +108,8 @@ def compare_with_reference(case: Case, answer: Mapping[str, Any]) -> tuple[str, 
         if isinstance(found, ComposeError):
             return "", None
         text = f"only Docker Compose refuses it: {answer['error']}"
+        if isinstance(parse_with_swarm(case, COMPOSE_PROFILES="*"), ComposeError):
+            return text, PROFILES
         return text, next((it for it in DIFFERENCES if re.search(it.theirs, answer["error"])), None)
     if isinstance(found, ComposeError):
         meant = [next((it for it in DIFFERENCES if re.search(it.ours, problem)), None) for problem in found.problems]
