@@ -121,7 +121,7 @@ def compute_repair(ctx: ServiceContext, slot: Slot) -> SlotRepair:
 
 
 def _is_move_replacement(ctx: ServiceContext, task: Task) -> bool:
-    """Return True if a task in the slot of a moving task is its replacement, or a restart of that replacement.
+    """Return True if `task` replaces the task that is moving out of its slot, or restarts that replacement.
 
     A restart of the last good version does not count. Its purpose is to keep serving until the new version is ready.
     """
