@@ -47,10 +47,12 @@ class DiskMonitor(Actor):
         self.job(self._monitor_disks)
 
     async def _monitor_disks(self) -> None:
+        # The first measurement lacks the engine's disk. Reporting it could replace that disk's alert with a milder one.
+        self._report.all_disks = await self._measure()
         while True:
+            await trio.sleep(DISK_CHECK_INTERVAL_S)
             self._report.all_disks = await self._measure()
             low_disks = select_low_disks(self._report.all_disks, self._report.disks)
             if low_disks != self._report.disks:
                 self._report.disks = low_disks
                 self._on_change()
-            await trio.sleep(DISK_CHECK_INTERVAL_S)

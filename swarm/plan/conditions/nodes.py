@@ -124,7 +124,9 @@ def assess_disks(view: StoreView, node: Node, now: Instant) -> Evaluation:
     remedy = f"df -h {path}; df -i {path}"
     alert = view.alerts.get_firing("disk-low", node.id)
     was_full = alert is not None and alert.occurrence > 0 and now - alert.fired_at < FULL_DISK_HOLD_S
-    occurrence, grace_s = int(has_full or was_full), DISK_GRACE_S if alert is None else 0.0
+    # An older leader would resolve the alert of any occurrence but 0.
+    occurrence = int(was_full or (has_full and view.versions.supports(Feature.ALERT_CAUSES)))
+    grace_s = DISK_GRACE_S if alert is None else 0.0
     # The report has no timestamp, so a new leader assumes that the grace period is over.
     return Problem(level, f"disk {state}", text, remedy, grace_s=grace_s, since=NEVER, occurrence=occurrence)
 

@@ -14,6 +14,8 @@ from swarm.cli import app
 from swarm.model.alerts import Webhook
 from swarm.model.backups.operations import OperationKind
 from swarm.model.changes import Update
+from swarm.model.features import Feature
+from swarm.model.objects import ManagerStatus
 from swarm.model.reports.conditions import Condition, Effect, Level, Step
 from swarm.model.reports.incidents import INCIDENT_LINES_MAX, format_details, format_step_command, group_by_cause
 from swarm.model.specs import Dependency, DiskSpace, Global
@@ -253,6 +255,19 @@ def test_disk_that_keeps_filling_up_is_announced_once_an_hour() -> None:
     report_free_space(world, 0, 1)
     alerts = sorted(world.store.alerts.all(), key=lambda it: it.fired_number)
     assert [" is full" in it.text for it in alerts if it.kind == "disk-low"] == [False, True, False, True]
+
+
+def test_disk_that_becomes_full_keeps_its_alert_while_an_older_manager_could_lead() -> None:
+    """An older leader would resolve an alert with another occurrence, although the disk is still full."""
+    world = IncidentWorld()
+    world.commit(Update(evolve(world._get_node("w2"), manager=ManagerStatus(2, "w2:4567"))))
+    world.describe_nodes("w2", version=Feature.ALERT_CAUSES - 1)
+    report_free_space(world, 5 * GIB, 120)
+    report_free_space(world, 0, 120)
+    assert [(it.is_firing, it.occurrence) for it in world.store.alerts.all() if it.kind == "disk-low"] == [(True, 0)]
+    world.describe_nodes("w2", version=Feature.ALERT_CAUSES)
+    world.pass_time(120)
+    assert " is full" in world.store.alerts.get_firing("disk-low", world._get_node("w1").id).text
 
 
 def parse_command(words: list[str]) -> None:
