@@ -210,6 +210,12 @@ def test_full_disk(operator: Operator) -> None:
     saved = {order.item for order in shop.ledger.list_confirmed()}
     assert saved <= {item for (item,) in shop.query("select item from shop_order")}
 
+    def is_disk_cleared() -> bool:
+        findings = json.loads(operator.lab.swarm("doctor", "--format", "json").stdout)["findings"]
+        return not any(it["text"].startswith("a disk of node") for it in findings)
+
+    wait_until(is_disk_cleared, "the node has measured its disk again", RECOVERY_S)
+
 
 def test_stopped_engine(operator: Operator) -> None:
     operator.find_server("db").run("systemctl stop docker")
