@@ -34,6 +34,14 @@ for stream in streams:
         answer += stream.recv(999)
     print(answer.split()[-1].decode())
 """
+UDP_TWINS = """
+import socket, sys
+sender = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+sender.settimeout(10)
+for host in sys.argv[1:]:
+    sender.sendto(b"x", (host, 8080))
+    print(sender.recvfrom(99)[1][0])
+"""
 DATAGRAMS = """
 import itertools, socket, sys, time
 host, port, count, patience_s = sys.argv[1:]
@@ -83,6 +91,12 @@ def test_published_port_accepts_ipv6_clients(nodes: Lab) -> None:
 def test_connections_from_one_source_port_via_different_nodes_stay_separate(nodes: Lab) -> None:
     hosts = [machine.address for machine in nodes.on.values()]
     assert nodes.client.run(sys.executable, "-c", TWINS, CLIENT, *hosts).split() == [CLIENT] * 3
+
+
+def test_datagrams_from_one_source_port_via_different_nodes_are_all_answered(nodes: Lab) -> None:
+    """Two of the three flows reach the same task, so the kernel gives one of them another source port."""
+    hosts = [machine.address for machine in nodes.on.values()]
+    assert nodes.client.run(sys.executable, "-c", UDP_TWINS, *hosts).split() == hosts
 
 
 def test_neighbor_routing_through_a_node_cannot_reach_internal_addresses(nodes: Lab) -> None:

@@ -49,6 +49,12 @@ ASKED_S, ASKED_MAX = 180, 65_536
 The map is needed for tasks that are plain processes. A process that listens on all addresses replies from the host's
 preferred address, which the client would not recognize. 180 s is the kernel's own timeout for UDP flows.
 """
+ASKED_PRIORITY = 110
+"""The priority of the chain that fills that map. It runs after source NAT (100), so that it records the port to which
+the task replies: the kernel changes a flow's source port if the client already reaches the same task via another node.
+
+It is a number, because early versions of `nft` do not accept the name `srcnat` in the input hook.
+"""
 FORWARDING_HOPS_MAX = 4
 """The maximum number of times that a packet is forwarded between nodes. Without a limit, nodes with different versions
 of the maps could pass it back and forth.
@@ -233,7 +239,7 @@ comment "nodes try the way to each other"
     iifname "{MESH_DEVICE_NAME}" ct state new ct status & dnat == 0 drop
   }}
   chain datagrams {{
-    type filter hook input priority filter + 10;
+    type filter hook input priority {ASKED_PRIORITY};
     ip daddr {MESH_SUBNET} meta l4proto udp ct status & dnat != 0 update @asked {{ ip saddr . udp sport . udp dport : ip daddr }}
   }}
   chain answers {{
