@@ -12,6 +12,9 @@ from attrs import field, frozen
 from swarm.model.features import ungated
 from swarm.model.visibility import Redacted, Shown
 
+RECOVERING_LABEL = "recovering"
+"""The label and the effect of a condition whose problem has ended, but whose alert is still firing."""
+
 
 class SubjectType(StrEnum):
     """The kinds of objects that have conditions. The values are also attribute names in the events of alerts."""

@@ -12,7 +12,7 @@ from shlex import quote
 from typing import Generic, Protocol, TypeVar
 
 from swarm.classes import frozen
-from swarm.model.reports.conditions import Effect, Level, Step, SubjectType
+from swarm.model.reports.conditions import RECOVERING_LABEL, Effect, Level, Step, SubjectType
 from swarm.model.ssh import Destination
 
 INCIDENT_LINES_MAX = 12
@@ -53,8 +53,8 @@ class Incident(Generic[R]):
 
 
 def group_by_cause(reports: Iterable[R]) -> list[Incident[R]]:
-    """Return the incidents, most severe first. Within a level, backups come last, and incidents with more effects come
-    first.
+    """Return the incidents, most severe first. Within a level, those that are over come last, backups come before them,
+    and incidents with more effects come first.
 
     Each report is in exactly one incident. A report whose cause is missing or has a cause of its own is an incident by
     itself, because the objects are evaluated at slightly different times.
@@ -69,9 +69,11 @@ def group_by_cause(reports: Iterable[R]) -> list[Incident[R]]:
     return sorted(incidents, key=_get_order)
 
 
-def _get_order(incident: Incident[R]) -> tuple[int, bool, int]:
-    is_backup = incident.cause.effect is not None and incident.cause.effect.noun == SubjectType.BACKUP
-    return min(map(_get_rank, (incident.cause, *incident.effects))), is_backup, -len(incident.effects)
+def _get_order(incident: Incident[R]) -> tuple[int, bool, bool, int]:
+    effect = incident.cause.effect
+    is_over = effect is not None and effect.state == RECOVERING_LABEL
+    is_backup = effect is not None and effect.noun == SubjectType.BACKUP
+    return min(map(_get_rank, (incident.cause, *incident.effects))), is_over, is_backup, -len(incident.effects)
 
 
 def _get_rank(report: Report) -> int:

@@ -9,7 +9,7 @@ from attrs import evolve
 
 from swarm.model.alerts import Alert
 from swarm.model.ids import Instant
-from swarm.model.reports.conditions import Check, Condition, Effect, Level, ObjectHealth, SubjectType
+from swarm.model.reports.conditions import RECOVERING_LABEL, Check, Condition, Effect, Level, ObjectHealth, SubjectType
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.text.quantities import format_span
@@ -131,7 +131,7 @@ def describe_alert(alert: Alert, recovery: Healthy | None = None) -> Condition:
     """Return the condition for a firing alert whose problem has ended, or cannot be evaluated."""
     label, text = "alert firing", f"alert {alert.kind} is firing: {alert.text}"
     if recovery is not None:
-        label = "recovering"
+        label = RECOVERING_LABEL
         text = f"alert {alert.kind} for {alert.name} is still firing: {recovery.resolution}"
         text += f", which must last for {format_span(recovery.hold_s)}" if recovery.hold_s else ""
     key, remedy = str(ConditionKey(alert.kind, alert.object_id)), "swarm alert status"

@@ -88,6 +88,19 @@ def test_node_with_the_only_data_offers_no_fence_and_says_what_its_removal_loses
     assert "the only data of data" in remove.text
 
 
+def test_problem_comes_before_an_incident_that_is_over() -> None:
+    world = IncidentWorld()
+    world.set_node("w1", state=NodeState.DOWN)
+    world.pass_time(130)
+    world.set_node("w1", state=NodeState.READY)
+    world.set_token(10)
+    world.pass_time(10)
+    incidents = [it for it in group_by_cause(list_conditions(world)) if it.level == Level.WARNING]
+    over = [it for it in incidents if it.cause.label == "recovering"]
+    assert any(it.effects for it in over) and len(over) < len(incidents)
+    assert incidents[-len(over) :] == over
+
+
 def test_replaced_task_does_not_blame_its_former_node() -> None:
     world = IncidentWorld()
     world.set_node("w2", state=NodeState.DOWN)
