@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from posixpath import commonprefix
-
 from swarm.model.changes import Transaction
 from swarm.model.errors import ErrorCode, SwarmError
 from swarm.model.features import Feature
 from swarm.model.ids import IdGenerator, Instant, NodeId
 from swarm.model.objects import Service, Volume, VolumePrimary
+from swarm.model.prefixes import count_common_prefix
 from swarm.model.rules.containers import find_volume_name_problem
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
@@ -208,7 +207,7 @@ def _list_stack_siblings(view: StoreView, name: str) -> list[str]:
         return []
     prefix = name.partition("_")[0] + "_"
     names = [volume.name for volume in view.volumes.all() if volume.name.startswith(prefix)]
-    return sorted(names, key=lambda other: (-len(commonprefix([name, other])), other))
+    return sorted(names, key=lambda other: (-count_common_prefix(name, other), other))
 
 
 def _find_replaced_generation(volume: Volume | None, node_id: NodeId) -> Generation | None:

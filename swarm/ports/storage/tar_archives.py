@@ -28,6 +28,7 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import IO, Self, cast
 
+from swarm.model.prefixes import count_common_prefix
 from swarm.ports.storage.directory_stack import PATH_BYTES_MAX, DirectoryStack, shorten_path
 
 HEADER_BYTES_MAX = 1 << 20
@@ -305,7 +306,7 @@ class ArchiveExtraction:
     def _enter_directory(self, parts: PathComponents) -> None:
         """Make a directory the current position, creating it and its parents if they are missing."""
         stack = self._stack
-        shared = len(os.path.commonprefix([stack.names, list(parts)]))  # noqa: RUF071  # compares components
+        shared = count_common_prefix(stack.names, parts)
         while len(stack.names) > shared:
             stack.leave()
         for name in parts[shared:]:
