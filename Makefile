@@ -1,7 +1,7 @@
 # Two commands do all the set-up: `make demo` runs the main job, `make test` passes the tests. Each makes .venv itself.
 SHELL := /bin/bash
 # The first of these that is 3.11 or newer.
-PYTHON ?= $(shell for one in python3 python3.11 python3.12 python3.13 python3.14; do \
+PYTHON ?= $(shell for one in python3.15 python3 python3.14 python3.13 python3.12 python3.11; do \
 	$$one -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && { echo $$one; break; }; done)
 VENV := .venv
 BIN := $(VENV)/bin
@@ -79,7 +79,7 @@ $(STAMP): pyproject.toml constraints.txt | $(BIN)/python
 # The site generator has its own environment, so that its requirements do not constrain the program's.
 $(SITE_STAMP): Makefile | $(BIN)/python
 	$(BIN)/python -m venv $(SITE_VENV)
-	$(SITE_VENV)/bin/python -m pip install --quiet --disable-pip-version-check zensical==0.1.6
+	$(SITE_VENV)/bin/python -m pip install --quiet --disable-pip-version-check zensical==0.1.9
 	@touch $@
 
 clean:

@@ -5,8 +5,8 @@ source .ci/runner.sh
 source .ci/tools.sh
 
 set_up() {
-    # The distribution's Python is the one that users have. It is also optimized, which one built from source usually is not.
-    export PYTHON=/usr/bin/python3
+    PYTHON=$(find_python)
+    export PYTHON
     read -ra user_options <<<"${PYTEST_ARGS:-}"
     unset PYTHONDONTWRITEBYTECODE PYTEST_ARGS MAKEFLAGS
     SWARM_CI_LOGS=$PWD/.ci/logs/$(date +%Y%m%d-%H%M%S)

@@ -17,9 +17,17 @@ prepare_machine() {
         echo "to run the tests that this machine can run as it is: make unit" >&2
         exit 1
     fi
-    $PYTHON -c 'import ensurepip' 2>/dev/null || missing="python3-venv"
     need make make
     install
+    [ -x "$PYTHON" ] || micromamba create -q -y -p "${PYTHON%/bin/*}" -c conda-forge "python=$(cat .python-version)"
+}
+
+# Prints the path of the Python in `.python-version`: the machine's own, or else the one that `prepare_machine` installs.
+find_python() {
+    local name
+    name=python$(cat .python-version)
+    "$name" -c 'import ensurepip, sys; print(sys.executable)' 2>/dev/null ||
+        echo "${SWARM_LAB:-/var/cache/swarm-lab}/tools/$name/bin/$name"
 }
 
 # Gives the current step the project, all tools and an engine. Only the first call installs them.

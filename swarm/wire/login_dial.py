@@ -78,7 +78,7 @@ def dial_any_manager(login: UserLogin, *, in_order: bool = False) -> ManagerSock
         preferred = None if in_order else _last_managers.get(login.name)
         addresses = sorted(login.managers, key=lambda address: address != preferred)
         attempts = [partial(_dial_manager, address, context, login.cluster_id) for address in addresses]
-        manager, errors = race_connections(attempts, delay_s, DialError)
+        manager, errors = race_connections(attempts, delay_s, DialError)  # type: ignore[type-var]  # mypy 2.5 infers C with None
     if manager is None:
         raise _make_unreachable_error(login.name, errors, is_through_ssh=bool(login.ssh_routes))
     _last_managers[login.name] = manager.address
@@ -133,7 +133,7 @@ def _dial_manager(
 def _connect_to_host(host: str, port: int) -> socket.socket:
     targets = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     attempts = [partial(_connect_to_ip_address, family, target) for family, _, _, _, target in targets]
-    connection, errors = race_connections(attempts, NEXT_IP_ADDRESS_DELAY_S, OSError)
+    connection, errors = race_connections(attempts, NEXT_IP_ADDRESS_DELAY_S, OSError)  # type: ignore[type-var]  # mypy 2.5 infers C with None
     if connection is None:
         raise errors[0]
     return connection

@@ -57,7 +57,7 @@ def dial_through_ssh(
         own_managers = [route.manager for route in routes if route.destination == tunnel.destination]
         addresses = dict.fromkeys([*own_managers, *login.managers])
         attempts = [partial(dial_manager, address, partial(tunnel.connect, address)) for address in addresses]
-        manager, problems = race_connections(attempts, delay_s, DialError)
+        manager, problems = race_connections(attempts, delay_s, DialError)  # type: ignore[type-var]  # mypy 2.5 infers C with None
         if manager is not None:
             _last_routes[login.name] = SshRoute(tunnel.destination, manager.address)
             _record_success(login, tunnel)

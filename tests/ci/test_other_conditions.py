@@ -42,8 +42,8 @@ def test_tests_pass_without_the_tools_that_they_do_not_declare(tmp_path) -> None
 
 
 @pytest.mark.needs("micromamba")
-@pytest.mark.parametrize("version", ["3.12", "3.13", "3.14"])
-def test_readme_targets_pass_on_a_newer_python(tmp_path, version) -> None:
+@pytest.mark.parametrize("version", ["3.11", "3.12", "3.13", "3.14"])
+def test_readme_targets_pass_on_an_older_python(tmp_path, version) -> None:
     run("micromamba", "create", "-q", "-y", "-p", tmp_path / "python", "-c", "conda-forge", f"python={version}")
     run("make", "test", "demo", f"PYTHON={tmp_path}/python/bin/python", f"VENV={tmp_path}/venv")
 

@@ -108,7 +108,7 @@ df -Pk $parent | awk 'NR == 2 { print "free=" $4 }'
 [ ! -e /etc/os-release ] || (. /etc/os-release && printf 'distribution=%s\nrelease=%s\n' "${ID:-}" "${VERSION_ID:-}")
 is_python_broken $tree || ! $tree/bin/python3 -IB -c 'import pip' 2>/dev/null || echo own_python=
 echo "environment=$(grep -s '^version' $tree/pyvenv.cfg)"
-for python in python3 python3.14 python3.13 python3.12 python3.11; do
+for python in python3 python3.15 python3.14 python3.13 python3.12 python3.11; do
     has $python || continue
     printf 'python=%s\npython_version=%s\n' $python "$($python --version 2>&1)"
     $python -IB -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || continue

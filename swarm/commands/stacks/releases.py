@@ -452,7 +452,7 @@ def show_history(context: Context, name: str, now: float) -> None:
             ("RELEASE", "BY", "WHEN", "MESSAGE", "CHANGES", "RESULT"),
             build_rows,
             lambda document: str(document["release"]),
-            {key: lambda document, key=key: (document[key],) for key in ("by", "kind", "result")},  # type: ignore[misc]  # mypy cannot infer a lambda with a default
+            {key: lambda document, key=key: (document[key],) for key in ("by", "kind", "result")},
         ),
     )
 

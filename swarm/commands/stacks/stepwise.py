@@ -167,4 +167,4 @@ class StepwiseDeploy:
         request = self._file_updates.get((step.kind, step.name)) or build_step_request(step, self._declaration, stored)
         if isinstance(request, CreateService):
             request = evolve(request, allows_any_data=self._is_confirmed)
-        return None if request is None else self._context.ask(request)
+        return None if request is None else self._context.ask(request)  # type: ignore[misc]  # their replies differ

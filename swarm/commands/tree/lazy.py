@@ -167,8 +167,9 @@ class LazyGroup(FullHelpGroup):
         """Parse the command line and run the command. A usage error exits with one error line and one hint."""
         if not extra.get("standalone_mode", True):
             return super().main(*args, **extra)
+        extra["standalone_mode"] = False
         try:
-            code = super().main(*args, **(extra | {"standalone_mode": False}))
+            code = super().main(*args, **extra)
         except click.exceptions.NoArgsIsHelpError as error:
             error.show()
             code = error.exit_code

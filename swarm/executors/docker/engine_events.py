@@ -155,7 +155,7 @@ class EngineEventWatcher:
         api = self._engine.api
         with stream.open_response(api, "/events", parameters) as response:
             yield partial(self._notify_changed, list_containers(api, label))
-            for line in response.iter_lines(chunk_size=None):
+            for line in response.iter_lines(chunk_size=None):  # type: ignore[call-overload]  # passed to iter_content
                 yield partial(self._handle_event, parse_event(line))
 
     def _notify_changed(self, containers: list[dict[str, Any]]) -> None:

@@ -317,7 +317,8 @@ class Mux:
 
     def _on_fail(self, call: OpenCall, frame: Frame) -> None:
         self._drop_outgoing_call(call)
-        _, _, code, text, details = (*frame, {})[:5]  # the details are optional
+        padded: Frame = (*frame, {})  # the details are optional
+        _, _, code, text, details = padded[:5]
         self._events.append(
             e.CallFailed(call.number, code, text, {str(key): str(value) for key, value in details.items()})
         )

@@ -85,7 +85,7 @@ class _VerbatimDumper(_SafeDumper):
 def _represent_source_text(dumper: _VerbatimDumper, text: SourceText) -> yaml.Node:
     tag = _STRING_TAG
     if text.is_plain:
-        tag = dumper.resolve(yaml.ScalarNode, str(text), (True, False))  # type: ignore[no-untyped-call]  # not in its stubs
+        tag = dumper.resolve(yaml.ScalarNode, str(text), (True, False))
     if tag == _NULL_TAG:  # The value came from a variable, so it is still a string.
         tag = _STRING_TAG
     needs_quotes = not text.is_plain and (coerce_like_compose(text) != text or text.lower() in _YAML_BOOLEAN_WORDS)

@@ -60,13 +60,14 @@ class StaticAddressStarter:
             for attempt in range(1, START_ATTEMPTS_MAX + 1):
                 container_info = await self._engine.inspect("container", container_id)
                 if container_info["State"]["Status"] != CREATED_STATE:
-                    return None  # an earlier start that timed out has taken effect
+                    return  # an earlier start that timed out has taken effect
                 addresses = await self._assign_addresses(workload, container_info, refused)
                 self.write_hosts_file(workload.task_id, build_hosts_file(spec, container_id, addresses))
                 if root_ids != (0, 0):
                     disk.change_owner(self.get_hosts_path(workload.task_id), *root_ids)
                 try:
-                    return await self._engine.call(methodcaller("start", container_id), failing_is_final=True)
+                    await self._engine.call(methodcaller("start", container_id), failing_is_final=True)
+                    return
                 except EngineRefused as error:
                     if ADDRESS_TAKEN_MESSAGE not in str(error) or attempt == START_ATTEMPTS_MAX:
                         raise

@@ -42,7 +42,7 @@ class CredentialFreeClient(APIClient):
         headers = loaded_config.get("HttpHeaders") if isinstance(loaded_config, dict) else None
         self._headers_only = {"auths": {}, "HttpHeaders": dict(headers) if isinstance(headers, dict) else {}}
 
-    def mount(self, prefix: str | bytes, adapter: BaseAdapter) -> None:
+    def mount(self, prefix: str, adapter: BaseAdapter) -> None:
         """Mount the adapter, or a `SharedPoolAdapter` in place of the SDK's adapter for Unix sockets. Replacing it after
         the constructor would be too late, because the constructor already asks the engine for its version.
         """
