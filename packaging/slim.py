@@ -10,7 +10,20 @@ import shutil
 import sys
 from pathlib import Path
 
-KEPT = ("bzip2", "libexpat", "libffi", "liblzma", "libsqlite", "libuuid", "libzlib", "openssl", "pip", "python")
+KEPT = (
+    "bzip2",
+    "libexpat",
+    "libffi",
+    "liblzma",
+    "libmpdec",
+    "libsqlite",
+    "libuuid",
+    "libzlib",
+    "openssl",
+    "pip",
+    "python",
+    "zstd",
+)
 
 
 def slim(tree: Path) -> None:

@@ -10,7 +10,7 @@ from tests.lab.host import ROOT, run_long
 
 BUILD_NEEDS = ("micromamba", "strip")
 """What a test that builds a package passes to the `needs` marker."""
-_PACKAGE_SOURCES = ("swarm", "packaging", "pyproject.toml", "constraints.txt")
+_PACKAGE_SOURCES = ("swarm", "packaging", "pyproject.toml", "constraints.txt", ".python-version")
 
 
 def find_source(commit: str = "") -> Path:

@@ -119,3 +119,13 @@ def test_deb_runs_example(work: Path) -> None:
 def test_deb_upgrade_keeps_tasks(work: Path) -> None:
     files = {"old.deb": build_package(HELD_RELEASE.commit), "new.deb": find_built_file("deb")}
     check_in_debian(f"{APT_INSTALL} /old.deb; sh /example.sh '{APT_INSTALL} /new.deb'; {PURGE}", files, work)
+
+
+@pytest.mark.needs(*BUILD_NEEDS)
+@pytest.mark.soak
+@needs_release
+def test_deb_with_newer_python_finds_added_packages(work: Path) -> None:
+    files = {"old.deb": build_package(HELD_RELEASE.commit), "new.deb": find_built_file("deb")}
+    add = "touch /usr/lib/swarm/lib/python3.11/site-packages/extra.py"
+    load = "/usr/lib/swarm/bin/python3 -I -c 'import extra'"
+    check_in_debian(f"dpkg -i /old.deb; {add}; dpkg -i /new.deb; {load}; dpkg -i /old.deb; {load}", files, work)
