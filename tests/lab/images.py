@@ -66,18 +66,24 @@ def build_busybox(reference: str = "busybox:lab") -> Image:
 
 
 def build_python(*requirements: str) -> Image:
-    """Return `python:3.13-slim`, whose `pip` can install these requirements from the wheels that it contains."""
+    """Return `python:3.15-slim`, whose `pip` can install these requirements from the wheels that it contains.
+
+    Debian 13 has an older Python, so this needs `micromamba`.
+    """
 
     def fill(root: Path) -> None:
-        unpack_packages(root, "python3")
-        (root / "usr/lib/python3.13/EXTERNALLY-MANAGED").unlink()
-        (root / "usr/local/bin/python").symlink_to("/usr/bin/python3")
-        download_wheels(root / "wheels", "pip", *requirements)
+        unpack_packages(root, "libc6 netbase tzdata media-types")
+        prefix = root / "usr/local"
+        shutil.rmtree(prefix)
+        options = ("--yes", "--quiet", "--always-copy", f"--prefix={prefix}", "--relocate-prefix=/usr/local")
+        run_long("micromamba", "create", *options, "--channel", "conda-forge", "python=3.15", "pip")
+        unused = "conda-meta include share *-linux-gnu bin/*-linux-gnu-* lib/*.a lib/tcl* lib/tk* lib/libpython*"
+        run_long("sh", "-c", f'cd "$0" && rm -rf {unused} && strip bin/python3.15 lib/*/lib-dynload/*', str(prefix))
+        download_wheels(root / "wheels", "pip", *requirements, python="3.15")
         (root / "etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /wheels\n")
-        pip = next(root.glob("wheels/pip-*.whl")).relative_to(root)
-        run_long("env", "-i", f"PATH={PATH}", "chroot", str(root), "python", f"/{pip}/pip", "install", "pip")
+        run_long("env", "-i", f"PATH={PATH}", "chroot", str(root), "python", "-m", "compileall", "-q", "/usr/local/lib")
 
-    return build_image("python:3.13-slim", fill, requirements, Cmd=["python3"])
+    return build_image("python:3.15-slim", fill, requirements, Cmd=["python3"])
 
 
 def build_postgres() -> Image:

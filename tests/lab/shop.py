@@ -33,7 +33,7 @@ from tests.lab.systems import EXAMPLE, HOMES, HOST, SwarmHighlyAvailable, System
 from tests.lab.traffic import PATIENCE_S, Browser, run_traffic
 from tests.lab.trees import Tree, build_tree
 
-NEEDS = ("ext4", "ssh-keygen")
+NEEDS = ("ext4", "micromamba", "ssh-keygen")
 VISIT_INTERVAL_S = 1.0
 STABLE_VISITS = 10
 """The site is back once this many visits in a row have succeeded."""

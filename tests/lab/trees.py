@@ -113,10 +113,10 @@ def run_in_tree(tree: Path, line: str) -> str:
     return run_long("unshare", "--mount", "sh", "-c", INSIDE, str(tree), "sh", "-c", line)
 
 
-def download_wheels(directory: Path, *arguments: str) -> None:
-    """Download Python packages and their dependencies for the Python of Debian 13."""
+def download_wheels(directory: Path, *arguments: str, python: str = "3.13") -> None:
+    """Download Python packages and their dependencies for a version of Python, by default that of Debian 13."""
     platforms = [f"--platform=manylinux{version}_{platform.machine()}" for version in ("2014", "_2_28")]
-    options = ("--quiet", "--only-binary=:all:", "--python-version=3.13", *platforms, f"--dest={directory}")
+    options = ("--quiet", "--only-binary=:all:", f"--python-version={python}", *platforms, f"--dest={directory}")
     run_long(sys.executable, "-m", "pip", "download", *options, *arguments)
 
 

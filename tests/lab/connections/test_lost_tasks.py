@@ -18,7 +18,7 @@ from tests.lab.cluster import Cluster
 from tests.lab.shop import build_images
 from tests.lab.sites import DEPLOY
 
-pytestmark = [pytest.mark.lab, pytest.mark.alone, pytest.mark.needs("ext4")]
+pytestmark = [pytest.mark.lab, pytest.mark.alone, pytest.mark.needs("ext4", "micromamba")]
 
 RECOVERY_S = 15
 OF_DB = ("pool/db", "listen/db")
@@ -29,7 +29,7 @@ OF_KEPT = ("wait/kept", "wait6/kept", "wait/kept.1", "wait6/kept.1")
 def make_client(node: str, *clients: str) -> dict[str, Any]:
     script = 'pip install -q --no-compile "psycopg[binary]" redis && exec python -c "$$PROGRAM" ' + " ".join(clients)
     return {
-        "image": "python:3.13-slim",
+        "image": "python:3.15-slim",
         "init": True,
         "command": ["sh", "-c", script],
         "environment": {"PROGRAM": Path(__file__).with_name("clients.py").read_text()},

@@ -27,7 +27,7 @@ from tests.lab.machines import Node
 from tests.lab.servers import SshLab, get_public_address, open_servers
 from tests.lab.trees import Tree
 
-needs_reader = pytest.mark.needs(*NEEDS, "git", "ssh-keygen")
+needs_reader = pytest.mark.needs(*NEEDS, "git", "micromamba", "ssh-keygen")
 
 HOST = "shop.example.com"
 SERVERS = ("m1", "m2", "m3")

@@ -12,7 +12,7 @@ COMPOSE_PLUGIN = "/usr/libexec/docker/cli-plugins/docker-compose"
 BLOG = b"""
 services:
   app:
-    image: python:3.13-slim
+    image: python:3.15-slim
     command: python -m http.server
     stop_signal: SIGINT
     restart: unless-stopped

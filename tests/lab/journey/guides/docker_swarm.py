@@ -11,14 +11,14 @@ WIKI = b"""
 version: "3.8"
 services:
   db:
-    image: python:3.13-slim
+    image: python:3.15-slim
     command: python -m http.server --directory /data
     stop_signal: SIGINT
     secrets: [password]
     volumes: ["data:/data"]
     deploy: {endpoint_mode: dnsrr}
   web:
-    image: python:3.13-slim
+    image: python:3.15-slim
     command: python -m http.server
     stop_signal: SIGINT
     deploy: {endpoint_mode: dnsrr}

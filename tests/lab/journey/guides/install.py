@@ -25,7 +25,7 @@ class Story(Guide):
         self.expect("swarm doctor", "all is well")
 
     def publish_port(self) -> None:
-        self.run("swarm svc create --name open --image python:3.13-slim --publish 8080:8000 -- python -m http.server")
+        self.run("swarm svc create --name open --image python:3.15-slim --publish 8080:8000 -- python -m http.server")
         for name in SERVERS:
             self.expect(PROBE.format(get_public_address(self.reader.machines[name])), PAGE_TITLE)
 

@@ -60,7 +60,7 @@ class Story(Guide):
         client = get_public_address(self.reader.machines[WORKSTATION])
         route = f"client.example.com:8000,tls=off,allow={client}/32"
         self.run(
-            f"swarm svc create --name client --route {route} --init --image python:3.13-slim -- python -m http.server"
+            f"swarm svc create --name client --route {route} --init --image python:3.15-slim -- python -m http.server"
         )
         self._expect_status("--header 'Host: client.example.com' http://shop.example.com", 200)
         self._expect_status("https://shop.example.com", 200)
