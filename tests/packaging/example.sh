@@ -5,6 +5,9 @@ set -eu
 expect() { grep -E -- "$1" output >/dev/null || { echo "expected '$1' in:" >&2; cat output >&2; exit 1; }; }
 cd "$HOME"
 
+swarm --version 2>output
+[ ! -s output ] || { echo "swarm --version wrote to stderr:" >&2; cat output >&2; exit 1; }
+
 # The example's service needs python3. A machine that has none uses the one next to the installed command.
 PATH="$PATH:$(dirname "$(readlink -f "$(command -v swarm)")")" sh -ec "$README_EXAMPLE" >output
 expect '^web: 1/1 running'

@@ -126,6 +126,7 @@ def test_deb_upgrade_keeps_tasks(work: Path) -> None:
 @needs_release
 def test_deb_with_newer_python_finds_added_packages(work: Path) -> None:
     files = {"old.deb": build_package(HELD_RELEASE.commit), "new.deb": find_built_file("deb")}
-    add = "touch /usr/lib/swarm/lib/python3.11/site-packages/extra.py"
-    load = "/usr/lib/swarm/bin/python3 -I -c 'import extra'"
+    site = "/usr/lib/swarm/lib/python3.11/site-packages"
+    add = f"touch {site}/extra.py /opt/editable.py; echo /opt >{site}/editable.pth"
+    load = "/usr/lib/swarm/bin/python3 -I -c 'import editable, extra'"
     check_in_debian(f"dpkg -i /old.deb; {add}; dpkg -i /new.deb; {load}; dpkg -i /old.deb; {load}", files, work)

@@ -123,15 +123,22 @@ pack() {
 """
 
 _READ_TREE = r"""
-import glob, re, shutil, sys, sysconfig, zipfile
+import glob, re, shutil, subprocess, sys, sysconfig, zipfile
 from importlib import metadata
 from pathlib import Path
 
 def normalize(name):
     return re.sub(r"[-_.]+", "-", re.split(r"[^\w.-]", name)[0]).lower()
 
+def read_name(found):
+    try:
+        return found.metadata.get("Name")
+    except FileNotFoundError:  # a leftover directory, since Python 3.15
+        return None
+
 def list_installed(path):
-    return {normalize(found.metadata["Name"] or ""): found for found in metadata.distributions(path=path)}
+    named = [found for found in metadata.distributions(path=path) if read_name(found)]
+    return {normalize(read_name(found)): found for found in named}
 
 def add_dependencies(names):
     names = list(names)
@@ -140,7 +147,9 @@ def add_dependencies(names):
         names += set(map(normalize, required)) - set(names)
     return set(names)
 
-old = list_installed(glob.glob(sys.argv[1] + "/lib/python3*/site-packages"))
+# dpkg leaves additions under another package's Python. Those beside the program come last, and so take precedence.
+sites = glob.glob(sys.argv[1] + "/lib/python3*/site-packages")
+old = list_installed(sorted(sites, key=lambda site: (any(Path(site).glob("trio_swarm-*.dist-info")), site)))
 """
 """Python code that finds the packages of the tree `argv[1]`, which may belong to another version of Python."""
 
@@ -153,7 +162,14 @@ for name in (add_dependencies(added) & old.keys()) - list_installed([site]).keys
     files = old[name].files or ()
     modules = [file.name for file in files if re.search(r"\.cpython-.*\.so$", file.name)]
     if modules and not any(module.endswith(suffix) for module in modules):
-        print(f"warning: {name} was compiled for another Python; install it again with {sys.argv[1]}/bin/python3 -m pip")
+        pin = f"{name}=={old[name].version}"
+        options = "--no-input --no-cache-dir --disable-pip-version-check --retries 2 --only-binary :all: --no-deps"
+        command = [sys.executable, "-I", "-m", "pip", "install", *options.split(), pin]
+        if subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True).returncode:
+            print(
+                f"warning: {name} was compiled for another Python, and pip cannot get {pin} for Python",
+                f"{sysconfig.get_python_version()} here; put its wheel in a directory that `find-links` in /etc/pip.conf names",
+            )
         continue
     for file in files:
         target = Path(site, file).resolve()
@@ -162,7 +178,9 @@ for name in (add_dependencies(added) & old.keys()) - list_installed([site]).keys
             shutil.copy2(file.locate(), target)
 """
 )
-"""Python code that copies the packages that the owner added to the tree `argv[1]`, such as executors, into its own."""
+"""Python code that copies the packages that the owner added to the tree `argv[1]`, such as executors, into its own.
+Those that were compiled for another Python are installed again, in the same version.
+"""
 
 REPACK = Step(
     "packing the installed program",
