@@ -15,12 +15,21 @@ READ_ERRORS = (sqlite3.DatabaseError, UnicodeDecodeError)
 """The errors that reading a database may raise. `UnicodeDecodeError` occurs when an SQLite message quotes corrupt text."""
 
 
+def is_damaged_page(error: Exception) -> bool:
+    """Return True if SQLite met a page that is malformed, or that lies beyond the end of a truncated file.
+
+    Older versions of SQLite report both as corruption. Version 3.54 can report the second as an I/O error.
+    """
+    code = getattr(error, "sqlite_errorcode", 0)
+    return code & 0xFF == sqlite3.SQLITE_CORRUPT or code == sqlite3.SQLITE_IOERR_SHORT_READ
+
+
 def is_corruption(error: Exception, path: Path) -> bool:
     """Return True if an error raised while opening or reading `path` indicates corrupt content."""
     code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)
     if code == sqlite3.SQLITE_READONLY:
         return os.access(path, os.W_OK)  # the file is writable, so only a corrupt header can make it read-only
-    return code & 0xFF in (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+    return is_damaged_page(error) or code & 0xFF in (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_NOTADB)
 
 
 def check_tables(db: sqlite3.Connection, schema: str) -> None:

@@ -26,7 +26,13 @@ from swarm.model.objects import Task, TaskStatus, make_revision_key
 from swarm.model.specs import ServiceSpec
 from swarm.plan.networks.names import NetworkChange
 from swarm.ports import threads
-from swarm.ports.storage.sqlite_files import READ_ERRORS, SqliteTransaction, check_tables, is_corruption
+from swarm.ports.storage.sqlite_files import (
+    READ_ERRORS,
+    SqliteTransaction,
+    check_tables,
+    is_corruption,
+    is_damaged_page,
+)
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 T = TypeVar("T")
@@ -139,7 +145,7 @@ class SqliteTaskStore:
         try:
             return function()
         except sqlite3.DatabaseError as error:
-            if getattr(error, "sqlite_errorcode", 0) & 0xFF != sqlite3.SQLITE_CORRUPT or self._connection is None:
+            if not is_damaged_page(error) or self._connection is None:
                 raise
             self._open()
             return function()

@@ -7,6 +7,7 @@ import sqlite3
 from pathlib import Path
 
 from swarm.ports.storage.raft_log.store import LogDamaged, LogWriteFailed
+from swarm.ports.storage.sqlite_files import is_damaged_page
 from swarm.runtime.errors import ErrorCode, SwarmError
 
 RECOVERY_HINT = (
@@ -68,6 +69,6 @@ def translate_sqlite_error(path: Path, error: sqlite3.Error) -> SwarmError:
     if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
         text = f"{path} is in use by another process: is a node already running with this state directory?"
         return SwarmError(ErrorCode.EXISTS, text)
-    if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+    if is_damaged_page(error) or code == sqlite3.SQLITE_NOTADB:
         return make_corruption_error(path, str(error), "the log cannot be read")
     return LogWriteFailed(f"disk error on {path}: {error}")
