@@ -71,10 +71,10 @@ def check_program(cluster: LocalCluster, name: str) -> None:
 
 
 def check_terminal(cluster: LocalCluster, name: str, verb: str = "exec") -> None:
-    pid, terminal = pty.fork()
-    if not pid:
-        words = command(cluster, verb, "-it", name, "sh", "-c", "read a; echo got-$a; exit 3")
-        os.execv(words[0], words)
+    terminal, theirs = pty.openpty()
+    words = command(cluster, verb, "-it", name, "sh", "-c", "read a; echo got-$a; exit 3")
+    running = subprocess.Popen(["setsid", "--ctty", *words], stdin=theirs, stdout=theirs, stderr=theirs)
+    os.close(theirs)
     os.write(terminal, b"word\n")
     seen = b""
     try:
@@ -82,8 +82,9 @@ def check_terminal(cluster: LocalCluster, name: str, verb: str = "exec") -> None
             seen += data
     except OSError:
         pass  # reading a closed terminal raises an error
+    code = running.wait(60)
     os.close(terminal)
-    assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 3
+    assert code == 3
     assert b"got-word" in seen
 
 
