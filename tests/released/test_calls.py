@@ -8,6 +8,7 @@ executor calls are listed without parameters.
 from __future__ import annotations
 
 import inspect
+from enum import EnumType
 from importlib import import_module
 from operator import attrgetter
 from pathlib import Path
@@ -34,6 +35,8 @@ def test_released_signatures_are_still_compatible():
         for entry in entries.split():
             name, is_callable, parameters = entry.removesuffix(")").partition("(")
             found = attrgetter(name)(import_module(module))
+            if isinstance(found, EnumType):  # Python defines how an enumeration is called
+                continue
             if is_callable and not is_signature_compatible(found, [one for one in parameters.split(",") if one]):
                 broken.append(f"{module}.{entry}")
     assert broken == []

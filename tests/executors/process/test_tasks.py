@@ -170,7 +170,7 @@ async def test_eperm_when_signaling_task_is_temporary_error(
     async with started_controller(groupless, deaf) as (controller, _):
         await wait_for_lines(controller, 1)
         with monkeypatch.context() as patch:
-            patch.setattr(signal, "pidfd_send_signal", refuse)
+            patch.setattr("swarm.ports.system.processes.pidfd_send_signal", refuse)
             with pytest.raises(TemporaryError, match="does not run as root"):
                 await controller.shutdown()
         assert (await controller.shutdown()).code == 128 + signal.SIGKILL
