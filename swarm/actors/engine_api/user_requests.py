@@ -22,6 +22,7 @@ from swarm.actors.engine_api.versions import format_api_version
 from swarm.docker_api.filters import parse_filters_with_any_keys
 from swarm.executors.exec import ExecSpec
 from swarm.http.values import JSON_CONTENT_TYPE, BufferedBody, Headers, HttpRequest
+from swarm.model.registry_auth import decode_registry_auth
 from swarm.model.text.quote import quote_input
 from swarm.runtime.errors import ErrorCode, SwarmError
 
@@ -216,7 +217,7 @@ def rebuild_request(
 def _rebuild_registry_auth(header: str) -> str:
     """Rebuild an `X-Registry-Auth` header from its known fields. Like the engine, ignore a malformed header."""
     try:
-        fields = parse_fields(base64.urlsafe_b64decode(header + "=="), REGISTRY_AUTH_FIELDS)
+        fields = parse_fields(decode_registry_auth(header), REGISTRY_AUTH_FIELDS)
     except (ValueError, SwarmError):
         return ""
     return base64.urlsafe_b64encode(json.dumps(fields).encode()).decode() if fields else ""

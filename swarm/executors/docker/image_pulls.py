@@ -35,6 +35,7 @@ from swarm.model.image import (
     parse_registry_image,
     to_familiar_name,
 )
+from swarm.model.registry_auth import decode_registry_auth
 from swarm.model.specs import ImagePlatforms
 from swarm.ports import threads
 
@@ -276,7 +277,7 @@ def parse_auth(registry_auth: str) -> EngineAuthConfig | None:
     if not registry_auth:
         return None
     try:
-        credentials = json.loads(base64.urlsafe_b64decode(registry_auth))
+        credentials = json.loads(decode_registry_auth(registry_auth))
     except (binascii.Error, ValueError, RecursionError):
         credentials = None
     if not isinstance(credentials, dict):

@@ -5,7 +5,6 @@ Docker clients read a service, modify its spec, and send the whole spec back wit
 
 from __future__ import annotations
 
-import base64
 import binascii
 import json
 from collections.abc import Iterable
@@ -30,6 +29,7 @@ from swarm.model.ids import Version
 from swarm.model.ingress.label import qualify_auth_secrets
 from swarm.model.labels import ROUTES_LABEL
 from swarm.model.objects import Service
+from swarm.model.registry_auth import decode_registry_auth
 from swarm.model.specs import ContainerSpec, ServiceSpec
 from swarm.model.states import FileKind
 from swarm.model.store.view import StoreView
@@ -206,7 +206,7 @@ def _parse_credentials(request: HttpRequest) -> str:
     """
     text = request.header("X-Registry-Auth")
     try:
-        login = json.loads(base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))) if text else {}
+        login = json.loads(decode_registry_auth(text)) if text else {}
     except (ValueError, binascii.Error, RecursionError):
         raise SwarmError(ErrorCode.INVALID, "X-Registry-Auth: not valid base64-encoded JSON") from None
     return "" if JsonField(login).is_empty else text
