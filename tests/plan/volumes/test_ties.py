@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from attrs import evolve
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from swarm.model.changes import Create, Delete, Kind, Update
@@ -342,6 +342,7 @@ ACTIONS = {
 
 @every_database
 @given(st.sampled_from(list(MOUNTS)), st.booleans(), st.lists(st.sampled_from(list(ACTIONS)), max_size=6))
+@example(DataMountKind.BIND, False, ["DRAIN", "roll_back"])
 def test_database_never_runs_elsewhere_and_always_comes_back(content, kind, at_most_one, actions):
     world = TieWorld(kind, content, spec=make_spec(*MOUNTS[kind], at_most_one=at_most_one))
     for name in actions:
@@ -349,7 +350,8 @@ def test_database_never_runs_elsewhere_and_always_comes_back(content, kind, at_m
     world.update(placement=Placement())
     world.change_node(availability=Availability.ACTIVE, state=NodeState.READY)
     assert world.where() == list(world.wrote["db"]) == ["w1"]
-    assert world.running("db")[0].revision == world.service("db").revision
+    # Not its revision, because a task is kept if a later revision has the same spec.
+    assert world.store.spec_of(world.running("db")[0]) == world.service("db").spec
 
 
 @pytest.mark.parametrize("action", [scale_to_zero_and_back, redeploy])
