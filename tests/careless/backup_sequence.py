@@ -436,6 +436,8 @@ class BackupOperator:
         self._adopt_database(self._production, hidden_rows)
 
     def _mount_at(self, path: str) -> None:
+        if POSTGRES.directory.startswith(f"{self._file.path}/"):
+            self._production.remove_inner_mount_point()  # As under Compose, initdb refuses a volume that is not empty.
         self._file = evolve(self._file, path=path)
         with self._replace_database(self._ledger.find_rows(self._production.name) if self._is_misplaced else ()):
             self._deploy(PATIENCE, "--yes")

@@ -173,6 +173,9 @@ class SimulatedCluster:
 
     destroy = power_off
 
+    def remove_inner_mount_point(self) -> None:
+        """Do nothing, because the simulated engine creates no mount points."""
+
     async def cut_power(self) -> None:
         for name in self._world.nodes:
             await self._world.crash(name, power=True)

@@ -7,6 +7,7 @@ group ID to the cluster's number, so the log and the files' owners show which cl
 from __future__ import annotations
 
 import os
+import posixpath
 import secrets
 import shutil
 import time
@@ -19,8 +20,8 @@ import pytest
 from swarm.testing.daemons import wait_until
 from tests.careless.backup_ledger import BackupLedger, Snapshot
 from tests.careless.backup_sequence import BackupOperator, draw_steps
-from tests.careless.backup_site import SERVICE, Damage
-from tests.careless.databases import POSTGRES, TAGS
+from tests.careless.backup_site import SERVICE, VOLUME, Damage
+from tests.careless.databases import POSTGRES, TAGS, WEB_IMAGE
 from tests.careless.sequence import RECOVERY_S, Output
 from tests.lab.careless.commands import erase_node, log, run_swarm
 from tests.lab.careless.images import load_database
@@ -184,6 +185,12 @@ class LabCluster:
     def power_on(self) -> None:
         self._boot()
         self.node.run("swarm", "up", "--detach")
+
+    def remove_inner_mount_point(self) -> None:
+        self.node.run("swarm", "svc", "scale", f"{SERVICE}=0")
+        wait_until(lambda: not self._find_server(), "the database has stopped", RECOVERY_S)
+        mount, inner = f"--volume={VOLUME}:/volume", f"/volume/{posixpath.basename(POSTGRES.directory)}"
+        self.node.run("docker", "run", "--rm", "--network=none", mount, WEB_IMAGE, "rmdir", inner)
 
     def destroy(self) -> None:
         if not self.node.is_running:
