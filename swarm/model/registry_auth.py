@@ -6,8 +6,9 @@ from base64 import b64decode
 
 
 def decode_registry_auth(text: str) -> bytes:
-    """Decode Base64 in the standard or the URL-safe alphabet, with or without padding. Raise `ValueError` if it is invalid.
+    """Decode Base64 in the standard or the URL-safe alphabet, with or without padding.
 
-    Clients differ in both. Python 3.15 deprecates passing the standard alphabet to `urlsafe_b64decode`.
+    Clients differ in both, and Python 3.15 deprecates passing the standard alphabet to `urlsafe_b64decode`. Other ASCII
+    characters are ignored. An impossible length, or a character that is not ASCII, raises `ValueError`.
     """
     return b64decode(text.replace("-", "+").replace("_", "/") + "==")

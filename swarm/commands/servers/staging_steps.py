@@ -57,10 +57,18 @@ An upgrade of the distribution removes the Python that the environment links to.
 because Ubuntu's `do-release-upgrade` offers to remove the packages that the new release lacks, however they are marked.
 """
 
+_RELOCATE_SCRIPTS = r"""
+relocate_scripts() {
+    grep -lIF $tree $tree/bin/* $tree/pyvenv.cfg | while read -r script; do sed -i "s#$tree#$home#g" "$script"; done
+}
+"""
+"""A shell function that makes the commands that pip has installed in the staged tree name the tree's final place."""
+
 INSTALL_WHEEL = Step(
     "installing the program's dependencies",
     _STAGING_PRELUDE
     + _COPY_PYTHON
+    + _RELOCATE_SCRIPTS
     + r"""
 cat >$work/pins
 rm -rf $tree
@@ -85,7 +93,7 @@ if ! install --constraint $work/pins "$2" 2>$work/errors; then
     install "$2"
     [ -z "$dropped" ] || echo "warning: pip cannot get$dropped here, and uses other supported versions"
 fi
-grep -lIF $tree $tree/bin/* $tree/pyvenv.cfg | while read -r script; do sed -i "s#$tree#$home#g" "$script"; done
+relocate_scripts
 """,
     f"if the server cannot reach a Python package index, {PACKAGE_REMEDY}",
     timeout_s=1800.0,
@@ -165,12 +173,16 @@ for name in (add_dependencies(added) & old.keys()) - list_installed([site]).keys
         pin = f"{name}=={old[name].version}"
         options = "--no-input --no-cache-dir --disable-pip-version-check --retries 2 --only-binary :all: --no-deps"
         command = [sys.executable, "-I", "-m", "pip", "install", *options.split(), pin]
-        if subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True).returncode:
-            print(
-                f"warning: {name} was compiled for another Python, and pip cannot get {pin} for Python",
-                f"{sysconfig.get_python_version()} here; put its wheel in a directory that `find-links` in /etc/pip.conf names",
-            )
-        continue
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace")
+        if not done.returncode:
+            continue
+        reason = done.stderr.strip().rpartition("\n")[2]
+        print(
+            f"warning: {name} was compiled for another Python, and pip cannot get {pin} for Python",
+            f"{sysconfig.get_python_version()} ({reason}). Install a version that has such a wheel, before or after the upgrade:",
+            f"`{sys.argv[1]}/bin/python3 -m pip install --force-reinstall --no-deps {name}==VERSION`.",
+            "Without a package index, list the wheel's directory under `find-links` in /etc/pip.conf",
+        )
     for file in files:
         target = Path(site, file).resolve()
         if target.is_relative_to(Path(sys.prefix).resolve()) and file.locate().is_file():
@@ -179,7 +191,8 @@ for name in (add_dependencies(added) & old.keys()) - list_installed([site]).keys
 """
 )
 """Python code that copies the packages that the owner added to the tree `argv[1]`, such as executors, into its own.
-Those that were compiled for another Python are installed again, in the same version.
+Those that were compiled for another Python are installed again, in the same version. If that fails, they are copied all the
+same, so that the check of the executors sees them.
 """
 
 REPACK = Step(
@@ -225,6 +238,7 @@ COMPLETE_STAGING = Step(
     "checking the program",
     _STAGING_PRELUDE
     + _PACK
+    + _RELOCATE_SCRIPTS
     + r"""
 print_unit() { $1/bin/python3 -IB -m swarm unit --state-dir $state >$work/unit 2>/dev/null && sed "s#$1/#$home/#g" $work/unit; }
 rm -rf $tree/.setup
@@ -252,6 +266,7 @@ fi
 $tree/bin/python3 -IB - $home <<'END'"""
     + _CARRY_ADDITIONS
     + r"""END
+relocate_scripts
 $tree/bin/python3 -IB - "$(identify $home)" "$3" <<'END'"""
     + _CHECK_IMPORTS
     + r"""END

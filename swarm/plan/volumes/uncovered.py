@@ -144,7 +144,7 @@ def _describe_nested_image_volumes(view: StoreView, service: Service) -> Iterato
         if parent is not None and not parent.read_only and parent.source in find_local_volumes(spec):
             text = (
                 f"the image of {spec.name} has its own volume at {target}, so files there are not moved, copied or "
-                f"backed up with volume {parent.source}; mount a named volume at {target}"
+                f"backed up with volume {parent.source}; mount another named volume at {target}"
             )
             yield parent.source, target, text
 

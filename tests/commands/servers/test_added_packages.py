@@ -41,14 +41,25 @@ def carry(root: Path) -> str:
 def test_compiled_package_is_installed_for_the_new_python(tmp_path):
     venv.create(tmp_path / "new", symlinks=True, with_pip=True)
     install(tmp_path / "old/lib/python3.9/site-packages", "fast", "1", OLD_MODULE)
-    assert "pip cannot get fast==1" in carry(tmp_path)
 
     for version in "12":
         info = f"fast-{version}.dist-info"
         files = {"fast.py": f"print({version})".encode(), f"{info}/METADATA": describe("fast", version)}
+        files[f"{info}/entry_points.txt"] = b"[console_scripts]\nfast = fast:__name__.isspace\n"
         (tmp_path / f"fast-{version}-py3-none-any.whl").write_bytes(pack_wheel(files, info))
     assert carry(tmp_path) == ""
-    assert run_python(tmp_path, "-c", "import fast") == "1\n"
+    script = f"set -eu; tree=$0/new home=$0/final{staging_steps._RELOCATE_SCRIPTS}"
+    script += "relocate_scripts; mv $tree $home; $home/bin/fast"
+    assert subprocess.check_output(["sh", "-c", script, tmp_path], text=True) == "1\n"
+
+
+@pytest.mark.slow
+def test_compiled_package_without_a_new_wheel_stays_visible(tmp_path):
+    venv.create(tmp_path / "new", symlinks=True, with_pip=True)
+    install(tmp_path / "old/lib/python3.9/site-packages", "fast", "1", OLD_MODULE)
+    printed = carry(tmp_path)
+    assert "pip cannot get fast==1" in printed and "No matching distribution" in printed
+    assert run_python(tmp_path, "-m", "pip", "freeze") == "fast==1\n"
 
 
 @pytest.mark.parametrize(("current", "other"), [("3.11", "3.15"), ("3.15", "3.11")])
