@@ -234,7 +234,8 @@ class SimulatedCluster:
         script = TaskScript(prepare_s=0.05, start_s=0.05, stop_s=self._stop_s)
         if (found := _find_database(workload)) and (found[0] is SQLITE or _is_trial(workload)):
             script = evolve(script, database_content=_CONTENTS[found[0]], database_directory=found[1])
-            return evolve(script, moves_database=found[1] != self._location)
+            is_mounted = any(it.target == self._target for it in workload.spec.task.runtime.mounts)
+            return evolve(script, moves_database=found[1] != self._location or not is_mounted)
         return script
 
     def _connect_client(self, machine: SimMachine, task: SimulatedTask) -> None:

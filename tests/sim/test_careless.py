@@ -65,6 +65,7 @@ MOVE_SEEDS = {
     "hint for a bound path": "169",
     "node cut off before it stops the new image": "91",
     "image that moves the data, in the deploy that copies its path": "784841208",
+    "mount point above a SQLite file": "206854723",
 }
 
 
