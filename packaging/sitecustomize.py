@@ -1,6 +1,6 @@
-"""Runs at each start of the package's Python, and adds the `site-packages` of the Pythons that earlier packages had.
+"""Adds the `site-packages` directories of older Python versions to `sys.path`. The bundled Python runs this at startup.
 
-An upgrade with dpkg leaves there what the machine's owner has installed, such as executors.
+An upgrade with dpkg leaves the owner's own packages, such as executors, in the older version's directory.
 """
 
 import os

@@ -83,7 +83,7 @@ class Cluster(Protocol):
     def power_on(self) -> None: ...
 
     def remove_inner_mount_point(self) -> None:
-        """Stop the database, and remove the empty directory that the engine made in its volume for the image's `VOLUME`."""
+        """Stop the database, and remove the empty mount point that the image's `VOLUME` left in the named volume."""
 
     def destroy(self) -> None:
         """Erase the cluster's machines."""

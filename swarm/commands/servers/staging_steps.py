@@ -62,7 +62,7 @@ relocate_scripts() {
     grep -lIF $tree $tree/bin/* $tree/pyvenv.cfg | while read -r script; do sed -i "s#$tree#$home#g" "$script"; done
 }
 """
-"""A shell function that makes the commands that pip has installed in the staged tree name the tree's final place."""
+"""A shell function that replaces the staging path with the final path in the `#!` lines that pip has written."""
 
 INSTALL_WHEEL = Step(
     "installing the program's dependencies",
@@ -190,9 +190,10 @@ for name in (add_dependencies(added) & old.keys()) - list_installed([site]).keys
             shutil.copy2(file.locate(), target)
 """
 )
-"""Python code that copies the packages that the owner added to the tree `argv[1]`, such as executors, into its own.
-Those that were compiled for another Python are installed again, in the same version. If that fails, they are copied all the
-same, so that the check of the executors sees them.
+"""Python code that copies the owner's packages, such as executors, from the installed tree `argv[1]` to the staged tree.
+
+For a package that was compiled for another Python, pip installs the same version instead. If pip fails, the package is
+copied anyway, so that `_CHECK_IMPORTS` notices an executor that no longer loads.
 """
 
 REPACK = Step(
