@@ -2,6 +2,6 @@
 
 from swarm.moved import install_import_hooks
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 install_import_hooks()
