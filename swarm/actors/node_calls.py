@@ -1,7 +1,7 @@
 """Sends a manager's requests to nodes.
 
 A worker is linked only to the manager that it dialed, which need not be the leader. A request takes the direct link if
-there is one. Otherwise each of the other managers is asked in turn to relay it over its own link, so a route has at
+there is one. Otherwise each of the other managers is asked in turn to relay it over its own link, so a relay path has at
 most two hops. A request that may have taken effect is never repeated, unless it is idempotent. So that a hung
 manager cannot use up the only attempt, a harmless probe first finds a manager that reaches the node.
 """
@@ -124,7 +124,7 @@ def unwrap_request(message: relays.RelayRequest) -> Request[Any]:
 async def ask_node(
     links: NodeLinks, node_id: NodeId, request: Request[R], *, timeout_s: float, is_last_hop: bool = False
 ) -> R:
-    """Send a request to a node and return the reply. Raises `NodeNotConnected`, or the error of the node or its route.
+    """Send a request to a node and return the reply. Raises `NodeNotConnected`, or the error of the node or its relay path.
 
     `timeout_s` applies to each attempt. A relaying manager sets `is_last_hop`, which allows only the direct link.
     """
@@ -132,7 +132,7 @@ async def ask_node(
     async def ask(hop: Ref, message: Request[Any]) -> tuple[Request[Any], Any]:
         return message, await hop.ask(message, timeout_s=timeout_s)
 
-    sent, answer = await _try_routes(links, node_id, request, ask, is_last_hop)
+    sent, answer = await _try_relay_paths(links, node_id, request, ask, is_last_hop)
     reply: R = decode_reply(get_declaration(request), answer) if isinstance(sent, relays.RelayRequest) else answer
     return reply
 
@@ -149,7 +149,7 @@ async def stream_node(
 ) -> None:
     """Open a stream on a node, and pass each item to `consume` until the stream ends. Raises the errors of `ask_node`.
 
-    `on_hop` receives the next actor on the route before each attempt.
+    `on_hop` receives the next actor on the relay path before each attempt.
     """
 
     async def read(hop: Ref, message: Subscribe[R]) -> SwarmError | None:
@@ -163,10 +163,10 @@ async def stream_node(
         except SwarmError as error:
             if not has_items:
                 raise
-            return error  # another route would repeat the items
+            return error  # another relay path would repeat the items
         return None
 
-    if interruption := await _try_routes(links, node_id, request, read, is_last_hop):
+    if interruption := await _try_relay_paths(links, node_id, request, read, is_last_hop):
         raise interruption
 
 
@@ -200,10 +200,10 @@ async def ask_nodes(
     return silent
 
 
-async def _try_routes(
+async def _try_relay_paths(
     links: NodeLinks, node_id: NodeId, request: object, send: Callable[[Ref, Any], Awaitable[R]], is_last_hop: bool
 ) -> R:
-    """Call `send` with the next actor and the message of each possible route, until one attempt succeeds or is final."""
+    """Call `send` with the next actor and the message of each relay path, until one attempt succeeds or is final."""
     rule = RELAY_RULES[type(request)]
     if (actor := links.find_actor(node_id, get_declaration(request).to)) is not None:
         try:

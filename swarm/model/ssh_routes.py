@@ -1,6 +1,6 @@
-"""The routes by which a login reaches its cluster through SSH, and the order in which it tries them. Pure.
+"""The SSH addresses by which a login reaches its cluster through SSH, and the order in which it tries them. Pure.
 
-A route is written `ssh://[USER@]HOST[:PORT][/ADDRESS]`. ADDRESS is the manager's `HOST:PORT` as seen from the SSH server,
+An SSH address is written `ssh://[USER@]HOST[:PORT][/ADDRESS]`. ADDRESS is the manager's `HOST:PORT` as seen from the SSH server,
 and is needed only if the manager does not listen at the default address.
 """
 
@@ -33,7 +33,7 @@ class SshRoute:
 
 
 def parse_route(text: str) -> SshRoute:
-    """Parse a route. Raises `ValueError` if it is invalid."""
+    """Parse an SSH address. Raises `ValueError` if it is invalid."""
     server, _, manager = text.removeprefix(SSH_SCHEME).partition("/")
     destination = parse_destination(server)
     if manager:
@@ -54,7 +54,7 @@ class SshRecord:
     """What a context knows about SSH access to its cluster."""
 
     routes: tuple[SshRoute, ...] = ()
-    """The routes in the order in which they are tried, at most one per server. A direct login has none."""
+    """The SSH addresses in the order in which they are tried, at most one per server. A direct login has none."""
     nodes: Mapping[str, Destination] = field(factory=dict)
     """The SSH destination of each node, by node ID. Removed nodes stay until their server is used for another node."""
     managers: tuple[str, ...] = ()
@@ -64,39 +64,41 @@ class SshRecord:
 
 
 def add_nodes(record: SshRecord, nodes: Mapping[str, Destination]) -> SshRecord:
-    """Return the record with these destinations, which also become routes unless the login is direct."""
+    """Return the record with these destinations, which also become SSH addresses unless the login is direct."""
     kept = {node: server for node, server in record.nodes.items() if server not in nodes.values()}
     updated = evolve(record, nodes={**kept, **nodes})
     if not record.routes:
         return updated
     moved = {record.nodes[node]: server for node, server in nodes.items() if node in record.nodes}
-    routes = [evolve(route, destination=moved.get(route.destination, route.destination)) for route in record.routes]
-    return _set_routes(updated, *routes, *map(SshRoute, nodes.values()))
+    addresses = [
+        evolve(address, destination=moved.get(address.destination, address.destination)) for address in record.routes
+    ]
+    return _set_addresses(updated, *addresses, *map(SshRoute, nodes.values()))
 
 
-def prefer_route(record: SshRecord, route: SshRoute) -> SshRecord:
-    """Return the record with this route first."""
-    return _set_routes(record, route, *record.routes)
+def prefer_route(record: SshRecord, address: SshRoute) -> SshRecord:
+    """Return the record with this SSH address first."""
+    return _set_addresses(record, address, *record.routes)
 
 
 def record_success(record: SshRecord, destination: Destination, *, has_asked: bool) -> SshRecord:
     """Return the record after a login to this server, which later commands try first so as not to wait for a dead one."""
-    routes = sorted(record.routes, key=lambda route: route.destination != destination)
-    return evolve(record, routes=tuple(routes), has_asked=has_asked)
+    addresses = sorted(record.routes, key=lambda address: address.destination != destination)
+    return evolve(record, routes=tuple(addresses), has_asked=has_asked)
 
 
 def follow_managers(record: SshRecord, managers: Mapping[str, str]) -> SshRecord:
     """Return the record with the cluster's current managers, given as addresses by node ID.
 
-    The routes through workers and removed nodes come last. They stay, because any server that can reach a manager will do.
+    The addresses of workers and removed nodes come last. They stay, because any server that can reach a manager will do.
     """
     others = {server for node, server in record.nodes.items() if node not in managers}
-    routes = sorted(record.routes, key=lambda route: route.destination in others)
-    return evolve(record, routes=tuple(routes), managers=tuple(sorted(filter(None, managers.values()))))
+    addresses = sorted(record.routes, key=lambda address: address.destination in others)
+    return evolve(record, routes=tuple(addresses), managers=tuple(sorted(filter(None, managers.values()))))
 
 
-def _set_routes(record: SshRecord, *routes: SshRoute) -> SshRecord:
-    first_routes: dict[Destination, SshRoute] = {}
-    for route in routes:
-        first_routes.setdefault(route.destination, route)
-    return evolve(record, routes=tuple(first_routes.values()))
+def _set_addresses(record: SshRecord, *addresses: SshRoute) -> SshRecord:
+    by_server: dict[Destination, SshRoute] = {}
+    for address in addresses:
+        by_server.setdefault(address.destination, address)
+    return evolve(record, routes=tuple(by_server.values()))

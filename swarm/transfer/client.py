@@ -2,7 +2,7 @@
 
 The process needs about 40 MB, so it exits after a minute without work; this is called sleeping. The next request or incoming
 connection starts it again. To notice connections, the daemon owns the listening sockets and passes them to each new process, as
-in socket activation. A request for the image inventory is answered from a cache while the engine still has all listed images.
+in socket activation. A request for the image list is answered from a cache while the engine still has all listed images.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ class TransferProcess:
         """An event that is set when the process accepts requests, or when `run` ends. It is replaced after each exit."""
         self._is_running = False
         """Whether `run` is running."""
-        self._inventory: ImageInventory | None = None
+        self._image_list: ImageInventory | None = None
         """The result of the latest `GetImageInventory`; None if that failed."""
 
     @property
@@ -238,17 +238,17 @@ class TransferProcess:
         """Send a request, starting the transfer process first if it has exited while idle. Return the result, or a
         `Failure`.
         """
-        wants_inventory = isinstance(request, GetImageInventory)
+        wants_image_list = isinstance(request, GetImageInventory)
         if self.is_asleep:
-            inventory = self._inventory
-            if wants_inventory and inventory is not None and await self._is_inventory_current(inventory):
-                return cast("R", inventory)
+            image_list = self._image_list
+            if wants_image_list and image_list is not None and await self._is_image_list_current(image_list):
+                return cast("R", image_list)
         if not await self._wait_until_started():
             return PROCESS_STARTING_FAILURE
         outcome = await self._send_and_await_result(request, on_progress)
         result = outcome if isinstance(outcome, Failure) else decode_result(request, outcome)
-        if wants_inventory:
-            self._inventory = result if isinstance(result, ImageInventory) else None
+        if wants_image_list:
+            self._image_list = result if isinstance(result, ImageInventory) else None
         return result
 
     async def _send_and_await_result(
@@ -280,13 +280,13 @@ class TransferProcess:
             return True
         return False
 
-    async def _is_inventory_current(self, inventory: ImageInventory) -> bool:
-        """Return whether a cached image inventory is still valid. It is valid if the engine still has every listed
+    async def _is_image_list_current(self, image_list: ImageInventory) -> bool:
+        """Return whether a cached image list is still valid. It is valid if the engine still has every listed
         image, and the disk's usage has not crossed the disk-full threshold in either direction.
         """
-        if is_disk_full(inventory.engine_directory, *inventory.other_directories) != inventory.is_disk_full:
+        if is_disk_full(image_list.engine_directory, *image_list.other_directories) != image_list.is_disk_full:
             return False
-        names = {make_pinned_name(f"{image.name}@{image.digest}") for image in inventory.images}
+        names = {make_pinned_name(f"{image.name}@{image.digest}") for image in image_list.images}
         try:
             return not names or names <= (await self._engine.list_image_names(IMMUTABLE_NAME_PATTERN)).keys()
         except EngineError:

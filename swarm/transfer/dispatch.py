@@ -105,7 +105,7 @@ class RequestDispatcher:
         images = self._images
         match request:
             case api.GetImageInventory():
-                return assert_result_type(request, await self._build_inventory())
+                return assert_result_type(request, await self._list_images())
             case api.ShareImage():
                 shared = await images.share(request.image, on_progress, request.image_id)
                 return assert_result_type(request, shared.summarize())
@@ -167,7 +167,7 @@ class RequestDispatcher:
                 case _:
                     assert_never(request)
 
-    async def _build_inventory(self) -> api.ImageInventory:
+    async def _list_images(self) -> api.ImageInventory:
         images = tuple([image.summarize() for image in await self._images.list_images()])
         first, *others = await self._images.find_image_directories()
         return api.ImageInventory(images, self._port, first, is_disk_full(first, *others), tuple(others))

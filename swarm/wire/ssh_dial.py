@@ -32,7 +32,7 @@ class _Connection(Protocol):
 C = TypeVar("C", bound=_Connection)
 
 _tunnels = Tunnels()
-_last_routes: dict[str, SshRoute] = {}
+_last_ssh_addresses: dict[str, SshRoute] = {}
 """The server and the manager that answered last, by context."""
 
 
@@ -45,8 +45,8 @@ def dial_through_ssh(
     next manager is dialed as well.
     """
     saved = [parse_route(text) for text in login.ssh_routes]
-    routes = [_last_routes[login.name], *saved] if login.name in _last_routes else saved
-    remaining = list(dict.fromkeys(route.destination for route in routes))
+    ssh_addresses = [_last_ssh_addresses[login.name], *saved] if login.name in _last_ssh_addresses else saved
+    remaining = list(dict.fromkeys(ssh_address.destination for ssh_address in ssh_addresses))
     errors: list[DialError] = []
     while remaining:
         tunnel, failures = _tunnels.open_any(remaining)
@@ -54,12 +54,14 @@ def dial_through_ssh(
         if tunnel is None:
             break
         remaining.remove(tunnel.destination)
-        own_managers = [route.manager for route in routes if route.destination == tunnel.destination]
+        own_managers = [
+            ssh_address.manager for ssh_address in ssh_addresses if ssh_address.destination == tunnel.destination
+        ]
         addresses = dict.fromkeys([*own_managers, *login.managers])
         attempts = [partial(dial_manager, address, partial(tunnel.connect, address)) for address in addresses]
         manager, problems = race_connections(attempts, delay_s, DialError)  # type: ignore[type-var]  # mypy 2.5 infers C with None
         if manager is not None:
-            _last_routes[login.name] = SshRoute(tunnel.destination, manager.address)
+            _last_ssh_addresses[login.name] = SshRoute(tunnel.destination, manager.address)
             _record_success(login, tunnel)
             return manager, []
         errors += problems
@@ -73,9 +75,9 @@ def _record_success(login: UserLogin, tunnel: Tunnel) -> None:
             ssh_records.update_record(login.name, login.cluster_id, change)
 
 
-def connect_by_route(route: SshRoute) -> socket.socket:
-    """Return a socket that leads to the route's own manager. Raises `DialError`."""
-    tunnel, failures = _tunnels.open_any([route.destination])
+def connect_by_route(ssh_address: SshRoute) -> socket.socket:
+    """Return a socket that leads to the SSH address's own manager. Raises `DialError`."""
+    tunnel, failures = _tunnels.open_any([ssh_address.destination])
     if tunnel is None:
         raise failures[0]
-    return tunnel.connect(route.manager)
+    return tunnel.connect(ssh_address.manager)

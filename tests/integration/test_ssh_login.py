@@ -103,7 +103,7 @@ def test_login_is_used_renewed_and_fails_over(cluster, laptop, tmp_path):
     assert failed.returncode == 4 and "Connection refused" in failed.stderr and "`ssh b " in failed.stderr
 
 
-def test_invitation_and_token_name_the_inviters_route(cluster, laptop, tmp_path):
+def test_invitation_and_token_name_the_inviters_ssh_address(cluster, laptop, tmp_path):
     """The managers' own addresses may be private, and their port closed."""
     route = f"ssh://dora@a/{cluster.addresses['m']}"
     first = cluster.run("user", "add", "dora", "--role", "admin", node="m")

@@ -18,18 +18,18 @@ def list_hosts(record):
 @pytest.mark.parametrize(
     "text", ["ssh://a", "ssh://ann@a:2222", "ssh://[fd00::1]:22/[::1]:4300", "ssh://a/10.0.0.1:4242"]
 )
-def test_route_survives_formatting(text):
+def test_ssh_address_survives_formatting(text):
     assert str(parse_route(text)) == text
 
 
 @pytest.mark.parametrize("text", ["ssh://", "ssh://-oX=y", "ssh://a/4242", "ssh://a/b;c:1", "ssh://a/b\nc:1"])
-def test_invalid_route_is_refused(text):
+def test_invalid_ssh_address_is_refused(text):
     with pytest.raises(ValueError):
         parse_route(text)
 
 
 @given(NODES, NODES)
-def test_adding_nodes_is_idempotent_and_gives_each_server_one_route(first, second):
+def test_adding_nodes_is_idempotent_and_gives_each_server_one_address(first, second):
     record = add_nodes(add_nodes(SshRecord((SshRoute(A),)), first), second)
     assert add_nodes(record, second) == record
     assert second.items() <= record.nodes.items()
@@ -41,7 +41,7 @@ def test_direct_login_stays_direct(nodes):
     assert add_nodes(SshRecord(), nodes) == SshRecord(nodes=nodes)
 
 
-def test_reinstalled_server_replaces_its_old_node_and_a_moved_node_its_old_route():
+def test_reinstalled_server_replaces_its_old_node_and_a_moved_node_its_old_address():
     record = add_nodes(SshRecord((SshRoute(A),)), {"1": A, "2": B})
     assert add_nodes(record, {"3": B}).nodes == {"1": A, "3": B}
     assert list_hosts(add_nodes(record, {"2": C})) == "ac"

@@ -194,7 +194,7 @@ def test_exec_and_copy_are_committed_before_they_start(monkeypatch: pytest.Monke
             records = [record for page in world.checkers.store.audit.list_pages() for record in page.records]
             committed.append([one.detail for one in records if one.retention is Retention.ACCESS][-1])
 
-        monkeypatch.setattr(ExecRelay, "_route_exec", run)
+        monkeypatch.setattr(ExecRelay, "_relay_exec", run)
         await world.boot(managers=2, workers=1)
         for wanted in (ExecSpec(("ls", "a b"), user="root"), FileCopySpec("/etc")):
             async with world.stream(node, RunExec("web.1", wanted, "s"), to="exec") as inlet:
@@ -219,7 +219,7 @@ def test_exec_without_a_leader_runs_and_is_recorded_once_there_is_one(monkeypatc
         async def run(*arguments: object) -> None:
             pass
 
-        monkeypatch.setattr(ExecRelay, "_route_exec", run)
+        monkeypatch.setattr(ExecRelay, "_relay_exec", run)
         await world.boot(managers=2, workers=0)
         await trio.sleep(2)
         await world.crash("m2")

@@ -59,7 +59,7 @@ def test_flooding_deployer_is_refused_and_evicts_nothing(monkeypatch: pytest.Mon
         denied = await read_log(world, action=action, results=(AuditResult.DENIED,))
         assert sum(record.count for record in denied) == len(refusals) > 0
 
-    monkeypatch.setattr(ExecRelay, "_route_exec", run)
+    monkeypatch.setattr(ExecRelay, "_relay_exec", run)
     for retention in set(Retention) - {Retention.REJECTIONS}:
         monkeypatch.setitem(audit_table.PARTITION_LIMITS, retention, audit_table.PartitionLimit(LIMIT, 1 << 20))
     assert run_world("flood", story).violations == []
@@ -82,6 +82,6 @@ def test_viewer_renewals_do_not_use_the_retention_of_exec_and_copy(monkeypatch: 
         async with anna.link() as link, link.stream(RunExec("shop_web", FileCopySpec("/a"), "s")) as inlet:
             assert [item async for item in inlet] == []
 
-    monkeypatch.setattr(ExecRelay, "_route_exec", run)
+    monkeypatch.setattr(ExecRelay, "_relay_exec", run)
     monkeypatch.setitem(audit_table.PARTITION_LIMITS, Retention.USER_ACCESS, audit_table.PartitionLimit(LIMIT, 1 << 20))
     assert run_world("renewals", story).violations == []

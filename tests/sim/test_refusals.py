@@ -86,5 +86,5 @@ def test_revocation_ends_open_streams_within_a_second(monkeypatch, change, strea
             await trio.sleep(1)
             assert ended.is_set()
 
-    monkeypatch.setattr(exec.ExecRelay, "_route_exec", run_forever)
+    monkeypatch.setattr(exec.ExecRelay, "_relay_exec", run_forever)
     assert run_world("1", story).violations == []

@@ -32,7 +32,7 @@ def port() -> int:
 async def open_sleeping_process(
     folder: Path, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncGenerator[TransferProcess, None]:
-    """Yield a transfer process that has reported the engine's image inventory and then gone to sleep."""
+    """Yield a transfer process that has reported the engine's image list and then gone to sleep."""
     monkeypatch.setattr(client, "TRANSFER_PROCESS_MODULE", "tests.transfer.sleepy")
     made, cluster, started = TransferProcess(str(folder / "no.sock"), folder, port), TestCluster(), trio.Event()
     with trio.fail_after(PATIENCE_S):
@@ -67,7 +67,7 @@ async def test_peer_connection_wakes_process(tmp_path: Path, port: int, monkeypa
         assert answer == b"awake"
 
 
-async def test_inventory_request_wakes_process_only_if_image_is_missing(
+async def test_image_list_request_wakes_process_only_if_image_is_missing(
     tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     names = {KEPT: "id", "swarm.invalid/other:1": "id"}

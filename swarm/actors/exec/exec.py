@@ -5,7 +5,7 @@ swarm exec -> exec (this node) -> exec (the task's node) -> executor
                       \-> exec (a manager that the task's node is connected to) -/
 ```
 
-Each node is connected to one manager, so the route to a task has at most one intermediate manager. Each hop is a job
+Each node is connected to one manager, so the relay path to a task has at most one intermediate manager. Each hop is a job
 with one stream in each direction, and nothing is buffered beyond the stream windows. If any stream ends, all of them
 end and the process is stopped.
 """
@@ -78,7 +78,7 @@ STREAM_WINDOW_CHUNKS = 16
 
 
 class ExecRelay(Actor):
-    """The actor that routes and runs exec requests. Handles the messages in `wire/messages/exec.py`."""
+    """The actor that relays and runs exec requests. Handles the messages in `wire/messages/exec.py`."""
 
     def __init__(self, node: NodeContext, find_manager: Callable[[], ManagerContext | None]) -> None:
         self._node = node
@@ -93,7 +93,7 @@ class ExecRelay(Actor):
     @handles(RunExec)
     def handle_exec(self, request: RunExec, turn: StreamTurn[ExecOutput]) -> None:
         """Run an exec process for an operator."""
-        self._stream_in_job(turn, self._route_exec, request, turn.caller, turn.sink)
+        self._stream_in_job(turn, self._relay_exec, request, turn.caller, turn.sink)
 
     @handles(RunExecOnNode)
     def handle_relayed_exec(self, request: RunExecOnNode, turn: StreamTurn[ExecOutput]) -> None:
@@ -104,7 +104,7 @@ class ExecRelay(Actor):
             try:
                 await self._run_or_relay(request, turn.caller, turn.sink, inbox)
             finally:
-                self._inputs.pop(request.session, None)  # an offered input is never read if there was no route
+                self._inputs.pop(request.session, None)  # an offered input is never read if there was no relay path
 
         self._stream_in_job(turn, run_and_clean_up)
 
@@ -140,7 +140,7 @@ class ExecRelay(Actor):
         turn.sink.on_close(self.job(feed_stream, name="exec").cancel)
 
     # --- routing -----------------------------------------------------------------------------------------------------
-    async def _route_exec(self, request: RunExec, caller: Caller, sink: Sink[ExecOutput]) -> None:
+    async def _relay_exec(self, request: RunExec, caller: Caller, sink: Sink[ExecOutput]) -> None:
         if isinstance(request.wanted, OneOffSpec):
             await self._run_one_off_task(request, request.wanted, caller, sink)
             return

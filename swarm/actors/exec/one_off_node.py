@@ -61,7 +61,7 @@ async def serve_one_off_client(
 
 
 async def _wait_for_assignment(find_session: Callable[[], Awaitable[OneOffSession | None]]) -> OneOffSession:
-    """Return the task's session. The client may arrive before the assignment, which takes another route."""
+    """Return the task's session. The client may arrive before the assignment, which takes another relay path."""
     backoff = Backoff(POLL_INTERVAL_MIN_S, POLL_INTERVAL_MAX_S)
     with trio.move_on_after(CLAIM_TIMEOUT_S):
         while (session := await find_session()) is None:  # noqa: ASYNC110

@@ -1,4 +1,4 @@
-"""Connects a user who has no certificate yet to a manager, at `HOST:PORT` or by an `ssh://` route."""
+"""Connects a user who has no certificate yet to a manager, at `HOST:PORT` or at an SSH address."""
 
 from __future__ import annotations
 
@@ -50,11 +50,11 @@ class _LoginDialer(AnonymousDialer):
     async def dial(self, address: str, *, timeout_s: float) -> Link:
         if not address.startswith(SSH_SCHEME):
             return await super().dial(address, timeout_s=timeout_s)
-        route = parse_route(address)
+        ssh_address = parse_route(address)
         # This call blocks, because `ssh` may ask questions only on the main thread. Nothing else is running yet.
-        self._streams.prepared = trio.SocketStream(trio.socket.from_stdlib_socket(connect_by_route(route)))
+        self._streams.prepared = trio.SocketStream(trio.socket.from_stdlib_socket(connect_by_route(ssh_address)))
         try:
-            return await super().dial(route.manager, timeout_s=timeout_s)
+            return await super().dial(ssh_address.manager, timeout_s=timeout_s)
         finally:
             if unused := self._streams.prepared:
                 self._streams.prepared = None

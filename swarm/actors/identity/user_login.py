@@ -100,7 +100,7 @@ def _renew_login(login: UserLogin, clock: Clock) -> UserLogin:
 def build_login(name: str, issued: UserCertificate, key: bytes, managers: Sequence[str], clock: Clock) -> UserLogin:
     """Verify an issued certificate, and return it as the login of a context. Raises PRECONDITION if it is unusable.
 
-    If the first of `managers` is an SSH route, the login goes through SSH.
+    If the first of `managers` is an SSH address, the login goes through SSH.
     """
     credentials = Credentials(issued.pem, key, issued.root_pem)
     try:
@@ -109,10 +109,10 @@ def build_login(name: str, issued: UserCertificate, key: bytes, managers: Sequen
     except CertificateError as error:
         raise SwarmError(ErrorCode.PRECONDITION, f"the issued certificate cannot be used: {error}") from None
     renew_at = compute_renewal_time(parse_validity(issued.pem), 0.5)
-    routes = tuple(address for address in dict.fromkeys(managers) if address.startswith(SSH_SCHEME))
-    direct = tuple(address for address in dict.fromkeys(managers) if address not in routes)
-    if not routes or managers[0] not in routes:
+    ssh_addresses = tuple(address for address in dict.fromkeys(managers) if address.startswith(SSH_SCHEME))
+    direct = tuple(address for address in dict.fromkeys(managers) if address not in ssh_addresses)
+    if not ssh_addresses or managers[0] not in ssh_addresses:
         return UserLogin(name, issued.name, issued.cluster_id, direct, renew_at, credentials)
     # A context must list a manager, even while a restored one has no address yet.
-    direct = direct or (parse_route(routes[0]).manager,)
-    return UserLogin(name, issued.name, issued.cluster_id, direct, renew_at, credentials, routes)
+    direct = direct or (parse_route(ssh_addresses[0]).manager,)
+    return UserLogin(name, issued.name, issued.cluster_id, direct, renew_at, credentials, ssh_addresses)

@@ -154,20 +154,20 @@ class NodeImages:
             await trio.sleep(REFRESH_INTERVAL_S)
 
     async def _refresh_served_images(self) -> None:
-        inventory = await self._process.ask(transfer.GetImageInventory())
-        if isinstance(inventory, Failure):
+        image_list = await self._process.ask(transfer.GetImageInventory())
+        if isinstance(image_list, Failure):
             return  # the engine is not responding; keep the list, since its images return with it
-        self._unused = {image.digest: image.used_at for image in inventory.images}
-        self._is_full = inventory.is_disk_full
+        self._unused = {image.digest: image.used_at for image in image_list.images}
+        self._is_full = image_list.is_disk_full
         images = {
             image.digest: (
                 HostedImage(image.digest, image.name, image.size_bytes, image.platform, image.names),
                 image.id,
             )
-            for image in inventory.images
+            for image in image_list.images
         }
-        if (images, inventory.port) != (self._held, self._port):
-            self._held, self._port = images, inventory.port
+        if (images, image_list.port) != (self._held, self._port):
+            self._held, self._port = images, image_list.port
             self._describe_again()
 
     # --- the leader's requests -----------------------------------------------------------------------------------------

@@ -6,7 +6,7 @@ client -> uploads (the login's manager) -> uploads (the receiving node) -> carri
 ```
 
 The leader only chooses the receiving node, so the data passes through neither the leader nor the Raft log unless the
-leader is on the route. Each upload has one chunk in flight, on the bulk lane, and daemons pass chunks on without looking
+leader is on the relay path. Each upload has one chunk in flight, on the bulk lane, and daemons pass chunks on without looking
 at them. One stream per hop spans the upload. If any stream ends, all of them end, and the node discards the upload.
 """
 
@@ -81,7 +81,7 @@ class _ClientUpload:
 
 
 class UploadRelay(Actor):
-    """The actor that routes image uploads. Handles the messages to `uploads` in `wire/messages/image_uploads.py`."""
+    """The actor that relays image uploads. Handles the messages to `uploads` in `wire/messages/image_uploads.py`."""
 
     def __init__(
         self,
@@ -143,7 +143,7 @@ class UploadRelay(Actor):
                     assignment = evolve(assignment, reusable=())
                 request = OpenUploadOnNode(upload_id, assignment, image)
                 with suppress(NodeNotConnected):
-                    return await self._open_route(request, sink, is_last_hop=False)
+                    return await self._open_relay(request, sink, is_last_hop=False)
                 name = format_node_name(manager.view(), assignment.node_id)
                 text = f"cannot upload image {image.name}: node {name} is not connected"
                 raise SwarmError(ErrorCode.UNAVAILABLE, text)
@@ -180,7 +180,7 @@ class UploadRelay(Actor):
     @handles(OpenUploadOnNode)
     def open_relayed_upload(self, request: OpenUploadOnNode, turn: StreamTurn[UploadTicket]) -> None:
         """Receive an upload on this node, or relay it to a node that is connected to this node."""
-        self._stream_in_job(turn, partial(self._open_route, request, turn.sink, is_last_hop=True))
+        self._stream_in_job(turn, partial(self._open_relay, request, turn.sink, is_last_hop=True))
 
     @handles(RelayLayerChunk)
     def relay_chunk(self, request: RelayLayerChunk, turn: Turn[None]) -> None:
@@ -193,7 +193,7 @@ class UploadRelay(Actor):
         self.answer_in_job(turn, self._forward_completion, request.completion)
 
     # --- routing -----------------------------------------------------------------------------------------------------
-    async def _open_route(self, request: OpenUploadOnNode, sink: Sink[UploadTicket], *, is_last_hop: bool) -> None:
+    async def _open_relay(self, request: OpenUploadOnNode, sink: Sink[UploadTicket], *, is_last_hop: bool) -> None:
         """Open the upload on the next hop, and keep it open until either side ends it. Raises `NodeNotConnected`."""
         id, set_hop = request.assignment.node_id, partial(self._next_hops.__setitem__, request.upload_id)
         try:

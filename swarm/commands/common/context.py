@@ -184,7 +184,7 @@ def is_ssh_login(socket: str) -> bool:
 
 
 def load_ssh_routes(socket: str) -> tuple[str, ...]:
-    """Return the `ssh://` routes of the login that the socket stands for. A direct login or a local daemon has none."""
+    """Return the SSH addresses of the login that the socket stands for. A direct login or a local daemon has none."""
     if not socket.startswith(CONTEXT_SCHEME):
         return ()
     from swarm.ports.storage.user_logins import load_login

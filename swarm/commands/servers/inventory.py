@@ -97,24 +97,24 @@ async def log_in_as_admin(manager: Server, destinations: Mapping[NodeId, Destina
     status = await ask_swarm(manager, _STEP_TITLE, "status")
     cluster_id = status["cluster_id"]
     check_context_name(name, cluster_id)
-    route = SshRoute(manager.destination, _choose_local_address(status["listen_address"]))
+    ssh_address = SshRoute(manager.destination, _choose_local_address(status["listen_address"]))
     is_admin = await _list_users(manager)
     logins = _load_logins()
     # A login with fewer permissions is replaced only if `--name` says so.
     own = [login.name for login in logins.values() if login.cluster_id == cluster_id and is_admin.get(login.user, True)]
     context = name or next(iter(own), "") or _choose_context_name(manager.destination)
     previous_user = logins[context].user if context in logins and is_admin.get(logins[context].user) else ""
-    if not previous_user or not _try_login(logins[context], route):
-        store_new_login(await _create_login(manager, route, context, previous_user))
+    if not previous_user or not _try_login(logins[context], ssh_address):
+        store_new_login(await _create_login(manager, ssh_address, context, previous_user))
     record_destinations(context, destinations)
     user_logins.select_context(context)
     note_override(context)
     return user_logins.load_login(context)
 
 
-def _try_login(login: UserLogin, route: SshRoute) -> bool:
-    """Make a login use the route first, and return whether the cluster accepts the login."""
-    ssh_records.update_record(login.name, login.cluster_id, lambda record: prefer_route(record, route))
+def _try_login(login: UserLogin, ssh_address: SshRoute) -> bool:
+    """Make a login use the SSH address first, and return whether the cluster accepts the login."""
+    ssh_records.update_record(login.name, login.cluster_id, lambda record: prefer_route(record, ssh_address))
     try:
         Context(CONTEXT_SCHEME + login.name).ask_or_raise(WhoAmI(), DAEMON_REQUEST_TIMEOUT_S)
     except SwarmError:
@@ -122,7 +122,7 @@ def _try_login(login: UserLogin, route: SshRoute) -> bool:
     return True
 
 
-async def _create_login(manager: Server, route: SshRoute, context: str, user: str) -> UserLogin:
+async def _create_login(manager: Server, ssh_address: SshRoute, context: str, user: str) -> UserLogin:
     """Invite an admin, and log in with the invitation. If `user` is empty, choose a name."""
 
     async def attempt() -> UserLogin:
@@ -130,7 +130,9 @@ async def _create_login(manager: Server, route: SshRoute, context: str, user: st
         name = user or next(name for name in _iter_names(_get_local_user()) if is_admin.get(name, True))
         command = ("invite", name) if name in is_admin else ("add", name, "--role", "admin")
         invitation = await ask_swarm(manager, _STEP_TITLE, "user", *command, "--expires", INVITATION_LIFETIME)
-        return await log_in(context, str(route), invitation["token"], clock=SystemClock(), entropy=SystemEntropy())
+        return await log_in(
+            context, str(ssh_address), invitation["token"], clock=SystemClock(), entropy=SystemEntropy()
+        )
 
     for _ in range(LOGIN_ATTEMPTS_MAX - 1):
         try:

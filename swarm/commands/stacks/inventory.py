@@ -43,7 +43,7 @@ class ClusterInventory:
         yield from (view.labels for view in self.files)
 
     def find_outside_consumers(self) -> list[str]:
-        """Return the names of services outside this inventory that use its networks, secrets or configs."""
+        """Return the names of services outside these objects that use their networks, secrets or configs."""
         members = {view.service.spec.name for view in self.services}
         users = {name for view in self.networks for name in view.services}
         users |= {user.service for view in self.files for user in view.users}
@@ -90,11 +90,11 @@ class StackView:
     configs: int = 0
 
 
-def summarize_stacks(inventory: ClusterInventory) -> list[StackView]:
+def summarize_stacks(objects: ClusterInventory) -> list[StackView]:
     """Return all stacks sorted by name, including those that have only networks or secrets left."""
     summaries = []
-    for name in sorted({labels[STACK_LABEL] for labels in inventory.labels if STACK_LABEL in labels}):
-        owned = inventory.filter_by_stack(name)
+    for name in sorted({labels[STACK_LABEL] for labels in objects.labels if STACK_LABEL in labels}):
+        owned = objects.filter_by_stack(name)
         kinds = [view.kind for view in owned.files]
         summaries.append(
             StackView(

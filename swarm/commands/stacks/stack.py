@@ -82,13 +82,13 @@ def list_stacks(context: Context) -> None:
 
 def _fetch_stack_objects(context: Context, name: str) -> ClusterInventory:
     """Return the objects of a stack. Exit with an error if it has none."""
-    inventory = fetch_inventory(context).filter_by_stack(name)
-    if not next(inventory.labels, None):
+    objects = fetch_inventory(context).filter_by_stack(name)
+    if not next(objects.labels, None):
         exit_with_error(
             f"there is no stack {name!r}",
             hint="run `swarm stack ls` to list the stacks, or `swarm stack deploy -f FILE NAME` to create one",
         )
-    return inventory
+    return objects
 
 
 def list_stack_services(context: Context, name: str) -> None:
@@ -103,9 +103,9 @@ def list_stack_tasks(context: Context, name: str, all: bool, now: float) -> None
 
 def export(context: Context, name: str) -> None:
     """Print a stack as a Compose file."""
-    inventory, networks = _fetch_stack_objects(context, name), context.ask(ListNetworks())
-    shipped = {(view.kind, view.name): view.labels[PATH_LABEL] for view in inventory.files if PATH_LABEL in view.labels}
-    services = [restore_shipped_paths(view.service.spec, shipped) for view in inventory.services]
+    objects, networks = _fetch_stack_objects(context, name), context.ask(ListNetworks())
+    shipped = {(view.kind, view.name): view.labels[PATH_LABEL] for view in objects.files if PATH_LABEL in view.labels}
+    services = [restore_shipped_paths(view.service.spec, shipped) for view in objects.services]
     volumes = [view.volume for view in context.ask(ListVolumes())]
     rules = {volume.name: volume.copies.rule for volume in volumes}
     backups = {volume.name: volume.backup for volume in volumes if volume.backup is not None}
@@ -131,9 +131,9 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions, *, is_conf
     """Remove stacks. The services are removed first. The other objects that they used are removed once the last task
     has exited. Volumes are kept.
     """
-    inventories = {name: _fetch_stack_objects(context, name) for name in names}
-    for name, inventory in inventories.items():
-        if users := inventory.find_outside_consumers():
+    objects_by_stack = {name: _fetch_stack_objects(context, name) for name in names}
+    for name, objects in objects_by_stack.items():
+        if users := objects.find_outside_consumers():
             text = (
                 f"stack {name} has networks, secrets or configs that are used by services outside the stack: "
                 f"{', '.join(users)}"
@@ -141,24 +141,24 @@ def remove(context: Context, names: Sequence[str], wait: WaitOptions, *, is_conf
             exit_with_error(
                 text, hint="remove those services first, or detach them from these objects with `swarm svc update`"
             )
-    effects = [text for name, objects in inventories.items() for text in _describe_removal(context, name, objects)]
-    confirm(effects, f"Remove {', '.join(inventories)}?", is_confirmed=is_confirmed)
-    remove_stacks(context, inventories, wait)
-    context.show(list(inventories), list(inventories))
+    effects = [text for name, objects in objects_by_stack.items() for text in _describe_removal(context, name, objects)]
+    confirm(effects, f"Remove {', '.join(objects_by_stack)}?", is_confirmed=is_confirmed)
+    remove_stacks(context, objects_by_stack, wait)
+    context.show(list(objects_by_stack), list(objects_by_stack))
 
 
-def remove_stacks(context: Context, inventories: Mapping[str, ClusterInventory], wait: WaitOptions) -> None:
+def remove_stacks(context: Context, objects_by_stack: Mapping[str, ClusterInventory], wait: WaitOptions) -> None:
     """Remove the stacks that have these objects, without asking. Exit with an error if that fails."""
-    names = list(inventories)
+    names = list(objects_by_stack)
     # A running release would go on creating objects, so it is canceled before the objects are listed for removal.
-    if [name for name in inventories if _remove_releases(context, name, keeps_history=True)]:
+    if [name for name in objects_by_stack if _remove_releases(context, name, keeps_history=True)]:
         everything = fetch_inventory(context)
-        inventories = {name: everything.filter_by_stack(name) for name in inventories}
-    services = [view.service for inventory in inventories.values() for view in inventory.services]
+        objects_by_stack = {name: everything.filter_by_stack(name) for name in objects_by_stack}
+    services = [view.service for objects in objects_by_stack.values() for view in objects.services]
     backed_up = fetch_volumes_with_policy(context, services)
     covered = fetch_covered_volumes(context, services)
     try:
-        _remove_services(context, services, wait, any(it.networks or it.files for it in inventories.values()))
+        _remove_services(context, services, wait, any(it.networks or it.files for it in objects_by_stack.values()))
     except SystemExit:
         report_ended_backups(context, covered)
         output.note(
@@ -166,12 +166,12 @@ def remove_stacks(context: Context, inventories: Mapping[str, ClusterInventory],
         )
         raise
     report_ended_backups(context, covered)
-    for inventory in inventories.values():
+    for objects in objects_by_stack.values():
         for kind in FileKind:
-            _remove_files(context, kind, {view.name for view in inventory.files if view.kind is kind})
-        if inventory.networks:
-            context.ask(RemoveNetworks(tuple([view.network.name for view in inventory.networks])))
-    for name in inventories:
+            _remove_files(context, kind, {view.name for view in objects.files if view.kind is kind})
+        if objects.networks:
+            context.ask(RemoveNetworks(tuple([view.network.name for view in objects.networks])))
+    for name in objects_by_stack:
         _remove_releases(context, name, keeps_history=False)
     if backed_up:
         output.note(
@@ -215,11 +215,11 @@ def _remove_services(context: Context, services: Sequence[Service], wait: WaitOp
         raise
 
 
-def _describe_removal(context: Context, name: str, inventory: ClusterInventory) -> Iterator[str]:
+def _describe_removal(context: Context, name: str, objects: ClusterInventory) -> Iterator[str]:
     """Yield what the removal of a stack leaves behind or deletes, apart from what its Compose file describes."""
-    services = tuple([view.service.spec.name for view in inventory.services])
+    services = tuple([view.service.spec.name for view in objects.services])
     yield from fetch_effects(context, PreviewServiceRemoval(services))
-    if secrets := [view.name for view in inventory.files if view.kind is FileKind.SECRET and not view.driver]:
+    if secrets := [view.name for view in objects.files if view.kind is FileKind.SECRET and not view.driver]:
         yield f"removing stack {name} deletes its secrets, whose content cannot be read back: {', '.join(secrets)}"
     history = fetch_preview(context, ListReleases(name))
     if (count := len(history or ())) > 1:

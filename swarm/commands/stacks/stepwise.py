@@ -41,28 +41,28 @@ class StepwiseDeploy:
     def __init__(self, context: Context, declaration: StackDeclaration, *, is_confirmed: bool = False) -> None:
         self._context, self._is_confirmed = context, is_confirmed
         self._listed = fetch_inventory(context)
-        self._inventory = Inventory(
+        self._existing = Inventory(
             tuple([view.service for view in self._listed.services]),
             tuple([view.network for view in self._listed.networks]),
             self._listed.files,
             context.ask(ListVolumes()) if has_volumes(declaration) else (),
             stack_names=list_stack_names(view.service for view in self._listed.services),
         )
-        self._declaration = evolve(declaration, backups=expand_backup_rules(declaration, self._inventory))
+        self._declaration = evolve(declaration, backups=expand_backup_rules(declaration, self._existing))
         self._file_updates: dict[tuple[str, str], UpdateFile] = {}
 
     def plan(self, prune: bool) -> DeployResult:
         """Return the steps, or the conflicts that prevent the deploy."""
         declaration = self._declaration
-        if conflicts := find_conflicts(declaration, self._inventory):
+        if conflicts := find_conflicts(declaration, self._existing):
             return DeployResult(problems=tuple([StackProblem(ErrorCode.INVALID.value, it.text) for it in conflicts]))
         if targets := tuple(dict.fromkeys(rule.target for rule in declaration.backups if rule.target)):
             self._context.ask(ListBackupTargets(targets))  # fails for an unknown target, before anything has changed
         for file in declaration.files:
             self._preview_file_update(file)
-        inventory = evolve(self._inventory, given_up_databases=self._fetch_given_up_databases())
-        resolved = resolve_declaration(declaration, inventory)
-        steps = plan_steps(resolved, inventory, prune=prune)
+        existing = evolve(self._existing, given_up_databases=self._fetch_given_up_databases())
+        resolved = resolve_declaration(declaration, existing)
+        steps = plan_steps(resolved, existing, prune=prune)
         losses, problems = self._preview_services(resolved, steps)
         unchanged = {spec.name for spec in declaration.services} - {step.name for step in steps if step.is_listed}
         unfinished = [view.service for view in self._listed.services if view.running < view.desired]
@@ -70,8 +70,8 @@ class StepwiseDeploy:
             tuple([step for step in steps if step.is_listed]),
             tuple(problems),
             losses=tuple(losses),
-            warnings=tuple(find_empty_volume_warnings(declaration, inventory)),
-            notes=tuple(list_notes(declaration, inventory, prune)),
+            warnings=tuple(find_empty_volume_warnings(declaration, existing)),
+            notes=tuple(list_notes(declaration, existing, prune)),
             unfinished=tuple([service for service in unfinished if service.spec.name in unchanged]),
         )
 
@@ -84,7 +84,7 @@ class StepwiseDeploy:
         applied.
         """
         losses, problems = list[DataLoss](), list[StackProblem]()
-        stored = {service.spec.name: service for service in self._inventory.services}
+        stored = {service.spec.name: service for service in self._existing.services}
         for step in (it for it in steps if it.kind == "service"):
             request = build_step_request(step, resolved, stored.get(step.name))
             if not isinstance(request, CreateService | UpdateService):
@@ -116,7 +116,7 @@ class StepwiseDeploy:
 
     def _preview_file_update(self, file: StackFile) -> None:
         """Ask whether an existing secret or config would change, and which services lack its content."""
-        key, inventory = make_name_key(file.kind, file.name), self._inventory
+        key, existing = make_name_key(file.kind, file.name), self._existing
         stored = next((view for view in self._listed.files if make_name_key(view.kind, view.name) == key), None)
         if stored is None:
             return
@@ -136,9 +136,9 @@ class StepwiseDeploy:
         names = {service.spec.name for service in preview.services} - current
         if SHIPPED_LABEL in file.labels:  # the preview omits jobs
             names |= {user.service for user in stored.users} - current
-        stale = {**inventory.stale, **{name: inventory.stale.get(name, frozenset()) | {key} for name in names}}
-        changed = inventory.changed_files | {key} if preview.is_new else inventory.changed_files
-        self._inventory = evolve(inventory, changed_files=changed, stale=stale)
+        stale = {**existing.stale, **{name: existing.stale.get(name, frozenset()) | {key} for name in names}}
+        changed = existing.changed_files | {key} if preview.is_new else existing.changed_files
+        self._existing = evolve(existing, changed_files=changed, stale=stale)
 
     def apply(self, steps: Sequence[ReleaseStep], shown: Sequence[str] = ()) -> list[Service]:
         """Send the steps in order, and return the services to wait for. The `shown` warnings are not repeated."""
@@ -155,11 +155,11 @@ class StepwiseDeploy:
         return list(written.values())
 
     def _send_step(self, step: ReleaseStep) -> object:
-        stored = next((service for service in self._inventory.services if service.spec.name == step.name), None)
+        stored = next((service for service in self._existing.services if service.spec.name == step.name), None)
         if step.kind == "service" and step.verb is StepVerb.UPDATE and stored is not None:
             desired = next(spec for spec in self._declaration.services if spec.name == step.name)
             merge = partial(
-                merge_with_stored_spec, desired=desired, stale_files=self._inventory.stale.get(step.name, ())
+                merge_with_stored_spec, desired=desired, stale_files=self._existing.stale.get(step.name, ())
             )
             return update_service_spec(
                 self._context, stored.id, merge, False, lambda _, it: evolve(it, allows_any_data=self._is_confirmed)

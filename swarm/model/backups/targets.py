@@ -109,7 +109,7 @@ class BackupTarget:
     """
     may_have_other_writer: bool = False
     """Whether the target has been read-only since `swarm recover --read-only`. The original cluster may still be making
-    backups under other rules, so making the target writable counts as a takeover.
+    backups under other rules, so making the target writable counts as claiming the location.
     """
     other_writer: OtherWriter | None = field(default=None, metadata=since(Feature.BACKUP_ORIGINS))
     """Set once another cluster is found to write to the target. Nothing is deleted there until an operator clears it."""

@@ -131,7 +131,7 @@ def find_rival_cluster_backup(chosen: TaggedSnapshot, snapshots: Sequence[Tagged
         if get_snapshot_writer(other.tags) in ("", writer) or not 0 <= chosen.at - other.at < DOUBT_WINDOW_S:
             continue
         # The operator has chosen between the two before, with a recovery or by taking the target back from a twin. A
-        # new cluster's takeover is no such choice: it may be a reinstallation that lacks the data.
+        # new cluster's claim is no such choice: it may be a reinstallation that lacks the data.
         is_related = other.tags.get(CLUSTER_TAG) == cluster or writer != cluster
         if not (is_related and math.floor(other.at) <= max(first_at, sole_since)):
             return other

@@ -46,7 +46,7 @@ from swarm.plan.volumes.swap import (
     describe_untracked_consumer,
     find_swap_obstacle,
     get_staging_id,
-    list_takeover_nodes,
+    list_alternative_nodes,
 )
 from swarm.plan.volumes.usage import is_used
 
@@ -105,7 +105,7 @@ def choose_restore_node(
     """
     arriving = {name: other.node_id for other in list_unfinished_restores(view) for name in list_destinations(other)}
     names = [name for name in destinations if name]
-    if alternatives := list_takeover_nodes(view, names):
+    if alternatives := list_alternative_nodes(view, names):
         own = (view.node(id) for _, id in _find_live_primaries(view, names))
         return next((it for it in own if it and it.spec.availability is Availability.ACTIVE), alternatives[0])
     return choose_staging_node(

@@ -152,14 +152,14 @@ def update_target(view: StoreView, request: UpdateTargetParameters, now: Instant
     is_rekeyed = target.password_revision != old.password_revision
     listed = add_standard_repositories(view, target, now) if is_rekeyed else ()
     # The other cluster may have had longer rules, and its volumes share repositories with those of the same name here.
-    is_takeover = (request.force or old.may_have_other_writer) and is_new_location(old, target)
+    claims_location = (request.force or old.may_have_other_writer) and is_new_location(old, target)
     if not target.is_read_only:
         target = evolve(target, may_have_other_writer=False)
     if request.cluster_keep is not None:
         target = evolve(target, keeps_before=NEVER)
-    elif is_takeover:
+    elif claims_location:
         target = evolve(target, keeps_before=now)
-    if (is_takeover or (request.force and not target.is_read_only)) and records_origins(view):
+    if (claims_location or (request.force and not target.is_read_only)) and records_origins(view):
         target = evolve(target, other_writer=None, taken_over_at=now)
     if target == old:
         return old, ()
@@ -169,7 +169,7 @@ def update_target(view: StoreView, request: UpdateTargetParameters, now: Instant
     # The catalog may be outdated: a new address may hold other snapshots, and another cluster may have written to a
     # target that was read-only.
     stale = [evolve(it, needs_sync=True, compared_at=NEVER) for it in list_target_repositories(view, target.name)]
-    cutoffs = protect_volume_backups(view, target.name, now) if is_takeover else ()
+    cutoffs = protect_volume_backups(view, target.name, now) if claims_location else ()
     return target, (Update(target), *map(Update, stale), *cutoffs, *listed)
 
 

@@ -31,7 +31,7 @@ from swarm.plan.stacks.declarations import STACK_OBJECTS_MAX
 from swarm.plan.stacks.inventory import Inventory
 
 
-def expand_backup_rules(declaration: StackDeclaration, inventory: Inventory) -> tuple[VolumeBackup, ...]:
+def expand_backup_rules(declaration: StackDeclaration, existing: Inventory) -> tuple[VolumeBackup, ...]:
     """Return one rule for each volume. A name such as `data-{{.Task.Slot}}` stands for the volume of each declared
     replica, and for the existing volumes of other slots.
     """
@@ -42,12 +42,12 @@ def expand_backup_rules(declaration: StackDeclaration, inventory: Inventory) -> 
         if rule.name not in plain
         for spec in declaration.services
         if rule.name in find_local_volumes(spec)
-        for name in _expand_template(rule.name, spec, inventory)
+        for name in _expand_template(rule.name, spec, existing)
     }
     return tuple((expanded | plain).values())
 
 
-def _expand_template(source: str, spec: ServiceSpec, inventory: Inventory) -> Iterator[str]:
+def _expand_template(source: str, spec: ServiceSpec, existing: Inventory) -> Iterator[str]:
     def expand(slot: int) -> list[str]:
         return [name for name, it in expand_volume_names(spec, ServiceId(""), Slot(slot)).items() if it == source]
 
@@ -58,18 +58,18 @@ def _expand_template(source: str, spec: ServiceSpec, inventory: Inventory) -> It
         yield from expand(slot)
     # Scaling down leaves gaps in the slot numbers, and an autoscaled service may have more slots than it declares.
     prefix = source.partition("{{")[0]
-    for name in (view.volume.name for view in inventory.volumes) if is_slot_in_volume_name(source) else ():
+    for name in (view.volume.name for view in existing.volumes) if is_slot_in_volume_name(source) else ():
         if name.startswith(prefix) and any(name in expand(slot) for slot in find_candidate_slots(name)):
             yield name
 
 
-def plan_backup_steps(declaration: StackDeclaration, inventory: Inventory) -> Iterator[ReleaseStep]:
+def plan_backup_steps(declaration: StackDeclaration, existing: Inventory) -> Iterator[ReleaseStep]:
     """Yield a step for each policy that changes. The rules must have been expanded.
 
     Backups are turned on in the first stage, so that a release that stops halfway leaves no volume without them. Other
     changes wait for the last stage, so that a release that fails neither stops backups nor deletes any.
     """
-    policies = {view.volume.name: view.volume.backup for view in inventory.volumes}
+    policies = {view.volume.name: view.volume.backup for view in existing.volumes}
     for rule in declaration.backups:
         stored = policies.get(rule.name)
         if not rule.target:
@@ -83,7 +83,7 @@ def plan_backup_steps(declaration: StackDeclaration, inventory: Inventory) -> It
         desired = evolve(base, target=rule.target, schedule=schedule, keep=rule.keep or base.keep, verify=verify)
         if stored is None:
             # The policy would be refused while a service still uses the name for another kind of volume.
-            is_blocked = any(_mounts_other_kind(service.spec, rule.name) for service in inventory.services)
+            is_blocked = any(_mounts_other_kind(service.spec, rule.name) for service in existing.services)
             settings = _describe_policy(desired).items()
             text = ", ".join(f"{key} {value}" for key, value in settings if key != "verify" or verify)
             stage = StepStage.CLEANUP if is_blocked else StepStage.RESOURCES

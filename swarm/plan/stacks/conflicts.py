@@ -21,37 +21,37 @@ class Conflict(NamedTuple):
     text: str
 
 
-def find_conflicts(declaration: StackDeclaration, inventory: Inventory) -> list[Conflict]:
+def find_conflicts(declaration: StackDeclaration, existing: Inventory) -> list[Conflict]:
     """Return the missing external objects, the names that are taken, and the changes to immutable settings."""
     return [
-        *_find_missing_externals(declaration, inventory),
-        *find_name_conflicts(declaration, inventory),
-        *_find_network_changes(declaration, inventory),
-        *_find_service_changes(declaration, inventory),
+        *_find_missing_externals(declaration, existing),
+        *find_name_conflicts(declaration, existing),
+        *_find_network_changes(declaration, existing),
+        *_find_service_changes(declaration, existing),
     ]
 
 
-def _map_owners(inventory: Inventory) -> dict[tuple[str, str], str | None]:
+def _map_owners(existing: Inventory) -> dict[tuple[str, str], str | None]:
     """Return the stack of each object, keyed by kind and case-folded name."""
-    labels = {("service", service.spec.name.casefold()): service.spec.labels for service in inventory.services}
-    labels |= {("network", network.id): network.labels for network in inventory.networks}
-    labels |= {(file.kind.value, file.name.casefold()): file.labels for file in inventory.files}
+    labels = {("service", service.spec.name.casefold()): service.spec.labels for service in existing.services}
+    labels |= {("network", network.id): network.labels for network in existing.networks}
+    labels |= {(file.kind.value, file.name.casefold()): file.labels for file in existing.files}
     return {key: object_labels.get(STACK_LABEL) for key, object_labels in labels.items()}
 
 
-def _find_missing_externals(declaration: StackDeclaration, inventory: Inventory) -> Iterator[Conflict]:
-    existing = _map_owners(inventory)
+def _find_missing_externals(declaration: StackDeclaration, existing: Inventory) -> Iterator[Conflict]:
+    owners = _map_owners(existing)
     for need in declaration.needs:
-        if (need.kind, need.name.casefold()) not in existing:
+        if (need.kind, need.name.casefold()) not in owners:
             command = f"swarm {need.kind} create {need.name}{'' if need.kind == 'network' else ' FILE'}"
             yield Conflict(
                 need.kind, need.name, f"{need.where}: {need.kind} {need.name} does not exist: run `{command}`"
             )
 
 
-def find_name_conflicts(declaration: StackDeclaration, inventory: Inventory) -> Iterator[Conflict]:
+def find_name_conflicts(declaration: StackDeclaration, existing: Inventory) -> Iterator[Conflict]:
     """Yield a conflict for each name that is already used by an object outside the stack."""
-    owners = _map_owners(inventory)
+    owners = _map_owners(existing)
     for kind, name in [
         *(("service", spec.name) for spec in declaration.services),
         *(("network", network.name) for network in declaration.networks),
@@ -66,25 +66,25 @@ def find_name_conflicts(declaration: StackDeclaration, inventory: Inventory) -> 
             yield Conflict(kind, name, f"there is a {kind} {name} that does not belong to this stack: {remedy}")
 
 
-def _find_network_changes(declaration: StackDeclaration, inventory: Inventory) -> Iterator[Conflict]:
-    networks = {network.id: network for network in inventory.networks}
+def _find_network_changes(declaration: StackDeclaration, existing: Inventory) -> Iterator[Conflict]:
+    networks = {network.id: network for network in existing.networks}
     for network in declaration.networks:
-        existing = networks.get(make_network_key(network.name))
-        if existing is None:
+        stored = networks.get(make_network_key(network.name))
+        if stored is None:
             continue
-        subnets = [(existing.subnet, network.subnet)]
+        subnets = [(stored.subnet, network.subnet)]
         texts = []
-        if network.has_ipv6 == bool(existing.subnet_ipv6):
-            subnets.append((existing.subnet_ipv6, network.subnet_ipv6))
+        if network.has_ipv6 == bool(stored.subnet_ipv6):
+            subnets.append((stored.subnet_ipv6, network.subnet_ipv6))
         else:
-            has = "has" if existing.subnet_ipv6 else "has no"
+            has = "has" if stored.subnet_ipv6 else "has no"
             texts.append(f"already exists and {has} IPv6 addresses; this setting cannot be changed: use another name")
         texts += [
             f"has subnet {old} and cannot change to {new}: give the network another name"
             for old, new in subnets
             if new and new != old
         ]
-        fixed = (existing.is_internal, existing.mtu, existing.is_encrypted)
+        fixed = (stored.is_internal, stored.mtu, stored.is_encrypted)
         if (network.is_internal, network.mtu, network.is_encrypted) != fixed:
             texts.append(
                 "already exists with a different MTU, internal or encrypted setting; these settings cannot be "
@@ -93,7 +93,7 @@ def _find_network_changes(declaration: StackDeclaration, inventory: Inventory) -
         yield from (Conflict("network", network.name, f"network {network.name} {text}") for text in texts)
 
 
-def _find_service_changes(declaration: StackDeclaration, inventory: Inventory) -> Iterator[Conflict]:
+def _find_service_changes(declaration: StackDeclaration, existing: Inventory) -> Iterator[Conflict]:
     """Yield a conflict for each service whose name or mode would change.
 
     A service that is implicitly a job, because it has a schedule or another service waits for it to complete, is
@@ -101,7 +101,7 @@ def _find_service_changes(declaration: StackDeclaration, inventory: Inventory) -
     """
     stored_specs = {
         service.spec.name.casefold(): service.spec
-        for service in inventory.services
+        for service in existing.services
         if service.spec.labels.get(STACK_LABEL) == declaration.name
     }
     awaited = find_awaited_names(declaration.services)
@@ -115,34 +115,34 @@ def _find_service_changes(declaration: StackDeclaration, inventory: Inventory) -
             yield Conflict("service", spec.name, f"the mode of service {spec.name} cannot change: {remedy}")
 
 
-def list_notes(declaration: StackDeclaration, inventory: Inventory, prune: bool) -> Iterator[str]:
+def list_notes(declaration: StackDeclaration, existing: Inventory, prune: bool) -> Iterator[str]:
     """Yield a note for each difference between the declaration and the cluster that a deploy leaves in place, and
     for each service that begins to publish a port that routes need.
     """
-    labels = {network.id: network.labels for network in inventory.networks}
+    labels = {network.id: network.labels for network in existing.networks}
     for network in declaration.networks:
         if labels.get(make_network_key(network.name), network.labels) != network.labels:
             yield f"network {network.name} keeps its original labels, because network labels cannot be changed"
-    for service in () if prune else find_obsolete_services(declaration, inventory):
+    for service in () if prune else find_obsolete_services(declaration, existing):
         yield f"service {service.spec.name} is no longer in the file; --prune removes it"
-    noted = {it.spec.name for it in inventory.services if list_proxy_ports(it.spec, inventory.proxy_ports)}
+    noted = {it.spec.name for it in existing.services if list_proxy_ports(it.spec, existing.proxy_ports)}
     for spec in declaration.services:
-        if spec.name not in noted and (ports := list_proxy_ports(spec, inventory.proxy_ports)):
+        if spec.name not in noted and (ports := list_proxy_ports(spec, existing.proxy_ports)):
             yield (
                 f"the cluster can have no routes while service {spec.name} publishes port {ports[0].published}; to have "
                 f"the cluster serve HTTP and HTTPS, replace these ports with {suggest_route(declaration.name, ports)}"
             )
 
 
-def find_empty_volume_warnings(declaration: StackDeclaration, inventory: Inventory) -> Iterator[str]:
+def find_empty_volume_warnings(declaration: StackDeclaration, existing: Inventory) -> Iterator[str]:
     """Yield a warning for each new, empty volume whose data may be in an unused volume of a stack that is gone.
     The two volumes are matched by their Compose key.
 
     Volumes are named `STACK_KEY`, so renaming a stack silently leaves its data behind.
     """
-    with_data = [view for view in inventory.volumes if view.volume.homes and view.made is None]
+    with_data = [view for view in existing.volumes if view.volume.homes and view.made is None]
     stack_volumes = list_stack_volumes(declaration)
-    prefixes = tuple([f"{name}_" for name in inventory.stack_names])
+    prefixes = tuple([f"{name}_" for name in existing.stack_names])
     abandoned = [it for it in with_data if not it.services and not it.volume.name.startswith(prefixes)]
     for name in sorted(set(stack_volumes) - {view.volume.name for view in with_data}):
         suffix = name.removeprefix(declaration.name)

@@ -1,6 +1,6 @@
 """Describes the part of the cluster that a deploy compares its declaration with. Pure.
 
-The leader reads the inventory from the store. For a cluster that cannot store releases yet, the command builds it from
+The leader reads these existing objects from the store. For a cluster that cannot store releases yet, the command uses
 list requests instead, so that both compute the same steps.
 """
 
@@ -66,7 +66,7 @@ class Inventory:
 def read_inventory(
     view: StoreView, declaration: StackDeclaration, user: User | None, now: Instant
 ) -> Slices[Inventory]:
-    """Read the inventory from the store. Secrets that `user` does not own are left out, as if they did not exist, so
+    """Read the existing objects from the store. Secrets that `user` does not own are left out, as if they did not exist, so
     that a plan reveals nothing about them.
     """
     members = view.stacks.list_services(declaration.name)
@@ -155,7 +155,7 @@ def is_updating(service: Service) -> bool:
 
 
 def has_volumes(declaration: StackDeclaration) -> bool:
-    """Return True if the declaration's inventory must list the cluster's volumes."""
+    """Return True if the declaration must be compared with the cluster's volumes."""
     return bool(declaration.copies or declaration.volumes or declaration.backups or list_stack_volumes(declaration))
 
 
@@ -165,11 +165,11 @@ def list_stack_volumes(declaration: StackDeclaration) -> list[str]:
     return sorted(name for name in names if name.startswith(f"{declaration.name}_"))
 
 
-def find_obsolete_services(declaration: StackDeclaration, inventory: Inventory) -> list[Service]:
+def find_obsolete_services(declaration: StackDeclaration, existing: Inventory) -> list[Service]:
     """Return the stack's services that the declaration no longer lists."""
     declared = {*(spec.name for spec in declaration.services), *declaration.left_out}
     return [
         service
-        for service in inventory.services
+        for service in existing.services
         if service.spec.labels.get(STACK_LABEL) == declaration.name and service.spec.name not in declared
     ]

@@ -210,7 +210,7 @@ def _is_monitored(step: ReleaseStep) -> bool:
     return step.kind == "service" and step.verb is not StepVerb.REMOVE
 
 
-def _was_stopped_during_takeover(view: StoreView, release: Release, service: Service) -> bool:
+def _was_stopped_while_routes_moved(view: StoreView, release: Release, service: Service) -> bool:
     """Return True if another service still serves the routes of a service without tasks that an operator has changed."""
     revision = view.revision(service.id, service.revision)
     return any(service.route_ranks.values()) and revision is not None and revision.release != release.number
@@ -247,7 +247,7 @@ def _judge_step(
         failure.text = (
             f"{name} failed: the update failed and was rolled back{reason}{format_rollback_warnings(view, service)}"
         )
-    elif progress.converged and not progress.desired and _was_stopped_during_takeover(view, release, service):
+    elif progress.converged and not progress.desired and _was_stopped_while_routes_moved(view, release, service):
         failure.text = f"{name} was scaled to 0 before it had taken its routes over"
     elif progress.converged:
         status.finished.add(index)

@@ -460,10 +460,10 @@ def _start_rollback(
     """Replace the release's remaining steps with those that apply `restored`, the declaration for `target`."""
     locks = RuleLocks(view, evolve(ctx.release, phase=ReleasePhase.ROLLBACK), ctx.now)
     declaration, warnings = locks.limit_declaration(restored)
-    inventory = run_to_completion(read_inventory(view, declaration, None, ctx.now))
+    existing = run_to_completion(read_inventory(view, declaration, None, ctx.now))
     if ctx.release.phase is not ReleasePhase.ROLLOUT:
-        inventory = evolve(inventory, stale={})  # no service has received this release's secrets and configs
-    steps = history.shorten_steps(plan_steps(declaration, inventory, prune=True, is_restoring=True))
+        existing = evolve(existing, stale={})  # no service has received this release's secrets and configs
+    steps = history.shorten_steps(plan_steps(declaration, existing, prune=True, is_restoring=True))
     parts = history.build_step_parts(declaration, steps, ctx.now, ctx.ids)
     part_ids = tuple([part.id for part in parts])
     release = evolve(

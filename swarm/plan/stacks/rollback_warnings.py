@@ -60,8 +60,8 @@ def _suggest_earlier_release(view: StoreView, current: Release, now: Instant) ->
             continue
         # The settings can also differ in the version number of a secret whose content is the same.
         declaration = build_restored_declaration(view, release)
-        inventory = yield from read_inventory(view, declaration, None, now)
-        if any(step.is_listed for step in plan_steps(declaration, inventory, prune=True, is_restoring=True)):
+        existing = yield from read_inventory(view, declaration, None, now)
+        if any(step.is_listed for step in plan_steps(declaration, existing, prune=True, is_restoring=True)):
             return f"to go further back, run `swarm stack rollback {name} --to {release.number}`"
     return f"see `swarm stack history {name}` for the other releases"
 

@@ -1,4 +1,4 @@
-"""Computes the steps that take a stack from its inventory to a declaration, and the order in which they may run. Pure.
+"""Computes the steps that take a stack from its existing objects to a declaration, and the order in which they may run. Pure.
 
 Objects that are already up to date need no step. The steps are listed in an order in which they can be applied one by
 one. A release applies them by stage instead, and within a stage as soon as the steps in `after` have finished.
@@ -37,42 +37,42 @@ _Graph: TypeAlias = Mapping[str, Sequence[str]]
 
 
 def resolve_declaration(
-    declaration: StackDeclaration, inventory: Inventory, restore: RestoreHiddenFields = lambda spec, service: spec
+    declaration: StackDeclaration, existing: Inventory, restore: RestoreHiddenFields = lambda spec, service: spec
 ) -> StackDeclaration:
     """Return the declaration with each existing service's spec completed from the stored spec, and with one backup rule
     for each volume.
 
     Operational state stays as declared. It may change before the step is applied, so it is merged only then.
     """
-    stored = {service.spec.name: service for service in inventory.services}
+    stored = {service.spec.name: service for service in existing.services}
 
     def resolve(spec: ServiceSpec) -> ServiceSpec:
         service = stored.get(spec.name)
         if service is None:
-            return add_imported_volumes(spec, inventory.imported_mounts.get(spec.name, ()))
+            return add_imported_volumes(spec, existing.imported_mounts.get(spec.name, ()))
         if type(service.spec.mode) is not type(spec.mode):
             return keep_imported_settings(spec, service.spec)
-        merged = merge_with_stored_spec(service.spec, spec, inventory.stale.get(spec.name, ()))
+        merged = merge_with_stored_spec(service.spec, spec, existing.stale.get(spec.name, ()))
         return evolve(restore(merged, service), mode=spec.mode, schedule=spec.schedule)
 
     services = tuple(map(resolve, spread_access_rules(declaration).services))
-    return evolve(declaration, services=services, backups=expand_backup_rules(declaration, inventory))
+    return evolve(declaration, services=services, backups=expand_backup_rules(declaration, existing))
 
 
 def plan_steps(
-    declaration: StackDeclaration, inventory: Inventory, *, prune: bool, is_restoring: bool = False
+    declaration: StackDeclaration, existing: Inventory, *, prune: bool, is_restoring: bool = False
 ) -> tuple[ReleaseStep, ...]:
     """Return the steps for a declaration that `resolve_declaration` or a rollback has completed."""
-    obsolete = find_obsolete_services(declaration, inventory) if prune else []
+    obsolete = find_obsolete_services(declaration, existing) if prune else []
     handled = {spec.name for spec in declaration.services} | {service.spec.name for service in obsolete}
-    outsiders = {name: keys for name, keys in inventory.stale.items() if name not in handled}
+    outsiders = {name: keys for name, keys in existing.stale.items() if name not in handled}
     declared = {spec.name: spec for spec in declaration.services}
-    stored = {service.spec.name: service.spec for service in inventory.services}
+    stored = {service.spec.name: service.spec for service in existing.services}
     handovers = find_handovers({name: spec for name, spec in stored.items() if name in handled}, declared)
-    handovers += [handover for handover in inventory.overdue_handovers if handover.old_writer in handled]
+    handovers += [handover for handover in existing.overdue_handovers if handover.old_writer in handled]
     graph, recreated = _order_old_writers_first(declared, stored, handovers)
     # A service that is removed normally keeps serving until the end, unless its successor needs its port or its data.
-    urgent = _find_port_holders(declaration, inventory, obsolete) | set(recreated)
+    urgent = _find_port_holders(declaration, existing, obsolete) | set(recreated)
     early = urgent | {handover.old_writer for handover in handovers}
     reason = "not in the restored release" if is_restoring else "no longer in the file"
     reasons = {**{it.spec.name: reason for it in obsolete}, **dict.fromkeys(recreated, "to be created again")}
@@ -80,33 +80,33 @@ def plan_steps(
         ReleaseStep(StepVerb.REMOVE, "service", name, text, StepStage.SERVICES if name in early else StepStage.CLEANUP)
         for name, text in reasons.items()
     ]
-    backups = list(plan_backup_steps(declaration, inventory))
+    backups = list(plan_backup_steps(declaration, existing))
     steps = [
-        *_plan_resource_steps(declaration, inventory, outsiders),
+        *_plan_resource_steps(declaration, existing, outsiders),
         *(step for step in backups if step.stage is StepStage.RESOURCES),
         # `on_loss: copy` requires `x-at-most-one`, so it is turned off before services change, and on after they have.
-        *_plan_replication_steps(declaration, inventory, StepStage.RESOURCES),
+        *_plan_replication_steps(declaration, existing, StepStage.RESOURCES),
     ]
     steps += _plan_copy_steps(declaration, stored.values(), len(steps))
     steps += [step for step in removals if step.stage is StepStage.SERVICES]
-    remaining = evolve(inventory, services=tuple(it for it in inventory.services if it.spec.name not in recreated))
+    remaining = evolve(existing, services=tuple(it for it in existing.services if it.spec.name not in recreated))
     steps += _plan_service_steps(declaration, graph, remaining, len(steps), is_restoring)
     followers = set() if is_restoring else find_undeclared_followers(declared, stored) - handled
     return (
         *order_route_moves(order_removals(steps, handovers, urgent), declared, stored),
         *(ReleaseStep(StepVerb.PROPAGATE, "service", name) for name in sorted({*outsiders, *followers})),
-        *_plan_replication_steps(declaration, inventory, StepStage.CLEANUP),
+        *_plan_replication_steps(declaration, existing, StepStage.CLEANUP),
         *(step for step in (*backups, *removals) if step.stage is StepStage.CLEANUP),
     )
 
 
-def _find_port_holders(declaration: StackDeclaration, inventory: Inventory, obsolete: Iterable[Service]) -> set[str]:
+def _find_port_holders(declaration: StackDeclaration, existing: Inventory, obsolete: Iterable[Service]) -> set[str]:
     """Return the names of the obsolete services that hold a port which the declaration needs."""
     ports = {port for spec in declaration.services for port in _list_port_keys(spec)}
     has_routes = any(spec.routes for spec in declaration.services)
     occupied = {number for spec in declaration.services for number in list_occupied_tcp_ports(spec)}
-    ports |= {(PortProtocol.TCP.value, number) for number in inventory.proxy_ports if has_routes or number in occupied}
-    return {it.spec.name for it in obsolete if ports.intersection(_list_released_ports(it.spec, inventory, has_routes))}
+    ports |= {(PortProtocol.TCP.value, number) for number in existing.proxy_ports if has_routes or number in occupied}
+    return {it.spec.name for it in obsolete if ports.intersection(_list_released_ports(it.spec, existing, has_routes))}
 
 
 def _list_port_keys(spec: ServiceSpec) -> list[tuple[str, int]]:
@@ -115,36 +115,36 @@ def _list_port_keys(spec: ServiceSpec) -> list[tuple[str, int]]:
     return [(port.protocol.value, port.published) for port in ports if port.published]
 
 
-def _list_released_ports(spec: ServiceSpec, inventory: Inventory, do_routes_remain: bool) -> list[tuple[str, int]]:
+def _list_released_ports(spec: ServiceSpec, existing: Inventory, do_routes_remain: bool) -> list[tuple[str, int]]:
     """Return the protocol and number of each port that may become available to others when this service is removed."""
     # Removing the service frees the ingress proxies' ports in two cases. If the new stack has routes and the service
     # occupies those ports, the proxies can then use them. If the service has routes and the new stack has none, other
     # services may then be able to publish them.
-    freed = list_occupied_tcp_ports(spec) if do_routes_remain else inventory.proxy_ports if spec.routes else ()
-    for_proxies = [number for number in inventory.proxy_ports if number in freed]
+    freed = list_occupied_tcp_ports(spec) if do_routes_remain else existing.proxy_ports if spec.routes else ()
+    for_proxies = [number for number in existing.proxy_ports if number in freed]
     return [*_list_port_keys(spec), *((PortProtocol.TCP.value, number) for number in for_proxies)]
 
 
 # --- networks, files and volumes -----------------------------------------------------------------------------------
 def _plan_resource_steps(
-    declaration: StackDeclaration, inventory: Inventory, outsiders: Mapping[str, Collection[str]]
+    declaration: StackDeclaration, existing: Inventory, outsiders: Mapping[str, Collection[str]]
 ) -> Iterator[ReleaseStep]:
     stage = StepStage.RESOURCES
-    networks = {network.id for network in inventory.networks}
+    networks = {network.id for network in existing.networks}
     for network in declaration.networks:
         if make_network_key(network.name) not in networks:
             yield ReleaseStep(StepVerb.CREATE, "network", network.name, stage=stage)
-    stored = {make_name_key(file.kind, file.name) for file in inventory.files}
+    stored = {make_name_key(file.kind, file.name) for file in existing.files}
     files = {make_name_key(file.kind, file.name): file for file in declaration.files}
     for key, file in files.items():
         if key not in stored:
             yield ReleaseStep(StepVerb.CREATE, file.kind.value, file.name, stage=stage)
     for key, file in files.items():
         others = sorted(name for name, keys in outsiders.items() if key in keys)
-        if key in inventory.changed_files or others:
+        if key in existing.changed_files or others:
             text = f"also for {', '.join(others)}" if others else ""
             yield ReleaseStep(StepVerb.UPDATE, file.kind.value, file.name, text, stage)
-    csi_volumes = {view.volume.name for view in inventory.volumes if view.made is not None}
+    csi_volumes = {view.volume.name for view in existing.volumes if view.made is not None}
     for volume in declaration.volumes:
         if volume.name not in csi_volumes:
             yield ReleaseStep(StepVerb.CREATE, "volume", volume.name, stage=stage)
@@ -165,12 +165,12 @@ def _plan_copy_steps(
 
 
 def _plan_replication_steps(
-    declaration: StackDeclaration, inventory: Inventory, stage: StepStage
+    declaration: StackDeclaration, existing: Inventory, stage: StepStage
 ) -> Iterator[ReleaseStep]:
     """Yield the changes to replication rules that belong to this stage. Those that turn automatic failover off belong
     to RESOURCES, and all others to CLEANUP.
     """
-    policies = {view.volume.name: view.volume.copies.rule for view in inventory.volumes}
+    policies = {view.volume.name: view.volume.copies.rule for view in existing.volumes}
     for rule in declaration.copies:
         stored = policies.get(rule.name, ReplicationPolicy())
         desired = ReplicationPolicy(
@@ -222,17 +222,17 @@ def _order_old_writers_first(
 
 
 def _plan_service_steps(
-    declaration: StackDeclaration, graph: _Graph, inventory: Inventory, first_index: int, is_restoring: bool
+    declaration: StackDeclaration, graph: _Graph, existing: Inventory, first_index: int, is_restoring: bool
 ) -> list[ReleaseStep]:
     """Return the steps for the declared services, in start order. `first_index` is the index of the first of them."""
     specs = {spec.name: spec for spec in declaration.services}
-    stored = {service.spec.name: service for service in inventory.services}
+    stored = {service.spec.name: service for service in existing.services}
     order = [name for group in sort_by_start_order(graph) for name in group]
-    actions = {name: _choose_actions(specs[name], stored.get(name), inventory, is_restoring) for name in order}
+    actions = {name: _choose_actions(specs[name], stored.get(name), existing, is_restoring) for name in order}
     # A rollback exists to leave a broken state, so it waits for nothing but the updates that are already under way.
     needed = set() if is_restoring else _find_dependencies(graph, [name for name in order if actions[name]])
     for name in order:
-        if not actions[name] and name in inventory.unfinished and (name in needed or is_updating(stored[name])):
+        if not actions[name] and name in existing.unfinished and (name in needed or is_updating(stored[name])):
             actions[name] = [(StepVerb.WAIT, "")]
     awaited = find_awaited_names(specs.values())
     jobs = {name for name in order if actions[name] and name in awaited and is_unscheduled_job(specs[name])}
@@ -263,7 +263,7 @@ def _find_dependencies(graph: _Graph, names: Iterable[str]) -> set[str]:
 
 
 def _choose_actions(
-    spec: ServiceSpec, service: Service | None, inventory: Inventory, is_restoring: bool
+    spec: ServiceSpec, service: Service | None, existing: Inventory, is_restoring: bool
 ) -> list[tuple[StepVerb, str]]:
     """Return the verb and description of each step that one service needs."""
     if service is None:
@@ -271,11 +271,11 @@ def _choose_actions(
         return [(StepVerb.CREATE, imported and f"with the imported {imported}")]
     if type(service.spec.mode) is not type(spec.mode):
         return [(StepVerb.REMOVE, "its mode changes" if is_restoring else "it becomes a job"), (StepVerb.CREATE, "")]
-    if text := _describe_change(service, spec, () if is_restoring else inventory.stale.get(spec.name, ())):
+    if text := _describe_change(service, spec, () if is_restoring else existing.stale.get(spec.name, ())):
         return [(StepVerb.UPDATE, text)]
-    if spec.name in inventory.given_up_databases:
+    if spec.name in existing.given_up_databases:
         return [(StepVerb.UPDATE, "start without its database")]
-    if spec.name not in inventory.failed_jobs:
+    if spec.name not in existing.failed_jobs:
         return []
     if not is_restoring:
         return [(StepVerb.RUN, "its last run failed")]

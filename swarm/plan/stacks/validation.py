@@ -131,8 +131,8 @@ def propose_deploy(
         raise SwarmError(ErrorCode.INVALID, problem)
     _apply(scratch, catch_up_history(scratch, draft.stack, draft.kind, draft.created_at, ids))
     user = find_author(scratch, NodeId(draft.author))
-    inventory = yield from _read_release_inventory(scratch, draft, declaration, user)
-    conflicts = [*find_conflicts(declaration, inventory), *find_outdated_choices(scratch, declaration)]
+    existing = yield from _read_existing_objects(scratch, draft, declaration, user)
+    conflicts = [*find_conflicts(declaration, existing), *find_outdated_choices(scratch, declaration)]
     warnings = list(_find_creator_warnings(scratch, user, draft.stack))
     warnings += warn_about_rules_on_paths(scratch, declaration.services)
 
@@ -149,32 +149,32 @@ def propose_deploy(
             )
         return restored
 
-    resolved = resolve_declaration(declaration, inventory, restore_or_report)
+    resolved = resolve_declaration(declaration, existing, restore_or_report)
     resolved = evolve(resolved, services=tuple(drop_unusable_hints(scratch, it) for it in resolved.services))
-    orphans = {service.spec.name for service in find_obsolete_services(resolved, inventory)}
+    orphans = {service.spec.name for service in find_obsolete_services(resolved, existing)}
     for spec in resolved.services if orphans and not prune else ():
         if text := describe_rename_conflict(scratch, spec, orphans):
             conflicts.append(Conflict("service", spec.name, text))
         yield
     selected = tuple([spec.name for spec in declaration.services if declaration.is_partial])
-    steps = plan_steps(resolved, inventory, prune=prune)
+    steps = plan_steps(resolved, existing, prune=prune)
     draft = evolve(draft, changes=steps, env_files=declaration.env_files, selected=selected)
-    proposal = yield from _validate(scratch, draft, resolved, inventory, conflicts, checks, ids)
+    proposal = yield from _validate(scratch, draft, resolved, existing, conflicts, checks, ids)
     if not any(loss.needs_confirmation for loss in proposal.result.losses):
         # No node has a record of a stack that an earlier release removed, so only the volumes' names hint at a rename.
-        warnings += find_empty_volume_warnings(undo_copies(declaration), inventory)
+        warnings += find_empty_volume_warnings(undo_copies(declaration), existing)
     warnings += proposal.result.warnings
-    notes = (*list_notes(declaration, inventory, prune), *proposal.result.notes)
+    notes = (*list_notes(declaration, existing, prune), *proposal.result.notes)
     return evolve(proposal, result=evolve(proposal.result, warnings=tuple(warnings), notes=notes))
 
 
-def _read_release_inventory(
+def _read_existing_objects(
     view: StoreView, draft: Release, declaration: StackDeclaration, user: User | None
 ) -> Slices[Inventory]:
-    inventory = yield from read_inventory(view, declaration, user, draft.created_at)
-    chosen = inventory.services if draft.data_choice is DataChoice.ANY else ()
+    existing = yield from read_inventory(view, declaration, user, draft.created_at)
+    chosen = existing.services if draft.data_choice is DataChoice.ANY else ()
     names = frozenset([service.spec.name for service in chosen if has_task_left_database(view, service)])
-    return evolve(inventory, given_up_databases=names)
+    return evolve(existing, given_up_databases=names)
 
 
 def _find_creator_warnings(view: StoreView, author: User | None, name: str) -> Iterator[str]:
@@ -199,15 +199,15 @@ def propose_rollback(
     target = choose_rollback_target(scratch, draft.stack, number)
     locks = RuleLocks(scratch, draft, draft.created_at)
     declaration, kept_rules = locks.limit_declaration(build_restored_declaration(scratch, target))
-    inventory = yield from _read_release_inventory(scratch, draft, declaration, None)
-    steps = plan_steps(declaration, inventory, prune=True, is_restoring=True)
+    existing = yield from _read_existing_objects(scratch, draft, declaration, None)
+    steps = plan_steps(declaration, existing, prune=True, is_restoring=True)
     lost_images = tuple(find_lost_images(scratch, target))
-    conflicts = list(find_name_conflicts(declaration, inventory))
+    conflicts = list(find_name_conflicts(declaration, existing))
     draft = evolve(draft, changes=steps, restores=target.number)
     # These read the state before the rollback, which validation replaces.
     cautions = yield from list_rollback_warnings(scratch, draft, target, declaration, is_default_target=number is None)
     cautions += warn_about_lost_images(scratch, target)
-    proposal = yield from _validate(scratch, draft, declaration, inventory, conflicts, checks, ids)
+    proposal = yield from _validate(scratch, draft, declaration, existing, conflicts, checks, ids)
     if lost_images:
         return Proposal(evolve(proposal.result, release=0, problems=(*lost_images, *proposal.result.problems)))
     warnings = tuple(dict.fromkeys((*kept_rules, *proposal.result.warnings, *cautions)))
@@ -218,7 +218,7 @@ def _validate(
     scratch: Store,
     draft: Release,
     declaration: StackDeclaration,
-    inventory: Inventory,
+    existing: Inventory,
     conflicts: Sequence[Conflict],
     checks: RequestChecks,
     ids: IdGenerator,
@@ -233,7 +233,7 @@ def _validate(
         _apply(scratch, [(Create(_build_new_stack(scratch, release)),)])
     ctx = StepContext(release, declaration, draft.created_at, ids, checks.check_templates)
     user = find_author(scratch, NodeId(draft.author))
-    losses = _list_release_losses(scratch, draft, undo_copies(declaration), inventory, user)
+    losses = _list_release_losses(scratch, draft, undo_copies(declaration), existing, user)
     coverage = yield from read_backup_coverage(scratch, ctx.now)
     problems, warnings = yield from _rehearse_steps(scratch, ctx, conflicts, checks)
     if problems and user is not None and user.access is not UserRole.ADMIN:
@@ -247,16 +247,16 @@ def _validate(
     running = scratch.stacks.get_running_release(draft.stack)
     is_contradicted = running is not None and len(stack.applied) < _count_changes(running.steps)
     is_needed = any(step.is_listed for step in steps) or is_contradicted
-    is_needed = is_needed or (running is None and _ends_failure(scratch, stack, inventory, ctx.now))
+    is_needed = is_needed or (running is None and _ends_failure(scratch, stack, existing, ctx.now))
     watched = {step.name for step in steps if step.kind == "service"} if is_needed else set()
-    unwatched = (inventory.unfinished - watched) & {spec.name for spec in declaration.services}
+    unwatched = (existing.unfinished - watched) & {spec.name for spec in declaration.services}
     result = DeployResult(
         tuple([step for step in steps if step.is_listed]),
         tuple(problems[:PROBLEMS_LISTED_MAX]),
         tuple(dict.fromkeys(warnings)),
         notes=tuple(downtime),
         restores=draft.restores,
-        unfinished=tuple([service for service in inventory.services if service.spec.name in unwatched]),
+        unfinished=tuple([service for service in existing.services if service.spec.name in unwatched]),
         losses=(*losses, *list_backup_losses(coverage.expired, new_coverage.expired)),
     )
     if problems:
@@ -266,19 +266,19 @@ def _validate(
     return Proposal(evolve(result, release=0 if running is None or running.error else running.number))
 
 
-def _ends_failure(view: StoreView, stack: Stack, inventory: Inventory, now: Instant) -> bool:
+def _ends_failure(view: StoreView, stack: Stack, existing: Inventory, now: Instant) -> bool:
     """Return True if the last release failed, but all services work. Only a new release resolves `release-failed`."""
-    return not inventory.unfinished and isinstance(assess_releases(view, stack, now), Problem)
+    return not existing.unfinished and isinstance(assess_releases(view, stack, now), Problem)
 
 
 def _list_release_losses(
     view: StoreView,
     draft: Release,
     declaration: StackDeclaration,
-    inventory: Inventory,
+    existing: Inventory,
     user: User | None,
 ) -> tuple[DataLoss, ...]:
-    obsolete = find_obsolete_services(declaration, inventory)
+    obsolete = find_obsolete_services(declaration, existing)
     removed = {step.name for step in draft.changes if step.kind == "service" and step.verb is StepVerb.REMOVE}
     kept = {service.spec.name for service in obsolete} - removed
     return list_mount_losses(view, declaration.services, obsolete, kept=kept, user=user, is_rollback=draft.is_restoring)

@@ -162,7 +162,7 @@ def foresee_fate(view: StoreView, change: DatabaseChange, specs: Sequence[Servic
         return Fate.UNKNOWN
     if not task.locate(served):
         may_be_intended = not directory and any(is_newly_named(mount, served) for mount in task.mounts)
-        is_lost = not may_be_intended and not _is_taken_over(view, change, specs)
+        is_lost = not may_be_intended and not _has_other_server(view, change, specs)
     else:
         is_lost = bool(directory) and task.identify(directory) != identify_database(served)
     return Fate.LOST if is_lost and not _is_dispensable(view, served) else Fate.UNKNOWN
@@ -237,7 +237,7 @@ def _may_have_moved_to(change: DatabaseChange, directory: str) -> bool:
     return mount is not None and (mount.is_named or mount.source == change.served.record.source)
 
 
-def _is_taken_over(view: StoreView, change: DatabaseChange, specs: Sequence[ServiceSpec]) -> bool:
+def _has_other_server(view: StoreView, change: DatabaseChange, specs: Sequence[ServiceSpec]) -> bool:
     """Return True if another service serves the database or is about to, and this one may no longer be its server."""
     served, record = change.served, change.served.record
     is_server = change.server is not None and describe_server(change.spec) is not None

@@ -120,7 +120,7 @@ def choose_staging_node(
     raise SwarmError(ErrorCode.PRECONDITION, f"{text}: {reasons[best.id]}", {"hint": "choose a node with --node"})
 
 
-def list_takeover_nodes(view: StoreView, names: Sequence[str]) -> list[Node]:
+def list_alternative_nodes(view: StoreView, names: Sequence[str]) -> list[Node]:
     """Return the nodes of other members that could take the new data of these volumes, because those members start empty."""
     members, others = find_member_set(view, *names), _find_live_primary_nodes(view, list_other_members(view, names))
     usable = {it.id: it for it in others if not _explain_unusable_node(view, names, it.id)}
@@ -179,7 +179,7 @@ def _find_member_swap_obstacle(view: StoreView, names: Sequence[str], node_id: N
     # The other members start empty, so the service has no data until this one runs.
     if node.spec.availability is not Availability.ACTIVE:
         return f"node {format_node_name(view, node_id)} is not active, so the restored member could not start there"
-    if node in (*_find_live_primary_nodes(view, names), *list_takeover_nodes(view, names)):
+    if node in (*_find_live_primary_nodes(view, names), *list_alternative_nodes(view, names)):
         return ""
     return MoveTargets(view).check([_get_volume(view, name) for name in names], node_id)
 

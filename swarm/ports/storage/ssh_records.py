@@ -29,8 +29,8 @@ def load_record(context: str, cluster_id: str) -> SshRecord:
         if cluster_id and stored["cluster"] != cluster_id:
             return SshRecord()
         nodes = {node: parse_destination(text) for node, text in stored["nodes"].items()}
-        routes, managers = tuple(map(parse_route, stored["routes"])), tuple(map(str, stored["managers"]))
-        return SshRecord(routes, nodes, managers, bool(stored.get("has_asked")))
+        ssh_addresses, managers = tuple(map(parse_route, stored["routes"])), tuple(map(str, stored["managers"]))
+        return SshRecord(ssh_addresses, nodes, managers, bool(stored.get("has_asked")))
     except FileNotFoundError:
         return SshRecord()
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
@@ -55,7 +55,7 @@ def update_record(context: str, cluster_id: str, change: Callable[[SshRecord], S
 def _encode_record(record: SshRecord, cluster_id: str) -> bytes:
     stored = {
         "cluster": cluster_id,
-        "routes": [str(route) for route in record.routes],
+        "routes": [str(ssh_address) for ssh_address in record.routes],
         "nodes": {node: str(destination) for node, destination in record.nodes.items()},
         "managers": record.managers,
         "has_asked": record.has_asked,

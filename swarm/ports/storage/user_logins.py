@@ -49,7 +49,7 @@ class UserLogin:
     """The time at which to renew the certificate, in seconds since the Unix epoch."""
     credentials: Credentials = field(repr=False)
     ssh_routes: tuple[str, ...] = ()
-    """The `ssh://` routes to the managers (`model/ssh_routes.py`). If there are none, the managers are dialed directly."""
+    """The SSH addresses of the managers (`model/ssh_routes.py`). If there are none, the managers are dialed directly."""
 
 
 _environment_login: UserLogin | None = None
@@ -107,7 +107,7 @@ def make_corrupt_login_error(name: str, cause: Exception) -> SwarmError:
 
 
 def save_login(login: UserLogin) -> None:
-    """Save a new or renewed login, except for its SSH routes. The key is written before the certificate that depends on it."""
+    """Save a new or renewed login, except for its SSH addresses. The key is written before the certificate that depends on it."""
     if login.name == ENVIRONMENT_CONTEXT:
         global _environment_login
         _environment_login = login

@@ -435,7 +435,7 @@ class ImageTransfer:
                 return
         await self._tag(image_id, *name.rsplit(":", 1))
 
-    # --- inventory and garbage collection --------------------------------------------------------------------------
+    # --- listing and garbage collection ----------------------------------------------------------------------------
     async def list_images(self) -> list[CatalogEntry]:
         """Drop the entries of images that the engine no longer has, and return the rest. Raises `EngineError`."""
         # The listing can take seconds, and need not include an image that is shared or fetched in the meantime.

@@ -44,7 +44,7 @@ class ImpersonatingClient:
 
     async def ask(self, request: Request[R], *, timeout_s: float) -> R:
         """Send a request and return the reply, redacted for the user."""
-        actor, veil = await self._authorize_and_route(request)
+        actor, veil = await self._authorize_and_find_actor(request)
         if isinstance(actor, LocalRef):
             tag = get_declaration(request).tag
             try:
@@ -60,7 +60,7 @@ class ImpersonatingClient:
     @asynccontextmanager
     async def stream(self, request: Subscribe[T]) -> AsyncIterator[Inlet[T]]:
         """Subscribe to a stream whose items are redacted for the user."""
-        actor, veil = await self._authorize_and_route(request)
+        actor, veil = await self._authorize_and_find_actor(request)
         if isinstance(actor, LocalRef):
             async with actor.stream(request, caller=self.caller) as stream:
                 yield _RedactedStream(stream, veil)
@@ -81,7 +81,7 @@ class ImpersonatingClient:
             login_name=peer.login_name,
         )
 
-    async def _authorize_and_route(self, message: Any) -> tuple[LocalRef | RemoteRef, Callable[[Any], Any]]:
+    async def _authorize_and_find_actor(self, message: Any) -> tuple[LocalRef | RemoteRef, Callable[[Any], Any]]:
         """Authorize a message, and return its receiving actor and the function that redacts replies. A remote leader
         redacts its own replies.
         """

@@ -88,10 +88,10 @@ class RoutedRef:
         self, request: Subscribe[T], *, window: int = DEFAULT_STREAM_WINDOW
     ) -> AbstractAsyncContextManager[Inlet[T]]:
         """Return a context manager that subscribes to a stream. The stream fails if leadership changes."""
-        return self._open_routed_stream(get_declaration_for_actor(self.name, request), request, window)
+        return self._open_stream_to_actor(get_declaration_for_actor(self.name, request), request, window)
 
     @asynccontextmanager
-    async def _open_routed_stream(
+    async def _open_stream_to_actor(
         self, declaration: WireMessage, request: Subscribe[T], window: int
     ) -> AsyncIterator[Inlet[T]]:
         opening: AbstractAsyncContextManager[Inlet[T]]

@@ -179,7 +179,7 @@ class Router:
     def handle(self, incoming: IncomingCall) -> None:
         """Reply to a peer's call, now or later."""
         try:
-            self._route_call(incoming)
+            self._dispatch_call(incoming)
         except SwarmError as refusal:
             incoming.fail(refusal)
         # Catch everything at the boundary to peers: a bug must not abort the link's other calls.
@@ -195,7 +195,7 @@ class Router:
         )
         return SwarmError(ErrorCode.INTERNAL, text, {"incident": number, "message": tag})
 
-    def _route_call(self, incoming: IncomingCall) -> None:
+    def _dispatch_call(self, incoming: IncomingCall) -> None:
         opened = incoming.open
         declared = find_declaration_by_tag(opened.tag) or _import_messages_and_find_declaration(opened.tag)
         if declared is None:

@@ -126,7 +126,7 @@ def request_target(world, **fields):
 
 
 @pytest.mark.parametrize(("force", "expired"), [(True, ()), (False, ("00000001",))])
-def test_takeover_of_a_location_keeps_the_other_clusters_backups_of_volumes(force, expired):
+def test_claiming_a_location_keeps_the_other_clusters_backups_of_volumes(force, expired):
     world = make_planner_world(keep=Retention(last=1))
     request_target(world, url="/mnt/other", force=force)
     # The sync finds the backups of the other cluster's volume of the same name.

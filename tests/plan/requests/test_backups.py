@@ -154,7 +154,7 @@ def test_update_changes_only_what_it_names(world):
     assert "needs --env-file" in refuse(world.update, environment={})
 
 
-def test_backups_in_an_added_or_taken_over_location_expire_only_after_an_explicit_rule(world):
+def test_backups_in_an_added_or_claimed_location_expire_only_after_an_explicit_rule(world):
     assert world.add(name="other", connection=TargetConnection("/mnt/b")).keeps_before == world.now
     assert world.update(cluster_keep=Retention(last=1), is_read_only=True).keeps_before == 0
     assert world.update(is_read_only=False).keeps_before == 0
