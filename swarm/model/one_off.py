@@ -13,7 +13,7 @@ from attrs import evolve, field
 
 from swarm.classes import frozen
 from swarm.model.backups.verification import VerificationTask
-from swarm.model.features import Feature, Reader, class_since, since
+from swarm.model.features import Feature, Reader, class_since, since, ungated
 from swarm.model.ids import NodeId
 from swarm.model.restrictions import Unrestricted
 from swarm.model.sandbox import build_sandbox_spec
@@ -52,6 +52,8 @@ class OneOff:
         default=None, metadata=since(Feature.VERIFICATION, needs=Reader.NODE)
     )
     """Set if the task verifies a backup. It has no client, and the `verifications` planner removes it."""
+    credential: Withheld[str] = field(default="", metadata=ungated("revoking a token then only names the task"))
+    """The login or access token with which a user started a detached task, as `token/ID`. Empty if it is not known."""
 
     @property
     def feature(self) -> Feature:

@@ -8,7 +8,8 @@ clocks of different leaders are never compared, and a new leader starts every le
 A drain lets a started task finish, as it does for jobs.
 
 A detached task has no client to take its result, so its record is kept for a while after it has ended. It is never
-replaced, so stopping it on a node that is down would only lose its work. It is stopped only if something waits for it.
+replaced, so stopping it on a node that is down would only lose its work. It is stopped only if something waits for it,
+or if its author may no longer run it (`plan/access/detached_tasks.py`).
 """
 
 from __future__ import annotations
@@ -20,12 +21,13 @@ from attrs import define, field
 from swarm.model.changes import Advance, Kind
 from swarm.model.events import Event
 from swarm.model.ids import IdGenerator, Instant, ServiceId, TaskId
-from swarm.model.objects import Node, Task
+from swarm.model.objects import Cluster, Node, Task
 from swarm.model.placement_reasons import ReasonCode, TaskReason
 from swarm.model.states import Availability, NodeState, TaskState
 from swarm.model.store.node_names import format_node_name
 from swarm.model.store.view import StoreView
 from swarm.model.volumes.mounts import find_csi_mounts
+from swarm.plan.access.detached_tasks import stop_if_forbidden
 from swarm.plan.base import Plan
 from swarm.plan.nodes.leases import get_strictest_spec
 from swarm.plan.quarantine import working_on
@@ -68,8 +70,8 @@ class OneOffPlanner:
     def dirty(self, event: Event, memory: OneOffMemory) -> Iterable[str]:
         """Return the ID of the one-off task that the event changed.
 
-        Return the IDs of all one-off tasks in `memory.leases` if a service was removed, or if a node or a stack's path
-        records changed.
+        Return the IDs of all one-off tasks in `memory.leases` if a service was removed, or if a node, the users, a
+        stack or its path records changed.
         """
         if event.kind is Kind.TASK:
             task = event.object
@@ -77,6 +79,8 @@ class OneOffPlanner:
         if memory.leases and (
             (event.kind is Kind.SERVICE and event.after is None)
             or event.kind is Kind.STACK_PATHS
+            or (event.kind is Kind.STACK and event.before is None)
+            or (event.kind is Kind.CLUSTER and event.alters(Cluster, lambda cluster: cluster.people))
             or (event.kind is Kind.NODE and event.alters(Node, _get_watched_node_fields))
         ):
             return tuple(memory.leases)
@@ -151,6 +155,8 @@ def _decide_change(view: StoreView, task: Task, *, is_expired: bool) -> Advance 
     if task.status.state.is_terminal:
         # The record stays until the client has its result. If the leader ended the task, its node has yet to stop it.
         return Advance(task.id, TaskState.SHUTDOWN) if task.is_live else None
+    if stop := stop_if_forbidden(view, task):
+        return stop
     if is_stranded_by_copy(view, task):
         return Advance(task.id, TaskState.SHUTDOWN, reason=TaskReason(ReasonCode.UPDATED, OUTDATED_MOUNT_TEXT))
     if not task.is_on_node:

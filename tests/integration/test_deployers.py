@@ -125,6 +125,21 @@ def test_deployer_cannot_control_a_service_with_a_bind(anna, engine):
     wait_until(lambda: "only an admin may roll back" in get_status(), "the update pauses")
 
 
+def test_admin_is_told_which_detached_tasks_stop(anna):
+    name = f"{SHOP}_migrator"
+    anna.run(*anna.build_create("migrator", "--replicas", "0"))
+    id = anna.run("run", "--detach", name).strip()
+    created = anna.cluster.attempt("user", "token", "anna", node="m")
+    assert id in created.stderr and "--keep-tasks" in created.stderr
+    token_id = created.stderr.split()[1]
+    assert f"{id} of {name} keeps running" in anna.cluster.attempt("user", "revoke", "anna", token_id, node="m").stderr
+    narrowed = anna.cluster.attempt("user", "update", "anna", "--stack", "blog", node="m")
+    anna.run_as_admin("user", "update", "anna", "--stack", SHOP)
+    assert f"stopping anna's detached task {id}" in narrowed.stderr
+    wait_until(lambda: "Running" not in anna.run_as_admin("svc", "ps", name), "the task stops")
+    assert "may no longer run commands" in anna.run_as_admin("task", "inspect", id)
+
+
 def test_concurrent_requests_cannot_exceed_the_quota(anna):
     for view in anna.read_as_admin("svc", "ls"):
         anna.run_as_admin("svc", "rm", view["service"]["id"])

@@ -11,7 +11,7 @@ from swarm.actors.control.views import build_task_view
 from swarm.model.changes import Assign, Update
 from swarm.model.errors import SwarmError
 from swarm.model.features import Feature
-from swarm.model.ids import NodeId, RaftId, TaskId
+from swarm.model.ids import Instant, NodeId, RaftId, TaskId
 from swarm.model.objects import ManagerStatus, Task
 from swarm.model.one_off import OneOff, OneOffSpec, apply_overrides
 from swarm.model.placement_reasons import ReasonCode
@@ -45,6 +45,7 @@ from swarm.plan.progress.drain import compute_drain_progress
 from swarm.plan.requests import one_off as requests
 from swarm.plan.scheduler.enforce import find_unfit_tasks
 from swarm.plan.scheduler.planner import Scheduler
+from swarm.plan.user_logins import revoke_logins
 from swarm.plan.volumes.planner import VolumesPlanner
 from tests.plan.world import CountingIds, World, planners, service_progress, spec
 
@@ -347,10 +348,32 @@ def test_drain_names_the_command_that_stops_a_detached_task() -> None:
     assert world.task("once").is_up and reason is not None and "`swarm task rm once`" in reason.text
 
 
+@pytest.mark.parametrize(
+    ("users", "keeps_running"),
+    [
+        ((), False),
+        ((User("ann"),), False),
+        ((User("ann", UserRole.DEPLOYER, ("blog",)),), False),
+        ((User("ann", UserRole.DEPLOYER, ("web",), quota=Quota(tasks=0)),), True),
+        ((revoke_logins(User("ann", UserRole.ADMIN), Instant(2e9)),), True),  # as after a restore of the cluster
+    ],
+)
+def test_planner_stops_a_detached_task_that_its_author_could_not_start(
+    users: tuple[User, ...], keeps_running: bool
+) -> None:
+    world = make_world(container())
+    assert world.store.cluster is not None
+    world.commit(Update(evolve(world.store.cluster, people=(User("ann", UserRole.ADMIN),))))
+    start(world, by="@ann", detach=True)
+    world.commit(Update(evolve(world.store.cluster, people=users)))
+    world.pass_time(2 * ONE_OFF_LEASE_S)
+    assert world.task("once").is_up == keeps_running
+
+
 def test_finished_detached_task_holds_neither_quota_nor_at_most_one() -> None:
     world = make_world(evolve(spec(replicas=0), at_most_one=True))
     assert world.store.cluster is not None
-    ann = User("ann", UserRole.DEPLOYER, ("web",), quota=Quota(tasks=1))
+    ann = User("ann", UserRole.DEPLOYER, ("web",), has_power=True, quota=Quota(tasks=1))
     world.commit(Update(evolve(world.store.cluster, people=(ann,))))
     start(world, by="@ann", detach=True)
     with pytest.raises(SwarmError, match="the quota is 1"):

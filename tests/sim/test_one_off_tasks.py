@@ -12,14 +12,18 @@ from swarm.executors.base import OUT_OF_MEMORY, Exit
 from swarm.model.objects import Task
 from swarm.model.one_off import OneOffSpec
 from swarm.model.states import TaskState
+from swarm.model.users import UserRole
 from swarm.plan.one_off import ONE_OFF_LEASE_S
 from swarm.runtime.errors import SwarmError
 from swarm.runtime.ref import Inlet
 from swarm.testing.world import World
 from swarm.wire.messages.exec import ExecInput, ExecOutput, RunExec
 from swarm.wire.messages.one_off import RemoveOneOffTask
+from swarm.wire.messages.users import RemoveUsers, RevokeAccessTokens, WriteUser
+from tests.actors.engine_api.users.laptops import Laptop, log_in
 from tests.sim.exec_client import get_keyboard
 from tests.sim.scenario_helpers import assert_no_violations, boot_with_web_service, get_leader_name
+from tests.sim.test_access_tokens import ask, create_token, exchange
 
 
 @asynccontextmanager
@@ -148,3 +152,53 @@ def test_daemon_refuses_a_detached_task_with_a_terminal() -> None:
                 await output.receive()
 
     assert_no_violations("detached terminal", story)
+
+
+async def _detach_as(client: Laptop) -> str:
+    async with client.link("m2") as link:
+        request = RunExec("web", OneOffSpec(("work",), is_detached=True), f"user-{trio.current_time()}")
+        async with link.stream(request) as output:
+            return [item async for item in output][-1].task_id
+
+
+ENDINGS = {
+    "remove": (lambda token: [RemoveUsers(("anna",))], set()),
+    "remove and add": (lambda token: [RemoveUsers(("anna",)), WriteUser("anna", UserRole.ADMIN)], set()),
+    "revoke all": (lambda token: [WriteUser("anna", is_new=False, revokes=True)], set()),
+    "demote": (lambda token: [WriteUser("anna", UserRole.VIEWER, (), False, is_new=False)], set()),
+    "other stack": (lambda token: [WriteUser("anna", stacks=("blog",), is_new=False)], set()),
+    "no privileges": (lambda token: [WriteUser("anna", has_power=False, is_new=False)], set()),
+    "revoke token": (lambda token: [RevokeAccessTokens("anna", (token,))], {"login"}),
+    "rotate token": (lambda token: [RevokeAccessTokens("anna", (token,), keeps_tasks=True)], {"login", "token"}),
+    "invite": (lambda token: [WriteUser("anna", stacks=("web", "blog"), is_new=False)], {"login", "token"}),
+    "expire": (lambda token: [], {"login", "token"}),
+}
+"""The requests of an admin, given the token's ID, and the credentials whose tasks must survive them."""
+
+
+@pytest.mark.parametrize("ending", ENDINGS)
+def test_detached_task_stops_when_its_author_may_no_longer_run_it(ending: str) -> None:
+    async def story(world: World) -> None:
+        await boot_with_web_service(world, 3, 0, 1)
+        login = await log_in(world, "anna", UserRole.DEPLOYER, "web")
+        await world.ask("m1", WriteUser("anna", has_power=True, is_new=False), to="people")
+        created = await create_token(world, 120)
+        await trio.sleep(1)
+        runner = await exchange(world, created.token)
+        ids = {"login": await _detach_as(login), "token": await _detach_as(runner)}
+        operators = await run_detached(world, "m1")
+        assert "access token" in await ask(runner, RevokeAccessTokens("anna", (created.credential.id,), True))
+
+        build_requests, survivors = ENDINGS[ending]
+        for request in build_requests(created.credential.id):
+            await world.ask("m3", request, to="people")
+        await trio.sleep(130)
+        if ending == "expire":
+            await create_token(world)  # drops the expired one
+            await trio.sleep(5)
+        tasks = list_one_off_tasks(world)
+        assert {task.id for task in tasks if task.is_up} == {operators, *(ids[name] for name in survivors)}
+        assert len(list_hosts(world)) == 1 + len(survivors) and len(tasks) == 3
+        assert all("anna" in task.reason.text for task in tasks if not task.is_up and task.reason)
+
+    assert_no_violations(f"detached {ending}", story)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from swarm.actors.control.requests import OperatorApiActor
 from swarm.actors.control.user_permissions import authorize_message
+from swarm.ca.identity import TOKEN_CREDENTIAL_PREFIX
 from swarm.model.changes import Transaction
 from swarm.model.ids import NodeId, TaskId
 from swarm.model.one_off import OneOff, OneOffSpec
 from swarm.model.store.node_names import format_author_name
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX
+from swarm.plan.access.tokens import require_valid_token
 from swarm.plan.one_off import CLIENT_GONE_REASON
 from swarm.plan.requests.authorization import find_author
 from swarm.plan.requests.one_off import (
@@ -33,10 +35,13 @@ class OneOffApi(OperatorApiActor):
         author = NodeId(f"{USER_PREFIX}{request.person}") if request.person else self._get_author(turn)
 
         async def decide(view: StoreView) -> tuple[Transaction, None]:
+            now = self._clock.now()
             # The client's manager has authorized the request, but the service may have gained privileges since then.
             if (user := find_author(view, author)) is not None:
                 authorize_message(view, user, RunExec(request.service, OneOffSpec(), ""))
-            one_off, now = OneOff(author, request.text, is_detached=request.is_detached), self._clock.now()
+                if request.credential.startswith(TOKEN_CREDENTIAL_PREFIX):
+                    require_valid_token(user, request.credential.removeprefix(TOKEN_CREDENTIAL_PREFIX), now)
+            one_off = OneOff(author, request.text, is_detached=request.is_detached, credential=request.credential)
             return create_one_off_task(view, request.task_id, request.service, request.slot, one_off, now), None
 
         self.answer_in_job(turn, self._commit_with_retry, decide, author)

@@ -17,7 +17,7 @@ from swarm.actors.control.requests import COMMIT_TIMEOUT_S, OperatorApiActor, Re
 from swarm.actors.control.user_permissions import format_role
 from swarm.actors.store.messages import ProposeChanges, ReadBarrier
 from swarm.ca.certificates import SERIAL_RANDOM_BYTES, CertificateError, parse_peer
-from swarm.ca.identity import PeerRole
+from swarm.ca.identity import TOKEN_CREDENTIAL_PREFIX, PeerRole
 from swarm.ca.tokens import (
     SECRET_RANDOM_BYTES,
     TokenError,
@@ -37,6 +37,7 @@ from swarm.model.store.view import StoreView
 from swarm.model.text.list_flags import describe_removed_items
 from swarm.model.text.quote import quote_input
 from swarm.model.users import AccessToken, CredentialUse, Quota, User, UserRole, find_user_name_problem, is_in_stack
+from swarm.plan.access import detached_tasks
 from swarm.plan.access.credential_usage import apply_use, apply_uses, select_uses_to_store
 from swarm.plan.access.tokens import authenticate_access_token, create_access_token, revoke_access_tokens
 from swarm.plan.nodes.manager_addresses import list_manager_addresses
@@ -117,6 +118,7 @@ class UsersApi(OperatorApiActor):
                 check_token_lifetime(request.expires_s)
                 user, token = issue_login_token(cluster, user, now + request.expires_s, self._manager.entropy)
             group = _build_user_transaction(cluster, user)
+            group += detached_tasks.stop_tasks_of_changed_user(view, user, is_revoked=request.revokes)
             warnings = tuple(describe_stack_overlaps(view, user, request.stacks or ()))
             if not request.is_new:
                 warnings += tuple(describe_lost_settings(require_user(cluster.people, user.name), user))
@@ -143,7 +145,8 @@ class UsersApi(OperatorApiActor):
             removed_users = [require_user(cluster.people, name) for name in dict.fromkeys(request.names)]
             remaining = tuple([user for user in cluster.people if user not in removed_users])
             removed = tuple([build_user_view(user, self._clock.now()) for user in removed_users])
-            return (Update(evolve(cluster, people=remaining)),), lambda after: removed
+            stops = [stop for user in removed for stop in detached_tasks.stop_tasks_of_removed_user(view, user.name)]
+            return (Update(evolve(cluster, people=remaining)), *stops), lambda after: removed
 
         self._serve_write(turn, decide)
 
@@ -234,7 +237,12 @@ class UsersApi(OperatorApiActor):
         def decide(view: StoreView) -> tuple[tuple[str, ...], Transaction]:
             cluster = require_cluster(view)
             user, revoked = revoke_access_tokens(require_user(cluster.people, request.name), request.ids)
-            return revoked, _build_user_transaction(cluster, user)
+            # Otherwise a stolen token could revoke itself, and leave nothing by which to stop its tasks.
+            if request.keeps_tasks and turn.caller.credential.startswith(TOKEN_CREDENTIAL_PREFIX):
+                hint = {"hint": "run the command from a login, or on a manager"}
+                raise SwarmError(ErrorCode.DENIED, "--keep-tasks cannot be used with an access token", hint)
+            stops = () if request.keeps_tasks else detached_tasks.stop_tasks_of_tokens(view, user.name, revoked)
+            return revoked, (*_build_user_transaction(cluster, user), *stops)
 
         self._write_and_return(turn, decide)
 

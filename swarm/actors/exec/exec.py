@@ -176,7 +176,8 @@ class ExecRelay(Actor):
 
         run = OneOffRun(self._node, manager, TaskId(self._node.entropy.new()), sink)
         try:
-            await run.create(request.who, spec, caller.node_id if caller.role == PeerRole.PERSON.value else "")
+            user_name = caller.node_id if caller.role == PeerRole.PERSON.value else ""
+            await run.create(request.who, spec, user_name, caller.credential)
             await run.run(relay)
         finally:
             if not run.is_released:

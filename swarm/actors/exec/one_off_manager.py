@@ -60,14 +60,15 @@ class OneOffRun:
     is_released: bool = False
     """Whether this manager no longer has to remove the task."""
 
-    async def create(self, service_name: str, spec: OneOffSpec, person: str) -> None:
+    async def create(self, service_name: str, spec: OneOffSpec, person: str, credential: str = "") -> None:
         """Have the leader create the task. Raises `SwarmError` if it refuses."""
         if spec.is_detached and (spec.has_input or spec.has_terminal):
             raise SwarmError(ErrorCode.INVALID, "a detached one-off task cannot have standard input or a terminal")
         check_cluster_supports_one_off_tasks(self.manager.view(), is_detached=spec.is_detached)
         check_one_off_command(self.manager.view(), service_name, spec)
         text = format_command((*filter(None, spec.entrypoint), *spec.command))
-        request = CreateOneOffTask(self.task_id, service_name, spec.slot, text, person, spec.is_detached)
+        credential = credential if spec.is_detached else ""
+        request = CreateOneOffTask(self.task_id, service_name, spec.slot, text, person, spec.is_detached, credential)
         for attempts_left in reversed(range(CREATE_ATTEMPTS_MAX)):
             try:
                 await self._ask_leader(request)

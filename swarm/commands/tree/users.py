@@ -123,11 +123,14 @@ def revoke_tokens(
     context: Context,
     name: Name,
     ids: Annotated[list[str], typer.Argument(metavar="ID...", help="Token IDs, as shown by user ls")],
+    keeps_tasks: Annotated[
+        bool, typer.Option("--keep-tasks", help="Let the detached tasks that the tokens started keep running")
+    ] = False,
 ) -> None:
-    """Revoke access tokens of a user, with immediate effect."""
+    """Revoke access tokens of a user, and stop the commands that they started."""
     from swarm.commands.users import users
 
-    users.revoke_tokens(context, name, ids)
+    users.revoke_tokens(context, name, ids, keeps_tasks)
 
 
 @user.command("ls")

@@ -16,6 +16,7 @@ from swarm.commands.common.context import (
     report_usage_errors,
 )
 from swarm.commands.common.listing import Listing
+from swarm.commands.users.detached_tasks import report_stopped_tasks, warn_before_rotation
 from swarm.model.text.quantities import format_size
 from swarm.model.text.quote import quote_input
 from swarm.model.users import Quota, QuotaUsage, UserRole
@@ -102,7 +103,8 @@ def update(
     request = WriteUser(
         name, access, chosen, has_privileges, is_new=False, invites=False, quota=_parse_quota_flag(quota)
     )
-    invitation = _write_user(context, request)
+    with report_stopped_tasks(context, [name], is_revocation=False):
+        invitation = _write_user(context, request)
     context.show(
         invitation.person, [name], lambda: output.print_lines([f"{name} may {describe_permissions(invitation.person)}"])
     )
@@ -117,7 +119,8 @@ def _write_user(context: Context, request: WriteUser) -> Invitation:
 def invite(context: Context, name: str, revoke: bool, expires: str) -> None:
     """Print a login command for another of the user's hosts."""
     request = WriteUser(name, is_new=False, expires_s=parse_duration_flag("--expires", expires), revokes=revoke)
-    _show_invitation(context, context.ask(request), expires)
+    with report_stopped_tasks(context, [name] if revoke else []):
+        _show_invitation(context, context.ask(request), expires)
     if revoke:
         output.note(f"all earlier logins and access tokens of {name} are revoked")
 
@@ -134,11 +137,13 @@ def create_token(context: Context, name: str, expires: str, description: str) ->
         if routes:
             _note_ssh_access(name, managers)
         output.note(f"to revoke it, run `swarm user revoke {name} {token.id}`")
+        warn_before_rotation(context, name)
 
 
-def revoke_tokens(context: Context, name: str, ids: Sequence[str]) -> None:
+def revoke_tokens(context: Context, name: str, ids: Sequence[str], keeps_tasks: bool = False) -> None:
     """Revoke access tokens of a user."""
-    revoked = context.ask(RevokeAccessTokens(name, tuple(ids)))
+    with report_stopped_tasks(context, [name]):
+        revoked = context.ask(RevokeAccessTokens(name, tuple(ids), keeps_tasks))
     context.show(revoked, revoked)
 
 
@@ -178,7 +183,8 @@ def print_credentials(users: Sequence[UserView], now: float) -> None:
 
 def remove(context: Context, names: Sequence[str]) -> None:
     """Remove users. Their logins and access tokens are revoked immediately."""
-    removed_names = [user.name for user in context.ask(RemoveUsers(tuple(names)))]
+    with report_stopped_tasks(context, names):
+        removed_names = [user.name for user in context.ask(RemoveUsers(tuple(names)))]
     context.show(removed_names, removed_names)
 
 

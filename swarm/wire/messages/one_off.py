@@ -5,7 +5,7 @@ from __future__ import annotations
 from attrs import field
 
 from swarm.classes import frozen
-from swarm.model.features import Feature, since
+from swarm.model.features import Feature, since, ungated
 from swarm.model.ids import TaskId
 from swarm.model.restrictions import Unrestricted
 from swarm.model.users import UserRole
@@ -28,6 +28,8 @@ class CreateOneOffTask(Request[None]):
     person: str = ""
     """The name of the user. Empty for an operator of the calling node."""
     is_detached: bool = field(default=False, metadata=since(Feature.DETACHED_RUNS))
+    credential: str = field(default="", metadata=ungated("it is then not recorded"))
+    """See `OneOff.credential`."""
 
 
 @wire_message("one-off.lease", to="control", at=At.LEADER, roles=MANAGERS)

@@ -6,7 +6,7 @@ from attrs import evolve, field
 
 from swarm.classes import frozen
 from swarm.model.audit import LOGIN_ACTION, Retention
-from swarm.model.features import Feature, since
+from swarm.model.features import Feature, since, ungated
 from swarm.model.ids import Instant
 from swarm.model.users import CredentialUse, Quota, QuotaUsage, UserRole
 from swarm.model.visibility import Shown
@@ -191,15 +191,22 @@ class CreateAccessToken(Request[CreatedAccessToken]):
     description: str = ""
 
 
+def _describe_revocation(request: RevokeAccessTokens) -> AuditOperation:
+    detail = " ".join(request.ids[:COMMAND_ARGS_MAX]) + "; tasks kept" * request.keeps_tasks
+    return describe_change("user.revoke-token", request.name, detail=detail)
+
+
 @wire_message("people.token.revoke", to="people", at=At.LEADER, roles=OPERATORS)
 @allow(UserRole.VIEWER, Check.OWN_USER)
-@audited(lambda m: describe_change("user.revoke-token", m.name, detail=" ".join(m.ids[:COMMAND_ARGS_MAX])))
+@audited(_describe_revocation)
 @frozen
 class RevokeAccessTokens(Request[tuple[str, ...]]):
     """Revoke access tokens of a user, all or nothing, and return their IDs."""
 
     name: str
     ids: tuple[str, ...]
+    keeps_tasks: bool = field(default=False, metadata=ungated("an older leader stops no task"))
+    """Whether the detached tasks that the tokens have started keep running, as is wanted for a routine rotation."""
 
 
 @wire_message("people.token.exchange", to="people", at=At.MANAGER, roles=ANYONE)
