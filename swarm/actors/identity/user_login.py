@@ -6,7 +6,9 @@ key is generated locally and never leaves this host.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from math import inf
 
 from swarm.actors.identity.join import ProgressCallback, fetch_root_certificate, send_to_verified_manager
 from swarm.actors.identity.login_dialer import RefusingHandler as RefusingHandler
@@ -28,7 +30,7 @@ from swarm.model.ssh_routes import parse_route
 from swarm.ports.clock import Clock, SystemClock
 from swarm.ports.entropy import Entropy
 from swarm.ports.storage.default_paths import CONTEXT_SCHEME
-from swarm.ports.storage.user_logins import UserLogin, load_login, save_login
+from swarm.ports.storage.user_logins import RENEWAL_INTERVAL_S, UserLogin, load_login, replace_login
 from swarm.runtime.errors import ErrorCode, SwarmError, unwrap_swarm_errors
 from swarm.wire.client import LocalClient
 from swarm.wire.messages.users import LogIn, RenewLogin, UserCertificate
@@ -81,19 +83,39 @@ async def log_in(
     return build_login(name, issued, key, (address, *issued.managers), clock)
 
 
+async def log_in_again(
+    login: UserLogin, address: str, invite: Callable[[], Awaitable[str]], *, clock: Clock, entropy: Entropy
+) -> UserLogin:
+    """Return an expired login with a new certificate for the same key. Raises `SwarmError`.
+
+    `invite` returns a login token. It is called only if the manager at `address` presents the root of the old certificate.
+    """
+    key = login.credentials.key_pem
+    async with open_login_dialer(clock, entropy) as dialer:
+        root = await fetch_root_certificate(dialer, address, lambda text: None)
+        try:
+            verify_chain(login.credentials.certificate_pem, root.pem, clock.now(), grace_s=inf)
+        except CertificateError:
+            text = f"{address} belongs to another cluster, or the root CA has been replaced"
+            raise SwarmError(ErrorCode.DENIED, text) from None
+        request = LogIn(await invite(), create_csr(key))
+        dialer.trust(login.credentials.root_pem)
+        issued = await send_to_verified_manager(dialer, address, login.cluster_id, request, lambda text: None)
+    return build_login(login.name, issued, key, (address, *issued.managers), clock)
+
+
 def renew_context_certificate(name: str) -> None:
     """Renew the certificate of the named context. If no manager responds, the old certificate is kept."""
-    save_login(_renew_login(load_login(name), SystemClock()))
+    login = load_login(name)
+    with suppress(SwarmError):
+        replace_login(login, renew_login(login, SystemClock()))
 
 
-def _renew_login(login: UserLogin, clock: Clock) -> UserLogin:
-    """Return the login with a new certificate, or unchanged if no manager responds."""
+def renew_login(login: UserLogin, clock: Clock) -> UserLogin:
+    """Return the login with a new certificate. The key stays, because it identifies the login. Raises `SwarmError`."""
     key = login.credentials.key_pem
-    try:
-        with LocalClient(CONTEXT_SCHEME + login.name) as client:
-            issued = client.ask(RenewLogin(create_csr(key)), timeout_s=RENEWAL_TIMEOUT_S)
-    except SwarmError:  # The command that follows will report the problem itself.
-        return login
+    with LocalClient(CONTEXT_SCHEME + login.name) as client:
+        issued = client.ask(RenewLogin(create_csr(key)), timeout_s=RENEWAL_TIMEOUT_S)
     return build_login(login.name, issued, key, (*login.managers[:1], *issued.managers), clock)
 
 
@@ -108,7 +130,7 @@ def build_login(name: str, issued: UserCertificate, key: bytes, managers: Sequen
         verify_chain(issued.pem, issued.root_pem, clock.now())
     except CertificateError as error:
         raise SwarmError(ErrorCode.PRECONDITION, f"the issued certificate cannot be used: {error}") from None
-    renew_at = compute_renewal_time(parse_validity(issued.pem), 0.5)
+    renew_at = min(clock.now() + RENEWAL_INTERVAL_S, compute_renewal_time(parse_validity(issued.pem), 0.5))
     ssh_addresses = tuple(address for address in dict.fromkeys(managers) if address.startswith(SSH_SCHEME))
     direct = tuple(address for address in dict.fromkeys(managers) if address not in ssh_addresses)
     if not ssh_addresses or managers[0] not in ssh_addresses:

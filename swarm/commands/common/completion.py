@@ -65,7 +65,7 @@ def _ask_for_names(kind: str, socket: str | None) -> tuple[str, ...]:
     from swarm.wire.messages.names import GetNames
 
     try:
-        path = resolve_socket_path(socket or None)
+        path = resolve_socket_path(socket or None, may_renew=False)
         if is_ssh_login(path):
             from swarm.commands.common.ssh_login import expects_question
 

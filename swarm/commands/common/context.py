@@ -149,23 +149,27 @@ class Context:
             yield from client.stream(request, timeout_s=timeout_s, idle=idle)
 
 
-def resolve_socket_path(socket_flag: str | None) -> str:
-    """Return the path of the local daemon's socket, or `context:NAME` for a remote cluster."""
+def resolve_socket_path(socket_flag: str | None, *, may_renew: bool = True) -> str:
+    """Return the path of the local daemon's socket, or `context:NAME` for a remote cluster.
+
+    Without `may_renew`, a saved login is used as it is. A renewal can take seconds, and `ssh` may ask questions.
+    """
     if socket_flag is not None and socket_flag.startswith(CONTEXT_SCHEME):
         return socket_flag  # Already resolved by a calling command.
     flag_path = parse_path_flag("--socket", socket_flag)
     if flag_path or (from_environment := os.environ.get("SWARM_SOCKET")):
         return str(flag_path or from_environment)
-    return _resolve_remote_context() or str(default_state_dir() / SOCKET_NAME)
+    return _resolve_remote_context(may_renew) or str(default_state_dir() / SOCKET_NAME)
 
 
-def _resolve_remote_context() -> str:
+def _resolve_remote_context(may_renew: bool) -> str:
     """Return `context:NAME` for the selected context, renewing its certificate if due, or "" for the local daemon."""
     name = get_current_context()
     if name == LOCAL_CONTEXT:
         return ""
-    with exit_on_error():
-        renew_certificate_if_due(name)
+    if may_renew or name == ENVIRONMENT_CONTEXT:
+        with exit_on_error():
+            renew_certificate_if_due(name)
     return CONTEXT_SCHEME + name
 
 
@@ -211,12 +215,10 @@ def renew_certificate_if_due(name: str) -> None:
             user_logins.save_login(
                 log_in_with_token(os.environ.get("SWARM_ADDRESS", ""), os.environ.get("SWARM_TOKEN", ""))
             )
-    elif SystemClock().now() >= user_logins.load_login(name).renew_at:
-        from swarm.actors.identity.user_login import (
-            renew_context_certificate,  # Imported here because it takes half a second to load.
-        )
+    elif user_logins.load_login(name).is_renewal_due(SystemClock().now()):
+        from swarm.commands.servers.login_renewal import keep_login_valid  # It takes half a second to load.
 
-        renew_context_certificate(name)
+        keep_login_valid(name)
 
 
 def parse_path_flag(flag: str, text: str | None) -> Path | None:

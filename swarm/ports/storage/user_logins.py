@@ -7,11 +7,13 @@ contexts. The login of `ENVIRONMENT_CONTEXT` exists only in the memory of one pr
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import re
 import shutil
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 from attrs import evolve, field
 
@@ -30,6 +32,9 @@ from swarm.runtime.errors import ErrorCode, SwarmError
 
 CONTEXT_NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
 _ABOUT, _CERTIFICATE, _KEY, _ROOT = "context.json", "certificate.pem", "key.pem", "root.pem"
+_RENEWAL_LOCK = "renewal.lock"
+RENEWAL_INTERVAL_S = 20 * 3600.0
+"""Seconds after which a login is renewed. It is less than a day, so that a daily job renews its login on every run."""
 
 
 @frozen
@@ -50,6 +55,10 @@ class UserLogin:
     credentials: Credentials = field(repr=False)
     ssh_routes: tuple[str, ...] = ()
     """The SSH addresses of the managers (`model/ssh_routes.py`). If there are none, the managers are dialed directly."""
+
+    def is_renewal_due(self, now: float) -> bool:
+        """Return whether to renew the certificate. A `renew_at` beyond the interval comes from an older release."""
+        return not 0 < self.renew_at - now <= RENEWAL_INTERVAL_S + 1
 
 
 _environment_login: UserLogin | None = None
@@ -115,6 +124,37 @@ def save_login(login: UserLogin) -> None:
     directory = os.path.join(get_contexts_path(), login.name)
     disk.make_directory(directory)
     disk.sync_parent_directory(directory)
+    with _lock_files(login.name):
+        _write_login(login)
+
+
+def replace_login(old: UserLogin, new: UserLogin) -> None:
+    """Save a renewed login, unless another command has logged in to the context since `old` was loaded."""
+    with _lock_files(old.name):
+        if load_login(old.name).credentials == old.credentials:
+            _write_login(new)
+
+
+@contextmanager
+def lock_renewal(name: str, *, waits: bool) -> Iterator[bool]:
+    """Yield True if this is the only command that is renewing the context's login. Raises `OSError` if it is read-only."""
+    with disk.open_descriptor(_get_login_file_path(name, _RENEWAL_LOCK), os.O_WRONLY | os.O_CREAT) as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX if waits else fcntl.LOCK_EX | fcntl.LOCK_NB)
+            is_locked = True
+        except BlockingIOError:
+            is_locked = False
+        yield is_locked
+
+
+@contextmanager
+def _lock_files(name: str) -> Iterator[None]:
+    with disk.open_descriptor(os.path.join(get_contexts_path(), name), os.O_RDONLY) as directory:
+        fcntl.flock(directory, fcntl.LOCK_EX)
+        yield
+
+
+def _write_login(login: UserLogin) -> None:
     about = {
         "user": login.user, "cluster": login.cluster_id, "managers": login.managers, "renew_at": login.renew_at
     }  # fmt: skip
