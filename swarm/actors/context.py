@@ -487,6 +487,8 @@ class ManagerContext:
     """The routed hosts to send to the ingress nodes, and the changes that each node has confirmed. They are tracked
     only while this manager is the leader.
     """
+    quota_lock: trio.Lock = field(factory=trio.Lock)
+    """The lock that serializes the writes of users who have a quota. See `QuotaApiActor`."""
 
     @property
     def clock(self) -> Clock:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from attrs import evolve, field
 
 from swarm.classes import frozen
-from swarm.model.features import Feature, class_since, since
+from swarm.model.features import Feature, class_since, since, ungated
 from swarm.model.ids import NEVER, FileNumber, Instant, Version
 from swarm.model.specs import FileReference, Labels, Route, ServiceSpec
 from swarm.model.states import FileKind
@@ -37,6 +37,12 @@ class ClusterFile:
     """The template driver: `golang` if placeholders in the content are expanded for each task, otherwise empty."""
     driver: str = field(default="", metadata=since(Feature.SECRET_DRIVERS))
     """The secret driver that provides the content. If set, `data` is empty."""
+    unpacked_bytes: int = field(default=0, metadata=ungated("a quota then counts the archive's stored size"))
+    """For a part of an archive, the memory that the whole archive takes in each task, or 0 if that is not known.
+
+    Unpacking would stall the leader, so the client declares the size, and the node enforces it. Only the value of the
+    last part is current, because an earlier part can stay the same while the archive changes.
+    """
 
     @property
     def id(self) -> str:

@@ -42,6 +42,12 @@ LINKS_FOLLOWED_MAX = 40
 MODE_MASK = 0o755
 """The mode bits that are shipped. The mount is read-only, and the other write bits vary with the umask."""
 
+PAGE_BYTES = 4096
+"""The unit in which a memory file system allocates space."""
+MEASURED_BYTES_MAX = 1 << 20
+MEASURED_ENTRIES_MAX = 1_000
+"""The limits up to which the leader unpacks an archive to measure it, which takes up to about 50 ms."""
+
 ARCHIVE_MAGIC = b"swarm-files-1\n"
 _HEADER = struct.Struct(">BHHI")
 """An entry's kind, mode, path length and data length. The path and the data follow."""
@@ -94,10 +100,31 @@ def may_be_executable(reference: FileReference) -> bool:
 
 def join_parts(parts: Mapping[FileReference, bytes]) -> dict[str, list[bytes]]:
     """Return the archives that the parts form, by their target."""
-    pieces: dict[str, dict[FileKind, list[bytes]]] = {}
-    for use in sorted(parts, key=lambda use: use.part):
-        pieces.setdefault(use.container_path, {}).setdefault(use.kind, []).append(parts[use])
-    return {target: [*map(b"".join, by_kind.values())] for target, by_kind in pieces.items()}
+    archives: dict[str, list[bytes]] = {}
+    for uses in group_parts(parts):
+        archives.setdefault(uses[0].container_path, []).append(b"".join(parts[use] for use in uses))
+    return archives
+
+
+def group_parts(references: Iterable[FileReference]) -> list[list[FileReference]]:
+    """Return the parts of each archive, in order."""
+    groups: dict[tuple[str, FileKind], list[FileReference]] = {}
+    for use in sorted(references, key=lambda use: use.part):
+        groups.setdefault((use.container_path, use.kind), []).append(use)
+    return list(groups.values())
+
+
+def map_declared_sizes(parts: Mapping[FileReference, bytes], sizes: Mapping[FileReference, int]) -> dict[bytes, int]:
+    """Return the size that each archive may unpack to, given each part's `ClusterFile.unpacked_bytes`.
+
+    An archive is left out if its size is unknown, or if a quota already counts it as much as a service may have.
+    """
+    declared: dict[bytes, int] = {}
+    for uses in group_parts(parts):
+        if 0 < (size := sizes[uses[-1]]) < SERVICE_BYTES_MAX:
+            archive = b"".join(parts[use] for use in uses)
+            declared[archive] = min(size, declared.get(archive, size))
+    return declared
 
 
 def pack_archive(entries: Iterable[Entry], size_bytes_max: int) -> bytes | None:
@@ -118,13 +145,35 @@ def pack_archive(entries: Iterable[Entry], size_bytes_max: int) -> bytes | None:
     return bytes(archive) if len(archive) <= size_bytes_max else None
 
 
-def unpack_archives(archives: Iterable[bytes], budget: UnpackBudget) -> list[Entry]:
+def measure_entries(entries: Iterable[Entry]) -> int:
+    """Return the bytes of memory that the entries take on a node. Each takes whole pages, and at least one."""
+    return sum(max(1, -(-len(entry.data) // PAGE_BYTES)) for entry in entries) * PAGE_BYTES
+
+
+def estimate_unpacked_bytes(data: bytes) -> int:
+    """Return `ClusterFile.unpacked_bytes` for content whose author has not declared it."""
+    if not data or not ARCHIVE_MAGIC.startswith(data[: len(ARCHIVE_MAGIC)]):
+        return 0
+    try:
+        return measure_entries(_read_entries(data, UnpackBudget(MEASURED_ENTRIES_MAX, MEASURED_BYTES_MAX)))
+    except ArchiveError:
+        return SERVICE_BYTES_MAX
+
+
+def unpack_archives(
+    archives: Iterable[bytes], budget: UnpackBudget, declared_bytes: Mapping[bytes, int] | None = None
+) -> list[Entry]:
     """Return the entries of one source's archives, each after its directory, and deduct them from `budget`.
 
     The first entry is the source itself, which is not a link. Every other entry lies in a directory entry, so creating
-    them in order never follows a link. Raises `ArchiveError`.
+    them in order never follows a link. `declared_bytes` is the result of `map_declared_sizes`. Raises `ArchiveError`.
     """
-    entries = [entry for archive in archives for entry in _read_entries(archive, budget)]
+    entries: list[Entry] = []
+    for archive in archives:
+        unpacked = list(_read_entries(archive, budget))
+        if declared_bytes and archive in declared_bytes and measure_entries(unpacked) > declared_bytes[archive]:
+            raise ArchiveError("it is larger than its deploy has declared")
+        entries += unpacked
     entries.sort(key=lambda entry: entry.path)
     if not entries or entries[0].path or entries[0].kind is EntryKind.LINK:
         raise ArchiveError("it holds no file or directory to mount")

@@ -113,6 +113,8 @@ class StackFile:
     """The secret driver. See `ClusterFile`."""
     number: FileNumber = LATEST_FILE_NUMBER
     """The stored version that holds the content. A snapshot sets this instead of `data`; a client never does."""
+    unpacked_bytes: int = field(default=0, metadata=ungated("the leader then estimates it"))
+    """See `ClusterFile`."""
 
 
 @frozen

@@ -3,16 +3,23 @@
 A service is charged for the maximum number of tasks it can run without a further change, and each task for the larger
 of its limit and its reservation. Only changes that increase usage are rejected, so a user who is over quota can still
 scale down.
+
+Secrets, configs and shipped files count as memory: once for each version that the managers store, and once for each
+task that has them. They are checked in a second pass, because a rollback and a negligible amount are exempt.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from functools import partial
+from typing import TypeAlias
 
-from attrs import astuple
+from attrs import astuple, evolve
 
-from swarm.model.objects import Service
-from swarm.model.specs import OverlapPolicy, Replicated, ReplicatedJob, ServiceSpec
+from swarm.model.cluster_files import make_reference_key
+from swarm.model.objects import ClusterFile, Service
+from swarm.model.shipped_files import SERVICE_BYTES_MAX, group_parts
+from swarm.model.specs import FileReference, OverlapPolicy, Replicated, ReplicatedJob, ServiceSpec
 from swarm.model.specs.services import is_job
 from swarm.model.store.view import StoreView
 from swarm.model.text.quantities import format_size, pluralize
@@ -30,43 +37,67 @@ period counts until it has actually stopped.
 """
 
 
-def compute_user_usage(view: StoreView, user: User, excluded_service: str = "") -> QuotaUsage:
-    """Return the resource usage of the user's stacks. For the service named `excluded_service`, count only the tasks
-    that are stopping.
+FILE_OVERHEAD_BYTES = 1024
+"""The memory that a manager needs for a version of a secret or config, apart from its content and labels."""
+NEGLIGIBLE_FILES_SHARE = 0.01
+"""The share of a memory quota up to which secrets, configs and shipped files cause no refusal.
+
+Limits often add up to exactly the quota, and a password or a small config must still fit then.
+"""
+
+_TaskMeter: TypeAlias = Callable[[ServiceSpec], QuotaUsage]
+"""A function that returns the usage of one task with a spec."""
+
+
+def compute_user_usage(view: StoreView, user: User) -> QuotaUsage:
+    """Return the resource usage of the user's stacks, including their files."""
+    tasks = _sum_task_usages(view, user, partial(_measure_task_with_files, view, ()))
+    return evolve(tasks, memory_bytes=tasks.memory_bytes + _measure_stored_files(view, user))
+
+
+def _sum_task_usages(view: StoreView, user: User, measure: _TaskMeter, excluded: Container[str] = ()) -> QuotaUsage:
+    """Return the usage of the tasks in the user's stacks. Of the `excluded` services, count only the tasks that are
+    stopping and the one-off tasks.
     """
     services = [
         service
         for service in view.services()
-        if owns_name(user, service.spec.name) and service.spec.name != excluded_service
+        if owns_name(user, service.spec.name) and service.spec.name not in excluded
     ]
-    usages = [_compute_service_usage(view, service) for service in services]
-    return _combine_usages(sum, [*usages, *_measure_stopping_tasks(view, user), *_measure_one_off_tasks(view, user)])
+    usages = [_compute_service_usage(view, service, measure) for service in services]
+    return _combine_usages(
+        sum, [*usages, *_measure_stopping_tasks(view, user, measure), *_measure_one_off_tasks(view, user, measure)]
+    )
 
 
-def _measure_one_off_tasks(view: StoreView, user: User) -> Iterator[QuotaUsage]:
+def _measure_one_off_tasks(view: StoreView, user: User, measure: _TaskMeter) -> Iterator[QuotaUsage]:
     """Yield the resource usage of each one-off task in the user's stacks that has not been asked to stop."""
     for id in view.list_services_with_one_off_tasks():
         for task in view.one_off_tasks_of(id):
             spec = view.spec_of(task) if task.is_live and not task.status.state.is_terminal else None
             if spec is not None and owns_name(user, spec.name):
-                yield _compute_task_usage(spec)
+                yield measure(spec)
 
 
-def _compute_service_usage(view: StoreView, service: Service) -> QuotaUsage:
+def _compute_service_usage(view: StoreView, service: Service, measure: _TaskMeter) -> QuotaUsage:
     """Return a service's resource usage. While an update is in progress, its old tasks and previous revision count too."""
-    usages = [_compute_spec_usage(view, service.spec)]
+    usages = [_compute_spec_usage(view, service.spec, measure)]
     specs = filter(None, (view.spec_of(task) for task in view.tasks_of_service(service.id) if task.is_up))
-    running = [*map(_compute_task_usage, specs)]
+    running = [*map(measure, specs)]
     # After a plain scale-down, the surplus tasks are about to stop. Those of a job run to completion.
-    if is_job(service.spec) or any(usage != _compute_task_usage(service.spec) for usage in running):
+    if is_job(service.spec) or any(usage != measure(service.spec) for usage in running):
         usages.append(_combine_usages(sum, running))
     if service.previous is not None and service.can_create_tasks(service.previous):
         previous = view.revision(service.id, service.previous)
-        usages += [] if previous is None else [_compute_spec_usage(view, build_rollback_spec(view, service, previous))]
+        usages += (
+            []
+            if previous is None
+            else [_compute_spec_usage(view, build_rollback_spec(view, service, previous), measure)]
+        )
     return _combine_usages(max, usages)
 
 
-def _measure_stopping_tasks(view: StoreView, user: User) -> Iterator[QuotaUsage]:
+def _measure_stopping_tasks(view: StoreView, user: User, measure: _TaskMeter) -> Iterator[QuotaUsage]:
     """Yield the resource usage of each of the user's tasks that is slow to stop, including tasks of removed services."""
     for id in view.list_services_with_tasks():
         service = view.service(id)
@@ -80,14 +111,14 @@ def _measure_stopping_tasks(view: StoreView, user: User) -> Iterator[QuotaUsage]
                 and owns_name(user, spec.name)
                 and (getattr(spec.task.runtime, "stop_grace_s", 0) or 0) > SLOW_STOP_THRESHOLD_S
             ):
-                yield _compute_task_usage(spec)
+                yield measure(spec)
 
 
-def _compute_spec_usage(view: StoreView, spec: ServiceSpec | None) -> QuotaUsage:
+def _compute_spec_usage(view: StoreView, spec: ServiceSpec | None, measure: _TaskMeter) -> QuotaUsage:
     if spec is None:
         return QuotaUsage()
     count = _count_tasks(view, spec)
-    return QuotaUsage(*(count * amount for amount in astuple(_compute_task_usage(spec))))
+    return QuotaUsage(*(count * amount for amount in astuple(measure(spec))))
 
 
 def _combine_usages(aggregate: Callable[[Iterable[int]], int], usages: Iterable[QuotaUsage]) -> QuotaUsage:
@@ -133,10 +164,10 @@ def describe_quota_excess(
     """Describe each part of the user's quota that replacing `old_spec` with `spec` would exceed."""
     if user.quota is None:
         return
-    requested, before = _compute_spec_usage(view, spec), _compute_spec_usage(view, old_spec)
+    requested, before = (_compute_spec_usage(view, it, _compute_task_usage) for it in (spec, old_spec))
     if _combine_usages(max, (requested, before)) == before:
         return
-    total = _combine_usages(sum, [requested, compute_user_usage(view, user, excluded_service=spec.name)])
+    total = _combine_usages(sum, [requested, _sum_task_usages(view, user, _compute_task_usage, {spec.name})])
     yield from _describe_excess(user, total, requested, before)
 
 
@@ -145,8 +176,11 @@ def describe_one_off_quota_excess(view: StoreView, user: User, spec: ServiceSpec
     if user.quota is None:
         return
     requested = _compute_task_usage(spec)
-    total = _combine_usages(sum, [requested, compute_user_usage(view, user)])
-    yield from _describe_excess(user, total, requested, QuotaUsage())
+    total = _combine_usages(sum, [requested, _sum_task_usages(view, user, _compute_task_usage)])
+    yield from (excess := list(_describe_excess(user, total, requested, QuotaUsage())))
+    if not excess and user.quota.memory_bytes is not None:
+        with_files = compute_user_usage(view, user).memory_bytes + _measure_task_with_files(view, (), spec).memory_bytes
+        yield from filter(None, [_describe_file_excess(user.quota.memory_bytes, with_files, total.memory_bytes)])
 
 
 def _describe_excess(user: User, total: QuotaUsage, requested: QuotaUsage, before: QuotaUsage) -> Iterator[str]:
@@ -166,3 +200,81 @@ def _describe_excess(user: User, total: QuotaUsage, requested: QuotaUsage, befor
         yield f"{format_size(total.memory_bytes)} of memory, but the quota is {format_size(limit)}"
     if (limit := user.quota.tasks) is not None and requested.tasks > before.tasks and total.tasks > limit:
         yield f"{pluralize(total.tasks, 'task')}, but the quota is {limit}"
+
+
+# --- secrets, configs and shipped files --------------------------------------------------------------------------------
+def describe_file_quota_excess(
+    view: StoreView,
+    user: User,
+    specs: Sequence[tuple[ServiceSpec, ServiceSpec | None]],
+    new_files: Sequence[ClusterFile],
+    *,
+    is_rollback: bool = False,
+) -> str:
+    """Describe how a transaction would exceed the user's memory quota once files are counted, or return an empty string.
+
+    `specs` pairs each new spec with the one that it replaces. A rollback is not charged for stored versions, which it
+    only repeats, and is not refused if the user is already over the quota.
+    """
+    if user.quota is None or (limit := user.quota.memory_bytes) is None:
+        return ""
+    old_meter, new_meter = (partial(_measure_task_with_files, view, files) for files in ((), new_files))
+    before = sum(_compute_spec_usage(view, old, old_meter).memory_bytes for _, old in specs)
+    requested = sum(_compute_spec_usage(view, new, new_meter).memory_bytes for new, _ in specs)
+    added_bytes = 0 if is_rollback else sum(map(_measure_version, new_files))
+    if (requested <= before and not added_bytes) or (
+        is_rollback and compute_user_usage(view, user).memory_bytes > limit
+    ):
+        return ""
+
+    def sum_memory(measure: _TaskMeter) -> int:
+        others = _sum_task_usages(view, user, measure, {new.name for new, _ in specs})
+        return others.memory_bytes + sum(_compute_spec_usage(view, new, measure).memory_bytes for new, _ in specs)
+
+    stored_bytes = 0 if is_rollback else _measure_stored_files(view, user) + added_bytes
+    return _describe_file_excess(limit, sum_memory(new_meter) + stored_bytes, sum_memory(_compute_task_usage))
+
+
+def _describe_file_excess(limit_bytes: int, total_bytes: int, bytes_without_files: int) -> str:
+    file_bytes = total_bytes - bytes_without_files
+    if total_bytes <= limit_bytes or file_bytes <= NEGLIGIBLE_FILES_SHARE * limit_bytes:
+        return ""
+    return (
+        f"{format_size(total_bytes)} of memory, including {format_size(file_bytes)} for secrets, configs and shipped "
+        f"files, but the quota is {format_size(limit_bytes)}"
+    )
+
+
+def _measure_stored_files(view: StoreView, user: User) -> int:
+    return sum(_measure_version(file) for file in view.files.all() if owns_name(user, file.name))
+
+
+def _measure_version(file: ClusterFile) -> int:
+    return FILE_OVERHEAD_BYTES + len(file.data) + sum(len(key) + len(value) for key, value in file.labels.items())
+
+
+def _measure_task_with_files(view: StoreView, new_files: Sequence[ClusterFile], spec: ServiceSpec) -> QuotaUsage:
+    """Return the usage of one task, including the files that its node holds. `new_files` are not stored yet."""
+    unstored = {file.id: file for file in new_files}
+
+    def resolve(use: FileReference) -> ClusterFile | None:
+        follows_latest = is_job(spec) and not use.part  # a job's next run gets the latest version
+        file = view.files.get_latest(use.kind, use.name) if follows_latest else view.files.resolve_reference(use)
+        return unstored.get(make_reference_key(use), file)
+
+    size_bytes = sum(len(file.data) for use in spec.task.files if not use.part and (file := resolve(use)))
+    for uses in group_parts(use for use in spec.task.files if use.part):
+        size_bytes += _measure_archive([*filter(None, map(resolve, uses))])
+    usage = _compute_task_usage(spec)
+    return evolve(usage, memory_bytes=usage.memory_bytes + size_bytes)
+
+
+def _measure_archive(parts: Sequence[ClusterFile]) -> int:
+    """Return the memory that an archive takes in one task.
+
+    One that an older leader has stored counts with its stored size. Assuming the worst would put its owner over the
+    quota, who could then not even replace it.
+    """
+    if not any(part.unpacked_bytes for part in parts):
+        return sum(len(part.data) for part in parts)
+    return parts[-1].unpacked_bytes or SERVICE_BYTES_MAX

@@ -7,9 +7,11 @@ from contextlib import suppress
 import trio
 
 from swarm.model.specs import ContainerSpec, ServiceSpec, TaskSpec
+from swarm.model.states import FileKind
 from swarm.model.users import Quota, UserRole
 from swarm.runtime.errors import ErrorCode, SwarmError
 from swarm.wire.messages.control import CreateService
+from swarm.wire.messages.secrets import CreateFile
 from swarm.wire.messages.stacks import DeployStack
 from swarm.wire.messages.users import WriteUser
 from tests.actors.engine_api.users.laptops import log_in
@@ -67,3 +69,24 @@ async def race_with_a_release(world):
 
 def test_requests_and_a_release_cannot_exceed_the_quota_together():
     assert_no_violations("1", race_with_a_release)
+
+
+async def race_with_configs(world):
+    await world.boot(managers=3, workers=0)
+    laptop = await log_in(world, "anna", UserRole.DEPLOYER, "shop")
+    quota = Quota(memory_bytes=250_000)
+    await world.ask("m1", WriteUser("anna", is_new=False, invites=False, quota=quota), to="people")
+    await trio.sleep(2)  # m2 closes her links when it learns of the quota
+
+    async def create(link, name):
+        with suppress(SwarmError):
+            await link.ask(CreateFile(FileKind.CONFIG, name, bytes(100_000)), timeout_s=30)
+
+    async with laptop.link("m2") as link, trio.open_nursery() as nursery:
+        for number in range(6):
+            nursery.start_soon(create, link, f"shop_{number}")
+    assert len(list(world.checkers.store.files.all())) == 2
+
+
+def test_concurrent_configs_cannot_exceed_the_quota():
+    assert_no_violations("1", race_with_configs)

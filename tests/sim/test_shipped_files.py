@@ -47,3 +47,18 @@ def test_shipped_directory_survives_crashes_and_rolls_back() -> None:
         await expect(world, b"one")
 
     assert_no_violations("shipped", story)
+
+
+def test_node_rejects_files_that_are_larger_than_a_quota_has_counted() -> None:
+    async def story(world: World) -> None:
+        world.executors = make_sharing_executors(world)
+        await world.boot(1, 1)
+        honest = declare(bytes(100_000))
+        understated = evolve(honest, files=tuple(evolve(file, unpacked_bytes=50_000) for file in honest.files))
+        await world.ask("m1", DeployStack(understated), to="stacks")
+        await trio.sleep(20)
+        tasks = list(world.checkers.store.tasks())
+        assert not any(task.is_up for task in tasks)
+        assert any("larger than its deploy has declared" in task.status.error for task in tasks)
+
+    assert_no_violations("understated", story)

@@ -7,15 +7,11 @@ and all others here. Pure functions decide what a request changes (one module pe
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection
-from contextlib import nullcontext
+from collections.abc import Collection
 from functools import partial
-from typing import TypeVar
 
-import trio
 from attrs import evolve
 
-from swarm.actors.context import ManagerContext
 from swarm.actors.control import views
 from swarm.actors.control.anonymous_volumes_api import AnonymousVolumesApi
 from swarm.actors.control.cluster.cluster_api import ClusterApi
@@ -24,7 +20,7 @@ from swarm.actors.control.host_checks import locate_new_paths
 from swarm.actors.control.losses_api import LossesApi
 from swarm.actors.control.nodes_api import NodesApi
 from swarm.actors.control.one_off_api import OneOffApi
-from swarm.actors.control.requests import ReplyBuilder
+from swarm.actors.control.requests import QuotaApiActor, ReplyBuilder
 from swarm.actors.control.routes_api import RoutesApi
 from swarm.actors.control.services.why import add_scaling_notes, explain_service_tasks
 from swarm.actors.control.slices import run_in_slices
@@ -73,8 +69,6 @@ from swarm.wire.messages.events import EventBatch, FollowEvents
 from swarm.wire.messages.exec import RecordExec
 from swarm.wire.messages.names import GetNames
 from swarm.wire.messages.overview import ClusterChanges, WatchCluster
-
-T = TypeVar("T")
 
 CREDENTIALS_DROPPED_WARNING = (
     "the service no longer has registry credentials: stored credentials cannot be reused for another "
@@ -178,24 +172,9 @@ class ControlApi(
     AnonymousVolumesApi,
     VolumeImportsApi,
     ComposeImportsApi,
+    QuotaApiActor,
 ):
     """The control API actor. Handles the messages in `swarm/wire/messages/control.py`."""
-
-    def __init__(self, manager: ManagerContext) -> None:
-        super().__init__(manager)
-        self._quota_lock = trio.Lock()
-
-    async def _commit_with_retry(
-        self, decide: Callable[[StoreView], Awaitable[tuple[Transaction, T]]], author: NodeId | None
-    ) -> T:
-        """Commit a write, serializing the writes of users who have a quota.
-
-        The store detects conflicts by object, so two new services could each fit the quota and exceed it together.
-        Releases do not take this lock; see `add_quota_guards`.
-        """
-        has_quota = author is not None and find_user(self._local_view(), author).quota is not None
-        async with self._quota_lock if has_quota else nullcontext():
-            return await super()._commit_with_retry(decide, author)
 
     # --- services --------------------------------------------------------------------------------------------------
     @handles(api.CreateService)

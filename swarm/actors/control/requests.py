@@ -7,7 +7,7 @@ never delays a read. A bug in one request is reported only to its caller and doe
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from typing import Any, TypeVar
 
@@ -19,6 +19,7 @@ from swarm.actors.store.messages import ProposeChanges, ReadBarrier
 from swarm.model.changes import Transaction
 from swarm.model.ids import NodeId
 from swarm.model.store.view import StoreView
+from swarm.model.users import USER_PREFIX
 from swarm.plan.rehearsals import check_rehearsal_changes
 from swarm.plan.requests.authorization import add_quota_guards, authorize_changes
 from swarm.plan.requests.route_inheritance import pass_on_access_rules
@@ -248,6 +249,24 @@ class OperatorApiActor(Actor):
 
     def _get_author(self, turn: Turn[R]) -> NodeId:
         return format_author(turn.caller, self._node_id)
+
+
+class QuotaApiActor(OperatorApiActor):
+    """The base class of the API actors whose writes can use up a quota."""
+
+    async def _commit_with_retry(
+        self, decide: Callable[[StoreView], Awaitable[tuple[Transaction, T]]], author: NodeId | None
+    ) -> T:
+        """Commit a write, serializing the writes of users who have a quota.
+
+        The store detects conflicts by object, so two new services or configs could each fit the quota and exceed it
+        together. Releases do not take this lock; see `add_quota_guards`.
+        """
+        cluster = self._local_view().cluster
+        users = () if cluster is None else cluster.people
+        has_quota = any(user.quota is not None and USER_PREFIX + user.name == author for user in users)
+        async with self._manager.quota_lock if has_quota else nullcontext():
+            return await super()._commit_with_retry(decide, author)
 
 
 @contextmanager

@@ -271,7 +271,7 @@ class Dispatcher(Actor):
         session = self._sessions.require_session(turn.caller, request.session_id)
         file = get_permitted_file(self._view, session.node_id, request)
         if not file.driver:
-            content = FileContent(file.data, file.template)
+            content = FileContent(file.data, file.template, file.unpacked_bytes)
             check_template_support(self._view, request, content)
             return content
         request_body = build_secret_request(self._view, file, request.task_id)

@@ -20,6 +20,7 @@ from swarm.model.shipped_files import (
     SERVICE_ENTRIES_MAX,
     SOURCE_STORED_BYTES_MAX,
     STACK_STORED_BYTES_MAX,
+    measure_entries,
     pack_archive,
 )
 from swarm.model.specs import FileReference
@@ -78,7 +79,8 @@ def ship_source(source: LocalSource, stack: str, name: str) -> Shipment:
         uid, gid = source.owner if source.owner and kind is FileKind.SECRET else (None, None)
         for part, start in enumerate(range(0, len(archive), FILE_BYTES_MAX[kind]), 1):
             part_name = name if part == 1 else f"{name}.part{part}"
-            files.append(StackFile(kind, part_name, archive[start : start + FILE_BYTES_MAX[kind]], labels))
+            data = archive[start : start + FILE_BYTES_MAX[kind]]
+            files.append(StackFile(kind, part_name, data, labels, unpacked_bytes=measure_entries(entries)))
             references.append(FileReference(kind, part_name, uid=uid, gid=gid, part=part))
     return Shipment(source, tuple(files), tuple(references))
 

@@ -7,6 +7,8 @@ transaction is built. Every write, including a dry run, is therefore checked her
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from attrs import evolve
 
 from swarm.model.changes import Change, Create, Delete, Kind, Transaction, Update
@@ -17,7 +19,7 @@ from swarm.model.ids import NodeId, ServiceId
 from swarm.model.labels import STACK_LABEL
 from swarm.model.objects import ClusterFile, Revision, Service, Task, Volume, make_name_key
 from swarm.model.specs import ServiceSpec
-from swarm.model.stacks import Stack
+from swarm.model.stacks import Release, ReleasePhase, Stack
 from swarm.model.store.view import StoreView
 from swarm.model.users import USER_PREFIX, User, UserRole, owns_name, owns_stack
 from swarm.model.volumes.replicas import ReplicationPolicy
@@ -27,7 +29,7 @@ from swarm.plan.access.revisions import choose_confinement, find_refused_require
 from swarm.plan.access.volumes import find_linked_foreign_volume, find_newly_replicated_volume
 from swarm.plan.ingress.conflicts import DepartingRoutes
 from swarm.plan.ownership import resolve_user
-from swarm.plan.quotas import describe_quota_excess, find_missing_limits
+from swarm.plan.quotas import describe_file_quota_excess, describe_quota_excess, find_missing_limits
 from swarm.plan.requests.in_use import find_current_consumers
 from swarm.plan.requests.lookup import find_service
 from swarm.plan.requests.refusals import (
@@ -50,12 +52,17 @@ def find_author(view: StoreView, author: NodeId) -> User | None:
 
 
 def authorize_changes(
-    view: StoreView, transaction: Transaction, author: NodeId, departing_routes: DepartingRoutes = ()
+    view: StoreView,
+    transaction: Transaction,
+    author: NodeId,
+    departing_routes: DepartingRoutes = (),
+    release: Release | None = None,
 ) -> Transaction:
     """Return the transaction with confinement set on each new revision, after `admit_routes` has checked its routes.
 
-    `departing_routes` holds the routes that the same stack release removes, which cause no conflicts. Raises DENIED if
-    the author may not commit the transaction, and EXISTS if its routes conflict with those of another service.
+    `departing_routes` holds the routes that the same stack release removes, which cause no conflicts. `release`
+    is the release of which the transaction is a step. Raises DENIED if the author may not commit the transaction, and
+    EXISTS if its routes conflict with those of another service.
     """
     user = find_author(view, author)
     revisions = [
@@ -65,6 +72,7 @@ def authorize_changes(
         _authorize_object_changes(view, user, transaction)
         for revision in revisions:
             _authorize_revision(view, user, revision)
+        _check_file_quota(view, user, revisions, _list_new_files(transaction), release)
     specs = {revision.service_id: _apply_confinement(view, user, revision) for revision in revisions}
 
     def replace_spec(change: Change) -> Change:
@@ -86,7 +94,9 @@ def add_quota_guards(view: StoreView, transaction: Transaction, author: NodeId) 
     """
     user = find_author(view, author)
     written = [change.object for change in transaction if isinstance(change, Create | Update)]
-    if user is None or user.quota is None or not any(isinstance(it, Revision | Task) for it in written):
+    if user is None or user.quota is None:
+        return transaction
+    if not any(isinstance(it, Revision | Task) for it in written) and not _list_new_files(transaction):
         return transaction
     guarded = {it.name for it in written if isinstance(it, Stack)}
     busy = [stack for stack in view.stacks.all() if view.stacks.get_running_release(stack.name) is not None]
@@ -105,14 +115,18 @@ def _apply_confinement(view: StoreView, user: User | None, revision: Revision) -
     return revision.spec if confinement == revision.spec.confinement else evolve(revision.spec, confinement=confinement)
 
 
-def _authorize_object_changes(view: StoreView, user: User, transaction: Transaction) -> None:
+def _list_new_files(transaction: Transaction) -> list[ClusterFile]:
     # `build_version_guards` creates and deletes a file version to detect a concurrent update. That changes nothing.
     deleted_files = {change.id for change in transaction if isinstance(change, Delete) and change.kind is Kind.FILE}
+    created = [change.object for change in transaction if isinstance(change, Create)]
+    return [it for it in created if isinstance(it, ClusterFile) and it.id not in deleted_files]
+
+
+def _authorize_object_changes(view: StoreView, user: User, transaction: Transaction) -> None:
+    for file in _list_new_files(transaction):
+        _authorize_file_content_change(view, user, file)
     for change in transaction:
-        if isinstance(change, Create) and isinstance(change.object, ClusterFile):
-            if change.object.id not in deleted_files:
-                _authorize_file_content_change(view, user, change.object)
-        elif isinstance(change, Create | Update) and isinstance(change.object, Service):
+        if isinstance(change, Create | Update) and isinstance(change.object, Service):
             require_name_ownership(user, change.object.spec.name)
         elif isinstance(change, Create | Update) and isinstance(change.object, Volume):
             _authorize_replication_change(view, user, change.object)
@@ -185,3 +199,21 @@ def _check_quota(view: StoreView, user: User, spec: ServiceSpec, old_spec: Servi
     if excess := [*describe_quota_excess(view, user, spec, old_spec)]:
         text = f"with service {spec.name}, the stacks of {user.name} would use {'; '.join(excess)}"
         raise SwarmError(ErrorCode.DENIED, text, {"hint": f"scale down or remove other services; {quota_hint}"})
+
+
+def _check_file_quota(
+    view: StoreView, user: User, revisions: Sequence[Revision], files: Sequence[ClusterFile], release: Release | None
+) -> None:
+    if release is not None and release.phase is ReleasePhase.ROLLBACK:
+        return  # an automatic rollback returns to what ran a moment ago, and refusing it would keep the failed version
+    is_rollback = (release is not None and release.is_restoring) or any(it.rollback is not None for it in revisions)
+    specs = [(revision.spec, _find_current_spec(view, revision.service_id)) for revision in revisions]
+    if excess := describe_file_quota_excess(view, user, specs, files, is_rollback=is_rollback):
+        subject = f"{files[0].kind.value} {files[0].name}" if files else f"service {revisions[0].spec.name}"
+        hint = (
+            "scale down, or remove services, secrets or configs; earlier versions count for as long as a rollback can "
+            f"return to them; {suggest_quota_change(user)}"
+        )
+        raise SwarmError(
+            ErrorCode.DENIED, f"with {subject}, the stacks of {user.name} would use {excess}", {"hint": hint}
+        )

@@ -23,7 +23,7 @@ from swarm.model.reports.views import ConfigContent, FileConsumer, FileView, Upd
 from swarm.model.rules.metadata import MetadataSize, find_metadata_problem, measure_metadata
 from swarm.model.rules.secret_rules import TEMPLATE_DRIVER, find_file_problems
 from swarm.model.rules.spec_changes import describe_file_changes
-from swarm.model.shipped_files import ARCHIVE_MAGIC
+from swarm.model.shipped_files import ARCHIVE_MAGIC, estimate_unpacked_bytes
 from swarm.model.specs import LATEST_FILE_NUMBER, FileReference, ServiceSpec
 from swarm.model.specs.services import is_job
 from swarm.model.states import ACTIVE_UPDATE_STATES, PAUSED_UPDATE_STATES, FileKind, UpdateState
@@ -49,8 +49,8 @@ from swarm.plan.services.revise import revise_service
 
 
 # --- changing secrets and configs -----------------------------------------------------------------------------------
-def create_file(view: StoreView, request: CreateFileParameters, now: Instant) -> Transaction:
-    """Return the transaction that stores the first version of a secret or config."""
+def create_file(view: StoreView, request: CreateFileParameters, now: Instant, unpacked_bytes: int = 0) -> Transaction:
+    """Return the transaction that stores the first version of a secret or config. See `ClusterFile.unpacked_bytes`."""
     kind, name = request.kind, request.name
     existing = view.files.get_latest(kind, name)
     if existing is not None:
@@ -67,13 +67,20 @@ def create_file(view: StoreView, request: CreateFileParameters, now: Instant) ->
         first_at=now,
         template=request.template,
         driver=request.driver,
+        unpacked_bytes=_choose_unpacked_bytes(request.data, unpacked_bytes),
     )
     _validate_file(file)
     _validate_template(view, file)
     return (Create(file),)
 
 
-def update_file(view: StoreView, request: UpdateFileParameters, author: NodeId, now: Instant) -> Transaction:
+def _choose_unpacked_bytes(data: bytes, declared_bytes: int) -> int:
+    return declared_bytes if declared_bytes > 0 else estimate_unpacked_bytes(data)
+
+
+def update_file(
+    view: StoreView, request: UpdateFileParameters, author: NodeId, now: Instant, unpacked_bytes: int = 0
+) -> Transaction:
     """Return the transaction that stores the next version of a secret or config and updates the services that use it.
 
     Each such service that does not have the new content gets a new revision. If the content equals the latest version,
@@ -113,6 +120,8 @@ def update_file(view: StoreView, request: UpdateFileParameters, author: NodeId, 
         _validate_template(view, file)
         number = view.files.compute_next_number(file.kind, file.name)
         file = evolve(file, number=number, created_at=now, version=view.version)
+        if data != newest.data:
+            file = evolve(file, unpacked_bytes=_choose_unpacked_bytes(data, unpacked_bytes))
         group = (Create(file),)
     services = [] if request.data is None else _find_rolling_consumers(view, file.kind, file.name)
     services = [service for service in services if service.spec.name not in left_out]

@@ -114,7 +114,7 @@ def build_step_transaction(view: StoreView, ctx: StepContext, step: ReleaseStep)
     changes, warnings = build(view, ctx, step)
     has_routes = any(spec.routes for spec in ctx.declaration.services if spec.name == step.name)
     departing = list_departing_routes(view, ctx.release.steps, ctx.declaration) if has_routes else ()
-    changes = authorize_changes(view, changes, ctx.author, departing)
+    changes = authorize_changes(view, changes, ctx.author, departing, release=ctx.release)
     declared, is_locked = _iter_applied_specs(ctx), ctx.read_locks(view).is_locked
     changes, ended_rules = pass_on_access_rules(view, changes, ctx.author, ctx.now, declared, is_locked)
     changes, outdated = _revise_rule_followers(view, ctx, step, changes)
@@ -230,14 +230,14 @@ def _build_file_changes(view: StoreView, ctx: StepContext, step: ReleaseStep, fi
     """Store the content as the latest version. Every service keeps its version until its own step."""
     latest = view.files.get_latest(file.kind, file.name)
     if latest is None or step.verb is StepVerb.CREATE:
-        return create_file(view, file, ctx.now)
+        return create_file(view, file, ctx.now, file.unpacked_bytes)
     _require_membership(ctx, step, latest.labels)
     if ctx.read_locks(view).must_keep_content(file):
         return ()
     removed = tuple([label for label in latest.labels if label not in file.labels])
     consumers = tuple([revision.spec.name for revision in view.files.find_name_consumers(file.kind, file.name)])
     update = _FileUpdate(file.kind, file.name, file.data, file.labels, removed, consumers, file.template, file.driver)
-    return update_file(view, update, ctx.author, ctx.now)
+    return update_file(view, update, ctx.author, ctx.now, file.unpacked_bytes)
 
 
 # --- services ------------------------------------------------------------------------------------------------------

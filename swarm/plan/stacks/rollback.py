@@ -102,7 +102,9 @@ def build_restored_declaration(view: StoreView, target: Release) -> StackDeclara
     files: list[StackFile] = []
     for file in snapshot.files:
         if stored := view.files.resolve_reference(FileReference(file.kind, file.name, file.number)):
-            files.append(evolve(file, data=stored.data, number=LATEST_FILE_NUMBER))
+            files.append(
+                evolve(file, data=stored.data, number=LATEST_FILE_NUMBER, unpacked_bytes=stored.unpacked_bytes)
+            )
     services = [_restore_spec(view, target.stack, spec) for spec in snapshot.services]
     return evolve(snapshot, files=tuple(files), services=tuple(services))
 

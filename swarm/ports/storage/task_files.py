@@ -24,7 +24,7 @@ from typing import Protocol, TypeAlias, TypeVar
 import trio
 
 from swarm.model.ids import NodeId, TaskId
-from swarm.model.shipped_files import ArchiveError, Entry, UnpackBudget, unpack_archives
+from swarm.model.shipped_files import PAGE_BYTES, ArchiveError, Entry, UnpackBudget, unpack_archives
 from swarm.model.specs.services import TREES_DIRECTORY, get_tree_path
 from swarm.ports import threads
 from swarm.ports.storage.directory_stack import remove_entry
@@ -46,8 +46,6 @@ traverse these directories.
 STAGING_SUFFIX = ".new"
 """The suffix of a task directory that is still being written."""
 MOUNTINFO_PATH = Path("/proc/self/mountinfo")
-PAGE_BYTES = 4096
-"""The space that each shipped file may take beyond its size."""
 MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
 
 
@@ -71,9 +69,15 @@ class TaskFiles(Protocol):
         """
         ...
 
-    async def place(self, directory: str, files: Mapping[str, bytes], archives: Archives | None = None) -> None:
+    async def place(
+        self,
+        directory: str,
+        files: Mapping[str, bytes],
+        archives: Archives | None = None,
+        declared_bytes: Mapping[bytes, int] | None = None,
+    ) -> None:
         """Write a task's files, which `files` maps from relative path to content, and unpack its archives. Only this
-        user can access them.
+        user can access them. `declared_bytes` has the size that an archive must not exceed.
         Either all files are written, or none are and `TaskFilesFailed` is raised.
         """
         ...
@@ -127,9 +131,17 @@ class DiskTaskFiles:
         """Return True if the directory exists."""
         return await self._run_in_thread(lambda: Path(directory).is_dir())
 
-    async def place(self, directory: str, files: Mapping[str, bytes], archives: Archives | None = None) -> None:
+    async def place(
+        self,
+        directory: str,
+        files: Mapping[str, bytes],
+        archives: Archives | None = None,
+        declared_bytes: Mapping[bytes, int] | None = None,
+    ) -> None:
         """Write the files to a temporary directory, then rename it."""
-        await self._run_in_thread(lambda: _write_task_files(Path(directory), files, unpack_trees(archives or {})))
+        await self._run_in_thread(
+            lambda: _write_task_files(Path(directory), files, unpack_trees(archives or {}, declared_bytes))
+        )
 
     async def remove(self, task_id: TaskId) -> None:
         """Delete the task's files from every root."""
@@ -249,12 +261,12 @@ def is_trusted_directory(directory: Path) -> bool:
     return stat.S_ISDIR(info.st_mode) and info.st_uid == os.geteuid() and not info.st_mode & 0o022
 
 
-def unpack_trees(archives: Archives) -> dict[str, list[Entry]]:
+def unpack_trees(archives: Archives, declared_bytes: Mapping[bytes, int] | None = None) -> dict[str, list[Entry]]:
     """Return the entries of each shipped source, by its path among the task's files. Raises `TaskFilesFailed`."""
     trees, budget = {}, UnpackBudget()
     for target, source_archives in archives.items():
         try:
-            trees[get_tree_path(target)] = unpack_archives(source_archives, budget)
+            trees[get_tree_path(target)] = unpack_archives(source_archives, budget, declared_bytes)
         except ArchiveError as error:
             raise TaskFilesFailed(f"cannot unpack the files for {target}: {error}; deploy the stack again") from None
     return trees

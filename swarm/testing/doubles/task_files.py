@@ -34,9 +34,15 @@ class MemoryTaskFiles:
         await trio.lowlevel.checkpoint()
         return directory in self.content
 
-    async def place(self, directory: str, files: Mapping[str, bytes], archives: Archives | None = None) -> None:
+    async def place(
+        self,
+        directory: str,
+        files: Mapping[str, bytes],
+        archives: Archives | None = None,
+        declared_bytes: Mapping[bytes, int] | None = None,
+    ) -> None:
         await self._check_writable()
-        placed = self.content[directory] = {**files, **list_unpacked_files(archives or {})}
+        placed = self.content[directory] = {**files, **list_unpacked_files(archives or {}, declared_bytes)}
         self.on_place(_parse_task_id(directory), placed)
 
     async def remove(self, task_id: TaskId) -> None:
@@ -57,11 +63,11 @@ class MemoryTaskFiles:
             raise TaskFilesFailed(self.refusing)
 
 
-def list_unpacked_files(archives: Archives) -> dict[str, bytes]:
+def list_unpacked_files(archives: Archives, declared_bytes: Mapping[bytes, int] | None = None) -> dict[str, bytes]:
     """Return the content of the regular files in the archives, by their path among the task's files."""
     return {
         f"{root}/{os.fsdecode(entry.path)}".rstrip("/"): entry.data
-        for root, entries in unpack_trees(archives).items()
+        for root, entries in unpack_trees(archives, declared_bytes).items()
         for entry in entries
         if entry.kind is EntryKind.FILE
     }

@@ -12,6 +12,7 @@ from typing import ClassVar, TypeAlias
 from attrs import field
 
 from swarm.classes import frozen
+from swarm.model.features import ungated
 from swarm.model.ids import ClusterId, FileNumber, NodeId, RevisionNumber, ServiceId, TaskId
 from swarm.model.objects import Node, Task, TaskStatus
 from swarm.model.released_phrases import ReleasedPhrase
@@ -229,6 +230,8 @@ class FileContent:
     data: bytes = field(repr=False)
     template: str = ""
     """The template driver; see `ClusterFile`. A node whose version does not support templates is denied templated content."""
+    unpacked_bytes: int = field(default=0, metadata=ungated("the node then enforces only the limit of a service"))
+    """See `ClusterFile`."""
 
 
 @wire_message("dispatcher.get_file", to="dispatcher", at=At.LEADER, roles=NODES, lane=Lane.BULK)

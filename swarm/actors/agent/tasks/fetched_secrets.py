@@ -13,7 +13,7 @@ from swarm.actors.agent.session import SessionUp
 from swarm.executors.base import ExecutorError, TemporaryError, Workload
 from swarm.executors.template import expand_files
 from swarm.model.ids import TaskId
-from swarm.model.shipped_files import join_parts, may_be_executable
+from swarm.model.shipped_files import join_parts, map_declared_sizes, may_be_executable
 from swarm.model.specs import FileReference, ServiceSpec
 from swarm.ports.storage.task_files import TaskFiles, TaskFilesFailed
 from swarm.runtime import ErrorCode, SwarmError
@@ -54,6 +54,7 @@ class TaskFileManager:
         try:
             if not await self._files.are_placed(workload.files_dir):
                 fetched = {use: await self._fetch(workload.task_id, use) for use in task.files}
+                sizes = {use: file.unpacked_bytes for use, file in fetched.items()}
                 parts = {use: fetched.pop(use).data for use in tuple(fetched) if use.part}
                 contents = {use: file.data for use, file in fetched.items()}
                 files = {use.get_relative_path(task.runtime): data for use, data in contents.items()}
@@ -62,7 +63,7 @@ class TaskFileManager:
                     files[use.get_relative_path(task.runtime)] = data
                     if index < len(templates):
                         await trio.lowlevel.checkpoint()  # each file has its own budget, so let other work run
-                await self._files.place(workload.files_dir, files, join_parts(parts))
+                await self._files.place(workload.files_dir, files, join_parts(parts), map_declared_sizes(parts, sizes))
         except TaskFilesFailed as error:
             raise ExecutorError(error.text) from None
 

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from swarm.actors.control.requests import OperatorApiActor, ReplyBuilder
+from swarm.actors.control.requests import QuotaApiActor, ReplyBuilder
 from swarm.actors.render_fallback import render_or_fall_back
 from swarm.model.changes import Transaction
 from swarm.model.store.view import StoreView
@@ -16,7 +16,7 @@ from swarm.runtime.turn import Turn
 from swarm.wire.messages import secrets as api
 
 
-class FilesApi(OperatorApiActor):
+class FilesApi(QuotaApiActor):
     """The secret and config API actor. Handles the messages in `swarm/wire/messages/secrets.py`."""
 
     @handles(api.CreateFile)
